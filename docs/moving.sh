@@ -14,7 +14,7 @@ unset ETCDCTL_ENDPOINTS ETCDCTL_COMMAND_TIMEOUT # they would be refused beside t
 at() {
     url=$1
     shift
-    set -- "$client" --endpoints="$url" --command-timeout=10m "$@"
+    set -- "$client" --endpoints="$url" --command-timeout="$patience" "$@"
     if [ "$url" = "$to" ]; then
         env -u ETCDCTL_CACERT -u ETCDCTL_CERT -u ETCDCTL_KEY "$@"
     else
@@ -26,15 +26,26 @@ count() {
     at "$1" get "$prefix" --prefix --count-only --write-out=fields | sed -n 's/^"Count" : //p'
 }
 
+fail() {
+    echo "moving.sh: $*" >&2
+    exit 1
+}
+
+patience=30s # whoever is there answers by then
 keys=$(count "$from")
-[ -n "$keys" ] || { echo "moving.sh: the keys at $from cannot be counted, see above" >&2 && exit 1; }
-[ "$(count "$to")" = 0 ] || { echo "moving.sh: $to has keys below \"$prefix\" already; copy to an empty one" >&2 && exit 1; }
+[ -n "$keys" ] || fail "the keys at $from cannot be counted, see above"
+others=$(count "$to")
+[ -n "$others" ] || fail "the keys at $to cannot be counted, see above"
+[ "$others" = 0 ] || fail "$to has keys below \"$prefix\" already. If nobody needs them: $client --endpoints=$to del \"$prefix\" --prefix"
+patience=10m
 echo "copying $keys keys"
 "$client" --endpoints="$from" make-mirror "$to" --prefix="$prefix" --dest-insecure-transport=true >/dev/null &
 mirror=$!
 trap 'kill $mirror 2>/dev/null || true' EXIT
-while [ "$(count "$to")" != "$keys" ]; do
-    kill -0 $mirror 2>/dev/null || { echo "moving.sh: the copy has ended too early, see above" >&2 && exit 1; }
+trap 'exit 1' INT TERM
+# Leases go on ending meanwhile, and take keys with them on both sides.
+while [ "$(count "$to")" != "$(count "$from")" ]; do
+    kill -0 $mirror 2>/dev/null || fail "the copy has ended too early, see above"
     sleep 1
 done
 
@@ -42,7 +53,12 @@ done
 hash() {
     { at "$1" get "$prefix" --prefix || echo "$1 cannot be read"; } | sha256sum
 }
-[ "$(hash "$from")" = "$(hash "$to")" ] || { echo "moving.sh: the copies differ; does somebody write?" >&2 && exit 1; }
+tries=0
+until [ "$(hash "$from")" = "$(hash "$to")" ]; do
+    tries=$((tries + 1))
+    [ $tries -lt 5 ] || fail "the copies differ; does somebody write?"
+    sleep 2
+done
 # These hang on leases, which the copies do not: they would stay for ever. Kubernetes makes new ones.
 for kind in events masterleases peerserverleases; do
     at "$to" del "/registry/$kind/" --prefix >/dev/null

@@ -108,3 +108,16 @@ inside dpkg -P bramble >/dev/null
 ! inside test -e /etc/default/bramble || fail "purged, it should leave no settings"
 ! inside test -e /usr/bin/bramble || fail "purged, it should leave no program"
 echo "ok: purged, it leaves nothing"
+
+# Somebody's etcd, that is to be left: its port is taken.
+inside perl -MIO::Socket::INET -e 'IO::Socket::INET->new(Listen => 1, LocalAddr => "127.0.0.1:2379") or die; $SIG{TERM} = sub { exit }; sleep' &
+until_true "another server has the port" inside grep -q ':094B .* 0A ' /proc/net/tcp
+for time in first second; do
+    inside dpkg -i /bramble.deb >/dev/null 2>&1
+    [ "$(property ActiveState)" = inactive ] || fail "it should not try to get a port that is taken ($time time)"
+    [ "$(inside systemctl is-enabled bramble)" = disabled ] || fail "it should not be first at the next boot ($time time)"
+done
+inside pkill perl 2>/dev/null || inside sh -c 'kill $(pidof perl)'
+inside systemctl enable --now bramble 2>/dev/null
+[ "$(property ActiveState)" = active ] || fail "it should start when it is asked to"
+echo "ok: beside another server it waits to be asked"

@@ -21,6 +21,9 @@ pub struct Outgoing<H> {
     /// Bytes that were ever queued, and that ever left.
     queued: u64,
     sent: u64,
+    /// Bytes of no body, in two heaps: those that were queued before `turn`, and those since.
+    words: [usize; 2],
+    turn: u64,
     held: VecDeque<(u64, H)>,
 }
 
@@ -33,7 +36,16 @@ impl<H> Default for Outgoing<H> {
 impl<H> Outgoing<H> {
     /// Nothing.
     pub fn new() -> Outgoing<H> {
-        Outgoing { gathered: Vec::new(), left: 0, long: VecDeque::new(), queued: 0, sent: 0, held: VecDeque::new() }
+        Outgoing {
+            gathered: Vec::new(),
+            left: 0,
+            long: VecDeque::new(),
+            queued: 0,
+            sent: 0,
+            words: [0; 2],
+            turn: 0,
+            held: VecDeque::new(),
+        }
     }
 
     /// Whether all that was put has left.
@@ -51,8 +63,22 @@ impl<H> Outgoing<H> {
         usize::try_from(self.queued - self.sent).expect("it is in memory")
     }
 
+    /// Bytes that have not left and are of no body; some that have left may count too, as long as others are queued.
+    pub fn words(&self) -> usize {
+        let [before, since] = self.words;
+        if self.sent < self.turn { before + since } else { since }
+    }
+
     /// Puts a copy.
     pub fn put(&mut self, bytes: &[u8]) {
+        if self.sent >= self.turn {
+            (self.words, self.turn) = ([self.words[1], 0], self.queued);
+        }
+        self.words[1] += bytes.len();
+        self.gather(bytes);
+    }
+
+    fn gather(&mut self, bytes: &[u8]) {
         self.gathered.extend_from_slice(bytes);
         self.queued += bytes.len() as u64;
     }
@@ -60,7 +86,7 @@ impl<H> Outgoing<H> {
     /// Puts bytes that are shared if they are long.
     pub fn put_body(&mut self, bytes: Bytes) {
         if bytes.len() < LONG {
-            return self.put(&bytes);
+            return self.gather(&bytes);
         }
         self.queued += bytes.len() as u64;
         self.long.push_back((self.gathered.len(), bytes));
@@ -111,7 +137,7 @@ impl<H> Outgoing<H> {
         self.left += count;
         while self.held.pop_front_if(|(until, _)| *until <= self.sent).is_some() {}
         if self.is_empty() {
-            self.left = 0;
+            (self.left, self.words) = (0, [0; 2]);
             self.gathered.clear();
             self.gathered.shrink_to(KEPT);
         } else if self.left > KEPT && self.left > self.gathered.len() / 2 {
@@ -158,6 +184,27 @@ mod tests {
             seen.extend_from_slice(&slice[..slice.len().min(room)]);
         }
         outgoing.sent(seen.len() - before);
+    }
+
+    #[test]
+    fn words_are_told_from_bodies_until_they_have_left() {
+        let mut outgoing = Outgoing::<()>::new();
+        let mut words = vec![];
+        for round in 0..10 {
+            outgoing.put(&[0; 10]);
+            outgoing.put_body(vec![0; [100, LONG][round % 2]].into());
+            words.push(outgoing.words());
+        }
+        assert_eq!(words, (1..=10).map(|round| 10 * round).collect::<Vec<_>>(), "nothing has left");
+        // As long as the queue is never empty, what has left is forgotten sooner or later.
+        for _ in 0..100 {
+            outgoing.sent(outgoing.len() - 1);
+            outgoing.put(&[0; 10]);
+            assert!((10..=100 + 20).contains(&outgoing.words()), "{}", outgoing.words());
+        }
+        assert!(outgoing.words() <= 30);
+        outgoing.sent(outgoing.len());
+        assert_eq!(outgoing.words(), 0);
     }
 
     #[test]

@@ -59,7 +59,8 @@ self_cell!(
 /// How to open the file.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Address space to map; the file cannot grow beyond it. Rounded up to 64 KiB; on 32-bit targets at most 1 GiB.
+    /// Address space to map; the file cannot grow beyond it. Rounded up to 64 KiB; on 32-bit targets at most 1 GiB. Half as much again as the
+    /// file takes when it is opened, if that is more: deletions too need pages.
     pub map_bytes: u64,
     /// Do not wait for the disk (`--unsafe-no-fsync`).
     pub no_fsync: bool,
@@ -424,7 +425,8 @@ impl Backend {
     fn write_error(&self, doing: &str, error: heed::Error) -> WriteError {
         match &error {
             heed::Error::Mdb(MdbError::MapFull) => {
-                WriteError::Full(format!("{} has reached its limit of {} bytes", self.path.display(), self.options.map_bytes))
+                let limit = self.map_bytes().unwrap_or(self.options.map_bytes);
+                WriteError::Full(format!("{} has reached its limit of {limit} bytes", self.path.display()))
             }
             heed::Error::Io(e) if is_no_space(e) || self.was_cut_short(e) => {
                 WriteError::Full(format!("no room to {doing} {}: {e}", self.path.display()))
@@ -522,7 +524,8 @@ fn open_env(path: &Path, options: Options) -> Result<Env<WithoutTls>, Fault> {
     if link.is_none() {
         allocate_lock_file(path)?;
     }
-    let mut map_bytes = usize::try_from(map_bytes(options.map_bytes)).unwrap_or(1 << 30);
+    let file_bytes = fs::metadata(path).map_or(0, |file| file.len());
+    let mut map_bytes = usize::try_from(map_bytes(options.map_bytes.max(file_bytes + file_bytes / 2))).unwrap_or(1 << 30);
     loop {
         let mut builder = EnvOpenOptions::new().read_txn_without_tls();
         builder.map_size(map_bytes).max_readers(MAX_READERS).max_dbs(0);
@@ -935,6 +938,22 @@ mod tests {
         assert!(matches!(filled, Some(WriteError::Full(_))), "{filled:?}");
         backend.write(|w| w.delete(Table::Row, &0u32.to_be_bytes())).unwrap();
         assert_eq!(value(&backend, Table::Row, &0u32.to_be_bytes()), None);
+    }
+
+    /// Under a lower quota the map may be smaller than what is there, and LMDB copies pages before it frees others.
+    #[test]
+    fn a_file_without_free_pages_takes_deletions_whatever_map_is_asked_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let large = Backend::open(&path, OPTIONS).unwrap();
+        large.write(|w| (0..5000u32).try_for_each(|n| w.put(Table::Row, &n.to_be_bytes(), &[7; 1000]))).unwrap();
+        large.defragment(&|| false).unwrap();
+        drop(large);
+        let small = Backend::open(&path, Options { map_bytes: 1 << 20, ..OPTIONS }).unwrap();
+        for _ in 0..2 {
+            small.write(|w| (0..5000u32).step_by(50).try_for_each(|n| w.delete(Table::Row, &n.to_be_bytes()))).unwrap();
+            small.defragment(&|| false).unwrap();
+        }
     }
 
     #[test]

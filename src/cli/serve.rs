@@ -26,14 +26,12 @@ use crate::rpc::front::{Besides, Front, Introduction, Offer, Settings};
 use crate::rpc::http::Endpoints;
 use crate::rpc::listen::{Listener, raise_file_limit};
 use crate::rpc::services::{Api, Limits};
-use crate::server::{Handle, Server};
+use crate::server::{Handle, LONGEST_ANSWER, Server};
 use crate::transport::{Links, Network, PREFACE, Surroundings, put_off};
 use crate::wal::Metered;
 
 /// Time for calls that run when the server is asked to stop.
 const DRAIN: Duration = Duration::from_secs(5);
-/// What members say to each other is longer than one request by this at the most.
-const PEER_FRAME_BYTES: usize = 16 << 20;
 /// More threads than this have nothing to do beside the loop and the disks of a small board.
 const MAX_EXECUTORS: usize = 4;
 /// Threads of smol's pool in a process with addresses of 32 bits: each takes 2 MiB of them. 500 would leave none.
@@ -122,7 +120,7 @@ fn start(config: &Config, host: &Host, signals: &mut Signals, door: Door) -> Res
         executor: door.executor.clone(),
         timers: door.timers.clone(),
         dial: Network::new(&peer_tls(&config)?)?,
-        frame_limit: config.max_request_bytes.saturating_add(PEER_FRAME_BYTES),
+        frame_limit: config.max_request_bytes.saturating_add(LONGEST_ANSWER),
         is_new: door.is_new.clone(),
     };
     let work = move || {

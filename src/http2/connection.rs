@@ -372,6 +372,11 @@ impl<H> Connection<H> {
         self.outgoing.len()
     }
 
+    /// Those among them that are of no answer's body.
+    pub fn words(&self) -> usize {
+        self.outgoing.words()
+    }
+
     /// The next of them. How many slices were filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         self.outgoing.slices(slices)

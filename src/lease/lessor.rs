@@ -185,6 +185,8 @@ impl Lessor {
             return Ok(Renewal::Expired);
         }
         if lease.remaining_secs.is_some() || lease.clock.checkpointing {
+            // One that the leader proposes behind the client's would undo it.
+            lease.clock.checkpointing = true;
             return Ok(Renewal::ResetFirst);
         }
         lease.clock.deadline = lease.clock.deadline.max(now + lease.full_ttl());

@@ -10,7 +10,7 @@ use prost::Message;
 use super::Revision;
 use super::key_index::{KeyIndex, Live};
 use super::key_range::KeyRange;
-use super::room::{DECODED_ROW, MOST_HELD, Room};
+use super::room::{DECODED_ROW, Room};
 use super::row::{RowHead, encode_row};
 use super::state::State;
 use super::store::{Pin, STEP_ROWS, Store};
@@ -102,6 +102,12 @@ impl Rows {
     /// Whether none is left.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Bytes that they take in memory until they are taken: a list of all, and those that are not read from the checkpoint.
+    pub fn listed_bytes(&self) -> usize {
+        let here = |chosen: &Chosen| if let Chosen::Here(row) = chosen { row.len() } else { 0 };
+        self.rest.as_slice().iter().map(|chosen| size_of::<Chosen>() + here(chosen)).sum()
     }
 
     /// Calls `each` with row after row until it returns false or none is left. The row it returned false for is taken too.
@@ -289,7 +295,7 @@ impl Choice {
             {
                 held -= last.bytes();
             }
-            if held > MOST_HELD {
+            if held > room.most() {
                 room.exceed();
                 return Ok(());
             }

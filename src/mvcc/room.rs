@@ -84,6 +84,11 @@ impl<'a> Room<'a> {
         Room { answers, held: Held::default(), left: UNCOUNTED, is_exceeded: false }
     }
 
+    /// Bytes that all answers may hold together.
+    pub fn most(&self) -> usize {
+        self.answers.most
+    }
+
     /// Whether the answer may hold this row too. Once one has no room, none has.
     pub fn takes(&mut self, row: &[u8]) -> bool {
         let needed = row.len() + DECODED_ROW;

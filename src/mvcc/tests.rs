@@ -19,6 +19,7 @@ use super::*;
 use crate::backend::{Backend, Options, Table, WriteError};
 use crate::error::Error;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::pb::etcdserverpb::range_request::SortTarget;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{
@@ -915,6 +916,30 @@ fn a_transaction_that_asks_for_more_than_fits_in_an_answer_is_carried_out_and_no
     let reads = |times| store.read_txn(&TxnRequest { success: asks(times).collect(), ..TxnRequest::default() }).unwrap();
     assert_eq!(reads(100).err(), Some(Error::AnswerTooLarge));
     assert_eq!(reads(10).unwrap().responses.len(), 10);
+}
+
+#[test]
+fn values_are_sorted_only_where_answers_have_room_for_them() {
+    let (_dir, mut store) = fresh();
+    ["a", "b", "c"].iter().for_each(|key| write_put(&store, key, &"v".repeat(1000)));
+    let sorted = RangeRequest { sort_target: SortTarget::Value as i32, ..everything(0) };
+    store.limit_answers(2500);
+    assert_eq!(answer(&store, &sorted).err(), Some(Error::AnswerTooLarge));
+    store.limit_answers(3500);
+    assert_eq!(answer(&store, &sorted).unwrap().count, 3);
+}
+
+/// A client may let an answer wait while the rows are written anew.
+#[test]
+fn rows_that_are_kept_for_an_answer_count() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = backend(&dir);
+    let store = open(&backend);
+    (0..10).for_each(|n| write_put(&store, &format!("k{n}"), &"v".repeat(1000)));
+    let listed = || store.range(&everything(0)).unwrap().unwrap().rows.listed_bytes();
+    assert!((10_000..20_000).contains(&listed()), "{}", listed());
+    scrub(&store, &backend);
+    assert!((100..1000).contains(&listed()), "they are in the checkpoint: {}", listed());
 }
 
 /// By transactions that write, and by those that only read.

@@ -345,10 +345,14 @@ impl Core {
         }
     }
 
-    /// Begins to hand the office to `member`; ignored if that is no other voter. Proposals are refused until it is done or given
-    /// up.
+    /// Begins to hand the office to `member`; ignored if that is no voter. Proposals are refused until it is done or given up. With this member's
+    /// own id it is given up.
     pub(super) fn transfer(&mut self, member: MemberId) {
         let Role::Leader(leader) = &mut self.role else { return };
+        if member == self.config.id {
+            leader.transferee = None;
+            return;
+        }
         if self.conf.is_voter(member) && leader.progress.contains_key(&member) {
             leader.transferee = Some(member);
             self.timer.elapsed = 0;

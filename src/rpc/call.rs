@@ -300,7 +300,7 @@ async fn converse(shared: &Shared, begun: Begun) -> Result<(), Gone> {
     tally.start();
     let late = call.deadline.map(|at| shared.timers.sleep(at.saturating_sub(shared.timers.now())));
     let incoming = Incoming::new(shared, encoding, body, Code::Internal);
-    let requests = Requests { incoming, services: shared.services.clone(), method };
+    let requests = Requests { incoming, services: shared.services.clone(), method, first: None };
     let outlet = Arc::new(Outlet::new(&shared.streamed));
     let _abandoned_at_the_end = Abandon(&outlet);
     let replies = outlet.replies(shared.services.clone(), method);
@@ -344,6 +344,8 @@ pub struct Requests {
     incoming: Incoming,
     services: Arc<dyn Services>,
     method: MethodId,
+    /// Counts the message that the whole call is about.
+    first: Option<Ticket>,
 }
 
 impl Requests {
@@ -351,6 +353,10 @@ impl Requests {
     pub async fn next(&mut self) -> Option<Result<Bytes, Status>> {
         let message = self.incoming.next().await;
         self.incoming.let_go();
+        self.told(message)
+    }
+
+    fn told(&self, message: Result<Option<Bytes>, End>) -> Option<Result<Bytes, Status>> {
         match message {
             Ok(message) => {
                 let message = message?;
@@ -361,9 +367,11 @@ impl Requests {
         }
     }
 
-    /// The first message of a call that has to have one.
+    /// The first message of a call that has to have one. It counts as long as these are kept: the handler may need it to the end.
     pub async fn first(&mut self) -> Result<Bytes, Status> {
-        self.next().await.unwrap_or_else(|| {
+        let message = self.incoming.next().await;
+        self.first = Some(self.incoming.held.take());
+        self.told(message).unwrap_or_else(|| {
             let text = "cardinality violation: received no request message from non-client-streaming RPC";
             Err(Status::new(Code::Internal, text))
         })
@@ -415,7 +423,7 @@ impl Incoming {
 
     /// What has been read is no longer ours.
     fn let_go(&mut self) {
-        self.held.shrink_to(0);
+        self.held.shrink_to(self.reader.held());
     }
 }
 

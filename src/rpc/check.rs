@@ -120,10 +120,21 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     ops(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether a transaction's answer may tell of many keys.
+/// Whether rows may have to be read before it is known which of them are told, and in which order: the index has no values, and knows only of
+/// the present when each key was created. That may be many page faults on a slow card.
+pub fn may_read_to_choose(request: &RangeRequest) -> bool {
+    let by_creation = matches!(request.sort_target(), SortTarget::Create | SortTarget::Version)
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0;
+    request.sort_target() == SortTarget::Value || request.revision > 0 && by_creation
+}
+
+/// Whether a transaction's answer may tell of many keys, or be chosen from many that have to be read.
 pub fn tells_of_many(request: &TxnRequest) -> bool {
     ops(request).any(|op| match &op.request {
-        Some(Request::RequestRange(range)) => !range.range_end.is_empty() && !range.count_only && range.limit != 1,
+        Some(Request::RequestRange(range)) => {
+            !range.range_end.is_empty() && !range.count_only && (range.limit != 1 || may_read_to_choose(range))
+        }
         Some(Request::RequestDeleteRange(delete)) => !delete.range_end.is_empty() && delete.prev_kv,
         Some(Request::RequestTxn(inner)) => tells_of_many(inner),
         _ => false,

@@ -50,6 +50,8 @@ pub struct Reader {
     encoding: Encoding,
     /// Arrived and not looked at.
     unread: Bytes,
+    /// Bytes that came with it.
+    pushed: usize,
     part: Part,
 }
 
@@ -63,13 +65,19 @@ const NEXT: Part = Part::Prefix { bytes: [0; PREFIX], have: 0 };
 impl Reader {
     /// A reader of messages up to `limit` bytes, before and after decompression.
     pub fn new(limit: usize, encoding: Encoding) -> Reader {
-        Reader { limit, encoding, unread: Bytes::new(), part: NEXT }
+        Reader { limit, encoding, unread: Bytes::new(), pushed: 0, part: NEXT }
     }
 
     /// Takes more bytes. The last ones have to be used up: [`Reader::next_message`] said None.
     pub fn push(&mut self, bytes: Bytes) {
         debug_assert!(self.unread.is_empty());
+        self.pushed = bytes.len();
         self.unread = bytes;
+    }
+
+    /// What it holds between two messages: as long as any is unread, all that came with it.
+    pub fn held(&self) -> usize {
+        if self.unread.is_empty() { 0 } else { self.pushed }
     }
 
     /// The next whole message. None: more bytes are needed.
@@ -266,6 +274,17 @@ mod tests {
             }
             assert!(read == messages && reader.may_end(), "in steps of {step}");
         }
+    }
+
+    #[test]
+    fn what_came_together_is_held_until_all_of_it_is_read() {
+        let mut reader = Reader::new(1000, Encoding::Identity);
+        reader.push(framed(&[vec![1; 100], vec![2; 100]]).into());
+        let held = [(); 3].map(|()| {
+            reader.next_message().unwrap();
+            reader.held()
+        });
+        assert_eq!(held, [210, 0, 0]);
     }
 
     #[test]

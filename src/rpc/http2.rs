@@ -41,8 +41,8 @@ const LINGER: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const HEADER_LIST: u32 = 1024 * 1024;
-/// With so much to be sent, and a socket that takes none of it, nothing more is read: what has to be said to a flood of requests, PINGs
-/// and mistakes is bounded by what the client is willing to hear.
+/// With so much to be sent beside the bodies of answers, and a socket that takes none of it, nothing more is read: what has to be said to a flood
+/// of requests, PINGs and mistakes is bounded by what the client is willing to hear.
 const UNHEARD: usize = 32 * 1024;
 /// Unary calls of a connection that run at a time; others of it wait. So one client alone does not fill the loop's inbox.
 const RUNNING: usize = 2_000;

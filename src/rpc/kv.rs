@@ -17,7 +17,6 @@ use super::{calls, check};
 use crate::error::{Error, Fault};
 use crate::mvcc::{Answered, Held, RangeAnswer, Rows};
 use crate::net::timers::within;
-use crate::pb::etcdserverpb::range_request::SortTarget;
 use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
 };
@@ -30,8 +29,6 @@ const INLINE_ROWS: usize = 64;
 /// Rows in the first chunk of a stream at the most, as in etcd: the client sees the first rows soon.
 const FIRST_CHUNK: usize = 10;
 
-/// What a row takes in the list of those that an answer still has to tell of.
-const LISTED_ROW: usize = 40;
 /// Transactions at a time whose answers may be large: each is in memory as a whole, several times while it is made. Ranges count too while the
 /// values are in memory by which they are sorted. Those that write have as many places of their own: they may wait for a disk.
 pub const LARGE_TRANSACTIONS: usize = 2;
@@ -66,7 +63,7 @@ async fn choose(api: &Api, call: &Call, request: &RangeRequest) -> Result<(Range
     if request.range_end.is_empty() || request.count_only {
         return Ok((api.server.range_here(request)?, None));
     }
-    let answer = if may_read_to_choose(request) {
+    let answer = if check::may_read_to_choose(request) {
         let place = place(call, &api.large_reads).await;
         let (server, request) = (api.server.clone(), request.clone());
         let read = move || {
@@ -79,7 +76,7 @@ async fn choose(api: &Api, call: &Call, request: &RangeRequest) -> Result<(Range
         call.lists.room().await;
         api.server.range_here(request)?
     };
-    let listed = call.lists.ticket(answer.rows.len() * LISTED_ROW);
+    let listed = call.lists.ticket(answer.rows.listed_bytes());
     Ok((answer, Some(listed)))
 }
 
@@ -89,15 +86,6 @@ async fn read_index(api: &Api, call: &Call) -> Result<(), Error> {
     api.server.read_index().await?;
     call.replies.room().await;
     Ok(())
-}
-
-/// Whether rows may have to be read before it is known which of them are told, and in which order: the index has no values, and knows only of
-/// the present when each key was created. That may be many page faults on a slow card.
-fn may_read_to_choose(request: &RangeRequest) -> bool {
-    let by_creation = matches!(request.sort_target(), SortTarget::Create | SortTarget::Version)
-        || request.min_create_revision != 0
-        || request.max_create_revision != 0;
-    request.sort_target() == SortTarget::Value || request.revision > 0 && by_creation
 }
 
 /// A place for what takes much memory while it is made. It goes with the work, which goes on to its end although its client has given up.

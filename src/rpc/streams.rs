@@ -40,10 +40,10 @@ impl State {
         }
     }
 
-    /// Something may be there to be sent.
+    /// Something may be there to be sent, or nothing more may come.
     fn wake(&mut self) {
         if !self.is_at_work
-            && self.http2.outgoing() > 0
+            && (self.http2.outgoing() > 0 || self.http2.is_over())
             && let Some(owner) = &self.owner
         {
             owner.wake_by_ref();
@@ -94,10 +94,17 @@ impl Streams {
         socket.poll_flush(cx)
     }
 
-    /// Sends what there is, if it is `more` than so many bytes.
+    /// Sends what there is, if it is `more` than so many bytes. Pending: the socket does not take it, and so many are not bodies of answers, which
+    /// have limits of their own.
     pub fn send(&self, more: usize, socket: &mut Socket, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.lock();
-        if state.http2.outgoing() > more { state.send(socket, cx) } else { Poll::Ready(Ok(())) }
+        if state.http2.outgoing() <= more {
+            return Poll::Ready(Ok(()));
+        }
+        match state.send(socket, cx) {
+            Poll::Pending if state.http2.words() <= more => Poll::Ready(Ok(())),
+            sent => sent,
+        }
     }
 
     /// The client has sent these bytes.

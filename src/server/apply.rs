@@ -5,6 +5,7 @@
 //! process.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -133,6 +134,7 @@ impl Run<'_> {
             Command::Alarm(request) => {
                 let alarms = self.applier.shared.alarms.lock().expect("a reader panicked").apply(&request);
                 self.applier.alarms_changed = true;
+                self.applier.shared.alarm_due.store(0, Ordering::Relaxed);
                 Ok(Ok(Response::Alarm(alarms)))
             }
             Command::ClusterVersion(request) => {

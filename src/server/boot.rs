@@ -338,6 +338,7 @@ pub(super) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
         memory_low: AtomicBool::new(false),
         disk_check_due: AtomicU64::new(0),
         memory_check_due: AtomicU64::new(0),
+        alarm_due: AtomicU64::new(0),
         in_time_until: AtomicU64::new(0),
         request_ids: AtomicU64::new(host.random.next_u64() | 1 << 63),
         stopping: is_stopping,

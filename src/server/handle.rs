@@ -12,6 +12,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures_channel::oneshot;
 
+pub use peers::LONGEST_ANSWER;
+
 use super::alarm::Alarms;
 use super::command::{Command, LEASE_COST, put_cost, txn_growth};
 use super::inbox::{Ask, Proposal};

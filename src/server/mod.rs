@@ -34,6 +34,6 @@ mod tests;
 pub use alarm::Alarms;
 pub use boot::{Server, Tuning};
 pub use copy::{Incoming, Outgoing};
-pub use handle::{Handle, LeaseTimes, Response, Status};
+pub use handle::{Handle, LONGEST_ANSWER, LeaseTimes, Response, Status};
 pub use membership::{Change, Member, cluster_id, member_id};
 pub use seams::Unanswered;

@@ -1,5 +1,7 @@
 //! The log as a start finds it: begun, continued beside its checkpoint, or cut off by a power cut.
 
+use bytes::Bytes;
+
 use super::boot::Dirs;
 use super::bootstrap::{FirstStart, Origin};
 use super::checkpoint::Stored;
@@ -177,6 +179,8 @@ impl Log {
     /// left who could contradict it.
     fn leave_others(&mut self, stored: &Stored) -> Result<(), Fault> {
         let own = MemberId(self.identity.member_id);
+        let committed = self.hard_state.commit.max(stored.applied.index);
+        self.stay(own, committed)?;
         let mut members = self.members(stored, Index(u64::MAX))?;
         if members.get(own).is_none() {
             return Err(Fault::new(format!("--force-new-cluster: {own} is no member of the cluster whose data this is")));
@@ -184,7 +188,8 @@ impl Log {
         let mut changes: Vec<Change> =
             members.get(own).filter(|own| own.learner).map(|own| Change::Promote(own.id)).into_iter().collect();
         changes.extend(members.list().iter().filter(|member| member.id != own).map(|member| Change::Remove(member.id)));
-        if changes.is_empty() {
+        let was_alone = self.members(stored, committed)?.list().iter().all(|member| member.id == own);
+        if changes.is_empty() && was_alone {
             log::warn!("--force-new-cluster has nothing to do: this member is alone in its cluster");
             return Ok(());
         }
@@ -199,6 +204,21 @@ impl Log {
                 .map_err(|error| Fault::new(format!("--force-new-cluster: the members cannot change: {error:?}")))?;
         }
         self.append(HardState { commit: last.index, ..self.hard_state }, entries)
+    }
+
+    /// This member's own removal did not happen, if nobody is known to have confirmed it: whoever would have to has been given up. What stands
+    /// behind it in the log stays, in a term of its own, because others may still have it with the removal.
+    fn stay(&mut self, own: MemberId, committed: Index) -> Result<(), Fault> {
+        let removal = Change::Remove(own).encode();
+        let is_removal =
+            |entry: &Entry| entry.id.index > committed && entry.kind == EntryKind::ConfChange && entry.data == removal;
+        let Some(at) = self.entries.iter().position(is_removal) else { return Ok(()) };
+        log::warn!("--force-new-cluster: this member was about to be removed, and stays");
+        let mut tail = self.entries.split_off(at);
+        (tail[0].kind, tail[0].data) = (EntryKind::Normal, Bytes::new());
+        let term = Term(self.hard_state.term.0 + 1);
+        tail.iter_mut().for_each(|entry| entry.id.term = term);
+        self.append(HardState { term, vote: Some(own), ..self.hard_state }, tail)
     }
 
     fn append(&mut self, hard_state: HardState, entries: Vec<Entry>) -> Result<(), Fault> {

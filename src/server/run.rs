@@ -303,10 +303,7 @@ impl Loop {
                 self.is_removed(true);
                 Ok(())
             }
-            Ask::Gone(member) => {
-                self.lost_sight_of(member);
-                if self.core.leader() == Some(member) { self.core.step(Event::NoLeader) } else { Ok(()) }
-            }
+            Ask::Gone(member) => self.lost_sight_of(member),
             Ask::LacksRoom(member) => {
                 self.lacks_room(member);
                 Ok(())

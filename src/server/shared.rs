@@ -86,6 +86,8 @@ pub(super) struct Shared {
     pub memory_low: AtomicBool,
     pub disk_check_due: AtomicU64,
     pub memory_check_due: AtomicU64,
+    /// The same for proposing the NOSPACE alarm again, which is on its way.
+    pub alarm_due: AtomicU64,
     /// The clock's milliseconds at which the loop is late with its ticks.
     pub in_time_until: AtomicU64,
     pub request_ids: AtomicU64,
@@ -246,7 +248,7 @@ impl Shared {
 
     /// Tells the cluster, through the log, that this member is over its quota.
     fn raise_no_space(self: &Arc<Self>) {
-        if self.alarms.lock().expect("the loop panicked").is_active(AlarmType::Nospace) {
+        if self.alarms.lock().expect("the loop panicked").is_active(AlarmType::Nospace) || !self.is_due(&self.alarm_due) {
             return;
         }
         log::warn!("the store is over its quota of {} bytes: raising the NOSPACE alarm", self.quota_bytes.unwrap_or(0));
@@ -269,10 +271,11 @@ impl Shared {
 
 /// What to say of a member that was removed.
 pub(super) fn removal(member: MemberId, data_dir: &Path) -> String {
+    // Below it: a service's data directory is a link, and whoever deletes that has deleted nothing.
     format!(
         "member {member} has been permanently removed from the cluster. The data-dir used by this member must be removed: delete {} to add it \
          again under a new id",
-        data_dir.display()
+        data_dir.join("member").display()
     )
 }
 

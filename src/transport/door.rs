@@ -139,7 +139,10 @@ impl Shared {
             }
             Lane::Questions | Lane::Cluster => {
                 let places = Arc::new(Semaphore::new(QUESTIONS));
-                talk(stream, &outbox, setting, &mut Questions { shared: self, from, outbox: &outbox, places }).await
+                let end = talk(stream, &outbox, setting, &mut Questions { shared: self, from, outbox: &outbox, places }).await;
+                // Answers that are still being made wait for room in it.
+                outbox.close();
+                end
             }
             Lane::Copy => copy::receive(self, from, stream, setting).await,
         };

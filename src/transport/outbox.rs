@@ -119,6 +119,8 @@ pub struct Outbox {
 struct Waiting {
     parcels: VecDeque<Parcel>,
     weight: usize,
+    /// Nobody takes anything any more.
+    is_closed: bool,
 }
 
 impl Outbox {
@@ -131,6 +133,9 @@ impl Outbox {
     /// there may be is taken when nothing else waits.
     pub fn push(&self, parcel: Parcel) -> bool {
         let mut waiting = self.lock();
+        if waiting.is_closed {
+            return false;
+        }
         let weight = parcel.weight();
         let mut all_kept = true;
         while waiting.weight + weight > self.limit && !waiting.parcels.is_empty() {
@@ -147,10 +152,11 @@ impl Outbox {
         all_kept
     }
 
-    /// Waits until a parcel of this many bytes would be taken.
+    /// Waits until a parcel of this many bytes would be taken, or none ever will.
     pub async fn room_for(&self, bytes: usize) {
         loop {
             let listener = self.room.listen();
+            // A closed one is empty.
             let weight = self.lock().weight;
             if weight == 0 || weight + bytes + FIXED <= self.limit {
                 return;
@@ -183,6 +189,12 @@ impl Outbox {
         self.room.notify(usize::MAX);
         // Checksums are reckoned without the lock.
         taken.iter().for_each(|parcel| frame::put(out, parcel.kind(), parcel));
+    }
+
+    /// The connection has ended, and there will be no other for it.
+    pub fn close(&self) {
+        self.lock().is_closed = true;
+        self.clear();
     }
 
     /// Throws away what waits.
@@ -254,5 +266,18 @@ mod tests {
         assert!(smol::block_on(futures_lite::future::poll_once(&mut room)).is_none());
         outbox.take(&mut Outgoing::new());
         smol::block_on(room);
+    }
+
+    #[test]
+    fn nobody_waits_for_room_where_nothing_leaves_any_more() {
+        let outbox = Outbox::new(1000, Full::Refuse);
+        let large = || Parcel::Raw(kind::PIECE, vec![0; 900].into());
+        outbox.push(large());
+        let mut room = Box::pin(outbox.room_for(500));
+        assert!(smol::block_on(futures_lite::future::poll_once(&mut room)).is_none());
+        outbox.close();
+        smol::block_on(room);
+        assert!(!outbox.push(large()));
+        smol::block_on(outbox.room_for(5000));
     }
 }

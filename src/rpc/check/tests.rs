@@ -37,6 +37,18 @@ fn then(success: Vec<RequestOp>) -> TxnRequest {
 }
 
 #[test]
+fn one_key_of_many_may_have_to_be_looked_for() {
+    let many = |range: RangeRequest| {
+        let range = RangeRequest { range_end: "z".into(), limit: 1, ..range };
+        tells_of_many(&then(vec![op(Request::RequestRange(range))]))
+    };
+    assert!(!many(range_of("a")));
+    assert!(!many(RangeRequest { sort_target: SortTarget::Create as i32, ..range_of("a") }), "the index knows");
+    assert!(many(RangeRequest { sort_target: SortTarget::Create as i32, revision: 5, ..range_of("a") }));
+    assert!(many(RangeRequest { sort_target: SortTarget::Value as i32, ..range_of("a") }));
+}
+
+#[test]
 fn a_request_without_a_key_is_refused() {
     assert_eq!(range(&range_of("")), Err(Error::EmptyKey));
     assert_eq!(put(&put_of("")), Err(Error::EmptyKey));

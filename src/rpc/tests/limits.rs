@@ -178,6 +178,24 @@ fn a_server_that_stops_listens_on_until_its_client_has_gone() {
     assert!(stopped.is_finished());
 }
 
+/// The stream's handler has a task of its own, and ends after the connection's has looked.
+#[test]
+fn a_connection_that_is_to_end_does_so_with_its_last_stream() {
+    let rig = Rig::new();
+    let mut client = Deaf::new(&rig);
+    client.call(&rig, "Wait", b"");
+    let front = rig.front.clone();
+    let stopped = rig.executor.spawn(async move { front.shutdown(Duration::from_secs(3600)).await });
+    rig.settle();
+    client.write(&rig, frame(6, 1, 0, b"leaving?"));
+    rig.advance(Duration::from_secs(60));
+    assert!(!stopped.is_finished());
+    client.write(&rig, frame(3, 0, 1, &[0, 0, 0, 8]));
+    // It listens for a moment.
+    rig.advance(Duration::from_secs(60));
+    assert!(stopped.is_finished());
+}
+
 #[test]
 fn a_client_that_does_not_read_gets_no_big_reply_made() {
     let rig = Rig::new();
@@ -193,6 +211,17 @@ fn a_client_that_does_not_read_gets_no_big_reply_made() {
         received += count;
     }
     assert_eq!(rig.services.made.load(Ordering::SeqCst), 100);
+}
+
+/// Its leases would run out meanwhile.
+#[test]
+fn a_client_is_heard_while_a_long_reply_leaves_slowly() {
+    let rig = Rig::new();
+    let mut deaf = Deaf::new(&rig);
+    deaf.call(&rig, "Big", &[0; 100]);
+    let before = rig.services.received.load(Ordering::SeqCst);
+    deaf.call(&rig, "Chat", b"I am alive");
+    assert_eq!(rig.services.received.load(Ordering::SeqCst), before + 1);
 }
 
 #[test]
@@ -286,6 +315,24 @@ fn requests_beyond_the_memory_for_them_are_refused() {
     rig.settle();
     let big = rig.run(async move { client.call("Echo", &[0; 1_200_000]).await });
     assert_eq!(big.status(), ("0", ""));
+}
+
+/// A range that is streamed is of use to its handler till the end.
+#[test]
+fn the_request_of_a_stream_counts_as_long_as_the_stream() {
+    let rig = Rig::with(Settings { request_memory: 2_000_000, ..settings() });
+    let client = rig.client();
+    let pondering = client.clone();
+    let pondering = rig.executor.spawn(async move { pondering.call("Ponder", &[0; 1_200_000]).await });
+    rig.settle();
+    let ask = || {
+        let client = client.clone();
+        rig.run(async move { client.call("Echo", &[0; 1_200_000]).await })
+    };
+    assert_eq!(ask().status(), ("2", "etcdserver: too many requests"));
+    drop(pondering);
+    rig.settle();
+    assert_eq!(ask().status(), ("0", ""));
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub struct TestServices {
     pub seen: Mutex<Option<Call>>,
 }
 
-const METHODS: [&str; 8] = ["Echo", "Fail", "Stuck", "Big", "Chat", "Flood", "Wait", "Long"];
+const METHODS: [&str; 9] = ["Echo", "Fail", "Stuck", "Big", "Chat", "Flood", "Wait", "Long", "Ponder"];
 pub const ECHO: MethodId = MethodId(0);
 pub const STUCK: MethodId = MethodId(2);
 pub const WAIT: MethodId = MethodId(6);
@@ -61,7 +61,7 @@ impl Services for TestServices {
             return Route::UnknownService;
         }
         match METHODS.iter().position(|name| *name == method) {
-            Some(id @ 4..=6) => Route::BidiStream(MethodId(id as u16)),
+            Some(id @ (4..=6 | 8)) => Route::BidiStream(MethodId(id as u16)),
             Some(id) => Route::Unary(MethodId(id as u16)),
             None => Route::UnknownMethod,
         }
@@ -115,6 +115,10 @@ impl Services for TestServices {
                 "Wait" => {
                     let _counted = Counted(self.dropped.clone());
                     replies.send_parts([Bytes::from("a "), Bytes::from("word")]).await?;
+                    std::future::pending().await
+                }
+                "Ponder" => {
+                    let _about = requests.first().await?;
                     std::future::pending().await
                 }
                 other => unreachable!("{other} is no stream"),

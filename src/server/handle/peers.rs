@@ -21,8 +21,8 @@ use crate::server::membership::Change;
 use crate::server::questions::{answer, number_of};
 use crate::server::seams::Unanswered;
 
-/// What every member takes, whatever its `--max-request-bytes`. Only the keys of a lease can be more.
-const LONGEST_ANSWER: usize = 16 << 20;
+/// What every member takes beside a request of the longest kind, whatever its `--max-request-bytes`. Only the keys of a lease can be more.
+pub const LONGEST_ANSWER: usize = 16 << 20;
 
 impl Handle {
     /// What another member says. Never waits; it may be dropped, as on any network.

@@ -122,6 +122,10 @@ impl Loop {
 
     /// Somebody wants the file rewritten, with all that is applied now in it.
     pub(super) fn want_defragmentation(&mut self, reply: Reply<()>) {
+        if self.applied.index == Index(0) {
+            // It has just joined. There is nothing to rewrite, and a checkpoint of nothing would name no members.
+            return send(Some(reply), Ok(()));
+        }
         self.checkpoint.defragments.push((self.applied.index, reply));
         self.checkpoint.wanted = true;
     }
@@ -223,6 +227,9 @@ impl Loop {
             Outcome::Hashed(own) => self.hashed(own),
             Outcome::Placed(applied) => {
                 self.checkpoint.running = false;
+                // Another state had no room. Of this one the next checkpoint will tell.
+                self.checkpoint.full = None;
+                self.shared.checkpoint_full.store(false, Ordering::Relaxed);
                 self.checkpoint.written_at = now;
                 self.checkpoint.wanted |= self.cannot_wait_for_room();
                 self.measure();

@@ -80,6 +80,8 @@ impl Forwarding {
 
     /// Gives up what has waited for so long; `why` knows the reason by when it came.
     pub fn time_out(&mut self, now: Duration, timeout: Duration, why: impl Fn(Duration) -> Error) {
+        // Their clients may have come again, and the memory for requests counts only those who wait.
+        self.waiting.retain(|(_, proposal)| !proposal.is_given_up());
         let is_late = |at: Duration| at + timeout <= now;
         let late = self.sent.extract_if(|_, (at, _)| is_late(*at)).map(|(_, late)| late);
         let mut late: Vec<(Duration, Proposal)> = late.collect();
@@ -256,5 +258,27 @@ impl Loop {
     /// Another member leads now than the one that was asked last, or nobody does.
     pub(super) fn ask_anew(&mut self) {
         self.forwarding.not_before = Duration::ZERO;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::etcdserverpb::PutRequest;
+    use crate::server::command::Command;
+
+    /// A client that gives up every second and tries again would leave as many requests in memory as there are seconds without a leader.
+    #[test]
+    fn nothing_is_kept_for_clients_that_have_given_up() {
+        let mut forwarding = Forwarding::default();
+        let (reply, client) = futures_channel::oneshot::channel();
+        let (command, at) = (Command::Put(PutRequest::default()), Duration::ZERO);
+        forwarding.wait(at, Proposal { id: 1, command, data: Bytes::new(), reply: Some(reply), taken: None });
+        let tick = |forwarding: &mut Forwarding| forwarding.time_out(at, Duration::from_secs(5), |_| Error::Timeout);
+        tick(&mut forwarding);
+        assert_eq!(forwarding.len(), 1);
+        drop(client);
+        tick(&mut forwarding);
+        assert_eq!(forwarding.len(), 0);
     }
 }

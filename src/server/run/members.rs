@@ -105,12 +105,14 @@ impl Loop {
         )))
     }
 
-    /// The process of another member has ended: the office cannot go there.
-    pub(super) fn lost_sight_of(&mut self, member: MemberId) {
+    /// The process of another member has ended: the office cannot go there, and stays here.
+    pub(super) fn lost_sight_of(&mut self, member: MemberId) -> Result<(), Fault> {
         self.members.contacts.entry(member).and_modify(|contact| contact.is_gone = true);
         if let Some((.., reply)) = self.members.transfer.take_if(|(to, ..)| *to == member) {
             send(Some(reply), Err(Error::TransferTimeout));
+            self.core.step(Event::Transfer(self.core.id()))?;
         }
+        if self.core.leader() == Some(member) { self.core.step(Event::NoLeader) } else { Ok(()) }
     }
 
     /// Whether another member has been heard for so long, and still is.

@@ -276,6 +276,24 @@ fn members_are_added_promoted_and_removed() {
     stop(first, &net);
 }
 
+/// A checkpoint of nothing would name no members, and the next start call it damaged.
+#[test]
+fn a_member_that_has_nothing_yet_can_be_defragmented() {
+    let (net, a) = (Arc::new(Net::default()), Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]));
+    let first = a.start(&net).unwrap();
+    put(&first.handle(), "k", "v").unwrap();
+    let (learner, _) = block_on(first.handle().member_add(vec![url("b")], true)).unwrap();
+    net.cut_off(learner.id);
+    let b = Board::new("b", &["a", "b"], "existing", &[]);
+    let second = b.start(&net).unwrap();
+    assert_eq!(block_on(second.handle().defragment()), Ok(()));
+    stop(second, &net);
+    net.heal();
+    let second = b.start(&net).unwrap();
+    assert_eq!(get(&second.handle(), "k").as_deref(), Some("v"));
+    [second, first].into_iter().for_each(|server| stop(server, &net));
+}
+
 #[test]
 fn one_member_goes_on_alone_when_the_others_are_lost() {
     let (net, mut boards) = (Arc::new(Net::default()), three(&[]));
@@ -290,6 +308,39 @@ fn one_member_goes_on_alone_when_the_others_are_lost() {
         assert_eq!(get(&alone.handle(), "k").as_deref(), Some("v"));
         put(&alone.handle(), "more", "v").unwrap();
         stop(alone, &net);
+    }
+}
+
+/// The removal stands in the log of the one that is left, and nobody can confirm it any more.
+#[test]
+fn one_member_goes_on_alone_whoever_was_about_to_be_removed() {
+    for removes_itself in [false, true] {
+        let net = Arc::new(Net::default());
+        let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
+        let servers = leader_first(start_all(&boards, &net));
+        let (leader, other) = (servers[0].handle(), servers[1].handle());
+        put(&leader, "k", "v").unwrap();
+        block_on(other.read_index()).unwrap();
+        let left = &servers[usize::from(removes_itself)];
+        if removes_itself {
+            net.lose_words_of(other.member_id());
+        } else {
+            net.cut_off(other.member_id());
+        }
+        let removed = block_on(leader.member_remove(other.member_id()));
+        assert!(removed.is_err(), "{removed:?}");
+        let left = board_of(&boards, left).name.clone();
+        drop((leader, other));
+        servers.into_iter().for_each(|server| stop(server, &net));
+        let mut board = boards.into_iter().find(|board| board.name == left).unwrap();
+        board.flags.push("--force-new-cluster".into());
+        for _ in 0..2 {
+            let alone = board.start(&net).unwrap();
+            assert_eq!(alone.handle().members().len(), 1);
+            assert_eq!(get(&alone.handle(), "k").as_deref(), Some("v"));
+            put(&alone.handle(), "more", "v").unwrap();
+            stop(alone, &net);
+        }
     }
 }
 

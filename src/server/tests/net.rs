@@ -33,6 +33,7 @@ pub struct Net {
     members: Mutex<BTreeMap<MemberId, (String, Handle)>>,
     cut_off: Mutex<BTreeSet<MemberId>>,
     mute: Mutex<BTreeSet<MemberId>>,
+    unheard: Mutex<BTreeSet<MemberId>>,
 }
 
 impl Net {
@@ -52,6 +53,11 @@ impl Net {
     /// Whatever this member asks others is lost, its proposals included. Raft goes on.
     pub fn mute(&self, member: MemberId) {
         self.mute.lock().unwrap().insert(member);
+    }
+
+    /// Whatever this member says to others is lost. It hears them.
+    pub fn lose_words_of(&self, member: MemberId) {
+        self.unheard.lock().unwrap().insert(member);
     }
 
     pub fn heal(&self) {
@@ -75,7 +81,8 @@ struct Links {
 
 impl Peers for Links {
     fn send(&mut self, messages: Vec<Message>) {
-        for message in messages {
+        let is_unheard = |message: &Message| self.net.unheard.lock().unwrap().contains(&message.from);
+        for message in messages.into_iter().filter(|message| !is_unheard(message)) {
             if let Some(peer) = self.net.reach(message.from, message.to) {
                 peer.receive(message);
             }
