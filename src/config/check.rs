@@ -26,6 +26,8 @@ const PEER_DEFAULT: &str = "http://localhost:2380";
 const CLIENT_DEFAULT: &str = "http://localhost:2379";
 const DEFAULT_NAME: &str = "default";
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// As in gRPC's Go library. With next to none, a connection's task would do nothing but make PINGs.
+const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_QUOTA: u64 = 2 << 30;
 const RELAXED_INTERVAL: Nanos = Nanos(10_000_000_000);
 const LARGE_QUOTA: u64 = 8 << 30;
@@ -156,9 +158,9 @@ pub fn config(low: LowArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         memory_limit: memory_limit(low.memory_limit.unwrap_or(0), context.memory)?,
         max_txn_ops: size("max-txn-ops", low.max_txn_ops.unwrap_or(128))?,
         max_request_bytes,
-        max_concurrent_streams: low.max_concurrent_streams.unwrap_or(u32::MAX),
+        max_concurrent_streams: low.max_concurrent_streams.filter(|n| *n > 0).unwrap_or(u32::MAX),
         keepalive_min_time: span(low.grpc_keepalive_min_time, Duration::from_secs(5)),
-        keepalive_interval: span(low.grpc_keepalive_interval, Duration::from_secs(2 * 3600)),
+        keepalive_interval: keepalive_interval(&low),
         keepalive_timeout: span(low.grpc_keepalive_timeout, Duration::from_secs(20)),
         auto_compaction,
         compaction_batch_limit: size("compaction-batch-limit", positive(low.compaction_batch_limit, 1000))?,
@@ -479,6 +481,11 @@ fn max_request_bytes(low: &LowArgs, notices: &mut Vec<Notice>) -> Result<usize, 
         notices.push(notice.with("recommended-request-bytes", &LARGE_REQUEST.to_string()));
     }
     Ok(bytes)
+}
+
+fn keepalive_interval(low: &LowArgs) -> Duration {
+    let interval = span(low.grpc_keepalive_interval, Duration::from_secs(2 * 3600));
+    if interval.is_zero() { interval } else { interval.max(MIN_KEEPALIVE_INTERVAL) }
 }
 
 fn progress_interval(low: &LowArgs, notices: &mut Vec<Notice>) -> Duration {

@@ -200,8 +200,8 @@ fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
 /// The booleans of YAML 1.1, which etcd's reader still knows.
 fn yaml_bool(word: &str) -> Option<String> {
     match word {
-        "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some("true".into()),
-        "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some("false".into()),
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some("true".into()),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some("false".into()),
         _ => None,
     }
 }

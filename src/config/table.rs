@@ -181,9 +181,9 @@ flags! {
         "backend-batch-limit" backend_batch_limit: i64 = "0", "most operations between two backend commits.", inert "the write-ahead log makes writes durable, and checkpoints are paced";
         "max-txn-ops" max_txn_ops: u64 = "128", "most operations in a transaction.";
         "max-request-bytes" max_request_bytes: u64 = "1572864", "largest request of a client, in bytes.";
-        "max-concurrent-streams" max_concurrent_streams: u32 = "4294967295", "most streams of a client's connection at a time.";
+        "max-concurrent-streams" max_concurrent_streams: u32 = "4294967295", "most streams of a client's connection at a time; 0 for any number.";
         "grpc-keepalive-min-time" grpc_keepalive_min_time: Nanos = "5s", "shortest time a client should leave between two pings.";
-        "grpc-keepalive-interval" grpc_keepalive_interval: Nanos = "2h", "idle time after which the server pings a client; 0 for never.";
+        "grpc-keepalive-interval" grpc_keepalive_interval: Nanos = "2h", "idle time after which the server pings a client, 1s at least; 0 for never.";
         "grpc-keepalive-timeout" grpc_keepalive_timeout: Nanos = "20s", "how long the server waits for the answer to a ping; 0 for ever.";
         "socket-reuse-port" socket_reuse_port: bool = "false", "set SO_REUSEPORT on listeners.";
         "socket-reuse-address" socket_reuse_address: bool = "false", "set SO_REUSEADDR on listeners.";

@@ -258,6 +258,8 @@ fn flags_reach_the_field_they_are_named_after() {
         (&["--max-request-bytes=7"], |c| c.max_request_bytes == 7),
         (&["--max-concurrent-streams=7"], |c| c.max_concurrent_streams == 7),
         (&["--grpc-keepalive-min-time=7s"], |c| c.keepalive_min_time == Duration::from_secs(7)),
+        (&["--max-concurrent-streams=0"], |c| c.max_concurrent_streams == u32::MAX),
+        (&["--grpc-keepalive-interval=1ns"], |c| c.keepalive_interval == Duration::from_secs(1)),
         (&["--grpc-keepalive-interval=0s"], |c| c.keepalive_interval == Duration::ZERO),
         (&["--grpc-keepalive-timeout=-1s"], |c| c.keepalive_timeout == Duration::ZERO),
         (&["--socket-reuse-port"], |c| c.socket_reuse_port && !c.socket_reuse_address),
@@ -608,6 +610,7 @@ fn a_file_in_error_names_its_line() {
         ("a: b: c\n", "FILE:1: not valid YAML"),
         ("name: a\n\tx: b\n", "not valid YAML"),
         ("auto-compaction-mode: x\n", "unknown auto-compaction-mode \"x\""),
+        ("name: a\n<<: [b]\n", "FILE:2: not valid YAML: only maps can be merged"),
         ("name: a\n---\nname: b\n", "FILE:3: not valid YAML: a second document begins"),
         ("name: a\ndata-dir: *where\n", "FILE:2: not valid YAML"),
         ("a: &a\n- *a\n", "FILE:2: not valid YAML: an alias to what it is in"),
@@ -668,7 +671,7 @@ fn a_file_has_scalars_anchors_and_merges_of_yaml() {
     for text in ["\"5\"", "!!str 5", "|-\n  5", "&x '5'"] {
         assert_eq!(yaml_config(&format!("name: {text}\n")).name, "5", "{text}");
     }
-    for text in ["0xyz", "1.2.3", "inf", "5s", "+", "."] {
+    for text in ["0xyz", "1.2.3", "inf", "5s", "+", ".", "_1"] {
         assert_eq!(yaml_config(&format!("name: {text}\n")).name, text);
     }
     for number in [".inf", "1e400", "0.5", "99999999999999999999999999999999999999999999"] {
@@ -686,6 +689,29 @@ fn aliases_of_aliases_do_not_fill_the_memory() {
     }
     let why = yaml(&text).unwrap_err();
     assert!(why.contains("too much is repeated by aliases"), "{why}");
+}
+
+#[test]
+fn aliases_of_a_long_text_do_not_fill_the_memory() {
+    let (long, aliases) = ("x".repeat(1000), vec!["*a"; 1000].join(","));
+    for anchored in [long.clone(), format!("{{{long}: 1}}")] {
+        let why = yaml(&format!("a: &a {anchored}\nb: [{aliases}]\n")).unwrap_err();
+        assert!(why.contains("too much is repeated by aliases"), "{why}");
+    }
+}
+
+/// Each is what etcd 3.7.3 makes of it.
+#[test]
+fn rare_forms_of_a_file_name_the_same_directory_as_in_etcd() {
+    for (text, dir) in [
+        ("a: &a {data-dir: x}\nb: &b {data-dir: z}\n<<: [*a, *b]\n", "x"),
+        ("data-dir: x\n---\n", "x"),
+        ("data-dir: x\npre-vote: y\n", "x"),
+        ("\u{feff}data-dir: x\r\n", "x"),
+        ("data-dir: x\ndata-dir:\n", "default.etcd"),
+    ] {
+        assert_eq!(yaml_config(text).data_dir.to_str(), Some(dir), "{text:?}");
+    }
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! YAML as a tree, for [`file`](super::file). In: a text. Out: a [`Node`] that knows its lines, or what is wrong and in which line.
 //!
 //! A plain scalar is what etcd's reader takes it for, but that the booleans of YAML 1.1 (`yes`, `off`) stay texts. Always: no text takes
-//! more memory than some hundred times its length, whatever its anchors say.
+//! more memory than some hundred times its length and a few megabytes, whatever its anchors say.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Parser, ScalarStyle, StrInput};
 
-/// Nodes that aliases and anchors may copy. Without a limit, a few lines of aliases to aliases fill any memory.
+/// Nodes and bytes of text that aliases and anchors may copy. Without a limit, a few lines of aliases to aliases fill any memory.
 const MOST_COPIED: usize = 100_000;
 
 /// Any YAML.
@@ -23,7 +23,7 @@ pub enum Node {
     Map(Vec<Entry>),
 }
 
-/// What a map holds, in the order of the text; keys may repeat.
+/// What a map holds, in the order of the text; of keys that repeat, the last.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     pub key: String,
@@ -43,8 +43,12 @@ pub fn parse(text: &str) -> Result<Node, Wrong> {
         match reader.next()? {
             (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {}
             (Event::StreamEnd, _) => return Ok(document.unwrap_or(Node::Null)),
-            (_, line) if document.is_some() => return Err((line, "a second document begins".into())),
-            (event, line) => document = Some(reader.node(event, line)?),
+            (event, line) => match reader.node(event, line)? {
+                node if document.is_none() => document = Some(node),
+                // Templates leave a `---` at the end.
+                Node::Null => {}
+                _ => return Err((line, "a second document begins".into())),
+            },
         }
     }
 }
@@ -118,21 +122,34 @@ impl<'a> Reader<'a> {
             };
             let (event, line) = self.next()?;
             match self.node(event, line)? {
-                Node::Map(entries) if key == "<<" => merged.extend(entries),
+                value if key == "<<" => merged.extend(to_merge(value).ok_or((line, "only maps can be merged".to_owned()))?),
                 value => own.push(Entry { key, line, value }),
             }
         }
-        merged.append(&mut own);
-        Ok(merged)
+        let mut later = BTreeSet::new();
+        let mut entries: Vec<Entry> =
+            merged.into_iter().chain(own).rev().filter(|entry| later.insert(entry.key.clone())).collect();
+        entries.reverse();
+        Ok(entries)
+    }
+}
+
+/// The entries of a map, or of a list of maps, the first of which has the last word.
+fn to_merge(node: Node) -> Option<Vec<Entry>> {
+    match node {
+        Node::Map(entries) => Some(entries),
+        Node::List(maps) => Some(maps.into_iter().rev().map(to_merge).collect::<Option<Vec<_>>>()?.concat()),
+        _ => None,
     }
 }
 
 impl Node {
-    /// How many nodes it is.
+    /// How many nodes and bytes of text it is.
     fn size(&self) -> usize {
         match self {
             Node::List(items) => items.iter().map(Node::size).sum::<usize>() + 1,
-            Node::Map(entries) => entries.iter().map(|entry| entry.value.size()).sum::<usize>() + 1,
+            Node::Map(entries) => entries.iter().map(|entry| entry.key.len() + entry.value.size()).sum::<usize>() + 1,
+            Node::Text(text) => text.len() + 1,
             _ => 1,
         }
     }
@@ -147,6 +164,7 @@ fn plain(text: &str) -> Node {
         ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" | "-.inf" | "-.Inf" | "-.INF" | ".nan" | ".NaN" | ".NAN" => {
             Node::Float
         }
+        _ if text.starts_with('_') => Node::Text(text.into()),
         _ => number(&text.replace('_', "")).unwrap_or_else(|| Node::Text(text.into())),
     }
 }

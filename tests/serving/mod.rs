@@ -1,5 +1,6 @@
 //! The binary as its operators meet it: where it listens, whom it lets in, what it reads, what it says, and how it ends.
 
+mod borders;
 mod config;
 mod damage;
 mod life;

@@ -1,0 +1,72 @@
+//! Every flag that takes a number or a duration, at the borders of its type. The fuzzer tries what the configuration's reader makes of them; this
+//! tries what a server makes of that.
+
+use std::os::unix::process::ExitStatusExt;
+use std::panic::catch_unwind;
+
+use bramble::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, StatusRequest, WatchCreateRequest};
+use rustix::process::Signal;
+
+use crate::support::Server;
+use crate::support::http::get;
+use crate::support::requests::{IntoOp, Watch, compact, everything, grant, put, then, watch};
+use crate::support::server::free_port;
+use crate::support::wait::until;
+
+const NUMBERS: [&str; 6] = ["-1", "0", "1", "4294967295", "9223372036854775807", "18446744073709551615"];
+const DURATIONS: [&str; 4] = ["-1s", "0s", "1ns", "2562047h"];
+
+/// Names and defaults of the flags that have an effect, as `--help` tells them.
+fn flags(help: &str) -> impl Iterator<Item = (&str, &str)> {
+    let entries = help.split("\n  --").skip(1).filter(|entry| !entry.contains("Accepted without effect"));
+    entries.filter_map(|entry| entry.lines().next()?.strip_suffix('\'')?.split_once(" '"))
+}
+
+#[test]
+fn at_its_borders_a_flag_is_refused_or_the_server_works() {
+    let mut cases = vec!["--auto-compaction-retention=1ns".to_owned(), "--auto-compaction-retention=2562047h".to_owned()];
+    for (name, default) in flags(&bramble::config::help()).filter(|(_, default)| default.starts_with(char::is_numeric)) {
+        let values: &[&str] = if default.ends_with(char::is_numeric) { &NUMBERS } else { &DURATIONS };
+        cases.extend(values.iter().map(|value| format!("--{name}={value}")));
+    }
+    assert!(cases.len() > 100, "only {cases:?} were found");
+    cases.retain(|flag| catch_unwind(|| is_refused_or_works(flag)).is_err());
+    assert!(cases.is_empty(), "{cases:#?}");
+}
+
+fn is_refused_or_works(flag: &str) {
+    println!("{flag}");
+    // What some flags need to have an effect.
+    let mut server = Server::builder()
+        .flag("--relaxed-prefixes=relaxed")
+        .flag("--feature-gates=CompactHashCheck=true")
+        .flag("--peer-auto-tls")
+        .flag(format!("--listen-peer-urls=https://127.0.0.1:{}", free_port()))
+        .flag(flag)
+        .prepare();
+    server.spawn();
+    let is_ready = |server: &Server| server.log().contains("ready to serve client requests");
+    until("the server to be ready or to refuse", || (server.has_ended() || is_ready(&server)).then_some(()));
+    if !is_ready(&server) {
+        let name = flag.trim_start_matches('-').split('=').next().unwrap();
+        // etcd's own word for that one.
+        let name = name.replace("auto-compaction-retention", "CompactionRetention");
+        return assert!(server.log().contains(&name) && !server.log().contains("panicked"), "a refusal names the flag");
+    }
+    let client = server.client();
+    // A low limit may refuse these, but not leave them without an answer.
+    let taken = ["strict", "relaxed"].iter().filter(|key| client.try_call(&put(key, "v")).is_ok()).count();
+    let _ = client.try_call(&then(vec![everything().op()]));
+    let _ = client.try_call(&grant(100, 1));
+    let _ = client.try_call(&CompactionRequest { physical: true, ..compact(2) });
+    client.call(&DefragmentRequest {});
+    client.call(&StatusRequest {});
+    Watch::open(&client).create(WatchCreateRequest { progress_notify: true, ..watch("strict") });
+    for page in ["/metrics", "/status"] {
+        assert_eq!(get(&server, page).status, 200, "{page}");
+    }
+    drop(client);
+    assert_eq!(server.terminate().signal(), Some(Signal::TERM.as_raw()));
+    server.restart();
+    assert_eq!(server.client().call(&everything()).kvs.len(), taken);
+}
