@@ -198,6 +198,15 @@ fn mistakes_about_the_connection_end_it() {
 }
 
 #[test]
+fn a_closed_stream_takes_late_trailers_and_no_request() {
+    let mut pair = Pair::begun();
+    pair.open(5);
+    let trailers = pair.block(&[("x", "y")]);
+    pair.send(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 3, &trailers).unwrap();
+    assert_eq!(pair.request(3, 0).unwrap_err().reason, Reason::PROTOCOL_ERROR);
+}
+
+#[test]
 fn a_client_begins_with_its_preface_and_its_settings() {
     let mut pair = Pair::new();
     assert_eq!(pair.server.receive(b"PRI * HTTP/2.0\r\n\r\nXX").unwrap_err().reason, Reason::PROTOCOL_ERROR);

@@ -227,7 +227,10 @@ impl<H> Connection<H> {
         // Read in any case, for what is to be learned from it.
         let mut is_pseudo = false;
         self.decode(block, |field| is_pseudo |= field.name.starts_with(b":"))?;
-        let Some(place) = self.places.get(number) else { return Ok(()) };
+        let Some(place) = self.places.get(number) else {
+            // Trailers may have been on their way. A request would wait for its answer for ever (RFC 9113 §5.1.1).
+            return if is_pseudo { broken(Reason::PROTOCOL_ERROR, "a request on a stream that is closed") } else { Ok(()) };
+        };
         let stream = &mut self.streams[place];
         if stream.has_ended {
             return self.refuse(place, Reason::STREAM_CLOSED);
