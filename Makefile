@@ -88,7 +88,8 @@ CORPUS ?= fuzz/corpus/$(TARGET)
 FOUND ?= fuzz/found/$(TARGET)
 fuzz: toolchain
 	mkdir -p $(CORPUS) $(FOUND)
-	TARGET=$(TARGET) $$(fuzz/build.sh) -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 \
+	fuzz/words.sh $(TARGET) >$(CORPUS).words
+	TARGET=$(TARGET) $$(fuzz/build.sh) -dict=$(CORPUS).words -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 \
 		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/fuzz/corpus/$(TARGET)
 
 # Clients and watches over kills, their answers judged: N rounds of some thirty starts of the server, the first determined by SEED.

@@ -173,11 +173,11 @@ fn rows(dir: &DataDir, input: &mut Input<'_>) {
 
 fn change_rows(path: &Path, input: &mut Input<'_>) {
     let backend = Backend::open(path, OPTIONS).expect("it is whole");
-    let present: Vec<(u8, Vec<u8>)> = read(&backend).expect("it is whole").into_keys().collect();
+    let present = read(&backend).expect("it is whole");
     let written = backend.write(|writer| {
         for _ in 0..=input.byte() % 8 {
             let table = input.pick(&TABLES);
-            let keys: Vec<&Vec<u8>> = present.iter().filter(|(of, _)| *of == table as u8).map(|(_, key)| key).collect();
+            let keys: Vec<&Vec<u8>> = present.keys().filter(|(of, _)| *of == table as u8).map(|(_, key)| key).collect();
             let key = match keys.get(usize::from(input.byte())) {
                 Some(key) => (*key).clone(),
                 None => input.piece().to_vec(),
@@ -185,7 +185,15 @@ fn change_rows(path: &Path, input: &mut Input<'_>) {
             match input.byte() % 4 {
                 0 => writer.delete(table, &key)?,
                 1 => writer.put(table, &key, &input.u64().to_be_bytes())?,
-                _ => writer.put(table, &key, input.piece())?,
+                2 => writer.put(table, &key, input.piece())?,
+                // Nearly one that a server has written: few random bytes get past the decoders.
+                _ => {
+                    let mut value = present.values().nth(usize::from(input.byte())).cloned().unwrap_or_default();
+                    let from = usize::from(input.byte()).min(value.len());
+                    let to = (from + usize::from(input.byte() % 4)).min(value.len());
+                    value.splice(from..to, input.piece().iter().copied());
+                    writer.put(table, &key, &value)?;
+                }
             }
         }
         Ok(())

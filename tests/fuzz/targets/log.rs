@@ -10,6 +10,7 @@ use bramble::pb::etcdserverpb::*;
 use bramble::raft::{Entry, EntryKind, HardState, Index, LogId};
 use bramble::wal::{Options, Wal};
 use bytes::Bytes;
+use futures_lite::future::block_on;
 use prost::Message;
 
 use super::data_dir::{self, DataDir, LEFT};
@@ -31,16 +32,17 @@ pub fn run(data: &[u8]) {
     });
 }
 
-/// Revision and hash after the start; none if there was none.
+/// Revision and hash after the start; none if there was none, or a fault has ended it.
 fn start(dir: &DataDir, disk: &SimDisk) -> Option<(i64, u32)> {
     let disk = disk.fork();
     let server = dir.start(&disk).ok()?;
     let handle = server.handle();
+    // A start that finds other members in the log does not wait for the rest of it.
+    block_on(handle.loop_answers());
     let state = handle.hash_kv(0).ok().map(|hash| (hash.current, hash.hash));
     data_dir::serve(&handle);
     server.stop();
-    let _ = server.wait();
-    state
+    server.wait().ok().and(state)
 }
 
 fn append(dir: &DataDir, disk: &SimDisk, input: &mut Input<'_>) {

@@ -1,9 +1,9 @@
 //! The write-ahead log: written by a script, damaged by a script, and opened. An accepted log is a prefix of what was written;
 //! a refusal names a file.
 //!
-//! Input: what is written, what is done to the files, and up to which index the checkpoint reaches.
+//! Input: what is written, in which format and with which starts between, what is done to the files, and up to which index the checkpoint reaches.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use bramble::host::sim::{SimClock, SimDisk, SimRandom};
@@ -29,45 +29,85 @@ pub fn run(data: &[u8]) {
         255 => Index(input.u64()),
         small => Index(u64::from(small)),
     };
-    match open(&written.disk, after) {
+    match open(&host(&written.disk, 2), after, options(&mut input)) {
         Err(why) => assert!(why.contains(DIR), "{why:?} names no file"),
         Ok((mut wal, recovered)) => {
             check(&recovered, after);
-            assert!(forged || written.began_with(&recovered, after), "{recovered:?} was never written");
+            assert!(forged || written.last_like(&recovered, after).is_some(), "{recovered:?} was never written");
             go_on(&written.disk, &mut wal, recovered, after);
         }
     }
+}
+
+/// Of either format: without a relaxed class, or with runs that are short or long.
+fn options(input: &mut Input<'_>) -> Options {
+    Options { max_unsynced: input.pick(&[0, 4, 1000]), ..OPTIONS }
 }
 
 /// A log and all the states it had.
 struct Written {
     disk: SimDisk,
     states: Vec<(HardState, Vec<Entry>)>,
+    /// The last of them that is known to be synced.
+    synced: usize,
+    /// Up to here nothing is needed any more.
+    released: Index,
 }
 
 impl Written {
     fn by(input: &mut Input<'_>) -> Written {
         let disk = SimDisk::new(7);
-        let mut wal = Wal::create(&host(&disk, 1), Path::new(DIR), IDENTITY, LogId::default(), OPTIONS).expect("an empty disk");
-        let mut written = Written { disk, states: vec![(wal.hard_state(), Vec::new())] };
-        for _ in 0..input.byte() % 32 {
-            let (state, entries) = written.states.last().expect("it began empty").clone();
-            match input.byte() % 8 {
+        let mut wal =
+            Wal::create(&host(&disk, 1), Path::new(DIR), IDENTITY, LogId::default(), options(input)).expect("an empty disk");
+        let mut written = Written { disk, states: vec![(wal.hard_state(), Vec::new())], synced: 0, released: Index(0) };
+        for step in 0..input.byte() % 32 {
+            match input.byte() % 12 {
                 0 => wal.seal().expect("the disk is sound"),
-                1 => wal.release(Index(u64::from(input.byte()).min(state.commit.0))),
+                1 => {
+                    let (synced, _) = written.states[written.synced];
+                    let up_to = Index(u64::from(input.byte())).min(synced.commit);
+                    written.released = written.released.max(up_to);
+                    wal.release(up_to);
+                }
                 2 => {
                     if let Some(chore) = wal.next_chore() {
                         wal.finish_chore(chore.run()).expect("the disk is sound");
                     }
                 }
-                _ => written.append(&mut wal, state, entries, input),
+                3 => drop(wal.sync().expect("the disk is sound")),
+                4 => wal = written.restart(wal, 100 + u64::from(step), input),
+                kind => written.append(&mut wal, kind >= 8, input),
+            }
+            if wal.is_synced() {
+                written.synced = written.states.len() - 1;
             }
         }
         written
     }
 
+    /// Ends the process in one of three ways, and starts another. Only a power cut takes anything, and only what was not synced.
+    fn restart(&mut self, mut wal: Wal, seed: u64, input: &mut Input<'_>) -> Wal {
+        let mut kept = self.states.len() - 1;
+        let acknowledged = wal.last().index;
+        match input.byte() % 3 {
+            0 => wal.end().expect("the disk is sound"),
+            1 => self.disk.kill(),
+            _ => {
+                self.disk.power_cut();
+                kept = self.synced;
+            }
+        }
+        let (wal, recovered) = open(&host(&self.disk, seed), self.released, options(input)).expect("nothing is damaged");
+        let found = self.last_like(&recovered, self.released).expect("it was written");
+        assert!(found >= kept, "state {found} is found where {kept} was promised");
+        assert!(acknowledged.0 - recovered.last.index.0 <= recovered.may_have_lost.into(), "a start knows what it may miss");
+        self.states.truncate(found + 1);
+        wal
+    }
+
     /// Appends behind the last entry, or replaces what is not committed.
-    fn append(&mut self, wal: &mut Wal, state: HardState, mut entries: Vec<Entry>, input: &mut Input<'_>) {
+    fn append(&mut self, wal: &mut Wal, is_relaxed: bool, input: &mut Input<'_>) {
+        let (state, mut entries) = self.states.last().expect("it began empty").clone();
         let replaced = u64::from(input.byte() % 4).min(entries.len() as u64 - state.commit.0);
         entries.truncate(entries.len() - replaced as usize);
         let term = Term(state.term.0 + u64::from(input.byte() % 2));
@@ -85,13 +125,14 @@ impl Written {
         let commit = Index(state.commit.0.max(u64::from(input.byte())).min(entries.len() as u64));
         let state = HardState { term, vote: input.bool().then_some(MemberId(0xa1)), commit };
         let new = if entries.len() == first { &[] } else { &entries[first.min(entries.len())..] };
-        wal.append(Some(state), new).expect("the disk is sound");
+        let append = if is_relaxed { Wal::append_relaxed } else { Wal::append };
+        append(wal, Some(state), new).expect("the disk is sound");
         self.states.push((state, entries));
     }
 
-    /// Whether the log had this state at some time.
-    fn began_with(&self, recovered: &Recovered, after: Index) -> bool {
-        self.states.iter().any(|(state, entries)| {
+    /// When the log last had this state, if ever.
+    fn last_like(&self, recovered: &Recovered, after: Index) -> Option<usize> {
+        self.states.iter().rposition(|(state, entries)| {
             let above: Vec<&Entry> = entries.iter().filter(|entry| entry.id.index > after).collect();
             let last = entries.last().map_or_else(LogId::default, |entry| entry.id);
             // Without a needed entry the log is read from a later segment's header, which says the same.
@@ -160,10 +201,12 @@ fn fit_checksums(bytes: &mut [u8]) {
     }
     let crc = crc32c::crc32c(&bytes[..SECTOR - 4]);
     bytes[SECTOR - 4..SECTOR].copy_from_slice(&crc.to_le_bytes());
-    let (mut chain, mut at) = (crc, SECTOR);
-    while at + SECTOR <= bytes.len() && matches!(&bytes[at..at + 4], b"FRAM" | b"SEAL") {
+    let (mut chain, mut end) = (crc, SECTOR);
+    let unit = if bytes[8] == 2 { 8 } else { SECTOR };
+    let begins = |bytes: &[u8], at: usize| at + 24 <= bytes.len() && matches!(&bytes[at..at + 4], b"FRAM" | b"SEAL");
+    while let Some(at) = [end, end.next_multiple_of(SECTOR)].into_iter().find(|at| begins(bytes, *at)) {
         let payload = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().expect("four bytes")) as usize;
-        let total = (24 + payload).next_multiple_of(SECTOR);
+        let total = (24 + payload).next_multiple_of(unit);
         if total > bytes.len() - at {
             return;
         }
@@ -171,7 +214,7 @@ fn fit_checksums(bytes: &mut [u8]) {
         let frame = &bytes[at..at + total];
         chain = crc32c::crc32c_append(crc32c::crc32c(&frame[..20]), &frame[24..]);
         bytes[at + 20..at + 24].copy_from_slice(&chain.to_le_bytes());
-        at += total;
+        end = at + total;
     }
 }
 
@@ -179,8 +222,8 @@ fn host(disk: &SimDisk, seed: u64) -> Host {
     Host { disk: Arc::new(disk.clone()), clock: Arc::new(SimClock::default()), random: Arc::new(SimRandom::new(seed)) }
 }
 
-fn open(disk: &SimDisk, after: Index) -> Result<(Wal, Recovered), String> {
-    Wal::open(&host(disk, 2), &PathBuf::from(DIR), Some(IDENTITY), after, OPTIONS).map_err(|fault| fault.to_string())
+fn open(host: &Host, after: Index, options: Options) -> Result<(Wal, Recovered), String> {
+    Wal::open(host, Path::new(DIR), Some(IDENTITY), after, options).map_err(|fault| fault.to_string())
 }
 
 /// What [`Recovered`] promises, whatever the disk held.
@@ -209,7 +252,7 @@ fn go_on(disk: &SimDisk, wal: &mut Wal, recovered: Recovered, after: Index) {
     if next.id.index > after {
         entries.push(next.clone());
     }
-    let (_, again) = open(disk, after).unwrap_or_else(|why| panic!("it was accepted before: {why}"));
+    let (_, again) = open(&host(disk, 3), after, OPTIONS).unwrap_or_else(|why| panic!("it was accepted before: {why}"));
     // What lies behind may still look like a write that was cut short: it is said once more, and is no part of the log.
     assert_eq!((again.last, again.hard_state), (next.id, hard_state));
     assert_eq!(again.entries, entries);
