@@ -57,6 +57,9 @@ pub enum Error {
     Unhealthy,
     /// The one that was to lead does not.
     TransferTimeout,
+    // Unknown
+    /// The copy could not be made, and the old file stays in use.
+    NotDefragmented,
     // DataLoss
     Corrupt,
     // Unimplemented

@@ -283,8 +283,9 @@ impl Backend {
     pub fn size(&self) -> Result<Size, Fault> {
         let generation = self.generation()?;
         let env = generation.borrow_owner();
-        let file = env.real_disk_size().map_err(|e| self.fault("stat", &e))?;
         let stat = env.unnamed_database_stat();
+        // The binding takes a file descriptor to ask, and there may be none. The file ends with its last page, unless a batch has failed.
+        let file = env.real_disk_size().unwrap_or_else(|_| (env.info().last_page_number as u64 + 1) * u64::from(stat.page_size));
         let pages = 2 + stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
         let in_use = (pages as u64).saturating_mul(u64::from(stat.page_size));
         Ok(Size { file, in_use: in_use.min(file) })
@@ -302,58 +303,58 @@ impl Backend {
     /// `others_write`, at least half of the disk's time is left to them.
     ///
     /// # Errors
-    /// `Full` if there is no room for the copy: the old file stays in use.
-    pub fn defragment(&self, others_write: &dyn Fn() -> bool) -> Result<(), WriteError> {
+    /// The inner one if the copy cannot be made: the old file stays in use. A fault if that is damaged, or the two cannot be swapped.
+    pub fn defragment(&self, others_write: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
         let _no_batches = self.writer.lock().expect("a writer panicked");
         if self.birthplace.lock().expect("a writer panicked").is_some() {
             // It has just been written, and its name still belongs to another file.
-            return Ok(());
+            return Ok(Ok(()));
         }
         let _inflight = metrics::DEFRAGS_INFLIGHT.hold();
         let begun = Instant::now();
         let copy = beside_path(&self.path, "compact");
-        if let Err(error) = self.copy_to(&copy, others_write) {
+        if let failed @ (Ok(Err(_)) | Err(_)) = self.copy_to(&copy, others_write) {
             // A copy that found no room must not keep what it took. Best effort: the next start removes it too.
             let _ = fs::remove_file(&copy);
-            return Err(error);
+            return failed;
         }
         let old = fs::OpenOptions::new().write(true).open(&self.path);
-        self.swap_in(&copy).map_err(WriteError::Fault)?;
+        self.swap_in(&copy)?;
         // Were it not open here, all its blocks would be given back at once, within the rename, and everybody would wait for that.
         if let Err(error) = old.and_then(|old| pace::give_back(&old, others_write)) {
             log::debug!("the old file goes as a whole: {error}");
         }
         metrics::DEFRAG.observe(begun.elapsed());
-        Ok(())
+        Ok(Ok(()))
     }
 
     /// Makes a durable copy without free pages, if there is room for it: a disk that is full to the last byte stops more than this process.
-    fn copy_to(&self, copy: &Path, others_write: &dyn Fn() -> bool) -> Result<(), WriteError> {
-        let needed = self.size().map_err(WriteError::Fault)?.in_use + LEFT_BY_COPY;
+    fn copy_to(&self, copy: &Path, others_write: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
+        let needed = self.size()?.in_use + LEFT_BY_COPY;
         if free_bytes(&self.path).is_ok_and(|free| free < needed) {
-            return Err(WriteError::Full(format!(
-                "no room beside {}: a copy without free pages takes {needed} bytes",
-                self.path.display()
-            )));
+            let why = format!("no room: a copy without free pages takes {needed} bytes");
+            return Ok(Err(io::Error::new(io::ErrorKind::StorageFull, why)));
         }
-        remove_if_there(copy).map_err(|e| self.write_error("clear the way beside", e.into()))?;
-        let file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(copy);
-        let mut file = file.map_err(|e| self.write_error("make a file beside", e.into()))?;
-        let generation = self.generation().map_err(WriteError::Fault)?;
+        let generation = self.generation()?;
         let env = generation.borrow_owner();
-        let (copied, written) = thread::scope(|scope| {
+        let copied = thread::scope(|scope| {
+            remove_if_there(copy)?;
+            let mut file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(copy)?;
             // LMDB writes as fast as it can, which a pipe holds back.
             let (pages, sink) = io::pipe()?;
             let into = move || env.copy_to_file(&mut fs::File::from(OwnedFd::from(sink)), CompactionOption::Enabled);
             let copying = thread::Builder::new().name("copy".into()).spawn_scoped(scope, into)?;
-            let written = pace::write(pages, &mut file, others_write);
-            io::Result::Ok((copying.join().expect("a panic would have ended the process"), written))
-        })
-        .map_err(|e| self.write_error("prepare to copy", e.into()))?;
-        // Where nothing more could be written, LMDB only says that nobody reads what it copies.
-        written.map_err(|e| self.write_error("copy", e.into()))?;
-        copied.map_err(|e| self.write_error("copy", e))?;
-        file.sync_all().map_err(|e| self.write_error("sync the copy of", e.into()))
+            // Where nothing more can be written, LMDB only says that nobody reads what it copies.
+            pace::write(pages, &mut file, others_write)?;
+            copying.join().expect("a panic would have ended the process")?;
+            Ok(file.sync_all()?)
+        });
+        match copied {
+            Ok(()) => Ok(Ok(())),
+            // The old file is read through its map, so these are not about it.
+            Err(heed::Error::Io(error)) => Ok(Err(error)),
+            Err(error) => Err(self.fault("copy", &error)),
+        }
     }
 
     /// Readers wait from here to the end. If it fails, one of the two files stands whole under the name, with the same rows.
@@ -544,7 +545,7 @@ fn open_env(path: &Path, options: Options) -> Result<Env<WithoutTls>, Fault> {
             Err(heed::Error::Io(e))
                 if e.raw_os_error() == Some(rustix::io::Errno::NOMEM.raw_os_error()) && map_bytes > 64 << 20 =>
             {
-                map_bytes /= 2;
+                map_bytes = (map_bytes / 2).next_multiple_of(MAP_UNIT as usize);
             }
             Err(error) => return Err(fault(path, "open", &error)),
         }
@@ -591,6 +592,9 @@ fn map_bytes(asked: u64) -> u64 {
 fn fault(path: &Path, doing: &str, error: &heed::Error) -> Fault {
     let remedy = match error {
         heed::Error::Io(e) if is_no_space(e) => "Make room on its disk",
+        heed::Error::Io(e) if is_denied(e) => {
+            "This is no damage: look at the limits and rights of the process, and start it again"
+        }
         _ => REMEDY,
     };
     Fault::new(format!("cannot {doing} the checkpoint {}: {error}. {remedy}", path.display()))
@@ -601,7 +605,14 @@ fn is_broken<T>(begun: &Result<T, heed::Error>) -> bool {
     matches!(begun, Err(heed::Error::Mdb(MdbError::Panic)))
 }
 
-fn is_no_space(error: &io::Error) -> bool {
+/// Whether the process was not given what it needs, whatever the file holds.
+fn is_denied(error: &io::Error) -> bool {
+    use libc::{EACCES, EAGAIN, EFBIG, EMFILE, ENFILE, ENOMEM, EPERM};
+    matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOMEM | EAGAIN | EFBIG | EACCES | EPERM))
+}
+
+/// Whether the disk, or the user's share of it, is full.
+pub fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -947,12 +958,12 @@ mod tests {
         let path = dir.path().join("db");
         let large = Backend::open(&path, OPTIONS).unwrap();
         large.write(|w| (0..5000u32).try_for_each(|n| w.put(Table::Row, &n.to_be_bytes(), &[7; 1000]))).unwrap();
-        large.defragment(&|| false).unwrap();
+        large.defragment(&|| false).unwrap().unwrap();
         drop(large);
         let small = Backend::open(&path, Options { map_bytes: 1 << 20, ..OPTIONS }).unwrap();
         for _ in 0..2 {
             small.write(|w| (0..5000u32).step_by(50).try_for_each(|n| w.delete(Table::Row, &n.to_be_bytes()))).unwrap();
-            small.defragment(&|| false).unwrap();
+            small.defragment(&|| false).unwrap().unwrap();
         }
     }
 
@@ -964,7 +975,7 @@ mod tests {
         }
         backend.write(|w| (0..7u32).try_for_each(|n| w.delete(Table::Row, &n.to_be_bytes()))).unwrap();
         let before = backend.size().unwrap();
-        backend.defragment(&|| true).unwrap();
+        backend.defragment(&|| true).unwrap().unwrap();
         let after = backend.size().unwrap();
         assert!(after.file < before.file / 2, "{before:?} {after:?}");
         assert_eq!(value(&backend, Table::Row, &7u32.to_be_bytes()), Some(vec![7; 1 << 20]));
@@ -976,12 +987,29 @@ mod tests {
     fn a_defragmentation_keeps_the_file_private_and_leaves_nothing_beside_it() {
         let (dir, backend) = open();
         backend.write(|w| w.put(Table::Row, b"k", b"v")).unwrap();
-        backend.defragment(&|| true).unwrap();
+        backend.defragment(&|| true).unwrap().unwrap();
         let mode = fs::metadata(dir.path().join("db")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         let mut names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         names.sort();
         assert_eq!(names, ["db"]);
+    }
+
+    #[test]
+    fn defragmentation_leaves_the_old_file_to_whoever_has_a_name_for_it() {
+        let (dir, backend) = open();
+        backend.write(|w| w.put(Table::Row, b"k", b"v")).unwrap();
+        let kept = dir.path().join("kept");
+        fs::hard_link(dir.path().join("db"), &kept).unwrap();
+        backend.defragment(&|| false).unwrap().unwrap();
+        assert_eq!(value(&Backend::open(&kept, OPTIONS).unwrap(), Table::Row, b"k").as_deref(), Some(&b"v"[..]));
+    }
+
+    #[test]
+    fn nobody_is_told_to_give_up_data_for_a_limit_of_the_process() {
+        let told = |errno| fault(Path::new("db"), "open", &io::Error::from_raw_os_error(errno).into()).to_string();
+        assert!(!told(libc::EMFILE).contains(REMEDY));
+        assert!(told(libc::EIO).contains(REMEDY));
     }
 
     #[test]
@@ -991,7 +1019,7 @@ mod tests {
         assert!(backend.swap_in(&dir.path().join("not there")).is_err());
         assert!(backend.reader().is_err());
         assert!(matches!(backend.write(|_| Ok(())), Err(WriteError::Fault(_))));
-        assert!(matches!(backend.defragment(&|| false), Err(WriteError::Fault(_))));
+        assert!(backend.defragment(&|| false).is_err());
         assert!(backend.size().is_err());
         drop(backend);
         let backend = Backend::open(&dir.path().join("db"), OPTIONS).unwrap();
@@ -1115,7 +1143,7 @@ mod tests {
             let reader = backend.reader().unwrap();
             assert_eq!(value(backend, Table::Meta, b"a").as_deref(), Some(&b"1"[..]));
             drop(reader);
-            backend.defragment(&|| true).unwrap();
+            backend.defragment(&|| true).unwrap().unwrap();
             assert_eq!(value(backend, Table::Meta, b"a").as_deref(), Some(&b"1"[..]));
         }
         let mut names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();

@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::thread;
 use std::time::Instant;
 
@@ -40,12 +41,17 @@ pub(super) fn write(mut from: impl Read, to: &mut File, others_write: &dyn Fn() 
 /// erasing of what was there.
 const FREED: u64 = 16 << 20;
 
-/// Gives back a file's blocks from its end to its beginning, and rests in between like [`write()`]. For a file without a name.
+/// Gives back a file's blocks from its end to its beginning, and rests in between like [`write()`]. A file that still has a name
+/// is somebody else's, and stays as it is.
 ///
 /// # Errors
 /// Those of cutting it short.
 pub(super) fn give_back(file: &File, others_write: &dyn Fn() -> bool) -> io::Result<()> {
-    let mut len = file.metadata()?.len();
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 {
+        return Ok(());
+    }
+    let mut len = metadata.len();
     while len > 0 {
         len = len.saturating_sub(FREED);
         let begun = Instant::now();

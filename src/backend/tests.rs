@@ -181,9 +181,7 @@ fn use_file(path: &Path, states: &[Rows]) -> Result<(), Fault> {
         loaded.remove(&doomed);
         loaded.insert(key.to_vec(), vec![7; 9000]);
     }
-    if let Err(WriteError::Fault(fault)) = backend.defragment(&|| false) {
-        return Err(fault);
-    }
+    backend.defragment(&|| false)?.expect("the disk takes the copy");
     drop(backend);
     let mut again = Rows::new();
     Backend::open(path, OPTIONS)?.load(Table::Row, |key, value| {
@@ -272,7 +270,7 @@ fn faulting_child() {
     let path = dir.path().join("db");
     let backend = Backend::open(&path, OPTIONS).unwrap();
     backend.write(|writer| writer.put(Table::Row, b"key", b"value")).unwrap();
-    backend.defragment(&|| false).unwrap();
+    backend.defragment(&|| false).unwrap().unwrap();
     if fault == "map" {
         fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(2 * 4096).unwrap();
         println!("{:?}", backend.reader().unwrap().get(Table::Row, b"key"));

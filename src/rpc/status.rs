@@ -168,6 +168,8 @@ fn code_and_text(error: &Error) -> (Code, &'static str) {
         Error::Unhealthy => (Unavailable, "etcdserver: unhealthy cluster"),
         // etcd knows no code for it.
         Error::TransferTimeout => (Unknown, "etcdserver: request timed out, leader transfer took too long"),
+        // etcd has no text for it, and passes on the system's.
+        Error::NotDefragmented => (Unknown, "the copy for the defragmentation could not be made; the server's log says why"),
 
         Error::Corrupt => (DataLoss, "etcdserver: corrupt cluster"),
 

@@ -17,7 +17,7 @@ use super::inbox::{Ask, Reply};
 use super::membership::{Member, Membership};
 use super::seams::Checkpoints;
 use super::shared::Shared;
-use crate::backend::{Backend, Reader, Table, WriteError, Writer};
+use crate::backend::{Backend, Reader, Table, WriteError, Writer, is_no_space};
 use crate::error::{Error, Fault};
 use crate::host;
 use crate::lease::{LeaseId, LeaseRecord};
@@ -184,12 +184,15 @@ pub(super) fn work(shared: &Shared, job: Job) {
         },
         Job::Defragment(replies) => {
             let result = match shared.store.backend().defragment(&|| shared.others_write()) {
-                Ok(()) => Ok(()),
-                Err(WriteError::Full(why)) => {
-                    log::error!("the checkpoint could not be defragmented: {why}");
-                    Err(Error::NoSpace)
+                Ok(Ok(())) => Ok(()),
+                Ok(Err(why)) => {
+                    log::error!(
+                        "the checkpoint could not be defragmented, and {} stays in use: {why}",
+                        shared.files.db.display()
+                    );
+                    Err(if is_no_space(&why) { Error::NoSpace } else { Error::NotDefragmented })
                 }
-                Err(WriteError::Fault(fault)) => {
+                Err(fault) => {
                     shared.inbox.ask(Ask::Fail(fault));
                     Err(Error::Stopped)
                 }

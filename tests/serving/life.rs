@@ -4,8 +4,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use bramble::pb::etcdserverpb::{RangeRequest, RangeStreamResponse};
-use rustix::process::{Pid, Signal};
+use bramble::pb::etcdserverpb::{DefragmentRequest, RangeRequest, RangeStreamResponse};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
 use crate::support::grpc::Stream;
 use crate::support::requests::{RANGE_STREAM, Watch, everything, prefix, put, watch_prefix};
@@ -117,4 +117,20 @@ fn flags_of_another_cluster_do_not_touch_what_is_there() {
     let after = server.client().call(&everything());
     let header = after.header.unwrap();
     assert_eq!((header.cluster_id, header.member_id, after.count), (before.cluster_id, before.member_id, 1));
+}
+
+#[test]
+fn a_defragmentation_that_cannot_make_its_copy_ends_nothing() {
+    let server = Server::start();
+    let client = server.client();
+    client.call(&put("k", "v"));
+    client.call(&DefragmentRequest {});
+    let pid = Pid::from_raw(server.pid() as i32);
+    let no_files = Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) };
+    let before = prlimit(pid, Resource::Nofile, no_files).unwrap();
+    assert_eq!(client.fail(&DefragmentRequest {}).code, Code::Unknown);
+    assert!(server.log().contains("stays in use"));
+    prlimit(pid, Resource::Nofile, before).unwrap();
+    client.call(&DefragmentRequest {});
+    assert_eq!(client.call(&everything()).count, 1);
 }
