@@ -218,9 +218,9 @@ async fn send_reply(shared: &Shared, method: MethodId, reply: Reply, mut sender:
             shared.services.sent(method, u64::from(length));
             sender.send(Segment::first(length, message).ticketed(&shared.replies)).await?;
         }
-        Reply::Pieces { total, pieces } => {
+        Reply::Pieces { total, reserve, pieces } => {
             shared.services.sent(method, u64::from(total));
-            if let Err(why) = send_pieces(shared, total, pieces, &mut sender).await? {
+            if let Err(why) = send_pieces(shared, total, reserve as usize, pieces, &mut sender).await? {
                 log::error!("a reply of {total} bytes is broken off: {why}");
                 sender.reset();
                 return Err(Gone);
@@ -238,6 +238,7 @@ pub(super) const FORGOTTEN: Duration = Duration::from_secs(300);
 async fn send_pieces(
     shared: &Shared,
     total: u32,
+    reserve: usize,
     mut pieces: Pin<Box<dyn Stream<Item = Bytes> + Send>>,
     sender: &mut Sender,
 ) -> Result<Result<(), &'static str>, Gone> {
@@ -248,7 +249,7 @@ async fn send_pieces(
         // The first is there already.
         let reserved = match prefix {
             Some(_) => None,
-            None => match within(&*shared.timers, FORGOTTEN, unless_gone(sender, shared.replies.reserve(PIECE))).await {
+            None => match within(&*shared.timers, FORGOTTEN, unless_gone(sender, shared.replies.reserve(reserve))).await {
                 Some(reserved) => Some(reserved?),
                 None => return STANDS,
             },
@@ -264,8 +265,9 @@ async fn send_pieces(
             Some(total) => Segment::first(total, piece),
             None => Segment::plain(piece),
         };
+        let segment = segment.ticketed(&shared.replies);
         drop(reserved);
-        match within(&*shared.timers, FORGOTTEN, sender.send(segment.ticketed(&shared.replies))).await {
+        match within(&*shared.timers, FORGOTTEN, sender.send(segment)).await {
             Some(sent) => sent?,
             None => return STANDS,
         }

@@ -81,6 +81,8 @@ pub enum Reply {
     Pieces {
         /// The message's length: what the pieces sum up to. A stream that yields another sum resets the call.
         total: u32,
+        /// Bytes that a piece counts for while it is made: no less than half of what it may come to.
+        reserve: u32,
         /// In order, the first of them made already. The others are asked for when there is room for them.
         pieces: Pin<Box<dyn Stream<Item = Bytes> + Send>>,
     },
@@ -94,7 +96,7 @@ impl Reply {
             let piece = message.split_to(message.len().min(PIECE));
             (!piece.is_empty()).then_some((piece, (message, ticket)))
         });
-        Reply::Pieces { total, pieces: Box::pin(pieces) }
+        Reply::Pieces { total, reserve: PIECE as u32, pieces: Box::pin(pieces) }
     }
 }
 

@@ -28,6 +28,8 @@ const SMALL: usize = 16 << 10;
 const INLINE_ROWS: usize = 64;
 /// Rows in the first chunk of a stream at the most, as in etcd: the client sees the first rows soon.
 const FIRST_CHUNK: usize = 10;
+/// No chunk counts for more while it is made: requests may be allowed gigabytes, and one stream would take the room of all.
+const LONGEST_CHUNK: usize = 10 << 20;
 
 /// Transactions at a time whose answers may be large: each is in memory as a whole, several times while it is made. Ranges count too while the
 /// values are in memory by which they are sorted. Those that write have as many places of their own: they may wait for a disk.
@@ -44,7 +46,7 @@ pub async fn range(api: &Api, call: &Call, request: RangeRequest) -> Result<Repl
         return Ok(Reply::Whole(first.freeze()));
     }
     let tail = encode::tail(more, count);
-    let total = first.len() + rest + tail.len();
+    let total = first.len() + rest.bytes + tail.len();
     // What gRPC's Go library can send at the most, which is etcd's only limit here.
     if total > i32::MAX as usize {
         let why = format!("trying to send message larger than max ({total} vs. {})", i32::MAX);
@@ -52,7 +54,8 @@ pub async fn range(api: &Api, call: &Call, request: RangeRequest) -> Result<Repl
     }
     let total = u32::try_from(total).expect("it is not above i32::MAX");
     let pieces = pieces(api.server.clone(), first.freeze(), rows, tail).inspect(move |_| _ = &listed);
-    Ok(Reply::Pieces { total, pieces: Box::pin(pieces) })
+    let reserve = u32::try_from(rest.longest.max(PIECE)).expect("a row is part of the total");
+    Ok(Reply::Pieces { total, reserve, pieces: Box::pin(pieces) })
 }
 
 /// The answer to a range, as soon as there is room for the list of its rows.
@@ -101,19 +104,27 @@ async fn place(call: &Call, places: &Arc<Semaphore>) -> Place {
     }
 }
 
-/// The beginning of the answer, up to [`PIECE`], and the length of what the rows left will add.
-fn begin(rows: &mut Rows, header: &ResponseHeader) -> Result<(BytesMut, usize), Fault> {
+/// What rows will add to an answer.
+#[derive(Default)]
+struct Rest {
+    bytes: usize,
+    /// Bytes of the longest. It is not cut, however short pieces are meant to be.
+    longest: usize,
+}
+
+/// The beginning of the answer, up to [`PIECE`], and what the rows left will add.
+fn begin(rows: &mut Rows, header: &ResponseHeader) -> Result<(BytesMut, Rest), Fault> {
     let mut first = BytesMut::with_capacity(512);
     encode::header(&mut first, header);
     let framed = |rows: &mut Rows| {
-        let mut sum = 0;
-        rows.lengths(|row| sum += encode::framed_len(row))?;
-        Ok(sum)
+        let mut rest = Rest::default();
+        rows.lengths(|row| rest = Rest { bytes: rest.bytes + encode::framed_len(row), longest: rest.longest.max(row) })?;
+        Ok(rest)
     };
     if rows.len() > INLINE_ROWS {
-        let length = framed(rows)?;
-        if length > SMALL {
-            return Ok((first, length));
+        let rest = framed(rows)?;
+        if rest.bytes > SMALL {
+            return Ok((first, rest));
         }
     }
     encode::rows(&mut first, rows, usize::MAX, PIECE)?;
@@ -175,14 +186,14 @@ pub async fn range_stream(api: &Api, call: &Call, request: RangeRequest, replies
     rows.park();
     let header = api.server.header(revision);
     // A chunk never grows much beyond the longest request, however long the rows are that come after short ones.
-    let target = api.limits.max_request_bytes;
+    let target = api.limits.max_request_bytes.min(LONGEST_CHUNK);
     let mut limit = FIRST_CHUNK;
     loop {
-        let most = replies.at_once(target);
-        let Some(reserved) = within(&*api.timers, FORGOTTEN, replies.reserve(most)).await else {
+        // However short the chunk is to be, its first row may be as long as a request.
+        let Some(reserved) = within(&*api.timers, FORGOTTEN, replies.reserve(target)).await else {
             return Err(Error::DeadlineExceeded.into());
         };
-        let reserved = reserved?;
+        let (_reserved, most) = reserved?;
         let (left, chunk) = read(&api.server, rows, move |rows| {
             let mut chunk = BytesMut::new();
             encode::rows(&mut chunk, rows, limit, most)?;
@@ -190,7 +201,6 @@ pub async fn range_stream(api: &Api, call: &Call, request: RangeRequest, replies
         })
         .await?;
         rows = left;
-        drop(reserved);
         if rows.is_empty() {
             let tail = encode::tail(more, count);
             return Ok(replies.push(encode::chunk(chunk, Some((&header, tail))))?);

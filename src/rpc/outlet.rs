@@ -61,15 +61,12 @@ impl Replies {
         self.room.poll(cx).map(Ok)
     }
 
-    /// How many bytes to make at once of a message that may be long: `wish`, or less while memory is scarce.
-    pub fn at_once(&self, wish: usize) -> usize {
-        self.outlet.held.at_once(wish)
-    }
-
-    /// Waits as [`Replies::ready`], and holds the place of a message of about so many bytes while it is made.
-    pub async fn reserve(&mut self, bytes: usize) -> Result<Ticket, Gone> {
+    /// Waits as [`Replies::ready`], and holds the place of a message of about so many bytes while it is made. Also tells how many of them
+    /// to aim at: all, or few while memory is scarce.
+    pub async fn reserve(&mut self, bytes: usize) -> Result<(Ticket, usize), Gone> {
         self.ready().await?;
-        Ok(self.outlet.held.ticket(bytes))
+        let aim = self.outlet.held.at_once(bytes);
+        Ok((self.outlet.held.ticket(bytes), aim))
     }
 
     /// Resolves when nobody listens any more. Seldom needed: the handler is dropped then.

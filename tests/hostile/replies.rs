@@ -1,7 +1,7 @@
 //! Answers of a hundred megabytes, for clients that do not take them.
 
 use super::wire::{self, DATA, END_HEADERS, END_STREAM, HEADERS, Sent, Wire, frame};
-use super::{Field, MIB, REPLIES, Size, attacks, withstands};
+use super::{CALLS, Field, MIB, REPLIES, Size, attacks, withstands};
 use crate::support::grpc::{self, Client, Stream};
 use crate::support::requests::{IntoOp, RANGE_STREAM, Unary, Watch, key, prefix, put, watch};
 use crate::support::{Security, Server};
@@ -17,9 +17,9 @@ attacks! {
     transactions_that_read_everything
 }
 
-/// And what each connection may hold nevertheless: what it is promised; and since rows are not cut, one in each of the four pieces
-/// that streams make of it, read and encoded, and one for unary calls.
-const EACH: u64 = 2 * 64 * 1024 + 9 * ROW as u64;
+/// And what each connection may hold nevertheless: what it is promised; and since rows are not cut, one for streams and one for
+/// unary calls.
+const EACH: u64 = 2 * 64 * 1024 + 2 * ROW as u64;
 const ROW: usize = 1 << 18;
 const LARGE: &str = "large/";
 
@@ -81,7 +81,7 @@ fn large_answers_to_closed_windows(server: &Server, size: Size) {
     fill(server, size);
     for path in [RangeRequest::PATH, RANGE_STREAM] {
         let count = size.of(20, 100);
-        withstands(server, &format!("{path}, window 0"), REPLIES + count as u64 * EACH, |field| {
+        withstands(server, &format!("{path}, window 0"), CALLS + REPLIES + count as u64 * EACH, |field| {
             (0..count).map(|n| ask(field, path, 0, n, size.of(50, 100))).collect::<Vec<_>>()
         });
     }

@@ -59,7 +59,7 @@ impl Served {
         smol::block_on(async {
             match self.api.clone().unary(id, call(head), message).await? {
                 Reply::Whole(message) => Ok(message),
-                Reply::Pieces { total, pieces } => {
+                Reply::Pieces { total, pieces, .. } => {
                     let pieces: Vec<Bytes> = futures_util::StreamExt::collect(pieces).await;
                     assert_eq!(pieces.iter().map(Bytes::len).sum::<usize>(), total as usize, "the pieces make up the total");
                     assert!(pieces.len() > 1, "a reply of one piece is a whole one");
@@ -462,4 +462,16 @@ fn health_knows_the_server_as_a_whole() {
     };
     assert_eq!(ask(""), Ok(1));
     assert_eq!(refused(ask("etcdserverpb.KV")), (Code::NotFound, "unknown service".to_owned()));
+}
+
+/// Else a thousand are begun where there is room for a hundred.
+#[test]
+fn a_piece_counts_for_its_longest_row_while_it_is_made() {
+    let served = Served::new();
+    for (key, bytes) in [("a", 100_000), ("b", 900_000), ("c", 1)] {
+        served.put(key, vec![0; bytes]);
+    }
+    let asked = served.api.clone().unary(Method::Range.id(), call(Head::default()), all().encode_to_vec().into());
+    let Ok(Reply::Pieces { reserve, .. }) = smol::block_on(asked) else { panic!("it is long") };
+    assert!((900_000..901_000).contains(&reserve), "{reserve}");
 }

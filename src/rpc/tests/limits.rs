@@ -1,5 +1,6 @@
 //! What one client can cost us.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,7 +11,9 @@ use http::Request;
 
 use super::calls::gzip;
 use super::rig::*;
+use crate::rpc::allowance::Allowance;
 use crate::rpc::front::Settings;
+use crate::rpc::outlet::Outlet;
 use crate::rpc::status::Code;
 
 #[test]
@@ -211,6 +214,15 @@ fn a_client_that_does_not_read_gets_no_big_reply_made() {
         received += count;
     }
     assert_eq!(rig.services.made.load(Ordering::SeqCst), 100);
+}
+
+/// Its first row may be of any length.
+#[test]
+fn a_chunk_that_is_to_be_short_counts_in_full_while_it_is_made() {
+    let scarce = Allowance::new(1_000_000);
+    let mut replies = Arc::new(Outlet::new(&scarce)).replies(Arc::new(TestServices::default()), ECHO);
+    let (_ticket, aim) = smol::block_on(replies.reserve(1_000_000)).unwrap();
+    assert!(aim < 100_000 && !scarce.has_room());
 }
 
 /// Its leases would run out meanwhile.

@@ -85,7 +85,7 @@ impl Services for TestServices {
                         self.made.fetch_add(1, Ordering::SeqCst);
                         Bytes::from(vec![number as u8; PIECE])
                     });
-                    Ok(Reply::Pieces { total, pieces: Box::pin(pieces) })
+                    Ok(Reply::Pieces { total, reserve: 64 << 10, pieces: Box::pin(pieces) })
                 }
                 "Long" => Ok(Reply::Whole(vec![b'l'; 100 * 1024].into())),
                 other => unreachable!("{other} is no unary method"),

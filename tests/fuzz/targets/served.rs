@@ -196,7 +196,7 @@ impl Served {
         future::block_on(async {
             match self.api.clone().unary(method.id(), call, message).await? {
                 Reply::Whole(message) => Ok(message),
-                Reply::Pieces { total, pieces } => {
+                Reply::Pieces { total, pieces, .. } => {
                     let whole: Bytes = pieces.collect::<Vec<Bytes>>().await.concat().into();
                     assert_eq!(whole.len(), total as usize, "the pieces make up the total");
                     Ok(whole)
