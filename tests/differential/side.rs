@@ -154,8 +154,15 @@ impl Side {
             Step::Http { method, target } => self.http(method, target),
             Step::LeaseAndRevoke(request) => self.lease_and_revoke(request),
             Step::LeaseAndExpiry(keys, request) => self.lease_and_expiry(*keys, request),
-            Step::Restart(end) => self.restart(*end),
+            Step::Restart(end) => self.oldest_rows() + &self.restart(*end),
         }
+    }
+
+    /// All that the last compaction has left. If etcd has lost a row by it ([`normalise::LOST`]), it says so now; after a restart it would just
+    /// lack the key.
+    fn oldest_rows(&mut self) -> String {
+        let request = RangeRequest { revision: self.compacted(), ..everything() };
+        self.call(method("KV/Range"), &[request.encode_to_vec().into()])
     }
 
     fn call(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
