@@ -303,7 +303,8 @@ impl Backend {
     /// `others_write`, at least half of the disk's time is left to them.
     ///
     /// # Errors
-    /// The inner one if the copy cannot be made: the old file stays in use. A fault if that is damaged, or the two cannot be swapped.
+    /// The inner one if room, rights or a limit of the process forbid the copy: the old file stays in use. A fault if that is damaged, the disk
+    /// fails, or the two cannot be swapped.
     pub fn defragment(&self, others_write: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
         let _no_batches = self.writer.lock().expect("a writer panicked");
         if self.birthplace.lock().expect("a writer panicked").is_some() {
@@ -351,8 +352,9 @@ impl Backend {
         });
         match copied {
             Ok(()) => Ok(Ok(())),
-            // The old file is read through its map, so these are not about it.
-            Err(heed::Error::Io(error)) => Ok(Err(error)),
+            Err(heed::Error::Io(error)) if is_no_space(&error) || is_denied(&error) => Ok(Err(error)),
+            // A disk that fails is trusted with nothing more. The old file is read through its map, so this is not about that.
+            Err(heed::Error::Io(error)) => Err(Fault::io("write", copy, &error)),
             Err(error) => Err(self.fault("copy", &error)),
         }
     }

@@ -297,7 +297,7 @@ impl Handle {
     /// Writes everything applied so far into the checkpoint and rewrites its file without free pages.
     ///
     /// # Errors
-    /// `NoSpace` if there is no room for the copy, `NotDefragmented` if it fails otherwise, `Stopped`.
+    /// `NoSpace` if there is no room for the copy, `NotDefragmented` if the process may not make it, `Stopped`.
     pub async fn defragment(&self) -> Result<(), Error> {
         let (reply, answer) = oneshot::channel();
         self.shared.inbox.ask(Ask::Defragment(reply));
