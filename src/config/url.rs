@@ -1,6 +1,6 @@
 //! URLs as etcd takes them: http, https, unix and unixs, with a port and without a path. The error texts are Go's `net/url` and etcd's.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::value::{Form, Value, quote};
@@ -189,6 +189,9 @@ fn check_authority(authority: &str) -> Result<(), String> {
     if authority.contains('@') {
         return Err("a URL with a user name cannot be served".into());
     }
+    if authority.rfind('[').is_some_and(|at| at > 0) {
+        return Err("invalid IP-literal".into());
+    }
     let after_host = match authority.strip_prefix('[') {
         None => authority.find(':').map_or("", |at| &authority[at..]),
         Some(rest) => match rest.find(']') {
@@ -204,10 +207,19 @@ fn check_authority(authority: &str) -> Result<(), String> {
         let escape: String = authority[at..].chars().take(3).collect();
         return Err(format!("invalid URL escape {}", quote(&escape)));
     }
+    if authority.strip_prefix('[').and_then(|rest| rest.split_once(']')).is_some_and(|(address, _)| !is_ipv6(address)) {
+        return Err("invalid IP-literal".into());
+    }
     match authority.chars().find(|c| c.is_whitespace() || "<>\"{}|\\^`".contains(*c)) {
         Some(c) => Err(format!("invalid character {} in host name", quote(&c.to_string()))),
         None => Ok(()),
     }
+}
+
+/// Whether this may stand between a URL's brackets: an address, with or without a zone (RFC 6874).
+fn is_ipv6(text: &str) -> bool {
+    let zoned = text.split_once("%25").filter(|(_, zone)| !zone.is_empty());
+    zoned.map_or(text, |(address, _)| address).parse::<Ipv6Addr>().is_ok()
 }
 
 /// Go's `net.SplitHostPort`: `host:port` or `[v6]:port`.
@@ -216,7 +228,7 @@ pub fn split_host_port(text: &str) -> Option<(&str, &str)> {
         let (host, rest) = rest.split_once(']')?;
         return rest.strip_prefix(':').filter(|port| !port.contains(':')).map(|port| (host, port));
     }
-    text.split_once(':').filter(|(_, port)| !port.contains(':'))
+    text.split_once(':').filter(|(host, port)| !host.contains(['[', ']']) && !port.contains(':'))
 }
 
 #[cfg(test)]
@@ -252,6 +264,9 @@ mod tests {
             ("http://127.0.0.1:1/", "URL must not contain a path: http://127.0.0.1:1/"),
             ("http://127.0.0.1:x", "parse \"http://127.0.0.1:x\": invalid port \":x\" after host"),
             ("http://[::1", "parse \"http://[::1\": missing ']' in host"),
+            ("http://[10.0.0.1]:1", "parse \"http://[10.0.0.1]:1\": invalid IP-literal"),
+            ("http://a[:1", "parse \"http://a[:1\": invalid IP-literal"),
+            ("http://a]:1", "URL address does not have the form \"host:port\": http://a]:1"),
             ("http://a\x01:1", "parse \"http://a\\x01:1\": net/url: invalid control character in URL"),
         ];
         for (text, error) in cases {

@@ -217,8 +217,22 @@ impl Generator {
 
     /// Lists that no member can have.
     pub(super) fn bad_urls(&mut self) -> Vec<String> {
-        let urls: &[&[&str]] =
-            &[&[], &[""], &["nowhere"], &["http://127.0.0.1"], &["ftp://127.0.0.1:1"], &["http://127.0.0.1:1/path"]];
+        let urls: &[&[&str]] = &[
+            &[],
+            &[""],
+            &["nowhere"],
+            &["http://127.0.0.1"],
+            &["ftp://127.0.0.1:1"],
+            &["http://127.0.0.1:1/path"],
+            &["http://${NODE}:1"],
+            &["http://[fe80::1%eth0]:1"],
+            &["http://[fe80::1%25]:1"],
+            &["http://[127.0.0.1]:1"],
+            &["http://[]:1"],
+            &["http://a]:1"],
+            &["unix://localhost:m1"],
+            &["http://127.0.0.1:9", "http://{}:1"],
+        ];
         self.one_of(urls).iter().map(|url| (*url).to_owned()).collect()
     }
 

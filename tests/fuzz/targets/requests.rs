@@ -2,6 +2,7 @@
 //!
 //! Input: requests, each a method and a message, as it comes or made of fields.
 
+use bramble::config::Url;
 use bramble::mvcc::RowHead;
 use bramble::pb::etcdserverpb::*;
 use bramble::pb::health::HealthCheckResponse;
@@ -22,11 +23,52 @@ pub fn run(data: &[u8]) {
             if method.path().2 != Kind::Unary || input.is_empty() {
                 continue;
             }
-            let message = if input.bool() { messages::message(method, &mut input) } else { input.piece().to_vec() };
-            one(served, method, message.into());
+            let message = match input.bool() {
+                true => change(served, method, &mut input).unwrap_or_else(|| messages::message(method, &mut input)),
+                false => input.piece().to_vec(),
+            };
+            one(served, method, without_vote(method, message).into());
+        }
+        for learner in members(served).iter().filter(|member| member.is_learner) {
+            let request = MemberRemoveRequest { id: learner.id };
+            served.ask(Method::MemberRemove, request.encode_to_vec().into()).expect("a learner can be removed");
         }
         rows(input.rest());
     });
+}
+
+/// A change of members that may well be taken: random bytes name no member and make no URL. None for other methods.
+fn change(served: &Served, method: Method, input: &mut Input<'_>) -> Option<Vec<u8>> {
+    let id = |input: &mut Input<'_>| members(served).get(usize::from(input.byte() % 3)).map_or(1, |member| member.id);
+    let url = |input: &mut Input<'_>| {
+        let before = input.pick(&["http://a", "HTTPS://", " http://[::1", "http://[fe80::1%25", "unix://", "unixs:///", ""]);
+        let count = usize::from(input.byte() % 4);
+        format!("{before}{}{}", String::from_utf8_lossy(input.bytes(count)), input.pick(&[":1", "]:2", ":", ""]))
+    };
+    let urls = |input: &mut Input<'_>| (0..input.byte() % 3).map(|_| url(input)).collect();
+    Some(match method {
+        Method::MemberAdd => MemberAddRequest { peer_ur_ls: urls(input), is_learner: true }.encode_to_vec(),
+        Method::MemberUpdate => MemberUpdateRequest { id: id(input), peer_ur_ls: urls(input) }.encode_to_vec(),
+        Method::MemberRemove => MemberRemoveRequest { id: id(input) }.encode_to_vec(),
+        Method::MemberPromote => MemberPromoteRequest { id: id(input) }.encode_to_vec(),
+        Method::MoveLeader => MoveLeaderRequest { target_id: id(input) }.encode_to_vec(),
+        _ => return None,
+    })
+}
+
+/// Only learners are added: with a second voter that never starts, nothing is answered any more, and rightly so.
+fn without_vote(method: Method, message: Vec<u8>) -> Vec<u8> {
+    let added = (method == Method::MemberAdd).then(|| MemberAddRequest::decode(&*message).ok()).flatten();
+    added.map_or(message, |request| MemberAddRequest { is_learner: true, ..request }.encode_to_vec())
+}
+
+/// The members, each of which can be dialled.
+fn members(served: &Served) -> Vec<Member> {
+    let MemberListResponse { members, .. } = whole(served.ask(Method::MemberList, Bytes::new()).expect("it knows them"));
+    for Member { peer_ur_ls: urls, .. } in &members {
+        assert!(!urls.is_empty() && urls.iter().all(|url| Url::parse(url).is_ok()), "a member at {urls:?}");
+    }
+    members
 }
 
 fn one(served: &Served, method: Method, message: Bytes) {
