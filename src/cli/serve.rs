@@ -47,6 +47,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
         blocking::set_max_blocking_threads(SMALL_POOL);
     }
     raise_file_limit();
+    outlive_stray_signals()?;
     let host = Host::real();
     // Signals that come from here on are kept until they are looked for.
     let mut signals =
@@ -145,6 +146,16 @@ fn start(config: &Config, host: &Host, signals: &mut Signals, door: Door) -> Res
             Ok(None)
         }
     }
+}
+
+/// These end a process without a word, and mean nothing to etcd. Tools that rotate logs send the first two; without the third, a write beyond
+/// `ulimit -f` fails like any other, and the file is named.
+fn outlive_stray_signals() -> Result<(), Fault> {
+    for signal in [Signal::Usr1, Signal::Usr2, Signal::Xfsz] {
+        let caught = signal_hook::flag::register(signal as i32, Arc::default());
+        caught.map_err(|e| Fault::new(format!("cannot catch signal {}: {e}", signal as i32)))?;
+    }
+    Ok(())
 }
 
 fn name(signal: Signal) -> &'static str {

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use bramble::pb::etcdserverpb::{DefragmentRequest, RangeRequest, RangeStreamResponse};
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use crate::support::grpc::Stream;
 use crate::support::requests::{RANGE_STREAM, Watch, everything, prefix, put, watch_prefix};
@@ -133,4 +133,26 @@ fn a_defragmentation_that_cannot_make_its_copy_ends_nothing() {
     prlimit(pid, Resource::Nofile, before).unwrap();
     client.call(&DefragmentRequest {});
     assert_eq!(client.call(&everything()).count, 1);
+}
+
+#[test]
+fn signals_that_mean_nothing_to_etcd_end_nothing() {
+    let mut server = Server::start();
+    for signal in [Signal::USR1, Signal::USR2] {
+        kill_process(Pid::from_raw(server.pid() as i32).unwrap(), signal).unwrap();
+    }
+    server.client().call(&put("k", "v"));
+    assert_eq!(server.terminate().signal(), Some(libc::SIGTERM));
+}
+
+#[test]
+fn a_limit_on_the_size_of_files_is_told_of() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"ulimit -f 256 && exec "$@""#, "sh"]).arg(under_test()).arg("--data-dir").arg(dir.path());
+    command.args(["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.2:0"]);
+    let output = command.arg("--advertise-client-urls=http://127.0.0.1:1").output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{}: {said}", output.status);
+    assert!(said.contains("File too large") && said.contains("member/"), "{said}");
 }
