@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::decode_length_delimiter;
+use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
 use crate::error::Error;
 use crate::mvcc::KeyRange;
@@ -66,42 +67,51 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     written_once(&request.failure)
 }
 
-/// Whether a transaction that is not decoded yet has so many entries in its lists, those of transactions within it included, that it
-/// is refused unread: each may come in two bytes, and takes a hundred once it is decoded.
-pub fn is_endless(txn: &[u8], max_ops: usize) -> bool {
-    // Far beyond what anybody nests.
-    let mut left = max_ops.saturating_mul(512);
-    txn.len() / 2 > left && count(txn, &mut left, MAX_NESTED).is_none()
+/// Why a transaction is refused before it is decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unread {
+    /// Its lists have too many entries, those of transactions within it included, or it nests too deep.
+    Endless,
+    /// They cannot be counted. That cannot be left to the decoder, which reads a field that overruns its message to the end before it complains.
+    Garbled,
 }
 
-/// Takes the entries of a transaction's lists from those that are `left`. None: they are more, or nest too deep. What cannot be read is
-/// left to the decoder, which gets no further.
-fn count(mut txn: &[u8], left: &mut usize, max_nested: usize) -> Option<()> {
-    const COMPARE: u32 = 1;
+/// A transaction that is not decoded yet: each entry of its lists may come in two bytes, and takes a hundred once it is.
+pub fn encoded_txn(txn: &[u8], max_ops: usize) -> Result<(), Unread> {
+    // Far beyond what anybody nests.
+    let mut left = max_ops.saturating_mul(512);
+    if txn.len() / 2 > left { count(txn, &mut left, MAX_NESTED) } else { Ok(()) }
+}
+
+/// Takes the entries of a transaction's lists from those that are `left`.
+fn count(mut txn: &[u8], left: &mut usize, max_nested: usize) -> Result<(), Unread> {
+    const SUCCESS: u32 = 2;
+    const FAILURE: u32 = 3;
     const REQUEST_TXN: u32 = 4;
-    while let Some((list, mut entry)) = next_message(&mut txn) {
-        *left = left.checked_sub(1)?;
-        while list != COMPARE
-            && let Some((request, nested)) = next_message(&mut entry)
+    while let Some((list, mut entry)) = next_message(&mut txn)? {
+        *left = left.checked_sub(1).ok_or(Unread::Endless)?;
+        while matches!(list, SUCCESS | FAILURE)
+            && let Some((request, nested)) = next_message(&mut entry)?
         {
             if request == REQUEST_TXN {
-                count(nested, left, max_nested.checked_sub(1)?)?;
+                count(nested, left, max_nested.checked_sub(1).ok_or(Unread::Endless)?)?;
             }
         }
     }
-    Some(())
+    Ok(())
 }
 
 /// The next field that holds a message, by its number.
-fn next_message<'b>(bytes: &mut &'b [u8]) -> Option<(u32, &'b [u8])> {
-    loop {
-        let (field, kind) = decode_key(bytes).ok()?;
+fn next_message<'b>(bytes: &mut &'b [u8]) -> Result<Option<(u32, &'b [u8])>, Unread> {
+    while !bytes.is_empty() {
+        let (field, kind) = decode_key(bytes).or(Err(Unread::Garbled))?;
         if kind == WireType::LengthDelimited {
-            let length = usize::try_from(decode_varint(bytes).ok()?).ok()?;
-            return Some((field, bytes.split_off(..length)?));
+            let length = decode_length_delimiter(&mut *bytes).or(Err(Unread::Garbled))?;
+            return Ok(Some((field, bytes.split_off(..length).ok_or(Unread::Garbled)?)));
         }
-        skip_field(kind, field, bytes, DecodeContext::default()).ok()?;
+        skip_field(kind, field, bytes, DecodeContext::default()).or(Err(Unread::Garbled))?;
     }
+    Ok(None)
 }
 
 /// No key is written twice by a list of operations.

@@ -271,11 +271,14 @@ impl Api {
             Method::Range => kv::range(self, call, self.open(call, message)?).await,
             Method::Put => kv::put(self, call, self.open(call, message)?).await,
             Method::DeleteRange => kv::delete_range(self, call, self.open(call, message)?).await,
-            Method::Txn if check::is_endless(&message, self.limits.max_txn_ops) => {
-                self.check_metadata(call, Shape::Unary)?;
-                Err(Error::TooManyOps.into())
-            }
-            Method::Txn => kv::txn(self, call, self.open(call, message.clone())?, message).await,
+            Method::Txn => match check::encoded_txn(&message, self.limits.max_txn_ops) {
+                Ok(()) => kv::txn(self, call, self.open(call, message.clone())?, message).await,
+                Err(check::Unread::Garbled) => Err(Status::undecodable("a field of the transaction is malformed or cut short")),
+                Err(check::Unread::Endless) => {
+                    self.check_metadata(call, Shape::Unary)?;
+                    Err(Error::TooManyOps.into())
+                }
+            },
             Method::Compact => kv::compact(self, self.open(call, message)?).await,
             Method::LeaseGrant => lease::grant(self, self.open(call, message)?).await,
             Method::LeaseRevoke => lease::revoke(self, self.open(call, message)?).await,

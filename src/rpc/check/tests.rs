@@ -61,7 +61,7 @@ fn a_request_without_a_key_is_refused() {
 #[test]
 fn a_transaction_with_entries_without_end_is_not_even_decoded() {
     let empty = |count| vec![op(None); count];
-    let is_endless = |txn: &TxnRequest| super::is_endless(&txn.encode_to_vec(), 2);
+    let is_endless = |txn: &TxnRequest| encoded_txn(&txn.encode_to_vec(), 2) == Err(Unread::Endless);
     // The bound is 1024 for two operations.
     assert!(is_endless(&then(empty(1025))) && !is_endless(&then(empty(1024))));
     let failure = TxnRequest { failure: empty(1025), ..TxnRequest::default() };
@@ -69,8 +69,19 @@ fn a_transaction_with_entries_without_end_is_not_even_decoded() {
     assert!(is_endless(&failure) && is_endless(&compare));
     assert!(is_endless(&then(vec![nested(empty(500), empty(30)), nested(vec![nested(empty(500), vec![])], vec![])])));
     let long = PutRequest { value: vec![0x12; 5000].into(), ..put_of("a") };
-    assert!(!is_endless(&then(vec![op(Request::RequestPut(long))])), "a value is none of its lists");
-    assert!(!super::is_endless(&[0xff; 5000], 2), "the decoder says what is wrong with it");
+    let long = then(vec![op(Request::RequestPut(long))]).encode_to_vec();
+    assert_eq!(encoded_txn(&long, 2), Ok(()), "a value is none of its lists");
+    assert_eq!(encoded_txn(&[&long[..], &[0x7a, 1, 0xff]].concat(), 2), Ok(()), "nor is a field that we do not know");
+}
+
+#[test]
+fn entries_cannot_hide_in_a_field_that_overruns_its_message() {
+    // The operation says that it ends one byte into the transaction that it holds. Seen from outside, a field 0 follows.
+    let inner = [&[0x78, 0][..], &[0x12, 0].repeat(2047)].concat();
+    assert_eq!(encoded_txn(&[&[0x12, 4, 0x22, 0x80, 0x20][..], &inner].concat(), 2), Err(Unread::Garbled));
+    // Or one that holds all the rest.
+    let inner = [&[0x78, 0x7a, 0x80, 0x20][..], &[0], &[0x12, 0].repeat(2047), &[0]].concat();
+    assert_eq!(encoded_txn(&[&[0x12, 4, 0x22, 0x84, 0x20][..], &inner].concat(), 2), Err(Unread::Garbled));
 }
 
 #[test]
