@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::{decode_key, encode_varint, encoded_len_varint};
 
 use crate::error::Fault;
 use crate::metrics::Op;
@@ -96,6 +96,11 @@ impl Command {
             .or_else(|| entry.skip_revisions.map(Command::SkipRevisions))
             .ok_or_else(|| unreadable("no known command in it"))?;
         Ok((command, request_id))
+    }
+
+    /// Whether an entry's bytes are a [`Command::MemberUpdate`], without decoding them: the command stands first.
+    pub fn is_member_update(mut data: &[u8]) -> bool {
+        decode_key(&mut data).is_ok_and(|(field, _)| field == MEMBER_UPDATE)
     }
 
     /// Whether the command can make the store larger: refused while there is no space.

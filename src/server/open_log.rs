@@ -161,10 +161,15 @@ impl Log {
     /// Who the members are at `index`, if the checkpoint has these.
     fn members(&self, stored: &Stored, index: Index) -> Result<Membership, Fault> {
         let mut members = stored.membership.clone();
-        let changes = self.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange);
-        for entry in changes.filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index) {
-            // What was refused when it was applied is refused again.
-            let _ = members.change(Change::decode(entry.data.clone())?);
+        for entry in self.entries.iter().filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index) {
+            // What was refused when it was applied is refused again; that depends on who had which URLs then.
+            if entry.kind == EntryKind::ConfChange {
+                let _ = members.change(Change::decode(entry.data.clone())?);
+            } else if Command::is_member_update(&entry.data)
+                && let (Command::MemberUpdate(id, urls), _) = Command::decode(entry.data.clone())?
+            {
+                let _ = members.update(id, urls);
+            }
         }
         Ok(members)
     }

@@ -4,7 +4,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use bramble::pb::etcdserverpb::{DefragmentRequest, RangeRequest, RangeStreamResponse};
+use bramble::pb::etcdserverpb::{
+    DefragmentRequest, MemberAddRequest, MemberListRequest, MemberUpdateRequest, RangeRequest, RangeStreamResponse,
+};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use crate::support::grpc::Stream;
@@ -77,7 +79,7 @@ fn as_a_containers_first_process_it_returns_zero() {
     let unshare = ["--user", "--map-root-user", "--pid", "--fork"];
     let allowed = Command::new("unshare").args(unshare).arg("true").stderr(Stdio::null()).status();
     if !allowed.is_ok_and(|status| status.success()) {
-        println!("skipped: this machine gives no namespaces to its users");
+        crate::support::skipped("this machine gives no namespaces to its users");
         return;
     }
     let log = dir.path().join("log");
@@ -155,4 +157,18 @@ fn a_limit_on_the_size_of_files_is_told_of() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{}: {said}", output.status);
     assert!(said.contains("File too large") && said.contains("member/"), "{said}");
+}
+
+/// Both changes are in the log only, and the second is right only after the first.
+#[test]
+fn going_on_alone_leaves_a_member_behind_that_took_over_a_url() {
+    let mut server = Server::start();
+    let client = server.client();
+    let own = client.call(&MemberListRequest::default()).members.remove(0);
+    client.call(&MemberUpdateRequest { id: own.id, peer_ur_ls: vec!["http://127.0.0.1:1".into()] });
+    client.call(&MemberAddRequest { peer_ur_ls: own.peer_ur_ls, is_learner: true });
+    server.kill();
+    server.add_flag("--force-new-cluster");
+    server.restart();
+    assert_eq!(server.client().call(&MemberListRequest { linearizable: true }).members.len(), 1);
 }

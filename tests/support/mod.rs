@@ -16,6 +16,7 @@ pub mod server;
 pub mod volume;
 pub mod wait;
 
+use std::io::Write;
 use std::path::PathBuf;
 
 pub use certs::Certs;
@@ -43,4 +44,9 @@ pub fn is_etcd() -> bool {
 /// The server that the tests are about.
 pub fn under_test() -> PathBuf {
     std::env::var_os("BRAMBLE_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_bramble")), PathBuf::from)
+}
+
+/// Says that a test, or a part of one, is left out. Not by `eprintln!`: the output of tests that pass is not shown.
+pub fn skipped(why: &str) {
+    let _ = writeln!(std::io::stderr(), "\nSKIPPED: {why}\n");
 }
