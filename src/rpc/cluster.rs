@@ -13,6 +13,9 @@ use crate::pb::etcdserverpb::{
 use crate::raft::MemberId;
 use crate::server::Member;
 
+/// Peer URLs of one member. Each is compared with each of the others' while nothing else is applied.
+const MAX_PEER_URLS: usize = 64;
+
 /// `MemberList`.
 pub async fn list(api: &Api, request: MemberListRequest) -> Result<Reply, Status> {
     if request.linearizable {
@@ -26,8 +29,9 @@ pub async fn list(api: &Api, request: MemberListRequest) -> Result<Reply, Status
 /// for a member that exists, so that clients hear of the missing member first, as from etcd.
 pub async fn update(api: &Api, request: MemberUpdateRequest) -> Result<Reply, Status> {
     let id = MemberId(request.id);
-    if api.server.members().iter().any(|member| member.id == id) {
-        peer_urls(&request.peer_ur_ls)?;
+    if let Err(error) = peer_urls(&request.peer_ur_ls) {
+        let is_known = api.server.members().iter().any(|member| member.id == id);
+        return Err(if is_known { error } else { Error::MemberNotFound }.into());
     }
     let members = messages(&api.server.member_update(id, request.peer_ur_ls).await?);
     Ok(encode::message(&MemberUpdateResponse { header: Some(api.server.header(0)), members }))
@@ -56,10 +60,13 @@ fn messages(members: &[Member]) -> Vec<MemberMessage> {
     members.iter().map(MemberMessage::from).collect()
 }
 
-/// URLs as a member's own flags will have them, by which it finds itself among the others; one at least.
+/// URLs as a member's own flags will have them, by which it finds itself among the others.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Error> {
+    if !(1..=MAX_PEER_URLS).contains(&given.len()) {
+        return Err(Error::MemberBadUrls);
+    }
     let urls: Result<Vec<String>, _> = given.iter().map(|url| Url::parse(url).map(|url| url.text)).collect();
-    let mut urls = urls.ok().filter(|urls| !urls.is_empty()).ok_or(Error::MemberBadUrls)?;
+    let mut urls = urls.or(Err(Error::MemberBadUrls))?;
     urls.sort_unstable();
     Ok(urls)
 }
@@ -73,6 +80,7 @@ mod tests {
         let taken = |urls: &[&str]| peer_urls(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>());
         assert_eq!(taken(&["unix:///run/m1", " HTTP://a:1 "]).unwrap(), ["http://a:1", "unix:///run/m1"]);
         assert_eq!(taken(&[]), Err(Error::MemberBadUrls));
+        assert_eq!(taken(&["http://a:1"; MAX_PEER_URLS + 1]), Err(Error::MemberBadUrls));
         for url in ["", "http://a", "http://${NODE}:2380", "http://[fe80::1%eth0]:2380"] {
             assert_eq!(taken(&[url]), Err(Error::MemberBadUrls), "{url}");
             assert_eq!(taken(&["http://a:1", url]), Err(Error::MemberBadUrls), "{url}");
