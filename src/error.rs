@@ -2,6 +2,7 @@
 //! [`Fault`] is no answer: it ends the process, and the WAL is replayed at the next start.
 
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// What a client may hear. Equal on every member for the same log entry, so it may not hold anything local.
@@ -83,7 +84,7 @@ impl Fault {
     }
 
     /// `doing` (for example "sync") failed on `path`.
-    pub fn io(doing: &str, path: &Path, error: &std::io::Error) -> Fault {
+    pub fn io(doing: &str, path: &Path, error: &io::Error) -> Fault {
         Fault::new(format!("cannot {doing} {}: {error}", path.display()))
     }
 
@@ -100,3 +101,8 @@ impl fmt::Display for Fault {
 }
 
 impl std::error::Error for Fault {}
+
+/// Whether the disk, or the user's share of it, is full: that can be waited out, and is no fault.
+pub fn is_no_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

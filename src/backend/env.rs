@@ -23,7 +23,7 @@ use super::meta::extend_to_mapped_length;
 use super::parts::{self, Joiner, Missing, Tail, may_be_cut};
 use super::table::{CRC_BYTES, Table, seal, seal_part, tree_key, unseal};
 use super::{REMEDY, guard, pace};
-use crate::error::Fault;
+use crate::error::{Fault, is_no_space};
 use crate::host::free_bytes;
 use crate::metrics;
 
@@ -611,11 +611,6 @@ fn is_broken<T>(begun: &Result<T, heed::Error>) -> bool {
 fn is_denied(error: &io::Error) -> bool {
     use libc::{EACCES, EAGAIN, EFBIG, EMFILE, ENFILE, ENOMEM, EPERM};
     matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOMEM | EAGAIN | EFBIG | EACCES | EPERM))
-}
-
-/// Whether the disk, or the user's share of it, is full.
-pub fn is_no_space(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 fn remove_if_there(path: &Path) -> io::Result<()> {

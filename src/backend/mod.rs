@@ -21,5 +21,5 @@ mod tests;
 const REMEDY: &str =
     "Put back a copy of the data directory, or in a cluster remove this member, delete its data directory and add it again.";
 
-pub use env::{Backend, Options, ReadAhead, Reader, Size, WriteError, Writer, is_no_space};
+pub use env::{Backend, Options, ReadAhead, Reader, Size, WriteError, Writer};
 pub use table::Table;

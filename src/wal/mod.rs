@@ -33,7 +33,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::Fault;
+use crate::error::{Fault, is_no_space};
 use crate::host::Host;
 use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId};
@@ -127,10 +127,7 @@ impl From<Fault> for AppendError {
 
 /// Sorts an IO error: a full disk can be waited out, everything else can't.
 fn failed(doing: &str, path: &Path, error: &io::Error) -> AppendError {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => AppendError::Full,
-        _ => AppendError::Fault(Fault::io(doing, path, error)),
-    }
+    if is_no_space(error) { AppendError::Full } else { AppendError::Fault(Fault::io(doing, path, error)) }
 }
 
 /// What an append does with its frame once that is written.
