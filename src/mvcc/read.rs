@@ -107,7 +107,7 @@ impl Rows {
     /// Bytes that they take in memory until they are taken: a list of all, and those that are not read from the checkpoint.
     pub fn listed_bytes(&self) -> usize {
         let here = |chosen: &Chosen| if let Chosen::Here(row) = chosen { row.len() } else { 0 };
-        self.rest.as_slice().iter().map(|chosen| size_of::<Chosen>() + here(chosen)).sum()
+        self.first.iter().chain(self.rest.as_slice()).map(|chosen| size_of::<Chosen>() + here(chosen)).sum()
     }
 
     /// Calls `each` with row after row until it returns false or none is left. The row it returned false for is taken too.
