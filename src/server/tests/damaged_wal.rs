@@ -220,3 +220,18 @@ fn a_checkpoint_newer_than_the_wal_is_refused() {
     let fault = newer.start(&newer.wal).err().unwrap().to_string();
     assert!(fault.contains("they are not of one time"), "{fault}");
 }
+
+#[test]
+fn a_checkpoint_older_than_the_wal_is_refused() {
+    let sample = sample(7, &[]);
+    let server = sample.rig.start().unwrap();
+    for n in 40..80 {
+        put(&server.handle(), &format!("key{n}"), &"v".repeat(900)).unwrap();
+        if n % 10 == 0 {
+            sample.rig.wait_for(server.handle().defragment()).unwrap();
+        }
+    }
+    server.stop();
+    server.wait().unwrap();
+    sample.refused(&files(&sample.rig), "a WAL that has let go of what follows the checkpoint");
+}

@@ -36,16 +36,16 @@ enum Step {
     Compact(i64, bool),
     Defragment,
     Alarm(AlarmAction),
-    /// So many seconds pass, in which leases that have long to live are written to the log.
-    Pass(u64),
-    /// Until this lease has run out.
+    /// So many seconds pass, and more until this lease has run out. No other may: a step is done whole or not at all. Leases that have long to
+    /// live are written to the log meanwhile.
     Expire(i64, u64),
 }
 
 /// Some 60 KiB of log: eight segments, a dozen checkpoints.
 fn story() -> Vec<Step> {
     use Step::*;
-    let mut steps = vec![Put("a", 10, 0), Grant(7, 60), Put("leased", 300, 7), Grant(8, 4000), Put("long", 20, 8), Pass(301)];
+    let mut steps =
+        vec![Put("a", 10, 0), Grant(7, 60), Put("leased", 300, 7), Grant(8, 4000), Put("long", 20, 8), Expire(7, 301)];
     for round in 0..6 {
         steps.extend([
             Put("b", 2500, 0),
@@ -161,10 +161,6 @@ fn take(rig: &Rig, server: &Server, step: &Step) -> Result<(), Error> {
             let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Nospace as i32 };
             block_on(handle.alarm(request)).map(drop)
         }
-        Step::Pass(secs) => {
-            rig.clock.advance(Duration::from_secs(secs));
-            Ok(())
-        }
         Step::Expire(id, secs) => {
             rig.clock.advance(Duration::from_secs(secs));
             wait_until(rig, &handle, || !handle.leases().contains(&id))
@@ -217,7 +213,7 @@ fn reference() -> Reference {
 }
 
 /// What goes wrong.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Wrong {
     /// The process dies; the machine stays up.
     Killed,
@@ -227,19 +223,32 @@ enum Wrong {
     Twice(u64),
     /// One write, sync, creation, renaming or removal fails.
     Io,
+    /// The same, and then the power goes: what a failed sync was to cover is not there.
+    IoAndPowerCut,
     /// No room for some writes.
     Full,
     /// A power cut that leaves LMDB's file without its last meta page: the commit's pages are there, the commit is not.
     HalfCommitted,
-    /// A power cut, and LMDB's file is gone.
+    /// A power cut, and LMDB's file is gone, has no length, or holds zeros.
     Emptied,
+}
+
+/// What came of the runs with one thing going wrong.
+#[derive(Debug, Default)]
+struct Tally {
+    runs: u64,
+    /// Those in which it happened before the story's end.
+    struck: u64,
+    /// Starts on an older checkpoint, and those that were refused for one.
+    old_starts: u64,
+    refused: u64,
 }
 
 /// What the file is without its last commit.
 fn without_last_commit(mut file: Vec<u8>) -> Option<Vec<u8>> {
     // The transaction's number stands in each of two pages, at the end of LMDB's meta data.
-    let txn_at = size_of::<usize>() * 16 + 32;
-    let page = usize::from(u16::from_ne_bytes(file.get(2 * size_of::<usize>() + 24..)?[..2].try_into().ok()?));
+    let txn_at = size_of::<usize>() * 14 + 32;
+    let page = usize::from(u16::from_ne_bytes(file.get(3 * size_of::<usize>() + 16..)?[..2].try_into().ok()?));
     let number = |file: &[u8], at: usize| usize::from_ne_bytes(file[at..][..size_of::<usize>()].try_into().unwrap());
     let newest = (0..2).map(|n| n * page + txn_at).max_by_key(|at| number(&file, *at))?;
     let before = number(&file, newest).checked_sub(2)?;
@@ -249,7 +258,7 @@ fn without_last_commit(mut file: Vec<u8>) -> Option<Vec<u8>> {
 
 /// Starts on a checkpoint that is older than the WAL: with the same answers, or, where the WAL has let go of what lies between, not
 /// at all; and what was there comes up all the same when the right file is put back.
-fn start_on(rig: &Rig, file: Option<Vec<u8>>, old_starts: &mut u64) -> Server {
+fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
     let db = rig.db();
     let right = fs::read(&db).ok();
     match file {
@@ -258,13 +267,14 @@ fn start_on(rig: &Rig, file: Option<Vec<u8>>, old_starts: &mut u64) -> Server {
     }
     match rig.start() {
         Ok(server) => {
-            *old_starts += 1;
+            tally.old_starts += 1;
             server
         }
         Err(fault) => {
+            tally.refused += 1;
             let fault = fault.to_string();
-            // The file of a segment that was let go of may be another segment's already.
-            let gone = [".wal is missing, and the checkpoint stands at index", "under another name"];
+            // The file of a segment that was let go of may be another segment's already, in all sectors or in some.
+            let gone = [".wal is missing, and the checkpoint stands at index", "under another name", "a frame is invalid here"];
             assert!(gone.iter().any(|what| fault.contains(what)), "{fault}");
             assert!(fault.contains("Restore its data directory"), "{fault}");
             fs::write(&db, right.expect("without one there is nothing to miss")).unwrap();
@@ -273,28 +283,28 @@ fn start_on(rig: &Rig, file: Option<Vec<u8>>, old_starts: &mut u64) -> Server {
     }
 }
 
-/// Runs with one thing going wrong at one place. False if the story came to its end first.
-fn run(reference: &Reference, wrong: Wrong, place: u64, old_starts: &mut u64) -> bool {
+/// Runs with one thing going wrong at one place.
+fn run(reference: &Reference, wrong: Wrong, place: u64, tally: &mut Tally) {
     let Reference { steps, seen, .. } = reference;
     let rig = Rig::small(place * 31 + 7);
     match wrong {
-        Wrong::Io => rig.disk.fail_change_after(place),
+        Wrong::Io | Wrong::IoAndPowerCut => rig.disk.fail_change_after(place),
         Wrong::Full => rig.disk.fill_up_after(place, 2),
         _ => rig.disk.crash_after(place),
     }
-    let (mut told, mut reached) = (0, false);
+    let (mut told, mut reached) = (0, true);
     match rig.start() {
         Ok(server) => {
             told = tell(&rig, &server, steps, 0);
             server.stop();
-            reached = server.wait().is_err();
+            reached = server.wait().is_err() || wrong == Wrong::Full && rig.disk.counts().changes > place;
         }
         Err(fault) if wrong == Wrong::Full => {
             let fault = fault.to_string();
             let said = ["is full", "no space left", "no storage space"];
             assert!(said.iter().any(|what| fault.contains(what)), "{fault}");
         }
-        Err(_) => reached = true,
+        Err(_) => {}
     }
     match wrong {
         Wrong::Killed | Wrong::Io | Wrong::Full => rig.disk.kill(),
@@ -311,10 +321,10 @@ fn run(reference: &Reference, wrong: Wrong, place: u64, old_starts: &mut u64) ->
     }
     let server = match wrong {
         Wrong::HalfCommitted => match fs::read(rig.db()).ok().and_then(without_last_commit) {
-            Some(file) => start_on(&rig, Some(file), old_starts),
+            Some(file) => start_on(&rig, Some(file), tally),
             None => rig.start().unwrap(),
         },
-        Wrong::Emptied => start_on(&rig, None, old_starts),
+        Wrong::Emptied => start_on(&rig, [None, Some(0), Some(8192)][place as usize % 3].map(|len| vec![0; len]), tally),
         _ => rig.start().unwrap(),
     };
     let now = Seen::of(&server.handle());
@@ -328,7 +338,8 @@ fn run(reference: &Reference, wrong: Wrong, place: u64, old_starts: &mut u64) ->
     let server = rig.start().unwrap();
     assert_eq!(Some(&Seen::of(&server.handle())), seen.last(), "after a clean stop");
     end(server);
-    reached
+    tally.runs += 1;
+    tally.struck += u64::from(reached);
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -338,7 +349,7 @@ fn number(name: &str) -> Option<u64> {
 /// Every `step`th place from the first start on, until the story ends before it.
 fn everywhere(wrongs: impl Fn(u64) -> Vec<Wrong>, step: u64) {
     let reference = reference();
-    let (mut runs, mut reached, mut old_starts) = (0, 0, 0);
+    let mut tallies = BTreeMap::<Wrong, Tally>::new();
     let step = number("EACH_IO_STEP").unwrap_or(step);
     let last = reference.changes + reference.changes / 20;
     let places: Vec<u64> = match number("EACH_IO") {
@@ -348,21 +359,27 @@ fn everywhere(wrongs: impl Fn(u64) -> Vec<Wrong>, step: u64) {
     for place in places {
         for wrong in wrongs(place) {
             println!("EACH_IO={place} {wrong:?}");
-            runs += 1;
-            reached += u64::from(run(&reference, wrong, place, &mut old_starts));
+            let kind = if let Wrong::Twice(_) = wrong { Wrong::Twice(0) } else { wrong };
+            run(&reference, wrong, place, tallies.entry(kind).or_default());
         }
     }
-    println!("{runs} runs at {last} places, {reached} cut short; {old_starts} starts on an older checkpoint");
+    for (wrong, tally) in tallies {
+        println!("{wrong:?} among {last} places: {tally:?}");
+        // Among few places there may be none at which the file has a commit to lose.
+        let is_of_the_file = step == 1 && matches!(wrong, Wrong::HalfCommitted | Wrong::Emptied);
+        let has_happened = tally.struck > 0 && (!is_of_the_file || tally.old_starts + tally.refused > 0);
+        assert!(has_happened || number("EACH_IO").is_some(), "{wrong:?} has never happened");
+    }
 }
 
-const CRASHES: [Wrong; 5] = [Wrong::PowerCut, Wrong::Killed, Wrong::Io, Wrong::HalfCommitted, Wrong::Emptied];
+const CRASHES: [Wrong; 6] =
+    [Wrong::PowerCut, Wrong::Killed, Wrong::Io, Wrong::IoAndPowerCut, Wrong::HalfCommitted, Wrong::Emptied];
 
 #[test]
 fn whatever_io_fails_nothing_acknowledged_is_lost_and_nothing_is_half() {
     // Each place with one of the things that go wrong.
     let one = |place: u64| match place / 7 % 7 {
-        5 => vec![Wrong::Twice(place % 9)],
-        6 => vec![Wrong::PowerCut],
+        6 => vec![Wrong::Twice(place % 9)],
         kind => vec![CRASHES[kind as usize]],
     };
     everywhere(one, 7);
