@@ -4,7 +4,7 @@
 //! not matter are dropped and the others made simpler, one replay after the other. What is left is text that can be kept: the cases in
 //! `kept/` are played by every `make test`.
 //!
-//! `make diff SEED=1 N=50000` plays as many steps as one has time for.
+//! `make diff SEED=1 N=200000` plays as many requests as one has time for.
 //!
 //! ```text
 //! step.rs       what a client does, and its text form       generate/     random steps
@@ -60,6 +60,10 @@ type Flags = &'static [&'static str];
 
 /// Some of the keys, ranges of which lie within and across, and the leases.
 const RELAXED: Flags = &["--relaxed-prefixes=a,z", "--relaxed-leases", "--relaxed-interval=200ms"];
+
+/// Lines in the head of a kept case: it is played with [`RELAXED`]; it may end before its last step.
+const IS_RELAXED: &str = "# relaxed\n";
+const ENDS_ETCD: &str = "# ends etcd\n";
 
 impl Pair {
     fn start(mood: Mood, party: Party) -> Pair {
@@ -134,6 +138,7 @@ fn told(side: &mut Side, step: &Step) -> String {
 /// How a case failed: all steps that were played, and what the last of them did.
 struct Failure {
     mood: Mood,
+    party: Party,
     steps: Vec<Step>,
     etcd: String,
     ours: String,
@@ -148,9 +153,12 @@ fn play(mood: Mood, party: Party, mut next: impl FnMut(&Side, usize) -> Option<S
         steps.push(step);
         match pair.play(&steps[steps.len() - 1]) {
             Ok(true) => {}
-            Ok(false) => break,
+            Ok(false) => {
+                pair.etcd.tally.cut_short += 1;
+                break;
+            }
             Err((etcd, ours)) => {
-                failure = Some(Failure { mood, steps, etcd, ours });
+                failure = Some(Failure { mood, party, steps, etcd, ours });
                 break;
             }
         }
@@ -174,18 +182,18 @@ fn play_seed(seed: u64, count: usize, party: Party) -> (Tally, Option<Failure>) 
     })
 }
 
-fn replay(mood: Mood, steps: &[Step]) -> Option<Failure> {
+fn replay(mood: Mood, party: Party, steps: &[Step]) -> (Tally, Option<Failure>) {
     // A case ends with what its watches have heard.
-    play(mood, Party::Alone(&[]), |_, at| if at == steps.len() { Some(Step::EndWatches) } else { steps.get(at).cloned() }).1
+    play(mood, party, |_, at| if at == steps.len() { Some(Step::EndWatches) } else { steps.get(at).cloned() })
 }
 
 fn shrunk(failure: Failure) -> Failure {
     let mut last = None;
-    let Failure { mood, steps, .. } = &failure;
+    let Failure { mood, party, steps, .. } = &failure;
     // What never ends is waited for in each replay.
     let replays = if failure.etcd.starts_with(PANIC) || failure.ours.starts_with(PANIC) { REPLAYS / 20 } else { REPLAYS };
     shrink::shrunk(steps.clone(), replays, |steps| {
-        let failure = replay(*mood, steps)?;
+        let failure = replay(*mood, *party, steps).1?;
         let steps = failure.steps.clone();
         last = Some(failure);
         Some(steps)
@@ -197,7 +205,8 @@ impl Failure {
     /// As a file of `kept/`.
     fn kept(&self) -> String {
         let steps: String = self.steps.iter().map(|step| format!("{step}\n")).collect();
-        format!("# mood: {:?}\n{steps}", self.mood)
+        let relaxed = if self.party == Party::Alone(RELAXED) { IS_RELAXED } else { "" };
+        format!("# mood: {:?}\n{relaxed}{steps}", self.mood)
     }
 
     fn told(&self, of: &str) -> String {
@@ -227,7 +236,12 @@ fn kept_cases() -> Vec<PathBuf> {
 fn kept_cases_are_answered_as_etcd_answers_them() {
     let differ = |file: PathBuf| {
         let text = std::fs::read_to_string(&file).expect("a kept case");
-        replay(Mood::named_in(&text), &step::parse(&text)).map(|failure| failure.told(&file.display().to_string()))
+        let party = Party::Alone(if text.contains(IS_RELAXED) { RELAXED } else { &[] });
+        let (tally, failure) = replay(Mood::named_in(&text), party, &step::parse(&text));
+        if tally.cut_short > 0 && !text.contains(ENDS_ETCD) {
+            return Some(format!("{} was not played to its end\n", file.display()));
+        }
+        failure.map(|failure| failure.told(&file.display().to_string()))
     };
     let failed: Vec<String> = kept_cases().into_iter().filter_map(differ).collect();
     assert!(failed.is_empty(), "{}", failed.concat());
@@ -262,15 +276,15 @@ fn a_follower_answers_as_etcds_followers_do() {
     }
 }
 
-/// `SEED` is the first case's; `N` steps in all. Goes on after a difference, to show as many as it can.
+/// `SEED` is the first case's; `N` requests in all. Goes on after a difference, to show as many as it can.
 #[test]
 #[ignore = "as long as one likes: make diff SEED= N="]
 fn many_random_requests_are_answered_as_etcd_answers_them() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (first, total) = (number("SEED", 1), number("N", 50_000));
+    let (first, total) = (number("SEED", 1), number("N", 200_000));
     let mut failed = Vec::new();
     let mut all = Tally::default();
-    for seed in first..first + total.div_ceil(STEPS as u64) {
+    for seed in first.. {
         let (tally, failure) = play_seed(seed, STEPS, Party::Alone(if seed % 4 == 3 { RELAXED } else { &[] }));
         all = all + tally;
         if let Some(failure) = failure {
@@ -282,6 +296,10 @@ fn many_random_requests_are_answered_as_etcd_answers_them() {
             failed.push(seed);
         }
         println!("after SEED={seed}: {all:?}");
+        assert!(all.cut_short <= 3 + (seed - first) / 5, "too many cases are not played to their end");
+        if all.requests >= total && all.streams >= total / 100 {
+            break;
+        }
     }
     assert!(failed.is_empty(), "cases that differ: {failed:?}");
 }

@@ -1,4 +1,7 @@
 //! What two servers may answer differently, each with its reason. All else has to be equal.
+//!
+//! Never asked: that the only member leaves, which each refuses in its own words; and progress that comes by the clock, which
+//! `tests/linearizable` judges.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -8,7 +11,7 @@ use bramble::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use bramble::pb::etcdserverpb::request_op::Request;
 use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse,
+    AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse,
     DeleteRangeRequest, DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
     HashResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -101,12 +104,18 @@ pub fn http(method: &str, target: &str, reply: http::Reply) -> String {
     if is_measured || method == "HEAD" {
         headers.retain(|name, _| !["content-length", "transfer-encoding"].contains(&name.as_str()));
     }
-    // Of two alarms etcd names the one that its map gives first.
-    let body = reply.body.replace("ALARM CORRUPT", "ALARM NOSPACE");
     // The checks of a list come in no defined order.
-    let body = if body.starts_with("[") { sorted_lines(&body) } else { body };
+    let body = if reply.body.starts_with("[") { sorted_lines(&reply.body) } else { reply.body.clone() };
     let body = if is_measured { format!("{}", reply.body.contains("# TYPE etcd_server_has_leader gauge")) } else { body };
     format!("{} {headers:?}\n{body}\n", reply.status)
+}
+
+/// Of two alarms that a probe does not exclude, etcd names the one that its map gives first.
+pub fn named_alarm(told: String, target: &str, active: &AlarmResponse) -> String {
+    let counts = |kind: AlarmType| {
+        active.alarms.iter().any(|alarm| alarm.alarm() == kind) && !target.contains(&format!("exclude={}", kind.as_str_name()))
+    };
+    if counts(AlarmType::Corrupt) && counts(AlarmType::Nospace) { told.replace("ALARM CORRUPT", "ALARM NOSPACE") } else { told }
 }
 
 fn sorted_lines(text: &str) -> String {
@@ -180,8 +189,10 @@ fn range(reply: &mut RangeResponse, request: &RangeRequest) {
     }
     // Rows of a range without values are sorted by values that are not shown. Among few rows etcd's sort is stable.
     if target == SortTarget::Value && request.keys_only {
-        if reply.count > STABLE {
-            reply.kvs.iter_mut().for_each(|row| *row = KeyValue::default());
+        if reply.count > STABLE && reply.more {
+            reply.kvs.iter_mut().for_each(|row| *row = KeyValue { value: row.value.clone(), ..KeyValue::default() });
+        } else if reply.count > STABLE {
+            reply.kvs.sort_by(|a, b| a.key.cmp(&b.key));
         }
         return;
     }

@@ -46,6 +46,8 @@ pub struct Tally {
     pub restarts: u64,
     /// Leases that were waited for until they had expired.
     pub expiries: u64,
+    /// Cases that ended early, because etcd died or lost a request.
+    pub cut_short: u64,
 }
 
 /// Where a server stands.
@@ -354,12 +356,17 @@ impl Side {
 
     fn http(&mut self, method: &str, target: &str) -> String {
         self.tally.requests += 1;
-        normalise::http(method, target, http1::request(self.home.server(), method, target, &[]))
+        let told = normalise::http(method, target, http1::request(self.home.server(), method, target, &[]));
+        if self.alarmed { normalise::named_alarm(told, target, &self.client.call(&AlarmRequest::default())) } else { told }
     }
 
     fn lease_and_revoke(&mut self, request: &Bytes) -> String {
         let id = LeaseGrantRequest::decode(request.clone()).expect("a step holds what was encoded").id;
+        let leases = |side: &Side| side.client.call(&LeaseLeasesRequest {}).leases;
+        let before = leases(self);
         let granted = self.call(method("Lease/LeaseGrant"), std::slice::from_ref(request));
+        // For the id 0 the server has chosen one.
+        let id = leases(self).into_iter().find(|lease| id == 0 && !before.contains(lease)).map_or(id, |lease| lease.id);
         granted + &self.call(method("Lease/LeaseRevoke"), &[LeaseRevokeRequest { id }.encode_to_vec().into()])
     }
 
@@ -434,6 +441,7 @@ impl std::ops::Add for Tally {
             events: self.events + other.events,
             restarts: self.restarts + other.restarts,
             expiries: self.expiries + other.expiries,
+            cut_short: self.cut_short + other.cut_short,
         }
     }
 }

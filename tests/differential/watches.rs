@@ -138,6 +138,7 @@ impl Watches {
         let length = reply.encoded_len();
         let is_whole = !self.fragmented.contains(&reply.watch_id) || reply.events.len() < 2;
         assert!(is_whole || length <= LONGEST_FRAGMENT, "a fragment of {length} bytes and {} events", reply.events.len());
+        assert!(!reply.fragment || self.fragmented.contains(&reply.watch_id), "a fragment that nobody has asked for");
         if reply.canceled && !reply.created && reply.compact_revision == 0 {
             self.live.remove(&reply.watch_id);
             self.ended.remove(&reply.watch_id);
@@ -148,6 +149,12 @@ impl Watches {
     /// All that was said, watch by watch, and the number of events.
     pub fn end(self) -> (String, u64) {
         self.assert_progress_is_true();
+        let last_events: BTreeMap<_, _> =
+            self.said.iter().filter(|reply| !reply.events.is_empty()).map(|reply| (reply.watch_id, reply.fragment)).collect();
+        assert!(!last_events.values().any(|fragment| *fragment), "a fragment without its end: {last_events:?}");
+        let headers = || self.said.iter().map(|reply| reply.header.unwrap_or_default());
+        let senders: BTreeSet<_> = headers().map(|header| (header.cluster_id, header.member_id)).collect();
+        let head = format!("from {senders:?}, raft_term: {}\n", headers().map(|header| header.raft_term).min().unwrap_or(0));
         // Refusals carry the id -1, which is a watch's too if a client chooses it.
         let mut by_watch: BTreeMap<(i64, bool), String> = BTreeMap::new();
         let mut last_revision: BTreeMap<i64, i64> = BTreeMap::new();
@@ -178,7 +185,7 @@ impl Watches {
                 *lines += &format!("{event:?}\n");
             }
         }
-        (by_watch.iter().map(|((id, _), lines)| format!("watch {id}\n{lines}")).collect(), events)
+        (head + &by_watch.iter().map(|((id, _), lines)| format!("watch {id}\n{lines}")).collect::<String>(), events)
     }
 
     /// Progress up to a revision: no event of it or before it comes later, to those that were watching then.

@@ -4,8 +4,9 @@ mod requests;
 mod wire;
 
 use bramble::pb::etcdserverpb::{
-    DefragmentRequest, HashKvRequest, HashRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
+    DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
+    StatusRequest,
 };
 use bramble::pb::health::HealthCheckRequest;
 use bytes::Bytes;
@@ -135,6 +136,7 @@ impl Generator {
         let id = self.lease();
         match self.random.below(12) {
             0..4 => Step::call("Lease/LeaseGrant", &self.grant()),
+            4 if self.chance(3) => Step::LeaseAndRevoke(LeaseGrantRequest { id: 0, ttl: 600 }.encode_to_vec().into()),
             4 => Step::LeaseAndRevoke(self.short_lease().encode_to_vec().into()),
             5..7 => Step::call("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
             7..9 => Step::call("Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: self.chance(2) }),
