@@ -12,6 +12,7 @@
 //! one of this target, `sim` one of the simulator. All of them have to fall.
 
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// A guard, and how to break it.
@@ -58,6 +59,17 @@ impl Guard {
             || self.tests.iter().any(|test| test.name.contains(text))
     }
 
+    /// Where it stands in a text.
+    pub fn span(&self, text: &str) -> Option<Range<usize>> {
+        let find = self.find.join("\n");
+        text.find(&find).map(|at| at..at + find.len())
+    }
+
+    /// A text that it stands in, with the guard broken.
+    pub fn break_in(&self, text: &str) -> String {
+        text.replacen(&self.find.join("\n"), &self.put.join("\n"), 1)
+    }
+
     /// The file's text with the guard broken.
     ///
     /// # Errors
@@ -66,7 +78,7 @@ impl Guard {
         let text = fs::read_to_string(tree.join(&self.file)).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let find = self.find.join("\n");
         match text.matches(&find).count() {
-            1 => Ok(text.replacen(&find, &self.put.join("\n"), 1)),
+            1 => Ok(self.break_in(&text)),
             count => Err(format!("{count} times instead of once in {}: {find}", self.file.display())),
         }
     }

@@ -5,13 +5,14 @@
 //! picks those whose title, file or tests hold a text.
 
 mod entry;
+mod switches;
 mod workshop;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use entry::{Guard, Test};
-use workshop::{Built, Verdict, Workshop};
+use workshop::{Broken, Built, Verdict, Workshop};
 
 fn tree() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -64,19 +65,20 @@ fn every_guard_still_stands_where_its_entry_says_and_has_its_tests() {
 
 /// A broken guard may stop a test from ending, so a test that does not end has fallen too; the report says which.
 #[test]
-#[ignore = "builds the tree once for each guard: make guards"]
+#[ignore = "builds a copy of the tree, and runs hundreds of tests one by one: make guards"]
 fn each_broken_guard_makes_its_tests_fall() {
     let wanted = std::env::var("GUARD").unwrap_or_default();
     let chosen: Vec<Guard> = guards().into_iter().filter(|guard| guard.matches(&wanted)).collect();
     assert!(!chosen.is_empty(), "no guard matches {wanted:?}");
     let workshop = Workshop::new(&tree());
+    let (switched, fitted_files) = workshop.fit_switches(&chosen);
 
     let mut whole: BTreeMap<Test, Verdict> = BTreeMap::new();
     for test in chosen.iter().flat_map(|guard| &guard.tests) {
         if !whole.contains_key(test) {
             let program = match workshop.build(test.target) {
                 Built::Runs(program) => program,
-                Built::Fails(why) => panic!("the tree itself does not build: {why}"),
+                Built::Fails(why) => panic!("the tree does not build with the broken guards beside the whole ones: {why}"),
             };
             whole.insert(test.clone(), workshop.run(&program, test));
         }
@@ -85,22 +87,27 @@ fn each_broken_guard_makes_its_tests_fall() {
     println!("{} guards, {} tests; not standing with every guard in place: {weak:?}", chosen.len(), whole.len());
 
     let mut survived = Vec::new();
-    for (at, guard) in chosen.iter().enumerate() {
+    let mut judge = |at: usize, _mended_when_dropped: Broken| {
+        let guard = &chosen[at];
         let outcome = outcome(&workshop, guard);
         let word = if outcome.is_ok() { "fell" } else { "SURVIVED" };
         println!("{:3}/{} {word:8}  {}: {}", at + 1, chosen.len(), guard.title, outcome.clone().unwrap_or_else(|why| why));
         if let Err(why) = outcome {
             survived.push(format!("{}: {}: {why}", guard.place, guard.title));
         }
+    };
+    switched.iter().for_each(|at| judge(*at, workshop.switch(*at)));
+    drop(fitted_files);
+    // The others take a build each.
+    for (at, guard) in chosen.iter().enumerate().filter(|(at, _)| !switched.contains(at)) {
+        judge(at, workshop.replace(&guard.file, &guard.broken(&workshop.root).expect("it fits the tree")));
     }
     assert!(weak.is_empty(), "tests that fall with every guard in place: {weak:?}");
     assert!(survived.is_empty(), "{} of {} guards are not held:\n{}", survived.len(), chosen.len(), survived.join("\n"));
 }
 
-/// Which tests have fallen, or why that is not what should be.
+/// Which tests of a guard that is broken now have fallen, or why that is not what should be.
 fn outcome(workshop: &Workshop, guard: &Guard) -> Result<String, String> {
-    let broken = guard.broken(&tree())?;
-    let _mended_when_dropped = workshop.replace(&guard.file, &broken);
     let mut told = Vec::new();
     for test in &guard.tests {
         match workshop.build(test.target) {

@@ -1,18 +1,22 @@
 //! A copy of the tree in which guards are broken, with a build directory of its own, so that each build is a small one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::entry::{Target, Test};
+use super::entry::{Guard, Target, Test};
+use super::switches;
 use crate::support::command::Running;
 
 /// What belongs to the copy.
 const PARTS: [&str; 5] = ["Cargo.toml", "Cargo.lock", "build.rs", "src", "tests"];
 /// Programs that tests need, linked and not copied.
 const LINKED: &str = "tests/oracle/bin";
+/// The file in the copy that says which switch is on.
+const SWITCH: &str = "broken";
 /// A build of everything, on a slow and busy machine.
 const BUILD_LIMIT: Duration = Duration::from_secs(1800);
 /// How many runs of the simulator may pass before a planted fault is found, if SEEDS does not say so, and how long they take on a slow and busy
@@ -24,7 +28,8 @@ const TEST_LIMIT: Duration = Duration::from_secs(90);
 
 pub struct Workshop {
     tree: PathBuf,
-    root: PathBuf,
+    /// The copy. Guards are broken as they stand there: the tree may be worked on meanwhile.
+    pub root: PathBuf,
     target: PathBuf,
     /// Two at work in one copy would mend what the other has broken.
     _alone: fs::File,
@@ -109,6 +114,33 @@ impl Workshop {
         let whole = fs::read_to_string(&path).unwrap();
         fs::write(&path, text).unwrap();
         Broken { path, whole }
+    }
+
+    /// Gives a switch to those of the guards that can have one, all off: their places among `guards`, and the files, which have them until
+    /// they are dropped.
+    pub fn fit_switches(&self, guards: &[Guard]) -> (BTreeSet<usize>, Vec<Broken>) {
+        let root = Path::new("src/lib.rs");
+        let mut by_file = BTreeMap::from([(root, Vec::new())]);
+        for (number, guard) in guards.iter().enumerate().filter(|(_, guard)| guard.file.starts_with("src")) {
+            by_file.entry(&guard.file).or_default().push((number, guard));
+        }
+        let (mut fitted, mut files) = (BTreeSet::new(), Vec::new());
+        for (file, guards) in by_file {
+            let (mut text, numbers) = switches::insert(&fs::read_to_string(self.root.join(file)).unwrap(), &guards);
+            if file == root {
+                text += &switches::reader(&self.root.join(SWITCH));
+            }
+            fitted.extend(numbers);
+            files.push(self.replace(file, &text));
+        }
+        fs::write(self.root.join(SWITCH), "none").unwrap();
+        (fitted, files)
+    }
+
+    /// Breaks the guard that has this switch, in processes that start from now on.
+    #[must_use]
+    pub fn switch(&self, number: usize) -> Broken {
+        self.replace(Path::new(SWITCH), &number.to_string())
     }
 
     /// Builds the tests of a target.
