@@ -14,7 +14,7 @@ use crate::support::{Etcdctl, Security, Server, Version};
 fn boards() -> Vec<Builder> {
     let named = std::env::var("BOARDS").unwrap_or_default();
     if named.is_empty() {
-        println!("skipped: BOARDS names no binary for a board, as `make test` does");
+        crate::support::skipped("BOARDS names no binary for a board, as `make test` does");
     }
     let board = |path: &str| {
         println!("on {path}");

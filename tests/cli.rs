@@ -114,7 +114,7 @@ fn refusal(output: &Output) -> (Option<i32>, String) {
 fn refusals_are_those_of_a_running_etcd() {
     let oracle = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin/etcd");
     if !oracle.exists() {
-        println!("skipped: {} has not been built", oracle.display());
+        crate::support::skipped(&format!("{} has not been built", oracle.display()));
         return;
     }
     let dir = tempfile::tempdir().unwrap();

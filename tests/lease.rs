@@ -126,6 +126,10 @@ fn no_lease_expires_before_what_its_client_was_told() {
         for step in 0..2000 {
             model.step(&format!("seed {seed} step {step}"));
         }
+        // And none outlives the longest time to live.
+        model.now += Duration::from_secs(3601);
+        (0..model.promises.len()).for_each(|_| model.expire(&format!("seed {seed} at its end")));
+        assert_eq!(model.lessor.len(), 0, "seed {seed}");
     }
 }
 

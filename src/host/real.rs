@@ -182,6 +182,12 @@ impl Random for OsRandom {
 mod tests {
     use super::*;
 
+    /// Past the capture of tests that pass.
+    fn skipped(dir: &Path) {
+        let text = format!("\nSKIPPED: the file system of {} has no direct writes of sectors\n", dir.display());
+        let _ = io::Write::write_all(&mut io::stderr(), text.as_bytes());
+    }
+
     /// The kernel refuses to sync what has nothing to sync, so that its refusal shows that it was asked.
     #[test]
     fn syncs_reach_the_kernel() {
@@ -202,7 +208,7 @@ mod tests {
         let path = dir.path().join("file");
         let file = fs::File::create(&path).unwrap();
         let Some(direct) = open_direct(&path) else {
-            return eprintln!("\nSKIPPED: the file system of {} has no direct writes of sectors\n", dir.path().display());
+            return skipped(dir.path());
         };
         drop(file);
         let flags = rustix::fs::fcntl_getfl(&direct).unwrap().bits().cast_signed();
@@ -222,7 +228,7 @@ mod tests {
         let start = bytes.as_ptr().addr().next_multiple_of(DIRECT_ALIGN) - bytes.as_ptr().addr();
         let durable = file.write_through_at(&bytes[start..start + SECTOR], SECTOR as u64).unwrap();
         if !durable {
-            eprintln!("\nSKIPPED: the file system of {} has no direct writes of sectors\n", dir.path().display());
+            skipped(dir.path());
         }
         assert!(!file.write_through_at(&bytes[start + 1..start + 1 + SECTOR], 2 * SECTOR as u64).unwrap(), "a crooked address");
         assert!(!file.write_through_at(&bytes[start..start + 10], 3 * SECTOR as u64).unwrap(), "a part of a sector");

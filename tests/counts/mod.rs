@@ -12,7 +12,6 @@ mod profile;
 mod run;
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use load::Shape;
@@ -122,8 +121,7 @@ fn release() -> Option<PathBuf> {
         Some(_) if !is_possible() => "valgrind is missing",
         Some(_) => return binary,
     };
-    // Not by a macro: the output of tests that pass is not shown.
-    let _ = writeln!(std::io::stderr(), "\nSKIPPED: what requests cost is not counted: {why}\n");
+    crate::support::skipped(&format!("what requests cost is not counted: {why}"));
     None
 }
 

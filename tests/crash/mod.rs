@@ -89,14 +89,14 @@ impl Moment {
     }
 }
 
-/// Kills and restarts, and verifies after each restart.
+/// Kills `count` times under load, and in between at rest and while it starts; verifies after each restart.
 fn kills(count: u64, random: &mut Random, relaxed: Relaxed) {
     // A checkpoint every ten writes, so that most kills meet one.
     let server = Server::builder().flag("--snapshot-count=1").flag("--heartbeat-interval=20").flag("--election-timeout=200");
     let server = relaxed.flags().into_iter().fold(server, |server, flag| server.flag(flag));
     let mut campaign = Campaign::new(server.start(), random.fork());
     campaign.ledger.relaxed = relaxed;
-    while campaign.ledger.tally.kills < count {
+    for _ in 0..count {
         let moment = Moment::random(random);
         campaign.live(LOAD, |server, random, progress| moment.kill(server, random, progress));
         // Now and then once more and again, while it is still starting.
@@ -120,13 +120,13 @@ fn kills(count: u64, random: &mut Random, relaxed: Relaxed) {
 
 #[test]
 fn what_was_acknowledged_survives_kill_9() {
-    kills(10, &mut Random::from_seed(4), Relaxed::default());
+    kills(6, &mut Random::from_seed(4), Relaxed::default());
 }
 
 /// What waits for a sync is with the kernel, and only the power can take it from there.
 #[test]
 fn what_was_acknowledged_of_a_relaxed_class_survives_kill_9() {
-    kills(6, &mut Random::from_seed(5), Relaxed::of(&["k0/", "k1/", "k2/", "k3/", "k4/", "k5/"]));
+    kills(4, &mut Random::from_seed(5), Relaxed::of(&["k0/", "k1/", "k2/", "k3/", "k4/", "k5/"]));
 }
 
 #[test]

@@ -8,10 +8,11 @@ use prost::Message;
 
 use super::wire::{self, END_HEADERS, END_STREAM, Sent, Wire, dial, slam};
 use super::{Field, MIB, Size, attacks, withstands};
-use crate::support::Server;
 use crate::support::grpc;
 use crate::support::random::Random;
 use crate::support::requests::{Unary, key};
+use crate::support::wait::until;
+use crate::support::{Security, Server};
 
 attacks! {
     connections_that_say_nothing
@@ -76,6 +77,21 @@ fn connections_that_stop_within_their_first_words(server: &Server, size: Size) {
         };
         (0..count).map(begun).collect::<Vec<_>>()
     });
+}
+
+#[test]
+fn a_tls_listener_withstands_nonsense() {
+    connections_that_speak_nonsense(&super::server(Security::Tls), Size::Short);
+}
+
+#[test]
+#[ignore = "waits for the server's patience to end: make hostile"]
+fn a_handshake_that_stalls_is_ended() {
+    let server = super::server(Security::Tls);
+    let mut stream = dial(server.addr(), 0).unwrap();
+    stream.write_all(&first_words(&Field { server: &server, target: server.target() })).unwrap();
+    stream.read_to_end(&mut Vec::new()).expect("the server hangs up");
+    until("the log to say why", || server.log().contains("no TLS handshake in").then_some(()));
 }
 
 fn connections_that_speak_nonsense(server: &Server, size: Size) {

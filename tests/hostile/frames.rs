@@ -66,8 +66,16 @@ fn settings_whose_answers_are_not_read(server: &Server, size: Size) {
 fn frames_that_mean_nothing(server: &Server, size: Size) {
     flood(server, "PRIORITY flood", &frame(PRIORITY, 0, 1, &[0, 0, 0, 3, 16]), count(size));
     flood(server, "frames of unknown kinds", &frame(0xbe, 0, 0, b"nothing"), count(size));
-    flood(server, "RST_STREAM of streams that are over", &frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]), count(size));
-    flood(server, "WINDOW_UPDATE flood", &frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 1]), count(size));
+    for (name, kind) in [("RST_STREAM of a stream that is over", RST_STREAM), ("WINDOW_UPDATE flood", WINDOW_UPDATE)] {
+        withstands(server, name, 4 * MIB, |field| {
+            // Of a stream that was never opened, or one whose window is at its widest, the first frame would end everything.
+            let mut wire = Wire::open(&field.target, 0).unwrap();
+            let stream = wire.stream();
+            wire.send(&[wire::greeting(0), frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))].concat());
+            println!("  {name}: {:?}", wire.flood(&frame(kind, 0, stream, &[0, 0, 0, 8]), count(size)));
+            wire
+        });
+    }
 }
 
 fn data_frames_without_data(server: &Server, size: Size) {
@@ -96,11 +104,8 @@ fn messages_in_frames_of_one_byte(server: &Server, size: Size) {
             bytes.extend(frame(DATA, u8::from(at + 1 == message.len()), stream, &message[at..=at]));
             at += 1;
         });
-        // It is put, or the connection ends with a word about it.
-        if let Some(answer) = wire.frame_of(DATA) {
-            assert_eq!(answer.stream, stream);
-            assert_eq!(field.server.client().call(&key("in small pieces")).kvs[0].value.len(), request.value.len());
-        }
+        assert_eq!(wire.frame_of(DATA).expect("it is answered").stream, stream);
+        assert_eq!(field.server.client().call(&key("in small pieces")).kvs[0].value.len(), request.value.len());
         wire
     });
 }

@@ -63,7 +63,7 @@ impl Network {
     fn make() -> Option<Network> {
         // SAFETY: a network namespace holds neither memory nor descriptors, and only this thread, whose test owns it, moves.
         if let Err(why) = unsafe { unshare_unsafe(UnshareFlags::NEWNET) } {
-            eprintln!("\nSKIPPED: this test needs a network of its own, and none can be made here: {why}\n");
+            crate::support::skipped(&format!("this test needs a network of its own, and none can be made here: {why}"));
             return None;
         }
         let network = Network;

@@ -31,6 +31,8 @@ fn refused(server: &Server, name: &str, headers: &[u8]) {
         let stream = wire.stream();
         let sent = wire.send(&block(stream, headers));
         println!("  {name}: {sent:?}");
+        let is_refused = wire.frame_of(HEADERS).is_none_or(|head| head.payload.windows(3).any(|status| status == b"431"));
+        assert!(is_refused, "{name}: the call was taken");
         wire
     });
 }

@@ -20,6 +20,7 @@ pub mod wire;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::support::requests::put;
 use crate::support::server::Target;
 use crate::support::wait::until_within;
 use crate::support::{Security, Server};
@@ -87,6 +88,8 @@ fn withstands<T>(server: &Server, name: &str, bound: u64, attack: impl Fn(&Field
         let most = before.resident + bound + SLACK;
         assert!(peak <= most, "{name}: {} in memory, where {} is the bound", size(peak), size(most));
         assert!(threads <= before.threads + POOL, "{name}: {threads} threads, {} before", before.threads);
+        // Whoever comes only now is served too.
+        server.client().call(&put("latecomer", time));
         drop(held);
         until_within("sockets and threads to be given back", Duration::from_secs(300), Duration::from_millis(20), || {
             let now = Footprint::of(server);

@@ -90,7 +90,8 @@ fn watches_that_never_read_while_others_write(server: &Server, size: Size) {
             assert_eq!(wire.send(&frame(DATA, 0, stream, &create(request))), Sent::All);
         }
         let client = field.server.client();
-        for round in 0..size.of(2, 20) {
+        // In full size far more than the bound, or queues without one would pass.
+        for round in 0..size.of(2, 100) {
             // A stream at a time, so that each stalls with events of its own.
             let stream = open(&mut wire, WATCH);
             wire.send(&frame(DATA, 0, stream, &create(watch_prefix("written/"))));

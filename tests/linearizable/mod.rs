@@ -30,12 +30,13 @@ use std::time::Instant;
 use round::Plan;
 
 /// Plays a round and judges it.
-fn prove(plan: &Plan) {
+fn prove(plan: &Plan) -> record::Record {
     println!("linearizable: replay with SEED={}: {plan:?}", plan.seed);
     let start = Instant::now();
     let record = round::play(plan);
     println!("linearizable: played in {:.1?}", start.elapsed());
     record.prove(&format!("linearizable-{}", plan.seed));
+    record
 }
 
 #[test]
@@ -52,6 +53,6 @@ fn what_was_answered_over_many_kills_is_one_history() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = number("SEED", 1);
     for seed in first..first + number("N", 5) {
-        prove(&Plan::long(seed));
+        prove(&Plan::long(seed)).assert_has_met_everything();
     }
 }

@@ -105,6 +105,19 @@ impl Record {
         if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
+    /// A promise that was never put to the test is not proved.
+    ///
+    /// # Panics
+    /// If there was no kill, compaction, bookmark or fragment.
+    pub fn assert_has_met_everything(&self) {
+        let told = || self.watches.iter().flat_map(|watch| &watch.told).map(|(_, response)| response);
+        let has_met = self.kills > 0
+            && self.history.iter().any(|operation| matches!(operation.reply(), Some(Reply::Compact(_))))
+            && told().any(|response| !response.created && !response.canceled && response.events.is_empty())
+            && told().any(|response| response.fragment);
+        assert!(has_met, "something has never happened: {}", self.figures());
+    }
+
     /// One line: how much there was to judge.
     fn figures(&self) -> String {
         let count = |is: fn(&Operation) -> bool| self.history.iter().filter(|operation| is(operation)).count();

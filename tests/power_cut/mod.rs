@@ -38,7 +38,7 @@ fn mounted(seed: u64) -> Option<(Disk, Mounted)> {
     match Mounted::new(disk.clone()) {
         Ok(mounted) => Some((disk, mounted)),
         Err(why) => {
-            eprintln!("\nSKIPPED: this test needs a file system of its own, and FUSE cannot be mounted here: {why}\n");
+            crate::support::skipped(&format!("this test needs a file system of its own, and FUSE cannot be mounted here: {why}"));
             None
         }
     }

@@ -20,7 +20,7 @@ impl Calendar {
     pub fn new() -> Option<Calendar> {
         let places = std::fs::read_dir("/usr/lib").ok()?.flatten().map(|place| place.path().join("faketime/libfaketimeMT.so.1"));
         let Some(library) = places.into_iter().find(|path| path.exists()) else {
-            eprintln!("\nSKIPPED: no calendar jumps in this test: libfaketime is not installed\n");
+            super::skipped("no calendar jumps in this test: libfaketime is not installed");
             return None;
         };
         let calendar = Calendar { library, dir: tempfile::Builder::new().prefix("bramble-calendar-").tempdir().unwrap() };

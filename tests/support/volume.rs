@@ -76,7 +76,7 @@ impl Volume {
                 Some(volume)
             }
             Err(why) => {
-                eprintln!("\nSKIPPED: this test needs a file system of its own, and none can be mounted here: {why}\n");
+                super::skipped(&format!("this test needs a file system of its own, and none can be mounted here: {why}"));
                 None
             }
         }

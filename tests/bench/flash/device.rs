@@ -67,8 +67,8 @@ fn a_small_put_costs_the_device_a_sector() {
     const PUTS: u64 = 200;
     let Some(volume) = Volume::mount(64 << 20) else { return };
     if !has_direct_writes(volume.path()) {
-        return eprintln!(
-            "\nSKIPPED: this kernel does not say whether ext4 has direct writes of sectors (statx, since Linux 6.1)\n"
+        return crate::support::skipped(
+            "this kernel does not say whether ext4 has direct writes of sectors (statx, since Linux 6.1)",
         );
     }
     let server = Server::builder().data_dir(volume.path().join("data")).start();

@@ -48,7 +48,7 @@ impl SlowVolume {
                 Some(SlowVolume { volume, pace, _session: session, _dir: dir })
             }
             Err(why) => {
-                eprintln!("\nSKIPPED: this test needs a device of its own, and FUSE cannot be mounted here: {why}\n");
+                crate::support::skipped(&format!("this test needs a device of its own, and FUSE cannot be mounted here: {why}"));
                 None
             }
         }
