@@ -47,11 +47,11 @@ unit: toolchain
 # Random requests at real etcd and at ours, answers compared: N in all, in cases of 500, the first of them determined by SEED. What differs
 # is made small and written to a file that tests/differential/kept/ can keep; at the end stands what was played.
 SEED ?= 1
-N ?= 50000
+N ?= 200000
 diff: toolchain oracle
 	SEED=$(SEED) N=$(N) $(CARGO) test --locked --test tests -- --ignored --nocapture differential::many
 
-# Kills at random moments under load, N in all; SEED replays the load, not the moments.
+# Kills at random moments under load, N of them, and others at rest and in starts; SEED replays the load, not the moments.
 crash: N = 500
 crash: toolchain
 	SEED=$(SEED) N=$(N) $(CARGO) test --locked --test tests -- --ignored --nocapture crash::what_was_acknowledged_survives_many_kills
@@ -81,7 +81,8 @@ mutants: toolchain
 	tests/mutants/run.sh $(ROOMS)
 
 # Hostile bytes, guided by coverage, for SECONDS at one TARGET (their names: tests/fuzz/targets/mod.rs). It goes on from what it has
-# found interesting before, in CORPUS, and leaves an input that breaks something in FOUND.
+# found interesting before, in CORPUS, and leaves an input that breaks something in FOUND. SANITIZE=1: under AddressSanitizer, LMDB too;
+# leaks are looked for at the end, since a server keeps memory from one input to the next.
 TARGET ?= http2
 SECONDS ?= 60
 CORPUS ?= fuzz/corpus/$(TARGET)
@@ -89,7 +90,8 @@ FOUND ?= fuzz/found/$(TARGET)
 fuzz: toolchain
 	mkdir -p $(CORPUS) $(FOUND)
 	fuzz/words.sh $(TARGET) >$(CORPUS).words
-	TARGET=$(TARGET) $$(fuzz/build.sh) -dict=$(CORPUS).words -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 \
+	TARGET=$(TARGET) LSAN_OPTIONS=suppressions=$(abspath fuzz/leaks) ASAN_OPTIONS=quarantine_size_mb=64 $$(fuzz/build.sh) \
+		-dict=$(CORPUS).words -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 -detect_leaks=0 \
 		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/fuzz/corpus/$(TARGET)
 
 # Clients and watches over kills, their answers judged: N rounds of some thirty starts of the server, the first determined by SEED.
@@ -108,8 +110,8 @@ chaos: toolchain
 RUNS ?= 2000
 crash-disk: toolchain
 	$(CARGO) test --locked --lib -- --ignored --nocapture server::tests::each_io server::tests::relaxed server::tests::damaged_wal backend::tests::a_file_with_many
-	RUNS=$(RUNS) $(CARGO) test --locked --lib -- --nocapture mvcc::tests::the_store_answers
-	RUNS=$(RUNS) $(CARGO) test --locked --test tests -- --nocapture lease::no_lease_expires
+	env -u SEED RUNS=$(RUNS) $(CARGO) test --locked --lib -- --nocapture mvcc::tests::the_store_answers
+	env -u SEED RUNS=$(RUNS) $(CARGO) test --locked --test tests -- --nocapture lease::no_lease_expires
 
 # Large and many things, full and stalled disks, on the release binary; prints what it measures. As root also the disks.
 limits: release oracle
