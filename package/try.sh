@@ -110,7 +110,7 @@ inside dpkg -P bramble >/dev/null
 echo "ok: purged, it leaves nothing"
 
 # Somebody's etcd, that is to be left: its port is taken.
-inside perl -MIO::Socket::INET -e 'IO::Socket::INET->new(Listen => 1, LocalAddr => "127.0.0.1:2379") or die; $SIG{TERM} = sub { exit }; sleep' &
+inside perl -MIO::Socket::INET -e '$held = IO::Socket::INET->new(Listen => 1, ReuseAddr => 1, LocalAddr => "127.0.0.1:2379") or die; $SIG{TERM} = sub { exit }; sleep' &
 until_true "another server has the port" inside grep -q ':094B .* 0A ' /proc/net/tcp
 for time in first second; do
     inside dpkg -i /bramble.deb >/dev/null 2>&1
