@@ -739,6 +739,8 @@ fn checks_are_answered_in_the_order_of_the_operations() {
     assert_eq!(refused(&[&range, &bad_put]), Error::FutureRevision);
     assert_eq!(refused(&[&bad_put, &range]), Error::LeaseNotFound);
     assert_eq!(refused(&[&delete, &lost]), Error::KeyNotFound);
+    store.batch().compact(2).unwrap();
+    assert_eq!(refused(&[&delete, &Request::RequestRange(everything(1)), &bad_put]), Error::Compacted);
     assert_eq!(store.current(), 2, "nothing was done");
 }
 

@@ -199,6 +199,12 @@ impl Server {
         self.handle.clone()
     }
 
+    /// For tests that have to see, or hold up, what no client can.
+    #[cfg(test)]
+    pub(super) fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
     /// Resolves when the loop has ended, asked for or not.
     pub fn ended(&self) -> impl Future<Output = ()> + use<> {
         let ended = self.ended.clone();

@@ -431,6 +431,16 @@ fn questions_are_answered_or_their_fate_is_told() {
     two.set_members(&[], &[]);
     world.settle();
     assert_eq!(world.run(answer), Err(Unreachable::Lost));
+
+    // It was sent, and then the connection broke.
+    one.set_members(&[(MemberId(2), vec!["manual".into()])], &[]);
+    let answer = one.ask(MemberId(2), "what?".into());
+    world.settle();
+    let mut connections = std::mem::take(&mut *world.wires.dialled.lock().unwrap());
+    connections.iter_mut().for_each(|stream| _ = world.run(door::greet_by_hand(stream)));
+    world.settle();
+    drop(connections);
+    assert_eq!(world.run(answer), Err(Unreachable::Lost));
 }
 
 #[test]

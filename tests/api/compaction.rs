@@ -95,4 +95,5 @@ fn the_hash_tells_history_and_compaction() {
     assert_ne!(before.hash, after.hash, "what is compacted is not hashed");
     assert_eq!((after.compact_revision, after.hash_revision), (10, 15));
     assert_eq!(hash(15).hash, after.hash);
+    assert!(client.fail(&HashKvRequest { revision: 9 }).message.ends_with("has been compacted"));
 }

@@ -1,7 +1,8 @@
 //! Leases: every rule of contracts §4.7.
 
 use bramble::pb::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    DefragmentRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
 };
 
 use crate::support::requests::{Revision, Watch, delete, everything, grant, keep_alive, key, put, put_leased, watch_prefix};
@@ -203,14 +204,19 @@ fn an_expired_lease_stays_expired_after_a_crash() {
     let client = server.client();
     client.call(&grant(10, 7));
     client.call(&put_leased("a", "", 7));
+    // That brings a checkpoint.
+    client.call(&DefragmentRequest {});
     until("the lease to expire", || (client.call(&key("a")).count == 0).then_some(()));
     let revision = client.call(&everything()).revision();
-    server.kill();
-    server.restart();
-    let client = server.client();
-    assert_eq!(client.call(&everything()).revision(), revision);
-    assert_eq!(lives(&client, 7).ttl, -1);
-    assert_eq!(client.call(&key("a")).count, 0);
+    for told_by in ["the log", "the checkpoint"] {
+        server.kill();
+        server.restart();
+        let client = server.client();
+        assert_eq!(client.call(&everything()).revision(), revision, "{told_by}");
+        assert_eq!(lives(&client, 7).ttl, -1, "{told_by}");
+        assert_eq!(client.call(&key("a")).count, 0, "{told_by}");
+        client.call(&DefragmentRequest {});
+    }
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn a_put_may_leave_the_value_or_the_lease_as_it_is() {
     client.call(&grant(600, 7));
     client.call(&grant(600, 8));
     client.call(&put_leased("a", "1", 7));
-    client.call(&PutRequest { ignore_lease: true, ..put("a", "2") });
+    assert_eq!(client.call(&PutRequest { ignore_lease: true, ..put("a", "2") }).prev_kv, None, "it was read, but not asked for");
     let kv = client.call(&key("a")).kvs[0].clone();
     assert_eq!((kv.value.as_ref(), kv.lease, kv.version), (&b"2"[..], 7, 2));
     client.call(&PutRequest { ignore_value: true, ..put_leased("a", "", 8) });

@@ -141,6 +141,13 @@ fn keys_only_leaves_out_values_and_leases() {
         RangeRequest { keys_only: true, sort_target: SortTarget::Value as i32, sort_order: SortOrder::Ascend as i32, ..key("k") };
     let sorted = client.call(&by_value).kvs[0].clone();
     assert_eq!((sorted.value.len(), sorted.lease), (0, 7), "unless they are sorted by value");
+    client.call(&delete("k"));
+    client.call(&put("k", "anew"));
+    assert_eq!(
+        client.call(&RangeRequest { keys_only: true, revision: 2, ..key("k") }).kvs,
+        [bare],
+        "of a key's earlier life too"
+    );
 }
 
 #[test]

@@ -55,7 +55,8 @@ fn every_compare_has_to_hold() {
         assert_eq!([check(Less, &same), check(Less, &below), check(Less, &above)], [false, false, true], "{same:?}");
     }
     let both = vec![cmp("a", Equal, TargetUnion::Version(2)), cmp("a", Equal, TargetUnion::Version(3))];
-    assert!(!client.call(&txn(both, vec![], vec![])).succeeded);
+    assert!(!client.call(&txn(both.clone(), vec![], vec![])).succeeded);
+    assert!(!client.call(&txn(both, vec![put("b", "").op()], vec![])).succeeded, "in one that would write too");
 }
 
 #[test]

@@ -77,12 +77,18 @@ fn while_compacting<T: Send>(store: &Store, backend: &Backend, to: i64, hashing:
 /// Hashes made while history is compacted and removed below them are those of one of the two states, never of a mixture.
 #[test]
 fn a_hash_under_way_keeps_its_rows() {
-    for round in 0..8 {
-        let dir = tempfile::tempdir().unwrap();
-        let (backend, store) = four_times_three_thousand(&dir);
+    let dir = tempfile::tempdir().unwrap();
+    let backend = backend(&dir);
+    let store = open(&backend);
+    // Much to hash, and little to compact behind it: the compaction is done first.
+    write_many(&store, 0..100, &"v".repeat(80_000));
+    for round in 0..16 {
+        write_many(&store, 100..101, "old");
+        write_many(&store, 100..101, "new");
+        scrub(&store, &backend);
         let hash = || store.hash_kv(0).unwrap().unwrap();
         let before = hash();
-        let hashed = while_compacting(&store, &backend, 5, || [hash(), hash()]);
+        let hashed = while_compacting(&store, &backend, store.current(), || [hash(), hash()]);
         let after = hash();
         assert_ne!(before.hash, after.hash);
         for hash in hashed {

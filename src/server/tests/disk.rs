@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use smol::block_on;
+use smol::future::poll_once;
 
 use super::super::shared::LeaderLoss;
 use super::rig::{Rig, delete, get, put, put_request, step};
@@ -131,6 +132,7 @@ fn while_the_wal_takes_nothing_puts_are_refused_at_once_and_what_waits_is_writte
         assert_eq!(get(&handle, "waiting"), None);
     }
     assert_eq!(put(&handle, "k", "v"), Err(Error::NoSpace));
+    assert_eq!(server.shared().shortage(), Some("the disk has no room"));
     rig.disk.set_refuses_writes(false);
     assert_eq!(waiting.join().unwrap(), Ok(2));
     assert_eq!(put(&handle, "k", "v"), Ok(3));
@@ -215,6 +217,7 @@ fn a_backlog_of_expired_leases_is_worked_off_and_holds_up_no_one() {
         steps += 1;
         assert!(steps < 1000, "{} leases left", handle.leases().len());
     }
+    assert!(steps >= 3, "so many take four ticks");
     assert_eq!(get(&handle, "leased"), None);
     assert_eq!(get(&handle, "kept").as_deref(), Some("v"));
     server.stop();
@@ -292,4 +295,46 @@ fn nobody_is_told_of_a_lost_leader_before_it_is_lost_nor_after_it_is_found() {
     assert!(early.is_closed() && loss.waiter().is_closed());
     loss.found();
     assert!(early.is_closed() && !loss.waiter().is_closed());
+}
+
+#[test]
+fn the_log_is_kept_while_its_checkpoint_is_written() {
+    let mut rig = Rig::new(9, &[]);
+    rig.tuning.wal_segment_bytes = 8 << 10;
+    let server = rig.start().unwrap();
+    let handle = server.handle();
+    let fill_segments = || (0..40).for_each(|_| _ = put(&handle, "k", &"v".repeat(900)).unwrap());
+    let has_first = || rig.disk.list(&rig.wal_dir()).unwrap().iter().any(|name| name == "0000000000000001.wal");
+    fill_segments();
+    let mut checkpoint = Box::pin(handle.defragment());
+    // LMDB has one writer at a time: the checkpoint begins, and waits for this one.
+    let held = server.shared().store.backend().write(|_| {
+        assert_eq!(block_on(poll_once(&mut checkpoint)), None);
+        fill_segments();
+        assert!(has_first());
+        Ok(())
+    });
+    held.unwrap();
+    rig.wait_for(checkpoint).unwrap();
+    while has_first() {
+        fill_segments();
+    }
+    server.stop();
+    server.wait().unwrap();
+}
+
+#[test]
+fn a_physical_compaction_waits_for_all_the_checkpoints_that_it_takes() {
+    let rig = Rig::new(10, &[]);
+    let server = rig.start().unwrap();
+    let handle = server.handle();
+    let op = |n: usize| RequestOp { request: Some(Request::RequestPut(put_request(&format!("key{n}"), "", 0))) };
+    for _ in 0..150 {
+        block_on(handle.txn(TxnRequest { success: (0..100).map(op).collect(), ..TxnRequest::default() })).unwrap();
+    }
+    rig.wait_for(handle.defragment()).unwrap();
+    rig.wait_for(handle.compact(CompactionRequest { revision: handle.revision(), physical: true })).unwrap();
+    assert!(server.shared().store.scrubbed(i64::MAX));
+    server.stop();
+    server.wait().unwrap();
 }

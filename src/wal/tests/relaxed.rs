@@ -143,6 +143,9 @@ fn is_cut_where_it_is_torn(sample: &Unsynced, torn: Vec<u8>, case: &str) {
     let (mut wal, recovered) = reopen(&disk).unwrap_or_else(|fault| panic!("{fault}: {case}"));
     assert_eq!(indexes(&recovered), sequence(2 + kept), "{case}");
     assert_eq!(recovered.may_have_lost, MOST);
+    let left = disk.bytes(&segment(1));
+    let is_left = |frame: &[usize]| left[frame[0]..frame[1]] == whole[frame[0]..frame[1]];
+    assert!(!frames.windows(2).skip(kept as usize).any(is_left), "{case}: a frame behind the cut is still there");
     // Frames as long as those that were cut off end where those ended.
     let lens = [[150, 900, 20], [60, 60, 1300], [0, 1, 2000]][case.len() % 3];
     let mut index = 2 + kept;

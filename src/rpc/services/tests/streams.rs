@@ -190,19 +190,25 @@ fn a_streamed_range_that_is_refused_says_why() {
 #[test]
 fn keep_alives_are_answered_in_order_and_unknown_leases_have_no_time() {
     let served = Served::new();
-    for id in 1..=3 {
+    for id in 1..=98 {
         let _: LeaseGrantResponse = served.ask("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 100 * id, id }).unwrap();
     }
-    // The first renewal of this one waits for the log; those behind it need not.
-    smol::block_on(served.api.server.note_remaining(1, 50)).unwrap();
+    // The first renewal of these waits for the log; those behind it need not. They are many, since the log may be faster than the next request.
+    for id in (1..98).step_by(2) {
+        smol::block_on(served.api.server.note_remaining(id, 50)).unwrap();
+    }
+    // Before the first tick all would wait.
+    while served.api.server.renew_at_once(2).is_none() {
+        std::thread::yield_now();
+    }
     converse(&served, "etcdserverpb.Lease/LeaseKeepAlive", async |exchange| {
-        let ids: Vec<i64> = (0..200).map(|n| n % 5).collect();
+        let ids: Vec<i64> = (0..200).map(|n| n % 100).collect();
         for id in &ids {
             exchange.send(&LeaseKeepAliveRequest { id: *id });
         }
         for id in ids {
             let answer: LeaseKeepAliveResponse = exchange.next().await.unwrap();
-            let ttl = if (1..=3).contains(&id) { 100 * id } else { 0 };
+            let ttl = if (1..=98).contains(&id) { 100 * id } else { 0 };
             assert_eq!((answer.id, answer.ttl, answer.header.unwrap().revision), (id, ttl, 1));
         }
         // The stream goes on until the client ends it.
