@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_lite::future::{poll_fn, yield_now};
 use prost::Message;
+use smol::lock::{Mutex, Semaphore, SemaphoreGuardArc};
 
 use super::front::OVERHEAD;
 use super::grpc::{Gone, Replies, Requests};
@@ -47,6 +48,31 @@ const TURNS_IN_A_ROW: usize = 8;
 /// The longest message that gRPC's Go library sends.
 const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
 
+/// Reads of a kind from the disk at a time, of all streams. What one brings is counted only when it is there: thousands that began together
+/// would all have found the same room.
+const READS: usize = 8;
+
+/// The right to one of the [`READS`]. It goes with the work, and comes back with what was read.
+type Place = SemaphoreGuardArc;
+
+/// Places, behind a lock that the first in line holds: else a stream that gives its place back would take it again at once.
+struct Line(Arc<Mutex<Arc<Semaphore>>>);
+
+impl Line {
+    fn new() -> Line {
+        Line(Arc::new(Mutex::new(Arc::new(Semaphore::new(READS)))))
+    }
+
+    /// Others wait behind this, so it has to be polled whether the client reads or not.
+    fn join(&self) -> BoxFuture<Place> {
+        let places = self.0.clone();
+        Box::pin(async move { places.lock().await.acquire_arc().await })
+    }
+}
+
+/// What a read will bring.
+type Read<T> = oneshot::Receiver<(T, Place)>;
+
 /// Work that may wait for the disk.
 pub type Work = Box<dyn FnOnce() + Send>;
 
@@ -59,6 +85,9 @@ pub struct WatchServer {
     timers: Arc<dyn Timers>,
     random: Arc<dyn Random>,
     offload: Offload,
+    pages: Line,
+    /// For what keys held before: events of the present do not wait behind the history of others.
+    lookups: Line,
     progress_interval: Duration,
     max_fragment_bytes: usize,
 }
@@ -111,7 +140,8 @@ impl WatchServer {
     ) -> WatchServer {
         let progress_interval = progress_interval.max(MIN_PROGRESS_INTERVAL);
         let max_fragment_bytes = max_request_bytes.saturating_add(OVERHEAD);
-        WatchServer { header: Box::new(header), timers, random, offload, progress_interval, max_fragment_bytes }
+        let (pages, lookups) = (Line::new(), Line::new());
+        WatchServer { header: Box::new(header), timers, random, offload, pages, lookups, progress_interval, max_fragment_bytes }
     }
 
     /// Serves one stream until the client does something that ends it. A client that merely sends no more is served on. Dropped when
@@ -126,6 +156,8 @@ impl WatchServer {
             watches,
             requests: Some(requests),
             replies,
+            page_place: None,
+            lookup_place: None,
             reading: None,
             looking_up: None,
             cut_off: None,
@@ -185,11 +217,14 @@ struct Session<'a, I, O> {
     /// None: the client sends no more.
     requests: Option<I>,
     replies: O,
+    /// The waits for a place to read a page, and to look up what is needed for `cut_off`.
+    page_place: Option<BoxFuture<Place>>,
+    lookup_place: Option<BoxFuture<Place>>,
     /// A page of history on its way.
-    reading: Option<oneshot::Receiver<PageRead>>,
+    reading: Option<Read<PageRead>>,
     /// Events that wait for what their keys held before. They are next to be sent.
-    looking_up: Option<(EventBatch, oneshot::Receiver<Result<Before, Fault>>)>,
-    /// Events that found no place in the last answer, with what their keys held before. They are next.
+    looking_up: Option<(EventBatch, Read<Result<Before, Fault>>)>,
+    /// Events that did not fit into the last answer with what their keys held before, or that wait for a place to look it up. They are next.
     cut_off: Option<EventBatch>,
     /// Messages of the last delivery: more than one if it was split.
     unsent: VecDeque<Vec<Bytes>>,
@@ -247,9 +282,22 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     }
 
     fn poll_history(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
+        if let Some(place) = &mut self.page_place {
+            let place = ready!(place.as_mut().poll(cx));
+            self.page_place = None;
+            // Those before it in line may have taken the room.
+            if self.replies.poll_ready(cx)?.is_ready() {
+                self.reading = self.watches.next_page().map(|catch_up| self.offload(place, move || catch_up.read()));
+            }
+            return Poll::Ready(Ok(()));
+        }
         let Some(reading) = &mut self.reading else { return Poll::Pending };
-        let page = ready!(Pin::new(reading).poll(cx)).expect("every piece of work is run");
+        let (page, place) = ready!(Pin::new(reading).poll(cx)).expect("every piece of work is run");
         self.reading = None;
+        if self.looking_up.is_none() {
+            // Or pages would pile up while their streams wait in the other line.
+            self.lookup_place = Some(Box::pin(async { place }));
+        }
         Poll::Ready(Ok(self.watches.caught_up(page)?))
     }
 
@@ -266,9 +314,21 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
 
     /// Sends a message: the next of the last delivery, or the first of the next one.
     fn poll_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
-        ready!(self.replies.poll_ready(cx))?;
-        if self.unsent.is_empty() {
-            ready!(self.poll_messages(cx))?;
+        if let Some((_, found)) = &mut self.looking_up {
+            // There was room when this began. Waiting for more, it would be in nobody's count.
+            let (before, _place) = ready!(Pin::new(found).poll(cx)).expect("every piece of work is run");
+            let (batch, _) = self.looking_up.take().expect("it has just been found");
+            self.encode_first(batch, &before?)?;
+        } else {
+            let place = match &mut self.lookup_place {
+                Some(place) => Some(ready!(place.as_mut().poll(cx))),
+                None => None,
+            };
+            self.lookup_place = None;
+            ready!(self.replies.poll_ready(cx))?;
+            if self.unsent.is_empty() {
+                ready!(self.poll_messages(cx, place))?;
+            }
         }
         if let Some(message) = self.unsent.pop_front() {
             self.replies.send(message)?;
@@ -277,41 +337,38 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     }
 
     /// Makes the messages of the next delivery, if nothing has to be looked up for them; with none to make, sees whether history has
-    /// to be read.
-    fn poll_messages(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
-        if let Some((_, found)) = &mut self.looking_up {
-            let before = ready!(Pin::new(found).poll(cx)).expect("every piece of work is run")?;
-            let (batch, _) = self.looking_up.take().expect("it has just been found");
-            return Poll::Ready(self.encode_first(batch, &before));
-        }
+    /// to be read. `place` is for a lookup.
+    fn poll_messages(&mut self, cx: &mut Context<'_>, place: Option<Place>) -> Poll<Result<(), End>> {
         if let Some(batch) = self.cut_off.take() {
-            return Poll::Ready(self.deliver(batch));
+            return Poll::Ready(self.deliver(batch, place));
         }
         match self.watches.poll_next(cx) {
-            Poll::Ready(Delivery::Events(batch)) => Poll::Ready(self.deliver(batch)),
+            Poll::Ready(Delivery::Events(batch)) => Poll::Ready(self.deliver(batch, place)),
             Poll::Ready(delivery) => {
                 self.unsent.push_back(vec![self.answer(&delivery).encode_to_vec().into()]);
                 Poll::Ready(Ok(()))
             }
-            Poll::Pending => self.read_history(),
+            Poll::Pending => self.ask_for_history(),
         }
     }
 
-    fn read_history(&mut self) -> Poll<Result<(), End>> {
-        let Some(catch_up) = self.watches.catch_up() else { return Poll::Pending };
-        self.reading = Some(self.offload(move || catch_up.read()));
+    fn ask_for_history(&mut self) -> Poll<Result<(), End>> {
+        if self.page_place.is_some() || !self.watches.needs_history() {
+            return Poll::Pending;
+        }
+        self.page_place = Some(self.server.pages.join());
         Poll::Ready(Ok(()))
     }
 
-    fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
+    fn offload<T: Send + 'static>(&self, place: Place, work: impl FnOnce() -> T + Send + 'static) -> Read<T> {
         let (sender, receiver) = oneshot::channel();
         // The stream may end before.
-        (self.server.offload)(Box::new(move || drop(sender.send(work()))));
+        (self.server.offload)(Box::new(move || drop(sender.send((work(), place)))));
         receiver
     }
 
     /// Encodes events, after a look at what their keys held before if the client wants that.
-    fn deliver(&mut self, batch: EventBatch) -> Result<(), End> {
+    fn deliver(&mut self, batch: EventBatch, place: Option<Place>) -> Result<(), End> {
         if !batch.prev_kv {
             return self.encode(&batch, &[]);
         }
@@ -320,8 +377,12 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             let before = look_up(&*history, &batch.events)?;
             return self.encode_first(batch, &before);
         }
+        let Some(place) = place else {
+            (self.cut_off, self.lookup_place) = (Some(batch), Some(self.server.lookups.join()));
+            return Ok(());
+        };
         let events = batch.events.clone();
-        let found = self.offload(move || look_up(&*history, &events));
+        let found = self.offload(place, move || look_up(&*history, &events));
         self.looking_up = Some((batch, found));
         Ok(())
     }

@@ -1,12 +1,12 @@
 //! Watches: more than anybody needs, and such as nobody reads.
 
 use super::wire::{self, DATA, END_HEADERS, HEADERS, Sent, Wire, frame};
-use super::{Field, MIB, Size, attacks, withstands};
+use super::{Field, MIB, REPLIES, Size, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
-use crate::support::requests::{KEEP_ALIVE, WATCH, Watch, bytes, put, watch, watch_prefix};
+use crate::support::requests::{KEEP_ALIVE, Revision, WATCH, Watch, bytes, put, watch, watch_prefix};
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
-use bramble::pb::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
+use bramble::pb::etcdserverpb::{DefragmentRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
 use prost::Message;
 
 attacks! {
@@ -14,6 +14,7 @@ attacks! {
     watches_of_keys_without_end
     watches_whose_answers_are_not_read
     watches_that_never_read_while_others_write
+    watches_that_all_need_the_disk_at_once
     keepalives_whose_answers_are_not_read
 }
 
@@ -102,6 +103,39 @@ fn watches_that_never_read_while_others_write(server: &Server, size: Size) {
         }
         wire
     });
+}
+
+/// For a long row of history, or for what a key held before: each would get a copy of its own.
+fn watches_that_all_need_the_disk_at_once(server: &Server, size: Size) {
+    for (name, is_live, prev_kv) in
+        [("unread history", false, false), ("unread rows of before", true, true), ("both", false, true)]
+    {
+        withstands(server, name, REPLIES, |field| {
+            let client = field.server.client();
+            let long = client.call(&put("long", vec![b'x'; 1 << 20])).revision();
+            // Then it is on the disk only.
+            client.call(&DefragmentRequest {});
+            let request = WatchCreateRequest { prev_kv, start_revision: long + i64::from(is_live), ..watch("long") };
+            let mut wire = Wire::open(&field.target, 0).unwrap();
+            // Room for the word that a watch is created, and no more.
+            wire.send(&wire::greeting(100));
+            let streams: Vec<u32> = (0..size.of(500, 2_000)).map(|_| open(&mut wire, WATCH)).collect();
+            wire.send(&streams.iter().flat_map(|stream| frame(DATA, 0, *stream, &create(request.clone()))).collect::<Vec<_>>());
+            for _ in 0..if is_live { streams.len() } else { 1 } {
+                wire.frame_of(DATA).expect("it is created");
+            }
+            client.call(&put("long", "short"));
+            // Those who read are served beside them, though they are more than may read at once.
+            let clients: Vec<_> = (0..12).map(|_| field.server.client()).collect();
+            let mut readers: Vec<Watch> = clients.iter().map(Watch::open).collect();
+            readers.iter_mut().for_each(|reader| reader.ask(request.clone()));
+            for reader in &mut readers {
+                assert!(reader.recv().created);
+                assert!(reader.recv().events[0].encoded_len() > 1 << 20);
+            }
+            wire
+        });
+    }
 }
 
 fn keepalives_whose_answers_are_not_read(server: &Server, size: Size) {

@@ -252,13 +252,23 @@ impl WatchStream {
         self.queue.cost()
     }
 
+    /// Whether [`WatchStream::catch_up`] has a page to read.
+    pub fn needs_history(&mut self) -> bool {
+        if self.is_reading || !self.queue.is_empty() {
+            return false;
+        }
+        self.absorb();
+        self.lagging.iter().next().is_some()
+    }
+
     /// The page of history that the stream needs now: none if nothing lags, if deliveries wait, or if one is being read. What was
     /// read goes to [`WatchStream::caught_up`].
     pub fn catch_up(&mut self) -> Option<CatchUp> {
-        if self.is_reading || !self.queue.is_empty() {
-            return None;
-        }
-        self.absorb();
+        if self.needs_history() { self.next_page() } else { None }
+    }
+
+    /// The same some time after [`WatchStream::needs_history`] has said so, whatever deliveries have come since.
+    pub fn next_page(&mut self) -> Option<CatchUp> {
         let from = self.choose_from()?;
         let lagging = Arc::make_mut(&mut self.lagging);
         for slot in lagging.slots() {

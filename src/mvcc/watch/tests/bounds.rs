@@ -35,7 +35,7 @@ fn of_the_lagging_only_those_below_the_compacted_revision_end() {
     }
     let mut stream = hub.open_stream();
     // Pages are read from the nearest and from the farthest in turn: this turn is the nearest's.
-    assert!(stream.catch_up().is_none());
+    assert!(stream.next_page().is_none());
     for start in 3..=6 {
         stream.create(&watch("a", start));
     }
