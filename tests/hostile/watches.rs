@@ -4,7 +4,7 @@ use super::wire::{self, DATA, END_HEADERS, HEADERS, Sent, Wire, frame};
 use super::{Field, MIB, REPLIES, Size, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
-use crate::support::requests::{KEEP_ALIVE, Revision, WATCH, Watch, bytes, put, watch, watch_prefix};
+use crate::support::requests::{KEEP_ALIVE, Revision, WATCH, Watch, bytes, compact, put, watch, watch_prefix};
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
 use bramble::pb::etcdserverpb::{DefragmentRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
 use prost::Message;
@@ -91,14 +91,17 @@ fn watches_that_never_read_while_others_write(server: &Server, size: Size) {
             assert_eq!(wire.send(&frame(DATA, 0, stream, &create(request))), Sent::All);
         }
         let client = field.server.client();
+        let mut ends = Vec::new();
         // In full size far more than the bound, or queues without one would pass.
         for round in 0..size.of(2, 100) {
             // A stream at a time, so that each stalls with events of its own.
             let stream = open(&mut wire, WATCH);
             wire.send(&frame(DATA, 0, stream, &create(watch_prefix("written/"))));
-            let writes: Vec<_> = (0..50).map(|n| put(format!("written/{round}/{n}"), vec![b'x'; 100_000])).collect();
-            for answer in client.call_all(&writes, 16) {
-                answer.unwrap();
+            let writes: Vec<_> = (0..50).map(|n| put(format!("written/{}/{n}", round % 2), vec![b'x'; 100_000])).collect();
+            ends.push(client.call_all(&writes, 16).into_iter().map(|answer| answer.unwrap().revision()).max().unwrap());
+            // The file stays small: its mapped pages would count here, though the kernel may take them at any time.
+            if let [.., old, _, _] = ends[..] {
+                client.call(&compact(old));
             }
         }
         wire
