@@ -42,11 +42,14 @@ fn in_the_middle(wire: &mut Wire) {
 fn clients_that_close_their_half_and_stay(server: &Server, size: Size) {
     let count = size.of(CROWD, 5_000);
     withstands(server, "half-closed", count as u64 * IN_CALLS, |field| {
-        let mut halves: Vec<Wire> = (0..count).map(|n| Wire::open(&field.target, n).unwrap()).collect();
-        for wire in &mut halves {
-            in_the_middle(wire);
+        // Each speaks at once: thousands of handshakes may take longer than the server waits for a first word.
+        let half = |n| {
+            let mut wire = Wire::open(&field.target, n).unwrap();
+            in_the_middle(&mut wire);
             wire.close_half();
-        }
+            wire
+        };
+        let mut halves: Vec<Wire> = (0..count).map(half).collect();
         for wire in &mut halves {
             assert!(wire.frame_of(wire::CONTINUATION).is_none(), "the connection ends");
         }
