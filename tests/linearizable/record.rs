@@ -4,6 +4,8 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Instant;
 
+use bramble::pb::etcdserverpb::WatchResponse;
+
 use super::clients::Player;
 use super::compactions::{self, Mark};
 use super::expiries;
@@ -105,23 +107,30 @@ impl Record {
         if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
+    /// All that the clients' watches were told.
+    fn told(&self) -> impl Iterator<Item = &WatchResponse> {
+        self.watches.iter().flat_map(|watch| &watch.told).map(|(_, response)| response)
+    }
+
+    fn bookmarks(&self) -> usize {
+        self.told().filter(|response| !response.created && !response.canceled && response.events.is_empty()).count()
+    }
+
     /// A promise that was never put to the test is not proved.
     ///
     /// # Panics
     /// If there was no kill, compaction, bookmark or fragment.
     pub fn assert_has_met_everything(&self) {
-        let told = || self.watches.iter().flat_map(|watch| &watch.told).map(|(_, response)| response);
         let has_met = self.kills > 0
             && self.history.iter().any(|operation| matches!(operation.reply(), Some(Reply::Compact(_))))
-            && told().any(|response| !response.created && !response.canceled && response.events.is_empty())
-            && told().any(|response| response.fragment);
+            && self.bookmarks() > 0
+            && self.told().any(|response| response.fragment);
         assert!(has_met, "something has never happened: {}", self.figures());
     }
 
     /// One line: how much there was to judge.
     fn figures(&self) -> String {
         let count = |is: fn(&Operation) -> bool| self.history.iter().filter(|operation| is(operation)).count();
-        let told = || self.watches.iter().flat_map(|watch| &watch.told).map(|(_, response)| response);
         format!(
             "{} operations ({} without an answer), {} kills, {} revisions, {} compactions, {} watches with {} events, {} bookmarks, {} fragments, ended by compaction: {}",
             count(|operation| operation.client != EXPIRY),
@@ -130,10 +139,10 @@ impl Record {
             self.last_revision,
             count(|operation| matches!(operation.reply(), Some(Reply::Compact(_)))),
             self.watches.len(),
-            told().map(|response| response.events.len()).sum::<usize>(),
-            told().filter(|response| !response.created && !response.canceled && response.events.is_empty()).count(),
-            told().filter(|response| response.fragment).count(),
-            told().filter(|response| response.compact_revision > 0).count(),
+            self.told().map(|response| response.events.len()).sum::<usize>(),
+            self.bookmarks(),
+            self.told().filter(|response| response.fragment).count(),
+            self.told().filter(|response| response.compact_revision > 0).count(),
         )
     }
 

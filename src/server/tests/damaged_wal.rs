@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use smol::block_on;
 
 use super::rig::{Rig, put, rows};
+use super::stop;
 use crate::error::Fault;
 use crate::host::Disk;
 use crate::pb::etcdserverpb::RangeRequest;
@@ -51,8 +52,7 @@ fn sample(seed: u64, flags: &[&str]) -> Sample {
     // As a kill leaves them: a stop writes a checkpoint.
     let (db, wal) = (fs::read(rig.db()).unwrap(), files(&rig));
     drop(handle);
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
     Sample { rig, db, wal, revision, rows }
 }
 
@@ -77,8 +77,7 @@ impl Sample {
         let expected: Vec<_> =
             self.rows.iter().filter(|(key, _)| key[3..].parse::<i64>().unwrap() + 2 <= revision).cloned().collect();
         assert_eq!(rows(&server.handle(), &everything(0)), Ok(expected));
-        server.stop();
-        server.wait().unwrap();
+        stop(server);
         Ok(revision)
     }
 
@@ -214,8 +213,7 @@ fn a_checkpoint_newer_than_the_wal_is_refused() {
     let sample = sample(6, &[]);
     let server = sample.rig.start().unwrap();
     put(&server.handle(), "key40", "new").unwrap();
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
     let newer = Sample { db: fs::read(sample.rig.db()).unwrap(), ..sample };
     let fault = newer.start(&newer.wal).err().unwrap().to_string();
     assert!(fault.contains("they are not of one time"), "{fault}");
@@ -231,7 +229,6 @@ fn a_checkpoint_older_than_the_wal_is_refused() {
             sample.rig.wait_for(server.handle().defragment()).unwrap();
         }
     }
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
     sample.refused(&files(&sample.rig), "a WAL that has let go of what follows the checkpoint");
 }

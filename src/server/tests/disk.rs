@@ -6,12 +6,23 @@ use std::time::Duration;
 use smol::block_on;
 use smol::future::poll_once;
 
+use super::super::Handle;
 use super::super::shared::LeaderLoss;
 use super::rig::{Rig, delete, get, put, put_request, step};
+use super::stop;
 use crate::error::Error;
 use crate::host::Disk;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, RequestOp, TxnRequest};
+
+/// Writes the same hundred keys so many times.
+fn overwrite(handle: &Handle, times: usize, value: &str) {
+    let op = |n: usize| RequestOp { request: Some(Request::RequestPut(put_request(&format!("key{n}"), value, 0))) };
+    let txn = TxnRequest { success: (0..100).map(op).collect(), ..TxnRequest::default() };
+    for _ in 0..times {
+        block_on(handle.txn(txn.clone())).unwrap();
+    }
+}
 
 #[test]
 fn a_start_may_be_cut_short_anywhere() {
@@ -24,8 +35,7 @@ fn a_start_may_be_cut_short_anywhere() {
                 let server = match rig.start() {
                     // A start that was not cut short itself: the crash comes with a write of its own, or later.
                     Ok(server) if !rig.disk.has_crashed() => {
-                        server.stop();
-                        server.wait().unwrap();
+                        stop(server);
                         break;
                     }
                     first => {
@@ -45,8 +55,7 @@ fn a_start_may_be_cut_short_anywhere() {
                 };
                 assert_eq!(put(&server.handle(), "a", "1"), Ok(2));
                 assert_eq!(server.handle().members()[0].name, "default");
-                server.stop();
-                server.wait().unwrap();
+                stop(server);
             }
         }
     }
@@ -71,8 +80,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_the_process_ends() {
         rig.disk.power_cut();
         let server = rig.start().unwrap();
         assert!(server.handle().revision() >= acknowledged, "{} < {acknowledged}", server.handle().revision());
-        server.stop();
-        server.wait().unwrap();
+        stop(server);
     }
 }
 
@@ -108,13 +116,11 @@ fn on_a_disk_that_fills_up_deletes_and_compactions_go_on_and_puts_return_with_th
     rig.clock.advance(Duration::from_secs(1));
     put(&handle, "room", "again").unwrap();
     drop(handle);
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
     let server = rig.start().unwrap();
     assert_eq!(get(&server.handle(), "room").as_deref(), Some("again"));
     assert_eq!(get(&server.handle(), "key9"), None);
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }
 
 #[test]
@@ -144,8 +150,7 @@ fn while_the_wal_takes_nothing_puts_are_refused_at_once_and_what_waits_is_writte
     while handle.admit_put(&put_request("k", "v", 0)).is_ok() {
         thread::yield_now();
     }
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
     assert_eq!(dropped.join().unwrap(), Err(Error::Stopped));
 }
 
@@ -180,16 +185,14 @@ fn a_stalled_disk_holds_up_writes_and_nothing_else_and_an_end_only_for_a_while()
         move || put(&handle, "a", "never")
     });
     rig.disk.await_held_sync();
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
     assert_eq!(stuck.join().unwrap(), Err(Error::Stopped));
     drop(handle);
     rig.disk.let_go();
     // The lock is held until the disk has let go of the WAL's thread.
     let server = rig.start().unwrap();
     assert_eq!(get(&server.handle(), "b").as_deref(), Some("after"));
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }
 
 #[test]
@@ -220,8 +223,7 @@ fn a_backlog_of_expired_leases_is_worked_off_and_holds_up_no_one() {
     assert!(steps >= 3, "so many take four ticks");
     assert_eq!(get(&handle, "leased"), None);
     assert_eq!(get(&handle, "kept").as_deref(), Some("v"));
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }
 
 #[test]
@@ -232,8 +234,7 @@ fn what_clients_have_sent_while_the_process_stood_still_renews_their_leases() {
     block_on(handle.lease_grant(LeaseGrantRequest { id: 9, ttl: 100 })).unwrap();
     rig.clock.advance(Duration::from_secs(150));
     assert_eq!(rig.wait_for(handle.lease_renew(9)), Ok(100));
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }
 
 #[test]
@@ -244,8 +245,7 @@ fn over_its_quota_a_server_says_so_before_it_looks_at_the_request() {
     assert_eq!(handle.admit_put(&put_request("", "", 77)), Err(Error::NoSpace));
     let too_long = LeaseGrantRequest { id: 1, ttl: i64::MAX };
     assert_eq!(block_on(handle.lease_grant(too_long)).err(), Some(Error::NoSpace));
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }
 
 #[test]
@@ -268,20 +268,14 @@ fn a_defragmentation_gives_back_all_that_compactions_have_freed_before_it() {
     let rig = Rig::new(8, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
-    let value = "x".repeat(200);
-    let op = |n: usize| RequestOp { request: Some(Request::RequestPut(put_request(&format!("key{n}"), &value, 0))) };
-    let txn = TxnRequest { success: (0..100).map(op).collect(), ..TxnRequest::default() };
-    for _ in 0..250 {
-        block_on(handle.txn(txn.clone())).unwrap();
-    }
+    overwrite(&handle, 250, &"x".repeat(200));
     rig.wait_for(handle.defragment()).unwrap();
     let before = handle.status().unwrap().db_bytes;
     block_on(handle.compact(CompactionRequest { revision: handle.revision(), physical: false })).unwrap();
     rig.wait_for(handle.defragment()).unwrap();
     let after = handle.status().unwrap().db_bytes;
     assert!(before > 5_000_000 && after < 200_000, "{before} bytes, then {after}");
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }
 
 #[test]
@@ -319,8 +313,7 @@ fn the_log_is_kept_while_its_checkpoint_is_written() {
     while has_first() {
         fill_segments();
     }
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }
 
 #[test]
@@ -328,13 +321,9 @@ fn a_physical_compaction_waits_for_all_the_checkpoints_that_it_takes() {
     let rig = Rig::new(10, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
-    let op = |n: usize| RequestOp { request: Some(Request::RequestPut(put_request(&format!("key{n}"), "", 0))) };
-    for _ in 0..150 {
-        block_on(handle.txn(TxnRequest { success: (0..100).map(op).collect(), ..TxnRequest::default() })).unwrap();
-    }
+    overwrite(&handle, 150, "");
     rig.wait_for(handle.defragment()).unwrap();
     rig.wait_for(handle.compact(CompactionRequest { revision: handle.revision(), physical: true })).unwrap();
     assert!(server.shared().store.scrubbed(i64::MAX));
-    server.stop();
-    server.wait().unwrap();
+    stop(server);
 }

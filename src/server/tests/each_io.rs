@@ -13,6 +13,7 @@ use smol::block_on;
 
 use super::super::{Handle, Server};
 use super::rig::{Rig, put_request};
+use super::stop;
 use crate::error::Error;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::request_op::Request;
@@ -183,11 +184,6 @@ fn tell(rig: &Rig, server: &Server, steps: &[Step], from: usize) -> usize {
     steps.len()
 }
 
-fn end(server: Server) {
-    server.stop();
-    server.wait().unwrap();
-}
-
 /// The run without faults.
 struct Reference {
     steps: Vec<Step>,
@@ -206,7 +202,7 @@ fn reference() -> Reference {
         assert_eq!(tell(&rig, &server, &steps[..=at], at), at + 1, "{step:?}");
         seen.push(Seen::of(&server.handle()));
     }
-    end(server);
+    stop(server);
     let changes = rig.disk.counts().changes;
     assert!(changes > 100, "{changes} changes: too short to mean anything");
     Reference { steps, seen, changes }
@@ -334,10 +330,10 @@ fn run(reference: &Reference, wrong: Wrong, place: u64, tally: &mut Tally) {
     }
     assert_eq!(tell(&rig, &server, steps, told), steps.len());
     assert_eq!(Some(&Seen::of(&server.handle())), seen.last());
-    end(server);
+    stop(server);
     let server = rig.start().unwrap();
     assert_eq!(Some(&Seen::of(&server.handle())), seen.last(), "after a clean stop");
-    end(server);
+    stop(server);
     tally.runs += 1;
     tally.struck += u64::from(reached);
 }
