@@ -23,7 +23,7 @@ use crate::support::{Etcdctl, Security, Server, Version, oracle, under_test};
 use normalise::Names;
 use script::{Action, Script};
 
-const NOT_REACHED: &str = "[the expected end never came]";
+const ANOTHER_END: &str = "[the expected end never came, or more came after it]";
 
 /// One step's command and what came of it, normalised.
 type Transcript = Vec<(String, String)>;
@@ -90,17 +90,18 @@ fn play(script: &Script, binary: PathBuf, version: Version, security: Security, 
                 let stdin = names.filled_in(stdin);
                 let run = || {
                     let mut running = etcdctl.spawn(&args, &stdin);
-                    match end.reached() {
+                    match end {
                         None => running.finish_within(*patience),
-                        Some(enough) => {
-                            let reached = running.wait_for(*patience, enough);
+                        Some(end) => {
+                            let reached = running.wait_for(*patience, |stdout| end.beyond(stdout).is_some());
                             (running.kill(), reached)
                         }
                     }
                 };
                 let succeeded = || Some(run()).filter(|(output, _)| output.code == Some(0));
                 let (output, reached) = if *again { until("etcdctl to succeed", succeeded) } else { run() };
-                let note = if reached { "" } else { NOT_REACHED };
+                let passed = end.as_ref().is_some_and(|end| end.beyond(&output.text()) != Some(""));
+                let note = if reached && !passed { "" } else { ANOTHER_END };
                 if let Some(name) = bind {
                     names.bind(name, &output.text());
                 }
@@ -162,7 +163,7 @@ fn judge(name: &str, expected: &Transcript, actual: &Transcript) {
     fs::write(dir.join(format!("{name}.tested")), written(actual)).unwrap();
 
     for (source, outcome) in expected {
-        assert!(!outcome.contains(NOT_REACHED), "the script is wrong about etcd\n{source}\n{outcome}\n{}", written(expected));
+        assert!(!outcome.contains(ANOTHER_END), "the script is wrong about etcd\n{source}\n{outcome}\n{}", written(expected));
     }
     let differing: Vec<String> = expected
         .iter()

@@ -18,7 +18,8 @@
 //! kill                            kill -9 and start again
 //! ```
 //!
-//! `{BIG}` stands for 1.6 million bytes.
+//! `{BIG}` stands for 1.6 million bytes. `until` and `lines` have to name the very last line: a later one races with the kill, and is
+//! missing once in a long while. A script is refused where etcdctl is seen to print on.
 
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ pub enum Action {
     Etcdctl {
         args: Vec<String>,
         stdin: String,
-        end: End,
+        end: Option<End>,
         bind: Option<String>,
         sorted: bool,
         patience: Duration,
@@ -66,32 +67,20 @@ pub enum Action {
     Kill,
 }
 
-/// Whether this stdout is complete.
-type Enough = Box<dyn Fn(&str) -> bool>;
-
-/// When a command ends.
+/// When a command that does not end by itself has printed everything.
 pub enum End {
-    /// By itself.
-    Own,
-    /// When this is on stdout.
+    /// When this is on stdout, in the last line.
     Text(String),
     /// When stdout has so many lines.
     Lines(usize),
 }
 
 impl End {
-    /// Whether stdout is complete; none: the command ends by itself.
-    pub fn reached(&self) -> Option<Enough> {
+    /// What `stdout` holds beyond this end; none: it has not come so far.
+    pub fn beyond<'a>(&self, stdout: &'a str) -> Option<&'a str> {
         match self {
-            End::Own => None,
-            End::Text(text) => {
-                let text = text.clone();
-                Some(Box::new(move |stdout| stdout.contains(&text)))
-            }
-            End::Lines(count) => {
-                let count = *count;
-                Some(Box::new(move |stdout| stdout.lines().count() >= count && stdout.ends_with('\n')))
-            }
+            End::Text(text) => stdout.split_once(text).map(|(_, rest)| rest.split_once('\n').unwrap_or_default().1),
+            End::Lines(count) => stdout.splitn(count + 1, '\n').nth(*count),
         }
     }
 }
@@ -123,7 +112,7 @@ impl Script {
                 "$" => Action::Etcdctl {
                     args: words(rest),
                     stdin: String::new(),
-                    end: End::Own,
+                    end: None,
                     bind: None,
                     sorted: false,
                     patience: PATIENCE,
@@ -156,8 +145,8 @@ fn amend(step: Option<&mut Step>, word: &str, rest: &str) -> Option<()> {
         "bind" => *bind = Some(rest.to_owned()),
         "sorted" => *sorted = true,
         "patience" => *patience = Duration::from_secs(rest.parse().ok()?),
-        "until" => *end = End::Text(rest.to_owned()),
-        _ => *end = End::Lines(rest.parse().ok()?),
+        "until" => *end = Some(End::Text(rest.to_owned())),
+        _ => *end = Some(End::Lines(rest.parse().ok()?)),
     }
     Some(())
 }
