@@ -23,7 +23,8 @@ pub struct Window {
 struct Signs {
     /// Requests that may have granted it: with two of them nobody knows which lease an answer speaks of.
     grants: usize,
-    granted: Option<Time>,
+    /// For each of those that asked for a short one: when its time is over, at the earliest.
+    due: Vec<Time>,
     is_revoked: bool,
     /// Calls and returns of those who found it there, and of those who did not.
     there: Vec<(Time, Time)>,
@@ -37,23 +38,23 @@ impl Signs {
         signs.push((call, returned));
     }
 
-    fn window(&self) -> Option<Window> {
-        let granted = self.granted?;
+    /// Of the lease whose time is over at `due`.
+    fn window(&self, due: Time) -> Option<Window> {
         if self.grants > 1 {
-            return Some(Window { from: granted, until: Time::MAX });
+            return Some(Window { from: due, until: Time::MAX });
         }
         if self.is_revoked {
             return None;
         }
-        let from = self.there.iter().map(|(call, _)| *call).max().unwrap_or(0).max(granted);
+        let from = self.there.iter().map(|(call, _)| *call).max().unwrap_or(0).max(due);
         let first_there = self.there.iter().map(|(_, returned)| *returned).min().unwrap_or(Time::MAX);
         let after_that = self.gone.iter().filter(|(call, _)| *call > first_there);
         Some(Window { from, until: after_that.map(|(_, returned)| *returned).min().unwrap_or(Time::MAX) })
     }
 }
 
-/// The windows of all short leases that may have expired.
-pub fn windows(history: &[Operation]) -> HashMap<i64, Window> {
+/// The windows of all short leases that may have expired. An id that was granted again has several, which end alike.
+pub fn windows(history: &[Operation]) -> Vec<(i64, Window)> {
     let mut leases: HashMap<i64, Signs> = HashMap::new();
     for operation in history.iter().filter(|operation| operation.client != EXPIRY) {
         if let (Request::Grant(grant), reply) = (&operation.request, operation.reply())
@@ -61,9 +62,8 @@ pub fn windows(history: &[Operation]) -> HashMap<i64, Window> {
         {
             let signs = leases.entry(grant.id).or_default();
             signs.grants += 1;
-            let over = operation.call + SHORT_TTL_SECS as u64 * 1_000_000_000;
             if grant.ttl == SHORT_TTL_SECS {
-                signs.granted = Some(signs.granted.map_or(over, |first| first.min(over)));
+                signs.due.push(operation.call + SHORT_TTL_SECS as u64 * 1_000_000_000);
             }
         }
     }
@@ -94,7 +94,7 @@ pub fn windows(history: &[Operation]) -> HashMap<i64, Window> {
             _ => {}
         }
     }
-    leases.into_iter().filter_map(|(id, signs)| Some((id, signs.window()?))).collect()
+    leases.iter().flat_map(|(id, signs)| signs.due.iter().filter_map(|due| Some((*id, signs.window(*due)?)))).collect()
 }
 
 /// The expiries that a history may hold, as operations that nobody answered.
@@ -112,6 +112,9 @@ pub fn of(history: &[Operation]) -> Vec<Operation> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::group::{self, Group, Writes};
+    use super::super::judge::{Verdict, judge};
+    use super::super::keys::group_of_lease;
     use super::*;
     use crate::support::requests::grant;
     use bramble::pb::etcdserverpb::{LeaseGrantResponse, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
@@ -137,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_short_lease_expires_between_the_last_sight_of_it_and_the_first_time_it_is_missed() {
-        let window = |history: &[Operation]| windows(history).get(&7).copied();
+        let window = |history: &[Operation]| windows(history).first().map(|(_, window)| *window);
         let over = |from, until| Some(Window { from, until });
         assert_eq!(window(&[granted(5)]), over(5 + 2 * SECOND, Time::MAX), "not before its time");
         let early = seen(3, -1);
@@ -150,5 +153,17 @@ mod tests {
         assert_eq!(window(&[granted(5), missed]), over(5 + 2 * SECOND, 3 * SECOND + 1));
         // Of two leases of one name nobody knows which one was seen.
         assert_eq!(window(&[granted(5), seen(4 * SECOND, -1), granted(5 * SECOND)]), over(5 + 2 * SECOND, Time::MAX));
+    }
+
+    #[test]
+    fn a_lease_that_is_granted_again_expires_again_in_its_own_time() {
+        let missed_at = |call| {
+            let mut history = vec![granted(5), granted(3 * SECOND), seen(call, -1)];
+            history.extend(of(&history));
+            history.sort_by_key(|operation| operation.call);
+            judge(&Group::default(), &group::calls(&history, group_of_lease(7), &Writes::new()), 1000)
+        };
+        assert!(matches!(missed_at(6 * SECOND), Verdict::Linearizable));
+        assert!(matches!(missed_at(4 * SECOND), Verdict::Impossible { .. }));
     }
 }

@@ -197,7 +197,7 @@ impl Deadlines {
                 *deadline = (*deadline).min(operation.call);
             }
         }
-        Deadlines { by_epoch: deadlines, expiries: expiries::windows(history) }
+        Deadlines { by_epoch: deadlines, expiries: expiries::windows(history).into_iter().collect() }
     }
 
     /// Of an operation.
