@@ -378,6 +378,13 @@ impl SimDisk {
         self.state().changes_left = Some(changes);
     }
 
+    /// Takes back [`Self::crash_after`]. False: too late, the machine is down.
+    pub fn call_off_crash(&self) -> bool {
+        let mut state = self.state();
+        state.changes_left = None;
+        !state.crashed
+    }
+
     /// True if the machine is down.
     pub fn has_crashed(&self) -> bool {
         self.state().crashed
@@ -435,6 +442,13 @@ impl SimDisk {
         let state = self.state();
         let file = state.live.file(path).expect("the test names a file that is there");
         state.files[file].live.clone()
+    }
+
+    /// The same of all files in a directory, at one moment.
+    pub fn files(&self, dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+        let state = self.state();
+        let within = state.live.files.iter().filter(|(path, _)| path.parent() == Some(dir));
+        within.map(|(path, file)| (path.clone(), state.files[*file].live.clone())).collect()
     }
 
     /// Replaces a file's bytes, durably, behind everyone's back. Creates it if it is not there.

@@ -92,8 +92,9 @@ impl Network {
 /// Clients whose host vanishes: in the middle of calls, before answers they had asked for, within a handshake, and before a word.
 /// No packet tells the server; it asks, and gives their sockets back.
 fn hosts_that_vanish(network: &Network, security: Security, size: Size) {
+    // The bystander is asked too, and has to answer in time.
     let server =
-        Server::builder().security(security).flag("--grpc-keepalive-interval=1s").flag("--grpc-keepalive-timeout=1s").start();
+        Server::builder().security(security).flag("--grpc-keepalive-interval=1s").flag("--grpc-keepalive-timeout=10s").start();
     let large = "x".repeat(1 << 20);
     (0..8).for_each(|n| {
         server.client().call(&put(format!("large/{n}"), large.as_str()));

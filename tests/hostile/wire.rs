@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use rustix::net::{AddressFamily, SocketType, bind, connect, socket, sockopt};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with, sockopt};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
@@ -70,7 +70,8 @@ pub fn dial(to: SocketAddr, n: usize) -> io::Result<TcpStream> {
 
 /// A TCP connection that comes from this address.
 pub fn dial_from(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
-    let fd: OwnedFd = socket(AddressFamily::INET, SocketType::STREAM, None)?;
+    // A server that another test starts meanwhile must not inherit it, and keep it open.
+    let fd: OwnedFd = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     bind(&fd, &SocketAddr::new(from, 0))?;
     connect(&fd, &to)?;
     let stream = TcpStream::from(fd);

@@ -406,8 +406,8 @@ impl History {
         self.revisions[revision as usize].sent
     }
 
-    /// Compares the leases that the server listed at a revision with what was granted: none is missing before its time, and none is
-    /// back that has ended. The server may know `unanswered` leases whose grant was not answered.
+    /// Compares the leases that the server listed after a revision with what was granted: none is missing before its time, and none
+    /// is back that has ended. The server may know `unanswered` leases whose grant was not answered.
     pub fn check_leases(&self, listed: &BTreeSet<i64>, revision: i64, answered: Instant, unanswered: usize) -> Result<(), Wrong> {
         let unknown = listed.iter().filter(|id| !self.leases.contains_key(id)).count();
         if unknown > unanswered {

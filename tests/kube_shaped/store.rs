@@ -328,8 +328,10 @@ impl<'a> Store<'a> {
 
     /// Asks for all leases and compares them with what was granted.
     pub fn check_leases(&self) {
+        // Not the revision in the reply: that is read after the list, as in etcd, and a lease may end between them.
+        let revision = self.current_revision("/registry/the end");
         let reply = self.read("leases", &LeaseLeasesRequest {}).unwrap();
-        let (revision, answered) = (reply.revision(), Instant::now());
+        let answered = Instant::now();
         let listed = reply.leases.iter().map(|lease| lease.id).collect();
         let unanswered = self.run.grants_lost();
         self.run.model.check(revision, |history| history.check_leases(&listed, revision, answered, unanswered));

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use super::serves;
 use crate::support::http::get_plain;
 use crate::support::server::{Target, free_port};
-use crate::support::wait::until;
 use crate::support::{Certs, Security, Server, under_test};
 
 /// The binary as `etcd`.
@@ -17,8 +16,10 @@ fn as_etcd(dir: &Path) -> PathBuf {
     path
 }
 
+/// The lines of a log, but for those that a busy machine causes.
 fn lines(log: &str) -> Vec<serde_json::Value> {
-    log.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
+    let lines = log.lines().filter(|line| !line.contains("apply request took too long"));
+    lines.map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
 }
 
 /// Each line is an object with etcd's four fields, and nothing is worse than `info`.
@@ -59,7 +60,7 @@ fn a_static_pod_of_kubeadm_starts_as_it_is() {
     for probe in ["/readyz", "/livez", "/health?exclude=NOSPACE&serializable=true", "/health?serializable=false"] {
         assert_eq!(get_plain(metrics, probe).status, 200, "{probe}");
     }
-    is_calm(&server.log());
+    is_calm(&server.log_once_ready());
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn a_configuration_file_of_rke2_starts_as_it_is_and_beats_all_flags() {
     fs::write(&file, text).unwrap();
     let mut server = Server::builder().binary(as_etcd(dir.path())).flag(format!("--config-file={}", file.display())).prepare();
     server.spawn();
-    until("the server to be ready", || server.log().contains("ready to serve client requests").then_some(()));
+    server.log_once_ready();
     let at = |port: u16| Target { addr: ([127, 0, 0, 1], port).into(), tls: Some(certs.client_config(true, &["h2"])) };
     assert!(serves(&at(client)) && !serves(&at(http)));
     assert_eq!(get_plain(metrics, "/health").status, 200);

@@ -11,7 +11,6 @@ use crate::support::command::Running;
 use crate::support::http::{get_at, get_at_socket, request};
 use crate::support::requests::{key, put};
 use crate::support::server::{Target, free_port};
-use crate::support::wait::until;
 use crate::support::{Certs, Client, Server, oracle, under_test};
 
 fn plain(port: u16) -> Target {
@@ -125,9 +124,8 @@ fn the_gateways_place_says_that_it_is_empty() {
 /// A busy server has nothing to tell: neither of connections nor of calls, answered or refused.
 #[test]
 fn clients_leave_no_lines_in_the_log() {
-    let server = Server::start();
-    // It serves a moment before it says so.
-    let before = until("the last word of the start", || Some(server.log()).filter(|log| log.contains("ready to serve")));
+    let server = Server::builder().flag("--warning-apply-duration=1h").start();
+    let before = server.log_once_ready();
     for n in 0..20 {
         let client = server.client();
         client.call(&put(format!("k{n}"), "v"));

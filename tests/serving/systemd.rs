@@ -37,8 +37,15 @@ impl Manager {
     /// The next one that holds this text, which is among the next few.
     #[track_caller]
     fn hear_of(&self, what: &str) {
+        self.hear_in_a_row(what, 1);
+    }
+
+    /// The same, so many `times` with nothing else between.
+    #[track_caller]
+    fn hear_in_a_row(&self, what: &str, times: usize) {
         const FEW: usize = 100;
-        assert!((0..FEW).any(|_| self.hear().contains(what)), "not among {FEW} messages: {what}");
+        let heard = (0..FEW).any(|_| (0..times).all(|_| self.hear().contains(what)));
+        assert!(heard, "not {times} in a row before {FEW} other messages: {what}");
     }
 }
 
@@ -120,8 +127,8 @@ fn the_watchdog_is_fed_by_those_who_serve_and_by_no_mere_timer() {
         manager.hear_of("WATCHDOG=1");
         let held = Held::thread(server.pid(), thread);
         let stuck = format!("STATUS=stuck: {who} does not answer\n");
-        manager.hear_of(&stuck);
-        assert!(!manager.hear().contains("WATCHDOG=1"), "nobody feeds it meanwhile");
+        // Nobody feeds it for more than a period. Not from the first word on: a thread that waits for the disk excuses the others.
+        manager.hear_in_a_row(&stuck, 4);
         drop(held);
         manager.hear_of("WATCHDOG=1\nSTATUS=serving clients\n");
     }

@@ -92,7 +92,7 @@ fn only_allowed_names_are_let_in() {
         let mut server =
             Server::builder().security(Security::Mutual).flag(format!("--client-cert-allowed-hostname={name}")).prepare();
         server.spawn();
-        until("the server to be ready", || server.log().contains("ready to serve client requests").then_some(()));
+        server.log_once_ready();
         assert_eq!(serves(&server.target()), allowed, "{name}");
     }
 }

@@ -103,7 +103,12 @@ pub fn output(output: &Output, args: &[String], names: &Names) -> String {
         text.push_str(&format!("[stderr]\n{}", names.hidden(output.stderr.clone())));
     }
     let text = in_order(&aligned(&plain(&text)));
-    if text.contains(VERDICT) { text } else { format!("{text}[{code}]") }
+    // The progress bar ends its line when it likes.
+    if text.contains(VERDICT) {
+        text.split_inclusive('\n').filter(|line| *line != "\n").collect()
+    } else {
+        format!("{text}[{code}]")
+    }
 }
 
 /// What has to be equal between two clients. Go's client library writes a log, which ours does not; and each has a help of its own.

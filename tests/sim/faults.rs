@@ -162,7 +162,7 @@ impl World {
             self.mend(id);
             let machine = self.machines.get_mut(&id).expect("a machine");
             machine.paused_until = 0;
-            machine.storage.disk.crash_after(u64::MAX);
+            machine.storage.disk.call_off_crash();
             machine.storage.disk.fail_syncs_after(u64::MAX);
         }
         Ok(())

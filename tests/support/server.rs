@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::Read;
-use std::net::{SocketAddr, TcpListener};
+use std::io::{ErrorKind, Read};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::RangeRequest;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use rustix::process::Signal;
 use rustls::ClientConfig;
 use tempfile::TempDir;
@@ -71,7 +72,10 @@ pub fn free_port() -> u16 {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
         assert!(step < COUNT, "no free port between {FIRST} and {}", FIRST + COUNT);
         let port = FIRST + ((u32::from(spread) + u32::from(step)) % u32::from(COUNT)) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        // It does not listen: another test's child has a copy until its exec, and that would keep the server from binding.
+        let probe = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();
+        sockopt::set_socket_reuseaddr(&probe, true).unwrap();
+        if bind(&probe, &SocketAddr::from(([127, 0, 0, 1], port))).is_ok() {
             return port;
         }
     }
@@ -253,7 +257,8 @@ impl Server {
     pub fn spawn(&mut self) {
         assert!(self.child.is_none(), "the server is running already");
         let log = File::options().create(true).append(true).open(&self.log).unwrap();
-        let child = Command::new(&self.binary)
+        let mut command = Command::new(&self.binary);
+        command
             .args(self.flags.iter().map(OsString::from))
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -261,10 +266,19 @@ impl Server {
             .current_dir(self._dir.path())
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {}: {error}", self.binary.display()));
-        self.child = Some(child);
+            .stderr(log);
+        // A script that was just written is open for writing in another test's child too, until its exec.
+        self.child = Some(until("the program's file to be closed", || match command.spawn() {
+            Ok(child) => Some(child),
+            Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => None,
+            Err(error) => panic!("cannot start {}: {error}", self.binary.display()),
+        }));
+    }
+
+    /// The log, once it has the last word of a start: the server serves a moment before it says so.
+    #[track_caller]
+    pub fn log_once_ready(&self) -> String {
+        until("the last word of the start", || Some(self.log()).filter(|log| log.contains("ready to serve client requests")))
     }
 
     /// Waits until a linearizable read is answered.

@@ -120,18 +120,21 @@ fn growing_commands_need_room_on_most_disks_and_no_more() {
     let set_free = |which: &[usize], free: u64| {
         which.iter().for_each(|at| board_of(&boards, &servers[*at]).free.store(free, Ordering::Relaxed));
     };
-    let until_refused = |refused: bool| {
+    let until = |what: &str, holds: &dyn Fn() -> bool| {
         let begun = Instant::now();
-        while (put(&handles[1], "k", "v") == Err(Error::NoSpace)) != refused {
-            assert!(begun.elapsed() < Duration::from_secs(60), "refused: {}", !refused);
+        while !holds() {
+            assert!(begun.elapsed() < Duration::from_secs(60), "waited in vain for {what}");
         }
     };
+    let is_refused = || put(&handles[1], "k", "v") == Err(Error::NoSpace);
+    let until_refused = |refused: bool| until(if refused { "a refusal" } else { "a put" }, &|| is_refused() == refused);
     until_refused(false);
     // The only room left is what deletions need.
     set_free(&[0], 4 << 20);
     until_refused(true);
     until_refused(false);
     assert_ne!(handles[1].leader(), Some(handles[0].member_id()));
+    until("the old leader to hear of it", &|| handles[0].leader() == handles[1].leader());
     put(&handles[0], "k", "by another").unwrap();
     // One of three has room, whoever leads.
     set_free(&[1], 4 << 20);
@@ -353,8 +356,8 @@ fn the_first_member_of_all_ends_if_it_comes_back_without_its_disk() {
     let second = Board::new("b", &["a", "b"], "existing", &[]).start(&net).unwrap();
     put(&second.handle(), "k", "v").unwrap();
     stop(first, &net);
-    let again = Board::new("a", &["a"], "new", &[]).start(&net).unwrap();
-    let why = again.wait().unwrap_err().to_string();
+    let again = Board::new("a", &["a"], "new", &[]);
+    let why = again.start(&net).and_then(Server::wait).unwrap_err().to_string();
     assert!(why.contains("this member has lost its disk"), "{why}");
     stop(second, &net);
 }

@@ -230,10 +230,11 @@ fn start(rig: &Rig, random: &SimRandom) -> Server {
         rig.disk.crash_after(random.below(12));
         let first: Result<Server, Fault> = rig.start();
         if let Ok(server) = first {
-            if !rig.disk.has_crashed() {
-                rig.disk.crash_after(u64::MAX);
+            if rig.disk.call_off_crash() {
                 return server;
             }
+            // If it struck the making of a spare segment, only the next write notices.
+            assert!(put(&server.handle(), "too late", "v").is_err());
             assert!(server.wait().is_err());
         }
         go_down(rig, random);

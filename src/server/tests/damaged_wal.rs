@@ -33,8 +33,7 @@ fn everything(revision: i64) -> RangeRequest {
 }
 
 fn files(rig: &Rig) -> Files {
-    let names = rig.disk.list(&rig.wal_dir()).unwrap();
-    names.into_iter().map(|name| rig.wal_dir().join(name)).map(|path| (path.clone(), rig.disk.bytes(&path))).collect()
+    rig.disk.files(&rig.wal_dir())
 }
 
 fn sample(seed: u64, flags: &[&str]) -> Sample {

@@ -535,7 +535,7 @@ fn run(seed: u64, place: u64, killed: bool, tally: &mut Tally) -> bool {
         };
         known.check(&server.handle(), all, in_flight.as_ref());
         in_flight = known.live(&rig, &server, &random, if life == 0 { 120 } else { 40 });
-        if in_flight.is_none() && random.below(3) == 0 {
+        if in_flight.is_none() && random.below(3) == 0 && rig.disk.call_off_crash() {
             stop(server);
             // Everything is synced now.
             rig.disk.power_cut();

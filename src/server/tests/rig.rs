@@ -70,15 +70,16 @@ impl Rig {
     }
 
     /// Waits for `work`, which may rest: between two checkpoints of a compaction the disk is left to others for a while.
-    /// The steps of the clock are small, so that what else has its time does not come much sooner than it would.
+    /// The clock goes no faster than the real one, or the request's time would be over while a thread waits for a processor.
     pub fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
+        const STEP: Duration = Duration::from_micros(50);
         let mut work = pin!(work);
         loop {
             if let Some(done) = block_on(poll_once(&mut work)) {
                 return done;
             }
-            self.clock.advance(Duration::from_micros(10));
-            thread::yield_now();
+            self.clock.advance(STEP);
+            thread::sleep(STEP);
         }
     }
 

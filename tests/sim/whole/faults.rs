@@ -179,7 +179,7 @@ impl World {
             self.mend(id);
             let machine = self.machines.get_mut(&id).expect("a machine");
             machine.paused_until = 0;
-            machine.disk.crash_after(u64::MAX);
+            machine.disk.call_off_crash();
             machine.disk.fail_syncs_after(u64::MAX);
         }
     }
