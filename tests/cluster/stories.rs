@@ -26,9 +26,14 @@ fn a_member_without_a_leader_says_so_and_serves_what_it_has() {
     // An answer says that it has begun.
     renewing.send(&LeaseKeepAliveRequest { id: 7 });
     assert_eq!(renewing.recv().ttl, 0);
+    let leader = cluster.id(cluster.leader());
     cluster.cut_off(alone, true, true);
     let status = patiently("the member to miss its leader", || cluster.status(alone).filter(|status| status.leader == 0));
     assert!(status.errors.iter().any(|error| error == "etcdserver: no leader"), "{status:?}");
+    let log = cluster.server(alone).log();
+    for what in ["elected", "lost"] {
+        assert!(log.contains(&format!("{what} leader {leader:x} at term ")), "{log}");
+    }
 
     let no_leader = Status::new(Code::Unavailable, "etcdserver: no leader");
     assert_eq!([watching.end(), renewing.end()], [no_leader.clone(), no_leader.clone()]);

@@ -114,7 +114,13 @@ impl Loop {
     }
 
     fn take_note(&mut self, leadership: Leadership) {
-        self.shared.term.store(leadership.term.0, Ordering::Relaxed);
+        let term = leadership.term.0;
+        match (leadership.leader, self.shared.leader()) {
+            (Some(leader), _) => log::info!("elected leader {leader} at term {term}"),
+            (None, Some(leader)) => log::info!("lost leader {leader} at term {term}"),
+            (None, None) => {}
+        }
+        self.shared.term.store(term, Ordering::Relaxed);
         let leader = leadership.leader.map_or(0, |id| id.0);
         if self.shared.leader.swap(leader, Ordering::Relaxed) != leader && leader != 0 {
             metrics::LEADER_CHANGES.inc();
