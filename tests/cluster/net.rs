@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::io;
-use std::net::SocketAddr;
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use event_listener::Event;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 use smol::io::{AsyncReadExt, AsyncWriteExt};
 use smol::net::{TcpListener, TcpStream};
 use smol::{Executor, Timer, future};
@@ -247,8 +248,7 @@ impl Shared {
     /// The member whose process has a connection from port `local` to port `remote`; none: it has hung up already, or is no member.
     fn owner(&self, local: u16, remote: u16) -> Option<Id> {
         let processes = self.processes.lock().unwrap();
-        let sockets = fs::read_to_string("/proc/net/tcp").ok()?;
-        let link = format!("socket:[{}]", inode(&sockets, local, remote)?);
+        let link = format!("socket:[{}]", inode(local, remote)?);
         let has = |pid: &u32| {
             let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
             files.filter_map(|file| fs::read_link(file.path()).ok()).any(|target| target.as_os_str() == link.as_str())
@@ -257,20 +257,36 @@ impl Shared {
     }
 }
 
-/// The socket between two ports of loopback, in the kernel's list, which may have tens of thousands of lines.
-fn inode(sockets: &str, local: u16, remote: u16) -> Option<&str> {
-    let ends = format!(" 0100007F:{local:04X} 0100007F:{remote:04X} ");
-    let line = sockets[sockets.find(&ends)?..].lines().next()?;
-    // Both ends are the first of its fields here, and in the list the second and the third.
-    line.split_whitespace().nth(8)
+/// The socket between two ports of loopback, by sock_diag(7). To read `/proc/net/tcp` takes seconds on a busy machine, in which no
+/// heartbeat would be carried.
+fn inode(local: u16, remote: u16) -> Option<u32> {
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
+    const REQUEST_BYTES: u32 = 72;
+    /// Of `nlmsg_type` and `idiag_inode` in the answer.
+    const TYPE_AT: usize = 4;
+    const INODE_AT: usize = 84;
+    let host = [&Ipv4Addr::LOCALHOST.octets()[..], &[0; 12]].concat();
+    // nlmsghdr; inet_diag_req_v2 for every state; its inet_diag_sockid, without interface and cookie.
+    let header = [&REQUEST_BYTES.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &(libc::NLM_F_REQUEST as u16).to_ne_bytes(), &[0; 8]];
+    let kind = [[libc::AF_INET as u8, libc::IPPROTO_TCP as u8, 0, 0], [0xff; 4]];
+    let id = [&local.to_be_bytes()[..], &remote.to_be_bytes(), &host, &host, &[0; 4], &[0xff; 8]];
+    let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG));
+    let mut kernel = fs::File::from(kernel.expect("a kernel with sock_diag"));
+    kernel.write_all(&[header.concat(), kind.concat(), id.concat()].concat()).unwrap();
+    let mut answer = [0; 512];
+    let length = kernel.read(&mut answer).unwrap();
+    let inode = answer.get(INODE_AT..length)?.first_chunk()?;
+    answer[TYPE_AT..].starts_with(&SOCK_DIAG_BY_FAMILY).then_some(u32::from_ne_bytes(*inode))
 }
 
 #[test]
 fn a_socket_is_found_by_its_ports() {
-    let list = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
-                0: 0100007F:1F90 0100007F:A1B2 01 00000000:00000000 00:00000000 00000000     0        0 11 1 0 20 4 30 10 -1\n   \
-                1: 0100007F:A1B2 0100007F:1F90 01 00000000:00000000 00:00000000 00000000     0        0 22 1 0 20 4 30 10 -1\n";
-    assert_eq!(inode(list, 0xa1b2, 0x1f90), Some("22"));
-    assert_eq!(inode(list, 0x1f90, 0xa1b2), Some("11"));
-    assert_eq!(inode(list, 0x1f90, 0x1f90), None);
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let near = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (far, from) = listener.accept().unwrap();
+    for end in [near, far] {
+        let found = inode(end.local_addr().unwrap().port(), end.peer_addr().unwrap().port());
+        assert_eq!(found.map(u64::from), Some(rustix::fs::fstat(&end).unwrap().st_ino), "the kernel needs CONFIG_INET_DIAG");
+    }
+    assert_eq!(inode(from.port(), from.port()), None);
 }
