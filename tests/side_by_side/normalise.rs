@@ -49,6 +49,11 @@ const RULES: &[Rule] = &[
     (r"((PASS|FAIL): )?(Throughput|Slowest request|Stddev) .*", "<verdict>: $3", "time"),
     (r"(?m)^(PASS|FAIL)$", "<verdict>", "time"),
     (r"((lock|election)/)[0-9a-f]{6,}", "$1<lease>", "the key of who waits ends with its lease, which etcd draws"),
+    (
+        r#"\[stderr\]\n\{"level":"warn".*retrying of unary invoker.*etcdserver: leader changed"\}\n$"#,
+        "",
+        "etcd refuses a read while it hears of a new leader; the client says only this, and asks again",
+    ),
 ];
 
 static COMPILED: LazyLock<Vec<(Regex, &str)>> =

@@ -21,7 +21,7 @@ use tokio::io::ReadBuf;
 
 use super::requests::Unary;
 use super::server::Target;
-use super::wait::block_on;
+use super::wait::{DEADLINE, block_on};
 
 /// gRPC's status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,7 +243,13 @@ impl Client {
                 _ => Err(reply.status),
             }
         };
-        block_on(R::PATH, stream::iter(requests).map(answer).buffered(at_once).collect())
+        // The deadline is for each answer: how long all of them take is the machine's matter.
+        let mut answers = stream::iter(requests).map(answer).buffered(at_once);
+        let mut all = Vec::new();
+        while let Some(answer) = block_on(R::PATH, answers.next()) {
+            all.push(answer);
+        }
+        all
     }
 
     /// A call whose answer is a stream, read to its end.
@@ -460,15 +466,16 @@ impl<Q: Message, A: Message + Default> Stream<Q, A> {
         self.try_recv().unwrap_or_else(|status| panic!("{} ended with {status:?}", self.path))
     }
 
-    /// The next message, or how the call ended.
+    /// The next message, or how the call ended. A large one may take as long as more of it comes.
     #[track_caller]
     pub fn try_recv(&mut self) -> Result<A, Status> {
-        match block_on(&format!("the next message of {}", self.path), self.answer.message())? {
-            Some(message) => Ok(A::decode(message).expect("a decodable answer")),
-            None => match &self.answer {
-                Answer::Ended(status) => Err(status.clone()),
-                _ => unreachable!("no message means the end"),
-            },
+        let received = |answer: &Answer| if let Answer::Open { buffer, .. } = answer { buffer.len() } else { 0 };
+        loop {
+            let before = received(&self.answer);
+            if let Some(next) = self.recv_within(DEADLINE) {
+                return next;
+            }
+            assert!(received(&self.answer) > before, "waited {DEADLINE:?} in vain: the next message of {}", self.path);
         }
     }
 
