@@ -71,16 +71,21 @@ pub enum Error {
     DeadlineExceeded,
 }
 
+/// The ways to recover from a corrupt data directory.
+pub(crate) const CORRUPTION_REMEDY: &str = "Restore a backup (`bramble snapshot restore`), or in a cluster remove this member, delete its data directory and add it again";
+
 /// What ends the process: IO errors, damaged files, broken invariants. Names what is wrong, where, and what to do.
 #[derive(Debug)]
 pub struct Fault {
     message: String,
+    /// What the operator should do next. Present only for corrupt data.
+    remedy: Option<Box<str>>,
 }
 
 impl Fault {
     /// A fault with its whole story: what happened, to what, and what the operator can do.
     pub fn new(message: impl Into<String>) -> Fault {
-        Fault { message: message.into() }
+        Fault { message: message.into(), remedy: None }
     }
 
     /// `doing` (for example "sync") failed on `path`.
@@ -90,13 +95,19 @@ impl Fault {
 
     /// Damage found in a file of ours: where, what, and the remedy.
     pub fn damaged(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
-        Fault::new(format!("{} is damaged at byte {offset}: {what}. {remedy}", path.display()))
+        Fault { message: format!("{} is damaged at byte {offset}: {what}", path.display()), remedy: Some(remedy.into()) }
+    }
+
+    /// Corruption in a data directory that has no single file offset.
+    pub(crate) fn corrupt(message: impl Into<String>) -> Fault {
+        Fault { message: message.into(), remedy: Some(CORRUPTION_REMEDY.into()) }
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        f.write_str(&self.message)?;
+        self.remedy.iter().try_for_each(|remedy| write!(f, ". {remedy}"))
     }
 }
 

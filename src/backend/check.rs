@@ -273,7 +273,7 @@ impl<'p> Walk<'p> {
     fn read_at(&self, at: u64, bytes: &mut [u8]) -> Result<(), Fault> {
         self.file.read_exact_at(bytes, at).map_err(|e| match e.kind() {
             io::ErrorKind::UnexpectedEof => Fault::damaged(self.path.to_owned(), at, "the file ends here", REMEDY),
-            _ => Fault::new(format!("cannot read {} at byte {at}: {e}. {REMEDY}", self.path.display())),
+            _ => Fault::corrupt(format!("cannot read {} at byte {at}: {e}", self.path.display())),
         })
     }
 

@@ -22,7 +22,7 @@ use super::check::{check_all, check_frame};
 use super::meta::extend_to_mapped_length;
 use super::parts::{self, Joiner, Missing, Tail, may_be_cut};
 use super::table::{CRC_BYTES, Table, seal, seal_part, tree_key, unseal};
-use super::{REMEDY, guard, pace};
+use super::{guard, pace};
 use crate::error::{Fault, is_no_space};
 use crate::host::free_bytes;
 use crate::metrics;
@@ -102,6 +102,16 @@ pub enum WriteError {
     Full(String),
     /// The environment cannot be trusted any more.
     Fault(Fault),
+}
+
+impl WriteError {
+    /// Converts the error for a caller that does not retry on a full disk.
+    pub(crate) fn into_fault(self) -> Fault {
+        match self {
+            WriteError::Full(why) => Fault::new(why),
+            WriteError::Fault(fault) => fault,
+        }
+    }
 }
 
 impl Backend {
@@ -592,14 +602,15 @@ fn map_bytes(asked: u64) -> u64 {
 }
 
 fn fault(path: &Path, doing: &str, error: &heed::Error) -> Fault {
+    let message = format!("cannot {doing} the checkpoint {}: {error}", path.display());
     let remedy = match error {
         heed::Error::Io(e) if is_no_space(e) => "Make room on its disk",
         heed::Error::Io(e) if is_denied(e) => {
             "This is no damage: look at the limits and rights of the process, and start it again"
         }
-        _ => REMEDY,
+        _ => return Fault::corrupt(message),
     };
-    Fault::new(format!("cannot {doing} the checkpoint {}: {error}. {remedy}", path.display()))
+    Fault::new(format!("{message}. {remedy}"))
 }
 
 /// Whether LMDB refuses everything since it failed to write a meta page.
@@ -762,11 +773,11 @@ fn entry<'t>(tree: &Tree<'_>, txn: &'t RoTxn<'_, WithoutTls>, path: &Path, key: 
 }
 
 fn damaged(path: &Path, key: &[u8]) -> Fault {
-    Fault::new(format!("{} is damaged: the row {} has a wrong checksum. {REMEDY}", path.display(), hex(key)))
+    Fault::corrupt(format!("{} is damaged: the row {} has a wrong checksum", path.display(), hex(key)))
 }
 
 fn incomplete(path: &Path, key: &[u8], _: Missing) -> Fault {
-    Fault::new(format!("{} is damaged: the row before or at {} is not whole. {REMEDY}", path.display(), hex(key)))
+    Fault::corrupt(format!("{} is damaged: the row before or at {} is not whole", path.display(), hex(key)))
 }
 
 fn hex(key: &[u8]) -> String {
@@ -882,6 +893,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    use crate::backend::REMEDY;
 
     const OPTIONS: Options = Options { map_bytes: 16 << 20, no_fsync: true };
 

@@ -17,9 +17,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-/// What an operator can do about a damaged file.
-const REMEDY: &str =
-    "Put back a copy of the data directory, or in a cluster remove this member, delete its data directory and add it again.";
+use crate::error::CORRUPTION_REMEDY as REMEDY;
 
 pub use env::{Backend, Options, ReadAhead, Reader, Size, WriteError, Writer};
 pub use table::Table;

@@ -6,7 +6,7 @@ use crc32c::{crc32c, crc32c_append};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Table {
-    /// Active alarms: member id and alarm type, no value.
+    /// Active alarms: a running number to an encoded `AlarmMember`.
     Alarm = b'a',
     /// Members and removed members of the cluster.
     Member = b'c',
@@ -16,6 +16,16 @@ pub enum Table {
     Meta = b'm',
     /// Revisions: key of [`crate`]'s revision to row.
     Row = b'~',
+}
+
+impl Table {
+    /// Every table, in key order.
+    pub(crate) const ALL: [Table; 5] = [Table::Alarm, Table::Member, Table::Lease, Table::Meta, Table::Row];
+
+    /// The table whose keys begin with `prefix`.
+    pub(crate) fn from_prefix(prefix: u8) -> Option<Table> {
+        Table::ALL.into_iter().find(|table| *table as u8 == prefix)
+    }
 }
 
 /// Bytes of the checksum in front of each value.

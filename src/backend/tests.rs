@@ -224,7 +224,7 @@ fn child() {
                 Ok(()) => right += 1,
                 Err(fault) => {
                     let fault = fault.to_string();
-                    assert!(fault.contains(path.to_str().unwrap()) && fault.contains("Put back a copy"), "{fault}");
+                    assert!(fault.contains(path.to_str().unwrap()) && fault.contains("Restore a backup"), "{fault}");
                     assert!(fault.contains(" at byte ") || fault.contains("the row "), "no place is named: {fault}");
                     refused += 1;
                 }
@@ -291,7 +291,7 @@ fn a_page_that_cannot_be_read_while_serving_is_told_of_and_ends_the_process_as_a
     let output = fault("map");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{}: {said}", output.status);
-    assert!(said.contains("/db cannot be read any more") && said.contains("Put back a copy"), "{said}");
+    assert!(said.contains("/db cannot be read any more") && said.contains("Restore a backup"), "{said}");
 }
 
 #[test]

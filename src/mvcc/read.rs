@@ -200,11 +200,7 @@ impl RowSource<'_> {
 }
 
 fn missing(revision: Revision) -> Fault {
-    Fault::new(format!(
-        "the checkpoint lacks revision {}/{}, which the index names. Put back a copy of the data directory, or in a cluster \
-         remove this member, delete its data directory and add it again.",
-        revision.main, revision.sub
-    ))
+    Fault::corrupt(format!("the checkpoint lacks revision {}/{}, which the index names", revision.main, revision.sub))
 }
 
 /// Outer: the answer to the client. Inner: a broken store.

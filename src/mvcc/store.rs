@@ -131,8 +131,8 @@ impl Store {
         backend.load(Table::Row, |key, row| {
             let (revision, head) = sound_row(key, row)?;
             if revision <= last || newest.is_some_and(|newest| revision.main > newest) {
-                return Err(Fault::new(format!(
-                    "the checkpoint holds revision {}/{} out of order. {REMEDY}",
+                return Err(Fault::corrupt(format!(
+                    "the checkpoint holds revision {}/{} out of order",
                     revision.main, revision.sub
                 )));
             }
@@ -404,9 +404,6 @@ impl StoredRows {
     }
 }
 
-const REMEDY: &str =
-    "Put back a copy of the data directory, or in a cluster remove this member, delete its data directory and add it again.";
-
 /// A row of the checkpoint, if it can be one that we wrote.
 pub(super) fn sound_row<'r>(key: &[u8], row: &'r [u8]) -> Result<(Revision, RowHead<'r>), Fault> {
     let revision = Revision::from_key(key);
@@ -415,8 +412,8 @@ pub(super) fn sound_row<'r>(key: &[u8], row: &'r [u8]) -> Result<(Revision, RowH
         Some(sound) => Ok(sound),
         None => {
             let name: String = key.iter().map(|b| format!("{b:02x}")).collect();
-            Err(Fault::new(format!(
-                "the checkpoint's row {name} is none of ours: its format is newer, or it was changed by hand. {REMEDY}"
+            Err(Fault::corrupt(format!(
+                "the checkpoint's row {name} is none of ours: its format is newer, or it was changed by hand"
             )))
         }
     }
@@ -426,8 +423,6 @@ fn meta_number(reader: &mut Reader, name: &[u8], legal: RangeInclusive<i64>) -> 
     let Some(bytes) = reader.get(Table::Meta, name)? else { return Ok(None) };
     match bytes.try_into().map(i64::from_be_bytes) {
         Ok(number) if legal.contains(&number) => Ok(Some(number)),
-        _ => {
-            Err(Fault::new(format!("the checkpoint's {} is none of ours: {bytes:02x?}. {REMEDY}", String::from_utf8_lossy(name))))
-        }
+        _ => Err(Fault::corrupt(format!("the checkpoint's {} is none of ours: {bytes:02x?}", String::from_utf8_lossy(name)))),
     }
 }

@@ -5,15 +5,15 @@
 //! process.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
 use super::command::Command;
 use super::handle::Response;
 use super::membership;
-use super::shared::Shared;
+use super::state::ReplicatedState;
 use crate::error::{Error, Fault};
+use crate::host::Clock;
 use crate::lease::LeaseId;
 use crate::metrics;
 use crate::mvcc::{Answer, Answered, Batch, Change, Event, Written};
@@ -21,10 +21,10 @@ use crate::pb::etcdserverpb::{AlarmType, LeaseGrantRequest};
 use crate::raft::{ConfState, MemberId};
 
 /// Applies entries, and remembers what a checkpoint has to hold besides rows.
+#[derive(Default)]
 pub(super) struct Applier {
-    shared: Arc<Shared>,
-    pub alarms_changed: bool,
-    pub members_changed: bool,
+    /// One of the [`Tables`](super::tables::Tables) changed since the last checkpoint.
+    pub tables_changed: bool,
     /// Who the members are, or where, has changed since the links to them were told.
     pub peers_changed: bool,
 }
@@ -33,9 +33,12 @@ pub(super) struct Applier {
 /// go on meanwhile.
 pub(super) struct Run<'a> {
     applier: &'a mut Applier,
+    state: &'a ReplicatedState,
+    clock: &'a dyn Clock,
     batch: Batch<'a>,
     events: Vec<Arc<Event>>,
     prune: bool,
+    alarm_applied: bool,
 }
 
 /// What a run leaves to be done outside.
@@ -45,35 +48,28 @@ pub(super) struct Finished {
     pub revision: i64,
     /// A compaction wants the index pruned.
     pub prune: bool,
+    /// An alarm request was applied.
+    pub alarm_applied: bool,
 }
 
 impl Applier {
-    pub fn new(shared: Arc<Shared>) -> Applier {
-        Applier { shared, alarms_changed: false, members_changed: false, peers_changed: false }
-    }
-
     /// Begins a run of entries.
-    pub fn run<'a>(&'a mut self, shared: &'a Shared) -> Run<'a> {
-        Run { applier: self, batch: shared.store.batch(), events: Vec::new(), prune: false }
+    pub fn run<'a>(&'a mut self, state: &'a ReplicatedState, clock: &'a dyn Clock) -> Run<'a> {
+        Run { applier: self, state, clock, batch: state.store.batch(), events: Vec::new(), prune: false, alarm_applied: false }
     }
 
     /// Changes who the members are, and returns Raft's new view.
-    pub fn conf_change(&mut self, data: Bytes) -> Result<(ConfState, Result<Response, Error>), Fault> {
+    pub fn conf_change(&mut self, state: &ReplicatedState, data: Bytes) -> Result<(ConfState, Result<Response, Error>), Fault> {
         let change = membership::Change::decode(data)?;
-        let mut members = self.shared.members.lock().expect("a reader panicked");
+        let mut members = state.members();
         log::info!("{change}");
         let changed = members.change(change);
         if let Err(error) = &changed {
             log::warn!("not so: {error:?}");
         }
-        self.members_changed = true;
+        self.tables_changed = true;
         self.peers_changed = true;
         Ok((members.conf_state(), changed.map(|()| Response::Members(members.list()))))
-    }
-
-    /// A copy from elsewhere is the state now: nothing of it is new to the checkpoint that came with it.
-    pub fn has_copied(&mut self) {
-        (self.alarms_changed, self.members_changed, self.peers_changed) = (false, false, false);
     }
 }
 
@@ -86,8 +82,7 @@ impl Run<'_> {
         }
         match command {
             Command::Put(request) => {
-                let shared = &self.applier.shared;
-                let written = self.batch.put(&request, &|id| shared.lessor().contains(LeaseId(id)))?;
+                let written = self.batch.put(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
                 Ok(self.settle(written, Response::Put))
             }
             Command::DeleteRange(request) => {
@@ -95,18 +90,17 @@ impl Run<'_> {
                 Ok(self.settle(written, Response::DeleteRange))
             }
             Command::Txn(request) => {
-                let shared = &self.applier.shared;
-                let written = self.batch.txn(&request, &|id| shared.lessor().contains(LeaseId(id)))?;
+                let written = self.batch.txn(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
                 Ok(self.settle(written, Response::Txn))
             }
             Command::Compaction(request) => Ok(self.batch.compact(request.revision).map(|()| {
                 self.prune = true;
-                metrics::COMPACTION_LAST.set(self.applier.shared.host.clock.unix_time().as_secs());
+                metrics::COMPACTION_LAST.set(self.clock.unix_time().as_secs());
                 self.done()
             })),
             Command::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
-                let now = self.applier.shared.host.clock.now();
-                let granted = self.applier.shared.lessor().grant(LeaseId(id), ttl, now);
+                let now = self.clock.now();
+                let granted = self.state.lessor().grant(LeaseId(id), ttl, now);
                 Ok(granted.map(|()| {
                     metrics::LEASES_GRANTED.inc();
                     metrics::LEASE_TTL.observe_units(ttl.unsigned_abs());
@@ -114,7 +108,7 @@ impl Run<'_> {
                 }))
             }
             Command::LeaseRevoke(request) => {
-                let mut lessor = self.applier.shared.lessor();
+                let mut lessor = self.state.lessor();
                 // Nobody hears that the lease is gone, and of a revision that still has its keys.
                 let deleted = lessor.revoke(LeaseId(request.id)).map(|keys| self.batch.delete_keys(&keys));
                 drop(lessor);
@@ -125,34 +119,34 @@ impl Run<'_> {
                 }))
             }
             Command::LeaseCheckpoint(request) => {
-                let mut lessor = self.applier.shared.lessor();
+                let mut lessor = self.state.lessor();
                 for checkpoint in request.checkpoints {
                     lessor.apply_checkpoint(LeaseId(checkpoint.id), checkpoint.remaining_ttl);
                 }
                 Ok(Ok(self.done()))
             }
             Command::Alarm(request) => {
-                let alarms = self.applier.shared.alarms.lock().expect("a reader panicked").apply(&request);
-                self.applier.alarms_changed = true;
-                self.applier.shared.alarm_due.store(0, Ordering::Relaxed);
+                let alarms = self.state.alarms().apply(&request);
+                self.applier.tables_changed = true;
+                self.alarm_applied = true;
                 Ok(Ok(Response::Alarm(alarms)))
             }
             Command::ClusterVersion(request) => {
-                self.members().set_cluster_version(request.ver);
-                self.applier.members_changed = true;
+                self.state.members().set_cluster_version(request.ver);
+                self.applier.tables_changed = true;
                 Ok(Ok(self.done()))
             }
             Command::MemberAttributes(request) => {
                 let attributes = request.member_attributes.unwrap_or_default();
                 let id = MemberId(request.member_id);
-                self.members().set_attributes(id, attributes.name, attributes.client_urls);
-                self.applier.members_changed = true;
+                self.state.members().set_attributes(id, attributes.name, attributes.client_urls);
+                self.applier.tables_changed = true;
                 Ok(Ok(self.done()))
             }
             Command::MemberUpdate(id, urls) => {
-                self.applier.members_changed = true;
+                self.applier.tables_changed = true;
                 self.applier.peers_changed = true;
-                let mut members = self.members();
+                let mut members = self.state.members();
                 Ok(members.update(id, urls).map(|()| Response::Members(members.list())))
             }
             Command::SkipRevisions(request) => {
@@ -167,11 +161,11 @@ impl Run<'_> {
 
     /// Lets readers in again.
     pub fn finish(self) -> Finished {
-        Finished { revision: self.batch.current(), events: self.events, prune: self.prune }
+        Finished { revision: self.batch.current(), events: self.events, prune: self.prune, alarm_applied: self.alarm_applied }
     }
 
     fn refused(&self, command: &Command) -> Result<(), Error> {
-        let alarms = self.applier.shared.alarms.lock().expect("a reader panicked");
+        let alarms = self.state.alarms();
         if command.touches_data() && alarms.is_active(AlarmType::Corrupt) {
             Err(Error::Corrupt)
         } else if command.grows() && alarms.is_active(AlarmType::Nospace) {
@@ -179,10 +173,6 @@ impl Run<'_> {
         } else {
             Ok(())
         }
-    }
-
-    fn members(&self) -> std::sync::MutexGuard<'_, membership::Membership> {
-        self.applier.shared.members.lock().expect("a reader panicked")
     }
 
     fn done(&self) -> Response {
@@ -195,7 +185,7 @@ impl Run<'_> {
         response: fn(Answered<R>) -> Response,
     ) -> Result<Response, Error> {
         let written = written?;
-        let mut lessor = self.applier.shared.lessor();
+        let mut lessor = self.state.lessor();
         for change in &written.changes {
             if change.deleted || change.lease == 0 {
                 lessor.detach(&change.key);

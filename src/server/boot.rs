@@ -18,10 +18,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock};
 
-use super::alarm::Alarms;
 use super::bootstrap::{FirstStart, Origin, Outside};
 use super::checkpoint::{Checkpointer, Stored};
 use super::compactor::Compactor;
@@ -34,13 +32,14 @@ use super::relaxed::{Class, MAX_UNSYNCED};
 use super::run::{Checks, Loop, Parts, Settings, Thresholds};
 use super::seams::{Nobody, Peers};
 use super::shared::{LeaderLoss, Shared, removal};
+use super::state::{LoadedState, ReplicatedState};
 use crate::backend::{self, Backend};
 use crate::config::Config;
 use crate::error::{Error, Fault};
 use crate::host::{Disk, Host};
-use crate::lease::{self, LeaseId, Lessor};
+use crate::lease;
+use crate::mvcc;
 use crate::mvcc::watch::{self, Hub};
-use crate::mvcc::{self, Store};
 use crate::net::reach::addresses;
 use crate::raft::{self, Core, LogId, MemberId, Restored};
 use crate::transport::{Links, Surroundings};
@@ -284,23 +283,16 @@ pub(super) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
     let log = open_log(config, host, &dirs, &stored, &first, wal_options)?;
     dirs.forget_restoration(&*host.disk)?;
     let own = MemberId(log.identity.member_id);
-    if stored.membership.is_removed(own) {
+    if stored.tables.membership.is_removed(own) {
         return Err(Fault::new(removal(own, &config.data_dir)));
     }
     log::info!("starting member {own} of cluster {:x}", log.identity.cluster_id);
 
-    let mut lessor = Lessor::new(lease_config(config), stored.leases);
-    let mut orphans = 0;
-    let mut store = Store::open(backend.clone(), |key, lease| {
-        let attached = lessor.attach(Bytes::copy_from_slice(key), LeaseId(lease));
-        orphans += usize::from(attached.is_err());
-    })?;
-    if orphans > 0 {
-        return Err(Fault::new(format!("{} is damaged: {orphans} keys hang on leases that it lacks", dirs.db.display())));
-    }
-    store.limit_answers(config.share_of_memory(mvcc::MOST_HELD));
-    let store = Arc::new(store);
-    let size = store.size()?;
+    let conf = stored.tables.membership.conf_state();
+    let mut loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, lease_config(config))?.check_leases()?;
+    loaded.store.limit_answers(config.share_of_memory(mvcc::MOST_HELD));
+    let state = ReplicatedState::new(loaded);
+    let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
     let (stopping, is_stopping) = smol::channel::bounded(1);
     let shared = Arc::new(Shared {
@@ -316,11 +308,8 @@ pub(super) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
             receiving: AtomicBool::new(false),
             copy_needs: Mutex::default(),
         },
-        hub: Hub::within(config.share_of_memory(watch::MOST_BYTES), store.clone(), store.current()),
-        store,
-        lessor: Mutex::new(lessor),
-        alarms: Mutex::new(Alarms::of(stored.alarms)),
-        members: Mutex::new(stored.membership.clone()),
+        hub: Hub::within(config.share_of_memory(watch::MOST_BYTES), state.store.clone(), state.store.current()),
+        state,
         inbox: Inbox::default(),
         quota_bytes,
         memory_limit: config.memory_limit,
@@ -351,7 +340,7 @@ pub(super) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
     });
     let mut core = Core::new(
         raft_config(config, &log, host),
-        Restored { hard_state: log.hard_state, conf: stored.membership.conf_state(), base: stored.kept, entries: log.entries },
+        Restored { hard_state: log.hard_state, conf, base: stored.kept, entries: log.entries },
     )?;
     core.has_applied(stored.applied.index);
     Ok(Opened {

@@ -10,21 +10,18 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use prost::Message;
-
 use super::copy::Placing;
 use super::inbox::{Ask, Reply};
-use super::membership::{Member, Membership};
 use super::seams::Checkpoints;
 use super::shared::Shared;
+use super::tables::{Put, Tables, read_leases, write_lease};
 use crate::backend::{Backend, Reader, Table, WriteError, Writer};
 use crate::error::{Error, Fault, is_no_space};
 use crate::host;
 use crate::lease::{LeaseId, LeaseRecord};
 use crate::metrics;
 use crate::mvcc;
-use crate::pb::etcdserverpb::{self as pb, AlarmMember};
-use crate::raft::{Index, LogId, MemberId, Term};
+use crate::raft::{Index, LogId, Term};
 use crate::wal;
 
 /// The version of the checkpoint's tables.
@@ -34,7 +31,6 @@ const META_CLUSTER: &[u8] = b"cluster_id";
 const META_MEMBER: &[u8] = b"member_id";
 const META_APPLIED_INDEX: &[u8] = b"applied_index";
 const META_APPLIED_TERM: &[u8] = b"applied_term";
-const META_CLUSTER_VERSION: &[u8] = b"cluster_version";
 /// Index and term of the entry behind which the log is kept, for members that lag. Absent: of the last one that is applied.
 const META_KEPT: &[u8] = b"kept";
 /// Which log goes on behind this checkpoint; see `copy.rs`. Absent: the first.
@@ -60,10 +56,8 @@ pub(super) struct Snapshot {
     pub has_moved: bool,
     pub rows: mvcc::Checkpoint,
     pub leases: LeaseChanges,
-    /// If they changed.
-    pub alarms: Option<Vec<AlarmMember>>,
-    /// If it changed.
-    pub membership: Option<Membership>,
+    /// `None` if unchanged since the last checkpoint.
+    pub tables: Option<Tables>,
 }
 
 pub(super) enum Job {
@@ -104,8 +98,7 @@ pub(super) struct Stored {
     pub log: u64,
     pub kept: LogId,
     pub leases: Vec<LeaseRecord>,
-    pub alarms: Vec<AlarmMember>,
-    pub membership: Membership,
+    pub tables: Tables,
 }
 
 /// The thread.
@@ -151,11 +144,11 @@ pub(super) fn work(shared: &Shared, job: Job) {
         Job::Checkpoint(snapshot) => {
             let begun = shared.host.clock.now();
             // What was taken before a copy came is of no use to anybody.
-            let Some(backend) = shared.store.backend_for(&snapshot.rows) else { return };
+            let Some(backend) = shared.state.store.backend_for(&snapshot.rows) else { return };
             let written = if snapshot.has_news() { backend.write(|writer| snapshot.write(writer)) } else { Ok(()) };
             match written {
                 Ok(()) => {
-                    shared.store.checkpointed(&snapshot.rows);
+                    shared.state.store.checkpointed(&snapshot.rows);
                     let took = shared.host.clock.now().saturating_sub(begun);
                     log::debug!("checkpoint at {} written in {took:?}", snapshot.position.applied);
                     let blocked = snapshot.rows.leaves_garbage() && !snapshot.rows.removes_rows();
@@ -170,7 +163,7 @@ pub(super) fn work(shared: &Shared, job: Job) {
                 Err(WriteError::Fault(fault)) => shared.inbox.ask(Ask::Fail(fault)),
             }
         }
-        Job::Hash(revision, reply) => match (shared.store.hash_kv(revision), reply) {
+        Job::Hash(revision, reply) => match (shared.state.store.hash_kv(revision), reply) {
             (Err(fault), _) => shared.inbox.ask(Ask::Fail(fault)),
             // Whoever asked may have given up.
             (Ok(hashed), Some(reply)) => drop(reply.send(hashed)),
@@ -183,7 +176,7 @@ pub(super) fn work(shared: &Shared, job: Job) {
             Err(fault) => shared.inbox.ask(Ask::Fail(fault)),
         },
         Job::Defragment(replies) => {
-            let result = match shared.store.backend().defragment(&|| shared.others_write()) {
+            let result = match shared.state.store.backend().defragment(&|| shared.others_write()) {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(why)) => {
                     log::error!(
@@ -208,13 +201,13 @@ pub(super) fn work(shared: &Shared, job: Job) {
 
 /// Prunes the index for the last compaction, step by step. A start asks for it too, in case a crash has left something.
 fn prune(shared: &Shared) {
-    if !shared.store.needs_pruning() {
+    if !shared.state.store.needs_pruning() {
         return;
     }
     let begun = Instant::now();
     loop {
         let step = Instant::now();
-        let more = shared.store.prune_step();
+        let more = shared.state.store.prune_step();
         metrics::INDEX_COMPACTION_PAUSE.observe(step.elapsed());
         if !more {
             break;
@@ -228,7 +221,7 @@ fn prune(shared: &Shared) {
 impl Snapshot {
     /// Whether it holds anything that the last one does not. Compacted rows that a reader needs bring one after the other.
     fn has_news(&self) -> bool {
-        let has_changed = !self.leases.is_empty() || self.alarms.is_some() || self.membership.is_some();
+        let has_changed = !self.leases.is_empty() || self.tables.is_some();
         self.has_moved || has_changed || !self.rows.is_empty()
     }
 
@@ -243,20 +236,12 @@ impl Snapshot {
                 None => writer.delete(Table::Lease, &id.0.to_be_bytes())?,
             }
         }
-        if let Some(alarms) = &self.alarms {
-            writer.clear(Table::Alarm)?;
-            write_alarms(alarms, &mut |table, key, value| writer.put(table, key, value))?;
-        }
-        if let Some(membership) = &self.membership {
-            writer.clear(Table::Member)?;
-            write_membership(membership, &mut |table, key, value| writer.put(table, key, value))?;
+        if let Some(tables) = &self.tables {
+            tables.overwrite(writer)?;
         }
         self.rows.write(writer)
     }
 }
-
-/// Where rows go: into a checkpoint, or to another member.
-pub(super) type Put<'a> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<(), WriteError>;
 
 impl Position {
     pub fn write(&self, put: Put<'_>) -> Result<(), WriteError> {
@@ -277,26 +262,6 @@ impl Position {
     }
 }
 
-pub(super) fn write_lease(record: &LeaseRecord, put: Put<'_>) -> Result<(), WriteError> {
-    put(Table::Lease, &record.id.0.to_be_bytes(), &encode_lease(record))
-}
-
-pub(super) fn write_alarms(alarms: &[AlarmMember], put: Put<'_>) -> Result<(), WriteError> {
-    let mut numbered = (0_u32..).zip(alarms);
-    numbered.try_for_each(|(n, alarm)| put(Table::Alarm, &n.to_be_bytes(), &alarm.encode_to_vec()))
-}
-
-/// A member that was removed has a row without a value.
-pub(super) fn write_membership(membership: &Membership, put: Put<'_>) -> Result<(), WriteError> {
-    for member in membership.list() {
-        put(Table::Member, &member.id.0.to_be_bytes(), &pb::Member::from(&member).encode_to_vec())?;
-    }
-    for removed in membership.removed() {
-        put(Table::Member, &removed.0.to_be_bytes(), b"")?;
-    }
-    membership.cluster_version().map_or(Ok(()), |version| put(Table::Meta, META_CLUSTER_VERSION, version.as_bytes()))
-}
-
 impl Stored {
     /// Reads everything but the rows.
     pub fn read(backend: &Backend) -> Result<Stored, Fault> {
@@ -308,77 +273,31 @@ impl Stored {
             )));
         }
         let mut required = |name: &[u8]| {
-            let missing = || Fault::new(format!("the checkpoint is damaged: it lacks {}", String::from_utf8_lossy(name)));
+            let missing = || Fault::corrupt(format!("the checkpoint is damaged: it lacks {}", String::from_utf8_lossy(name)));
             number(&mut reader, name)?.ok_or_else(missing)
         };
         let identity = wal::Identity { cluster_id: required(META_CLUSTER)?, member_id: required(META_MEMBER)? };
         let applied = LogId { index: Index(required(META_APPLIED_INDEX)?), term: Term(required(META_APPLIED_TERM)?) };
-        let cluster_version = reader.get(Table::Meta, META_CLUSTER_VERSION)?.map(|v| String::from_utf8_lossy(v).into_owned());
         let log = number(&mut reader, META_LOG)?.unwrap_or(0);
         let kept = match reader.get(Table::Meta, META_KEPT)? {
             None => applied,
             Some(kept) => decode_kept(kept)
                 .filter(|kept| *kept < applied)
-                .ok_or_else(|| Fault::new("the checkpoint is damaged: it does not say from where on the log is kept"))?,
+                .ok_or_else(|| Fault::corrupt("the checkpoint is damaged: it does not say from where on the log is kept"))?,
         };
-        let leases = rows(&reader, Table::Lease, decode_lease)?;
-        let alarms = rows(&reader, Table::Alarm, |_, value| AlarmMember::decode(value).ok())?;
-        let members: Vec<Result<Member, MemberId>> = rows(&reader, Table::Member, decode_member)?;
-        let removed: Vec<MemberId> = members.iter().filter_map(|member| member.as_ref().err().copied()).collect();
-        let members: Vec<Member> = members.into_iter().filter_map(Result::ok).collect();
-        if members.is_empty() {
-            // Nobody could ever be elected. The log's first entries name members, so no checkpoint is without.
-            return Err(Fault::new("the checkpoint is damaged: it names no members. Put back a copy of the data directory"));
-        }
-        let membership = Membership::of(members, removed, cluster_version);
-        Ok(Stored { identity: Some(identity), applied, log, kept, leases, alarms, membership })
+        let (leases, tables) = (read_leases(&reader)?, Tables::read(&mut reader)?);
+        Ok(Stored { identity: Some(identity), applied, log, kept, leases, tables })
     }
 }
 
 fn number(reader: &mut Reader, name: &[u8]) -> Result<Option<u64>, Fault> {
     let Some(bytes) = reader.get(Table::Meta, name)? else { return Ok(None) };
-    let wrong = |_| Fault::new(format!("the checkpoint is damaged: its {} is not a number", String::from_utf8_lossy(name)));
+    let wrong = |_| Fault::corrupt(format!("the checkpoint is damaged: its {} is not a number", String::from_utf8_lossy(name)));
     bytes.try_into().map(u64::from_be_bytes).map(Some).map_err(wrong)
-}
-
-fn rows<T>(reader: &Reader, table: Table, decode: impl Fn(&[u8], &[u8]) -> Option<T>) -> Result<Vec<T>, Fault> {
-    let mut rows = Vec::new();
-    reader.scan(table, b"", |key, value| {
-        rows.push(
-            decode(key, value)
-                .ok_or_else(|| Fault::new(format!("the checkpoint holds a row of {table:?} that cannot be read")))?,
-        );
-        Ok(true)
-    })?;
-    Ok(rows)
 }
 
 fn decode_kept(value: &[u8]) -> Option<LogId> {
     let (index, term) = value.split_first_chunk::<8>()?;
     let term = Term(u64::from_be_bytes(term.try_into().ok()?));
     Some(LogId { term, index: Index(u64::from_be_bytes(*index)) })
-}
-
-/// A member, or the id of one that was removed.
-fn decode_member(key: &[u8], value: &[u8]) -> Option<Result<Member, MemberId>> {
-    let id = MemberId(u64::from_be_bytes(key.try_into().ok()?));
-    if value.is_empty() {
-        return Some(Err(id));
-    }
-    Some(Ok(Member::from(pb::Member::decode(value).ok()?))).filter(|member| member.as_ref().is_ok_and(|member| member.id == id))
-}
-
-/// Granted seconds, and remaining seconds or -1.
-fn encode_lease(record: &LeaseRecord) -> [u8; 16] {
-    let mut value = [0; 16];
-    value[..8].copy_from_slice(&record.ttl_secs.to_be_bytes());
-    value[8..].copy_from_slice(&record.remaining_secs.unwrap_or(-1).to_be_bytes());
-    value
-}
-
-fn decode_lease(key: &[u8], value: &[u8]) -> Option<LeaseRecord> {
-    let id = LeaseId(i64::from_be_bytes(key.try_into().ok()?));
-    let (ttl, remaining) = value.split_first_chunk::<8>()?;
-    let remaining = i64::from_be_bytes(remaining.try_into().ok()?);
-    Some(LeaseRecord { id, ttl_secs: i64::from_be_bytes(*ttl), remaining_secs: (remaining >= 0).then_some(remaining) })
 }

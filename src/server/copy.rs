@@ -14,17 +14,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use crc32c::crc32c_append;
 
-use super::alarm::Alarms;
-use super::checkpoint::{Position, Stored, write_alarms, write_lease, write_membership};
-use super::membership::Membership;
+use super::checkpoint::{Position, Stored};
 use super::shared::Shared;
+use super::state::{LoadedState, StateView};
+use super::tables::write_lease;
 use crate::backend::{self, Backend, Table, WriteError};
 use crate::error::Fault;
-use crate::lease::{LeaseId, LeaseRecord, Lessor};
-use crate::mvcc::{Store, StoreCopy};
+use crate::mvcc::StoreCopy;
 use crate::raft::{ConfState, LogId};
 use crate::wal::{self, Wal};
 
@@ -91,20 +89,16 @@ enum Stage {
 }
 
 impl Outgoing {
-    /// The state as it is now. To be called between two entries.
-    pub(super) fn new(shared: &Shared) -> Outgoing {
+    pub(super) fn new(view: StateView) -> Outgoing {
+        let StateView { keyspace, leases, tables } = view;
         let mut page = MAGIC.to_vec();
         let mut put = |table: Table, key: &[u8], value: &[u8]| {
             add_row(&mut page, table, key, value);
             Ok(())
         };
-        let leases: Vec<LeaseRecord> = shared.lessor().records().collect();
-        let alarms = shared.alarms.lock().expect("a reader panicked").list();
-        let membership = shared.members.lock().expect("a reader panicked").clone();
         let written = leases.iter().try_for_each(|lease| write_lease(lease, &mut put));
-        let written = written.and_then(|()| write_alarms(&alarms, &mut put));
-        written.and_then(|()| write_membership(&membership, &mut put)).expect("memory takes it");
-        Outgoing { store: shared.store.copy(), page, read: 0, crc: 0, stage: Stage::Rows }
+        written.and_then(|()| tables.write(&mut put)).expect("writing to memory cannot fail");
+        Outgoing { store: keyspace, page, read: 0, crc: 0, stage: Stage::Rows }
     }
 
     /// Makes the next bytes. None are left if the page is empty afterwards.
@@ -201,7 +195,7 @@ impl Incoming {
         if shared.host.disk.free_bytes(&files.wal).is_ok_and(|free| free < files.wal_options.segment_bytes) {
             return Err(Fault::new(format!("there is no room in {} for the log behind a second state", files.wal.display())));
         }
-        let backend = Backend::beside(&files.db, files.db_options).map_err(said)?;
+        let backend = Backend::beside(&files.db, files.db_options).map_err(WriteError::into_fault)?;
         log::info!("receiving a copy of the state up to {announced}");
         Ok(Incoming {
             shared: shared.clone(),
@@ -270,7 +264,7 @@ impl Incoming {
             return if sound { Ok(Some(len)) } else { Err(nonsense("was damaged on its way")) };
         }
         self.crc = crc32c_append(self.crc, piece);
-        let table = table(piece[0]).ok_or_else(|| nonsense("has a row of no known kind"))?;
+        let table = Table::from_prefix(piece[0]).ok_or_else(|| nonsense("has a row of no known kind"))?;
         let (key, value) = piece[ROW_HEAD_BYTES..].split_at(usize::from(u16::from_le_bytes([piece[1], piece[2]])));
         self.batch.push((table, key.to_vec(), value.to_vec()));
         self.batch_bytes += len;
@@ -297,7 +291,7 @@ impl Incoming {
             *self.shared.files.copy_needs.lock().expect("nothing in here panics") = Some(needs);
             return Err(Fault::new("there is no room on the disk for a second state"));
         }
-        self.backend.write(fill).map_err(said)
+        self.backend.write(fill).map_err(WriteError::into_fault)
     }
 
     /// Makes the copy ready to be taken into use. Waits for the disk, and reads all of it.
@@ -313,19 +307,18 @@ impl Incoming {
         let old_log = shared.files.log.load(Ordering::Acquire);
         let log = next_log(old_log);
         let position = Position { identity: shared.identity, applied, log, kept: applied };
-        self.backend.write(|writer| position.write(&mut |table, key, value| writer.put(table, key, value))).map_err(said)?;
+        self.backend
+            .write(|writer| position.write(&mut |table, key, value| writer.put(table, key, value)))
+            .map_err(WriteError::into_fault)?;
         self.backend.sync()?;
         let backend = Arc::new(self.backend);
         let stored = Stored::read(&backend)?;
-        if stored.membership.conf_state() != self.conf {
+        if stored.tables.membership.conf_state() != self.conf {
             return Err(nonsense("has other members than was announced"));
         }
-        let mut lessor = Lessor::new(shared.lessor().config().clone(), stored.leases);
-        let mut orphans = 0;
-        let store = Store::open(backend.clone(), |key, lease| {
-            orphans += usize::from(lessor.attach(Bytes::copy_from_slice(key), LeaseId(lease)).is_err());
-        })?;
-        if orphans > 0 {
+        let lease_config = shared.lessor().config().clone();
+        let state = LoadedState::load(backend.clone(), stored.leases, stored.tables, lease_config)?;
+        if !state.missing_leases.is_empty() {
             return Err(nonsense("has keys on leases that it lacks"));
         }
         let dir = shared.files.log_dir(log);
@@ -334,17 +327,13 @@ impl Incoming {
         let wal = Wal::create(&shared.host, &dir, shared.identity, applied, shared.files.wal_options)?;
         *shared.files.copy_needs.lock().expect("nothing in here panics") = None;
         let placing = Placing { backend, applied, log, old_log, _turn: self.turn };
-        let alarms = Alarms::of(stored.alarms);
-        Ok(Box::new(Arrived { store, lessor, alarms, membership: stored.membership, wal, placing }))
+        Ok(Box::new(Arrived { state, wal, placing }))
     }
 }
 
 /// A copy that is on the disk, and not yet in use.
 pub(super) struct Arrived {
-    pub store: Store,
-    pub lessor: Lessor,
-    pub alarms: Alarms,
-    pub membership: Membership,
+    pub state: LoadedState,
     /// Empty, and begins behind the copy.
     pub wal: Wal,
     pub placing: Placing,
@@ -376,17 +365,6 @@ fn room_for_copy(shared: &Shared) -> u64 {
     shared.host.disk.free_bytes(&shared.data_dir).map_or(u64::MAX, |free| free.saturating_sub(LEFT_BY_COPY))
 }
 
-fn table(number: u8) -> Option<Table> {
-    [Table::Alarm, Table::Member, Table::Lease, Table::Meta, Table::Row].into_iter().find(|table| *table as u8 == number)
-}
-
 fn nonsense(what: &str) -> Fault {
     Fault::new(format!("the copy of the state {what}"))
-}
-
-fn said(error: WriteError) -> Fault {
-    match error {
-        WriteError::Full(why) => Fault::new(why),
-        WriteError::Fault(fault) => fault,
-    }
 }

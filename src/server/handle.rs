@@ -104,7 +104,7 @@ impl Handle {
 
     /// The store's current revision, as this member has it.
     pub fn revision(&self) -> i64 {
-        self.shared.store.current()
+        self.shared.state.store.current()
     }
 
     /// Waits until a read of this member is as new as the moment of the call (thesis §6.4).
@@ -145,7 +145,7 @@ impl Handle {
     /// # Errors
     /// The range's own.
     pub fn range_here(&self, request: &RangeRequest) -> Result<RangeAnswer, Error> {
-        self.answer(self.shared.store.range(request))
+        self.answer(self.shared.state.store.range(request))
     }
 
     /// Puts a key.
@@ -175,7 +175,7 @@ impl Handle {
     /// # Errors
     /// As [`Handle::propose`], the operations' own, and `TooManyOps` if its ranges hold too many keys.
     pub async fn txn(&self, request: TxnRequest) -> Result<Answered<TxnResponse>, Error> {
-        self.shared.store.admit_txn(&request)?;
+        self.shared.state.store.admit_txn(&request)?;
         match self.propose(Command::Txn(request)).await? {
             Response::Txn(response) => Ok(response),
             other => unreachable!("a transaction was answered with {other:?}"),
@@ -187,7 +187,7 @@ impl Handle {
     /// # Errors
     /// The ranges' own.
     pub fn read_txn_here(&self, request: &TxnRequest) -> Result<Answered<TxnResponse>, Error> {
-        self.answer(self.shared.store.read_txn(request))
+        self.answer(self.shared.state.store.read_txn(request))
     }
 
     /// Compacts; with `physical` waits until no trace is left on disk. Returns the store's revision.
@@ -257,7 +257,7 @@ impl Handle {
 
     /// The alarms that are active, as this member has them.
     pub fn alarms(&self) -> Vec<AlarmMember> {
-        self.shared.alarms.lock().expect("the loop panicked").list()
+        self.shared.state.alarms().list()
     }
 
     /// This member's view of itself.
@@ -265,7 +265,7 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the store is broken: the process is ending.
     pub fn status(&self) -> Result<Status, Error> {
-        let size = self.answer_fault(self.shared.store.size())?;
+        let size = self.answer_fault(self.shared.state.store.size())?;
         let leader = self.shared.leader();
         let mut errors = Vec::new();
         if leader.is_none() {
@@ -291,7 +291,7 @@ impl Handle {
     /// # Errors
     /// `Compacted` or `FutureRevision`.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
-        self.answer(self.shared.store.hash_kv(revision))
+        self.answer(self.shared.state.store.hash_kv(revision))
     }
 
     /// Writes everything applied so far into the checkpoint and rewrites its file without free pages.
@@ -306,12 +306,12 @@ impl Handle {
 
     /// The members, as this one has them.
     pub fn members(&self) -> Vec<Member> {
-        self.shared.members.lock().expect("the loop panicked").list()
+        self.shared.state.members().list()
     }
 
     /// The cluster's version once the members have agreed on one.
     pub fn cluster_version(&self) -> Option<String> {
-        self.shared.members.lock().expect("the loop panicked").cluster_version().map(str::to_owned)
+        self.shared.state.members().cluster_version().map(str::to_owned)
     }
 
     /// Whether this member has no vote. It answers for itself, and refuses everything else.
@@ -357,12 +357,12 @@ impl Handle {
 
     /// Figures of the store, for the metrics.
     pub fn store_stats(&self) -> Stats {
-        self.shared.store.stats()
+        self.shared.state.store.stats()
     }
 
     /// What was written in the last day.
     pub fn written(&self) -> metrics::Written {
-        self.shared.store.written()
+        self.shared.state.store.written()
     }
 
     /// Bytes of the write-ahead log's files, those that are ready for later included. Asks the file system.

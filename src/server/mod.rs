@@ -27,7 +27,9 @@ mod relaxed;
 mod run;
 mod seams;
 mod shared;
+mod state;
 pub mod stepped;
+mod tables;
 #[cfg(test)]
 mod tests;
 

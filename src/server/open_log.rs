@@ -101,9 +101,8 @@ pub(super) fn open_log(
         return bootstrap(config, wal, origin);
     }
     if recovered.last.index < stored.applied.index {
-        return Err(Fault::new(format!(
-            "the WAL in {} ends at {}, but the checkpoint in {} holds everything up to {}: they are not of one time. Put both \
-             back from the same moment",
+        return Err(Fault::corrupt(format!(
+            "the WAL in {} ends at {}, but the checkpoint in {} holds everything up to {}: they are not of one time",
             dir.display(),
             recovered.last,
             dirs.snap.display(),
@@ -160,7 +159,7 @@ pub(super) fn open_log(
 impl Log {
     /// Who the members are at `index`, if the checkpoint has these.
     fn members(&self, stored: &Stored, index: Index) -> Result<Membership, Fault> {
-        let mut members = stored.membership.clone();
+        let mut members = stored.tables.membership.clone();
         for entry in self.entries.iter().filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index) {
             // What was refused when it was applied is refused again; that depends on who had which URLs then.
             if entry.kind == EntryKind::ConfChange {

@@ -158,7 +158,7 @@ impl Loop {
         let Parts { shared, settings, core, log, checkpoints, peers, compactor, applied, locks, ready } = parts;
         let now = shared.host.clock.now();
         Loop {
-            applier: Applier::new(shared.clone()),
+            applier: Applier::default(),
             // What a start has read is durable.
             checkpoint: Schedule::new(applied, core.last().index, now),
             core,
@@ -379,7 +379,7 @@ impl Loop {
             }
         }
         // Whoever leads next goes by what it has seen itself.
-        let compaction = self.compactor.due(now, self.shared.store.current());
+        let compaction = self.compactor.due(now, self.shared.state.store.current());
         if self.core.is_leader() && !stood_still {
             self.expire_leases(now);
             if let Some(revision) = compaction {

@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use smol::channel::{self, Receiver, Sender};
 
-use super::alarm::Alarms;
 use super::command::Command;
 use super::copy::Files;
 use super::inbox::{Inbox, Proposal};
-use super::membership::Membership;
+use super::state::ReplicatedState;
 use crate::error::Error;
 use crate::host::{self, Host};
 use crate::lease::Lessor;
-use crate::mvcc::Store;
 use crate::mvcc::watch::Hub;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use crate::raft::MemberId;
@@ -45,11 +43,8 @@ pub(super) struct Shared {
     pub host: Host,
     pub data_dir: PathBuf,
     pub files: Files,
-    pub store: Arc<Store>,
+    pub state: ReplicatedState,
     pub hub: Arc<Hub>,
-    pub lessor: Mutex<Lessor>,
-    pub alarms: Mutex<Alarms>,
-    pub members: Mutex<Membership>,
     pub inbox: Inbox,
     pub quota_bytes: Option<u64>,
     /// `--memory-limit`
@@ -97,7 +92,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub fn lessor(&self) -> MutexGuard<'_, Lessor> {
-        self.lessor.lock().expect("the loop panicked")
+        self.state.lessor()
     }
 
     /// What to say of a member that was removed.
@@ -112,7 +107,7 @@ impl Shared {
     /// Whether this member has a vote and knows of no others, or is about to read in its log who the members are.
     pub fn is_alone(&self) -> bool {
         let own = MemberId(self.identity.member_id);
-        let members = self.members.lock().expect("the loop panicked").list();
+        let members = self.state.members().list();
         let knows = !members.is_empty() || self.committed.load(Ordering::Relaxed) > 0;
         knows && members.iter().all(|member| member.id == own && !member.learner)
     }
@@ -230,7 +225,7 @@ impl Shared {
 
     /// About what the index takes.
     fn index_bytes(&self) -> u64 {
-        let stats = self.store.stats();
+        let stats = self.state.store.stats();
         let revisions = u64::try_from(stats.current - stats.compacted).unwrap_or(0);
         (stats.keys as u64).saturating_mul(KEY_BYTES).saturating_add(revisions.saturating_mul(REVISION_BYTES))
     }
@@ -242,13 +237,13 @@ impl Shared {
         if free(&self.files.wal) < WAL_RESERVED_BYTES {
             return 0;
         }
-        let inside = self.store.size().map_or(0, |size| size.file - size.in_use);
+        let inside = self.state.store.size().map_or(0, |size| size.file - size.in_use);
         free(&self.data_dir).saturating_add(inside)
     }
 
     /// Tells the cluster, through the log, that this member is over its quota.
     fn raise_no_space(self: &Arc<Self>) {
-        if self.alarms.lock().expect("the loop panicked").is_active(AlarmType::Nospace) || !self.is_due(&self.alarm_due) {
+        if self.state.alarms().is_active(AlarmType::Nospace) || !self.is_due(&self.alarm_due) {
             return;
         }
         log::warn!("the store is over its quota of {} bytes: raising the NOSPACE alarm", self.quota_bytes.unwrap_or(0));

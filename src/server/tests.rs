@@ -74,12 +74,12 @@ fn a_keepalive_needs_nothing_that_is_held_while_entries_are_applied() {
     let dir = tempfile::tempdir().unwrap();
     let opened = open(&config(dir.path(), &[]), &Host::real(), Tuning::default(), Outside::EMPTY).unwrap();
     let shared = opened.shared;
-    let mut applier = Applier::new(shared.clone());
-    let mut run = applier.run(&shared);
+    let mut applier = Applier::default();
+    let mut run = applier.run(&shared.state, &*shared.host.clock);
     run.apply(Applied::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }), true).unwrap().unwrap();
     let request = PutRequest { key: "a".into(), lease: 7, ..PutRequest::default() };
     run.apply(Applied::Put(request), true).unwrap().unwrap();
-    let lessor = shared.lessor.try_lock().unwrap();
+    let lessor = shared.state.lessor.try_lock().unwrap();
     assert_eq!((lessor.lease_of(b"a"), Handle::new(shared.clone()).revision()), (Some(LeaseId(7)), 2));
     assert_eq!(run.finish().revision, 2);
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::error::Fault;
+use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
 use crate::host::Disk;
 use crate::raft::{Entry, HardState, Index, LogId};
 
@@ -18,9 +18,6 @@ use super::record::{self, InRun, Record};
 use super::segment::{Header, Name, SECTOR, Segment};
 use super::spare::{Closed, Spare};
 use super::tail::{Frame, Tail, Window};
-
-pub(super) const REMEDY: &str = "Acknowledged writes may be lost, so the member does not start. Restore its data directory from a backup, \
-     or in a cluster remove the member, wipe the directory and add it again as a new member";
 
 /// What the directory holds.
 #[derive(Default)]
@@ -181,9 +178,7 @@ fn open_needed(
 fn missing(path: &Path, next: Option<&Segment>, after: Index) -> Fault {
     let base = next.map_or(after, |segment| segment.header.base.index);
     let path = path.display();
-    Fault::new(format!(
-        "{path} is missing, and the checkpoint stands at index {after}: the entries up to {base} are lost. {REMEDY}"
-    ))
+    Fault::corrupt(format!("{path} is missing, and the checkpoint stands at index {after}: the entries up to {base} are lost"))
 }
 
 fn open_segment(disk: &dyn Disk, path: PathBuf, sequence: u64, expected: Option<Identity>) -> Result<Segment, Fault> {
@@ -329,5 +324,5 @@ impl Log {
 fn missing_successor(segment: &Segment) -> Fault {
     let Segment { header, path, .. } = segment;
     let next = path.with_file_name(format!("{:016x}.wal", header.sequence + 1));
-    Fault::new(format!("{} is missing: {} says that it exists. {REMEDY}", next.display(), path.display()))
+    Fault::corrupt(format!("{} is missing: {} says that it exists", next.display(), path.display()))
 }

@@ -7,12 +7,11 @@
 
 use std::io;
 
-use crate::error::Fault;
+use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
 use crate::host::File;
 
 use super::frame::{self, Kind};
 use super::record::{self, InRun, Record};
-use super::recover::REMEDY;
 use super::segment::{Header, SECTOR, Segment};
 
 /// What is read from a file at once.

@@ -12,7 +12,7 @@ use crate::support::requests::{key, put};
 use crate::support::server::free_port;
 
 /// What LMDB's file is to be replaced by, or the WAL's segment.
-const REMEDIES: [&str; 2] = ["Put back a copy of the data directory", "Restore its data directory from a backup"];
+const REMEDY: &str = "Restore a backup";
 
 /// A directory with a checkpoint and a WAL above it, of a process that was killed.
 struct Sample(tempfile::TempDir);
@@ -71,7 +71,7 @@ impl Sample {
         fs::write(file, &bytes).unwrap();
         let message = self.refused();
         assert!(message.contains(&file.display().to_string()), "{message}");
-        assert!(REMEDIES.iter().any(|remedy| message.contains(remedy)), "{message}");
+        assert!(message.contains(REMEDY), "{message}");
         says.iter().for_each(|part| assert!(message.contains(part), "no {part:?}: {message}"));
         assert!(fs::read(file).unwrap() == bytes, "a refused start has changed {}", file.display());
         fs::write(file, before).unwrap();

@@ -173,7 +173,7 @@ impl Handle {
 
     /// What a member has to know that is about to join, or to be made anew.
     fn cluster(&self) -> ClusterState {
-        let members = self.shared.members.lock().expect("the loop panicked");
+        let members = self.shared.state.members();
         let list = members.list();
         ClusterState {
             cluster_id: self.shared.identity.cluster_id,

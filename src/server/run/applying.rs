@@ -24,7 +24,7 @@ impl Loop {
             if let Some(entry) = rest.next_if(|entry| entry.kind == EntryKind::ConfChange) {
                 self.applied = entry.id;
                 let (_, reply) = self.pending.claim(entry.id);
-                let (conf, answer) = self.applier.conf_change(entry.data)?;
+                let (conf, answer) = self.applier.conf_change(&self.shared.state, entry.data)?;
                 if conf.voters != [self.core.id()] {
                     self.shared.reads_are_linearizable.store(false, Ordering::Release);
                 }
@@ -49,7 +49,7 @@ impl Loop {
     fn apply_run(&mut self, rest: &mut Peekable<IntoIter<Entry>>) -> Result<(), Fault> {
         let begun = self.shared.host.clock.now();
         let shared = self.shared.clone();
-        let mut run = self.applier.run(&shared);
+        let mut run = self.applier.run(&shared.state, &*shared.host.clock);
         let mut answers: Vec<(Reply<Response>, Result<Response, Error>)> = Vec::new();
         let mut entries = 0;
         let mut since = begun;
@@ -80,6 +80,9 @@ impl Loop {
             }
         }
         let finished = run.finish();
+        if finished.alarm_applied {
+            self.shared.alarm_due.store(0, Ordering::Relaxed);
+        }
         self.shared.hub.publish(&finished.events, finished.revision);
         // Whoever has an answer and asks for the status sees its entry applied.
         self.shared.applied.store(self.applied.index.0, Ordering::Relaxed);
@@ -98,7 +101,7 @@ impl Loop {
     }
 
     fn after_apply(&mut self) {
-        let recent = self.shared.store.stats().recent_bytes as u64;
+        let recent = self.shared.state.store.stats().recent_bytes as u64;
         let before = self.shared.recent_bytes.swap(recent, Ordering::Relaxed);
         let used = &self.shared.used_bytes;
         used.store((used.load(Ordering::Relaxed) + recent).saturating_sub(before), Ordering::Relaxed);
@@ -120,7 +123,7 @@ impl Loop {
 
     /// The members are others now, or elsewhere.
     pub(super) fn members_changed(&mut self) {
-        let members = self.shared.members.lock().expect("a reader panicked");
+        let members = self.shared.state.members();
         let own = members.get(self.core.id());
         self.shared.is_learner.store(own.is_some_and(|own| own.learner), Ordering::Relaxed);
         let is_removed = members.is_removed(self.core.id());

@@ -96,7 +96,7 @@ impl Schedule {
 impl Loop {
     /// A start removes what a compaction has left that a crash interrupted.
     pub(super) fn go_on_pruning(&mut self) {
-        if self.shared.store.needs_pruning() || !self.shared.store.scrubbed(i64::MAX) {
+        if self.shared.state.store.needs_pruning() || !self.shared.state.store.scrubbed(i64::MAX) {
             self.prune();
         }
     }
@@ -109,14 +109,14 @@ impl Loop {
             // Whoever looks after a full disk begins with that.
             *wait = Duration::ZERO;
         }
-        let compacted = self.shared.store.stats().compacted;
+        let compacted = self.shared.state.store.stats().compacted;
         self.checkpoint.scrubs.iter_mut().for_each(|(revision, _)| *revision = compacted);
     }
 
     /// Somebody wants to know when a compaction has left nothing on disk.
     pub(super) fn scrub(&mut self, revision: i64, reply: Reply<()>) {
         // A later compaction has taken over what an unfinished one had left.
-        self.checkpoint.scrubs.push((revision.max(self.shared.store.stats().compacted), reply));
+        self.checkpoint.scrubs.push((revision.max(self.shared.state.store.stats().compacted), reply));
         self.checkpoint.wanted = true;
     }
 
@@ -203,8 +203,7 @@ impl Loop {
     fn snapshot(&mut self) -> Snapshot {
         let mut leases = std::mem::take(&mut self.checkpoint.leases);
         leases.extend(self.shared.lessor().take_changed());
-        let alarms = std::mem::take(&mut self.applier.alarms_changed);
-        let members = std::mem::take(&mut self.applier.members_changed);
+        let tables_changed = std::mem::take(&mut self.applier.tables_changed);
         let (identity, log) = (self.shared.identity, self.shared.files.log.load(Ordering::Relaxed));
         let kept = self.core.base().min(self.applied);
         self.checkpoint.kept = kept.index;
@@ -212,10 +211,9 @@ impl Loop {
         Snapshot {
             has_moved,
             position: Position { identity, applied: self.applied, log, kept },
-            rows: self.shared.store.checkpoint(),
+            rows: self.shared.state.store.checkpoint(),
             leases,
-            alarms: alarms.then(|| self.shared.alarms.lock().expect("a reader panicked").list()),
-            membership: members.then(|| self.shared.members.lock().expect("a reader panicked").clone()),
+            tables: tables_changed.then(|| self.shared.state.tables()),
         }
     }
 
@@ -238,10 +236,10 @@ impl Loop {
             Outcome::Pruned => {
                 self.checkpoint.pruning = false;
                 // A compaction that came while the last one was pruned starts over.
-                if self.shared.store.needs_pruning() {
+                if self.shared.state.store.needs_pruning() {
                     self.prune();
                 }
-                self.checkpoint.garbage = !self.shared.store.scrubbed(i64::MAX);
+                self.checkpoint.garbage = !self.shared.state.store.scrubbed(i64::MAX);
                 self.checkpoint.wanted |= self.cannot_wait_for_room();
             }
             Outcome::Written { applied, took, blocked } => {
@@ -255,12 +253,14 @@ impl Loop {
                 self.shared.checkpoint_full.store(false, Ordering::Relaxed);
                 self.log.release(self.checkpoint.kept);
                 self.measure();
-                for (_, reply) in self.checkpoint.scrubs.extract_if(.., |(revision, _)| self.shared.store.scrubbed(*revision)) {
+                for (_, reply) in
+                    self.checkpoint.scrubs.extract_if(.., |(revision, _)| self.shared.state.store.scrubbed(*revision))
+                {
                     send(Some(reply), Ok(()));
                 }
-                self.checkpoint.garbage = !self.shared.store.scrubbed(i64::MAX);
+                self.checkpoint.garbage = !self.shared.state.store.scrubbed(i64::MAX);
                 // A copy of the state for somebody may have been in the way.
-                if self.shared.store.needs_pruning() {
+                if self.shared.state.store.needs_pruning() {
                     self.prune();
                 }
                 if blocked || !self.checkpoint.garbage {
@@ -283,8 +283,7 @@ impl Loop {
                 self.checkpoint.full = Some(((waited * 2).min(CHECKPOINT_RETRY_MAX), self.free_bytes()));
                 self.checkpoint.wanted = true;
                 self.shared.checkpoint_full.store(true, Ordering::Relaxed);
-                self.applier.alarms_changed |= snapshot.alarms.is_some();
-                self.applier.members_changed |= snapshot.membership.is_some();
+                self.applier.tables_changed |= snapshot.tables.is_some();
                 self.checkpoint.leases = snapshot.leases;
                 // A rewrite without free pages may be just what is needed.
                 self.defragment(Index(u64::MAX));
@@ -299,7 +298,7 @@ impl Loop {
         let used = self.shared.used_bytes.load(Ordering::Relaxed);
         let cramped = self.checkpoint.garbage && self.shared.quota_bytes.is_some_and(|quota| used > quota / 2);
         cramped
-            || self.shared.store.is_littered()
+            || self.shared.state.store.is_littered()
             || !self.checkpoint.scrubs.is_empty()
             || !self.checkpoint.defragments.is_empty()
     }
@@ -315,11 +314,11 @@ impl Loop {
 
     /// Takes the checkpoint's size as the base of what the quota counts.
     fn measure(&self) {
-        match self.shared.store.size() {
+        match self.shared.state.store.size() {
             Ok(size) => self.shared.used_bytes.store(size.in_use, Ordering::Relaxed),
             Err(fault) => self.shared.inbox.ask(Ask::Fail(fault)),
         }
-        let recent = self.shared.store.stats().recent_bytes as u64;
+        let recent = self.shared.state.store.stats().recent_bytes as u64;
         self.shared.recent_bytes.store(recent, Ordering::Relaxed);
     }
     /// Before a stop in good order: what a last checkpoint would hold, if there is anything new. The second is false if it has to wait for

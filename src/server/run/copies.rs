@@ -8,6 +8,7 @@ use super::Loop;
 use crate::error::Fault;
 use crate::metrics;
 use crate::raft::{Body, Event, Index, LogId, MemberId, Message, PersistSeq, Snapshot, Unsynced};
+use crate::server::apply::Applier;
 use crate::server::checkpoint::Job;
 use crate::server::copy::{Arrived, Outgoing, Placing};
 
@@ -59,7 +60,7 @@ impl Loop {
         *sent = Sent { last: Some(self.applied.index), failures: sent.failures, ..Sent::default() };
         let body = Body::Snapshot { last: self.applied, conf: self.core.conf().clone() };
         let announced = Message { from: self.core.id(), to, term: self.core.term(), body };
-        self.peers.send_copy(announced, Box::new(Outgoing::new(&self.shared)));
+        self.peers.send_copy(announced, Box::new(Outgoing::new(self.shared.state.view())));
     }
 
     /// A copy is with its receiver, or lost. Raft would have another sent at once, before the receiver has said what it has or has found room;
@@ -122,16 +123,14 @@ impl Loop {
         let Some((_, arrived)) = arrived else {
             return Err(Fault::new(format!("a copy of the state up to {} is to be used, and none has come", copy.last)));
         };
-        let Arrived { store, lessor, alarms, membership, wal, placing } = *arrived;
+        let Arrived { state, wal, placing } = *arrived;
         metrics::COPIES_INSTALLING.set(1);
-        let revision = store.current();
+        let revision = state.store.current();
         log::info!("going on from a copy of the state up to {}, at revision {revision}", copy.last);
-        self.shared.store.replace(store);
-        *self.shared.lessor() = lessor;
-        *self.shared.alarms.lock().expect("a reader panicked") = alarms;
-        *self.shared.members.lock().expect("a reader panicked") = membership;
+        self.shared.state.install(state);
         self.shared.hub.jump(revision);
-        self.applier.has_copied();
+        // The snapshot came with its own checkpoint, so no change is pending.
+        self.applier = Applier::default();
         self.members_changed();
         self.applied = copy.last;
         self.shared.applied.store(copy.last.index.0, Ordering::Relaxed);

@@ -93,7 +93,7 @@ impl Loop {
         if !self.is_alone() {
             return Ok(());
         }
-        let members = self.shared.members.lock().expect("a reader panicked");
+        let members = self.shared.state.members();
         if members.get(from).is_some() || members.is_removed(from) {
             return Ok(());
         }
@@ -182,7 +182,7 @@ impl Loop {
         if !self.core.is_leader() {
             return Err(Error::NotLeader);
         }
-        let members = self.shared.members.lock().expect("a reader panicked");
+        let members = self.shared.state.members();
         if let Change::Promote(learner) = change
             && members.get(*learner).is_some_and(|member| member.learner)
             && !self.has_caught_up(*learner)
@@ -277,7 +277,7 @@ impl Loop {
             return;
         }
         let id = self.core.id();
-        let members = self.shared.members.lock().expect("a reader panicked");
+        let members = self.shared.state.members();
         let own = members.get(id);
         let is_told = own.is_some_and(|own| own.name == self.settings.name && own.client_urls == self.settings.client_urls);
         let (is_member, is_versioned) = (own.is_some(), members.cluster_version().is_some());

@@ -83,7 +83,7 @@ impl Sample {
     #[track_caller]
     fn refused(&self, wal: &Files, what: &str) -> String {
         let fault = self.start(wal).err().unwrap_or_else(|| panic!("{what}: it was taken")).to_string();
-        assert!(fault.contains("/member/wal/") && fault.contains("Restore its data directory"), "{what}: {fault}");
+        assert!(fault.contains("/member/wal/") && fault.contains("Restore a backup"), "{what}: {fault}");
         assert!(fault.contains(" is damaged at byte ") || fault.contains(".wal is missing"), "{what}: {fault}");
         fault
     }
@@ -108,7 +108,7 @@ fn damage_every(step: usize) {
                 }
                 Err(fault) => {
                     let fault = fault.to_string();
-                    assert!(fault.contains(" is damaged at byte ") && fault.contains("Restore its data directory"), "{fault}");
+                    assert!(fault.contains(" is damaged at byte ") && fault.contains("Restore a backup"), "{fault}");
                     assert!(fault.contains(".wal"), "{fault}");
                     refused += 1;
                 }

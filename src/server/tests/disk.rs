@@ -302,7 +302,7 @@ fn the_log_is_kept_while_its_checkpoint_is_written() {
     fill_segments();
     let mut checkpoint = Box::pin(handle.defragment());
     // LMDB has one writer at a time: the checkpoint begins, and waits for this one.
-    let held = server.shared().store.backend().write(|_| {
+    let held = server.shared().state.store.backend().write(|_| {
         assert_eq!(block_on(poll_once(&mut checkpoint)), None);
         fill_segments();
         assert!(has_first());
@@ -324,6 +324,6 @@ fn a_physical_compaction_waits_for_all_the_checkpoints_that_it_takes() {
     overwrite(&handle, 150, "");
     rig.wait_for(handle.defragment()).unwrap();
     rig.wait_for(handle.compact(CompactionRequest { revision: handle.revision(), physical: true })).unwrap();
-    assert!(server.shared().store.scrubbed(i64::MAX));
+    assert!(server.shared().state.store.scrubbed(i64::MAX));
     stop(server);
 }

@@ -106,7 +106,7 @@ fn a_checkpoint_that_cannot_be_ours_is_refused() {
     type Change = fn(&mut Writer<'_>) -> Result<(), WriteError>;
     let changes: [(Change, &str); 3] = [
         (|writer| writer.clear(Table::Member), "it names no members"),
-        (|writer| writer.clear(Table::Lease), "1 keys hang on leases that it lacks"),
+        (|writer| writer.clear(Table::Lease), "1 keys refer to leases that it lacks"),
         (|writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()), "has format 2, and this bramble knows 1"),
     ];
     for (change, words) in changes {

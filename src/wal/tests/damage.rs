@@ -120,7 +120,7 @@ fn every_flipped_bit_is_a_torn_last_frame_or_refused_or_without_effect() {
             match open(&next_host(&copy, 2), 0) {
                 Err(fault) => {
                     assert!(fault.to_string().contains("is damaged at byte"), "{fault}");
-                    assert!(fault.to_string().contains("Restore its data directory"), "{fault}");
+                    assert!(fault.to_string().contains("Restore a backup"), "{fault}");
                     refused += 1;
                 }
                 Ok((_, recovered)) if recovered.entries == entries => {
@@ -150,7 +150,7 @@ fn damage_before_the_last_frame_is_refused_and_named() {
     let next = frames[0].0;
     assert!(fault.starts_with("/data/wal/0000000000000004.wal is damaged at byte 512: "), "{fault}");
     assert!(fault.contains(&format!("one follows at byte {next}")), "{fault}");
-    assert!(fault.contains("Restore its data directory from a backup"), "{fault}");
+    assert!(fault.contains("Restore a backup"), "{fault}");
 }
 
 #[test]
