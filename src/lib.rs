@@ -18,6 +18,7 @@
 #![allow(rustdoc::private_intra_doc_links)] // the documentation is built with private items: its readers work on them
 
 pub mod backend;
+pub mod bbolt;
 pub mod cli;
 pub mod client;
 pub mod config;

@@ -16,6 +16,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("wal", &["raft", "error", "host", "metrics"]),
     ("mvcc", &["backend", "error", "pb", "metrics"]),
     ("backend", &["error", "host", "metrics"]),
+    ("bbolt", &["error"]),
     ("raft", &["error"]),
     ("lease", &["error"]),
     ("http2", &["outgoing"]),
