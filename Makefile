@@ -5,7 +5,7 @@ ORACLE := tests/oracle
 DATA ?= data
 RELEASE = $(abspath $(or $(CARGO_TARGET_DIR),target))/release/bramble
 
-.PHONY: all run test test-kube check unit limits figures release cross dist dist-test package-test board diff crash crash-disk power-cut guards sim mutants kube-shaped fuzz linear chaos hostile bench bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside counts profile screenshots fmt doc clippy bless oracle oracle-kube clean
+.PHONY: all run test test-kube test-upgrade check unit limits figures release cross dist dist-test package-test board diff crash crash-disk power-cut guards sim mutants kube-shaped fuzz linear chaos hostile bench bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside counts profile screenshots fmt doc clippy bless oracle oracle-kube clean
 
 all: run
 
@@ -21,6 +21,14 @@ test: toolchain check oracle release board
 test-kube: toolchain oracle-kube
 	$(CARGO) test --locked --test tests -- --ignored --exact --nocapture --test-threads=1 kube::kubernetes_cannot_tell_it_from_etcd \
 		kube::new_pod::the_keys_of_a_new_pod_are_shown_by_name kube::members::kubernetes_outlives_every_leader
+
+# A rolling upgrade under load from the first release, which is built from this repository's history.
+RELEASED := 31b32ef
+RELEASED_DIR = $(abspath $(dir $(RELEASE))../released)
+test-upgrade: toolchain
+	mkdir -p $(RELEASED_DIR) && git archive $(RELEASED) | tar -x -C $(RELEASED_DIR)
+	cd $(RELEASED_DIR) && $(CARGO) build --locked --target-dir target
+	RELEASED_BIN=$(RELEASED_DIR)/target/debug/bramble $(CARGO) test --locked --test tests -- --ignored --nocapture cluster::upgrade
 
 # Kubernetes' load with every answer checked, on the release binary, or on another by AT=; prints what it measures.
 # RATE: times Kubernetes' own; RESTARTS: how often the server is ended; NODES, PODS (on each); COMPACTION: seconds between two.

@@ -10,17 +10,26 @@ use crate::support::server::Builder;
 use crate::support::wait::DEADLINE;
 use crate::support::{Etcdctl, Security, Server, Version};
 
-/// Servers to configure, one for each board.
-fn boards() -> Vec<Builder> {
+/// The binary of each board.
+pub fn binaries() -> Vec<PathBuf> {
     let named = std::env::var("BOARDS").unwrap_or_default();
     if named.is_empty() {
         crate::support::skipped("BOARDS names no binary for a board, as `make test` does");
     }
-    let board = |path: &str| {
-        println!("on {path}");
-        Server::builder().binary(PathBuf::from(path))
-    };
-    named.split_whitespace().map(board).collect()
+    named.split_whitespace().map(PathBuf::from).collect()
+}
+
+/// Servers to configure, one for each board.
+fn boards() -> impl Iterator<Item = Builder> {
+    binaries().into_iter().inspect(|path| println!("on {}", path.display())).map(|path| Server::builder().binary(path))
+}
+
+#[test]
+fn released_data_directories_open_whole() {
+    for binary in binaries() {
+        let bits = if binary.ends_with("armv6") || binary.ends_with("armv7") { 32 } else { 64 };
+        crate::upgrade::assert_fixtures_open(|| Server::builder().binary(binary.clone()), bits);
+    }
 }
 
 #[test]

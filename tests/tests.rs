@@ -26,3 +26,4 @@ mod side_by_side;
 mod support;
 mod syncs;
 mod tidy;
+mod upgrade;

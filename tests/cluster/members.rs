@@ -250,6 +250,11 @@ impl Cluster {
         }
     }
 
+    /// Runs a member with another binary from its next start on.
+    pub fn set_binary(&mut self, member: Id, binary: PathBuf) {
+        self.members[member].server.set_binary(binary);
+    }
+
     /// SIGKILL.
     pub fn kill(&mut self, member: Id) {
         self.directory.remove(member);

@@ -18,6 +18,7 @@ pub mod members;
 mod net;
 mod stories;
 mod trouble;
+mod upgrade;
 
 use bramble::pb::etcdserverpb::{MemberListRequest, RangeRequest};
 

@@ -19,6 +19,19 @@ pub struct Output {
 }
 
 impl Output {
+    /// Asserts exit code 0 and returns stdout.
+    #[track_caller]
+    pub fn success(&self) -> String {
+        assert_eq!(self.code, Some(0), "{}{}", self.text(), self.stderr);
+        self.text()
+    }
+
+    /// Asserts the exit code, and that stderr contains `cause`.
+    #[track_caller]
+    pub fn failure(&self, code: i32, cause: &str) {
+        assert!(self.code == Some(code) && self.stderr.contains(cause), "{cause:?}, but {:?}: {}", self.code, self.stderr);
+    }
+
     /// stdout as text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
@@ -116,4 +129,11 @@ impl Drop for Running {
 fn line(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+}
+
+/// Runs `program` to its end with an empty environment.
+pub fn run(program: &std::path::Path, args: &[&str]) -> Output {
+    let mut command = Command::new(program);
+    command.args(args).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    Running::start(command, "").finish()
 }

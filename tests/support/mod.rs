@@ -6,7 +6,9 @@
 pub mod calendar;
 pub mod certs;
 pub mod command;
+pub mod dataset;
 pub mod etcdctl;
+pub mod fixtures;
 pub mod grpc;
 pub mod http;
 pub mod process;
@@ -44,6 +46,11 @@ pub fn is_etcd() -> bool {
 /// The server that the tests are about.
 pub fn under_test() -> PathBuf {
     std::env::var_os("BRAMBLE_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_bramble")), PathBuf::from)
+}
+
+/// The binary of the first release, which `make test-upgrade` builds.
+pub fn released() -> PathBuf {
+    std::env::var_os("RELEASED_BIN").expect("RELEASED_BIN names the released binary: run make test-upgrade").into()
 }
 
 /// Says that a test, or a part of one, is left out. Not by `eprintln!`: the output of tests that pass is not shown.

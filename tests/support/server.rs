@@ -253,6 +253,17 @@ impl Server {
         self.flags.push(flag.into());
     }
 
+    /// Another binary from the next start on.
+    pub fn set_binary(&mut self, binary: PathBuf) {
+        self.binary = binary;
+    }
+
+    /// The flags that `snapshot restore` needs to create this server's directories.
+    pub fn restore_flags(&self) -> Vec<&str> {
+        let names = ["--name=", "--data-dir=", "--wal-dir=", "--initial-cluster=", "--initial-advertise-peer-urls="];
+        self.flags.iter().map(String::as_str).filter(|flag| names.iter().any(|name| flag.starts_with(name))).collect()
+    }
+
     /// Starts the process without waiting for anything.
     pub fn spawn(&mut self) {
         assert!(self.child.is_none(), "the server is running already");
