@@ -280,7 +280,8 @@ pub(super) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
         max_unsynced: if config.relaxed.is_some() { MAX_UNSYNCED } else { 0 },
         ..wal::Options::default()
     };
-    let log = open_log(config, host, &dirs, &stored, &first, wal_options)?;
+    let mut log = open_log(config, host, &dirs, &stored, &first, wal_options)?;
+    log.wal.retain_released();
     dirs.forget_restoration(&*host.disk)?;
     let own = MemberId(log.identity.member_id);
     if stored.tables.membership.is_removed(own) {

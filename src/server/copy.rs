@@ -324,7 +324,8 @@ impl Incoming {
         let dir = shared.files.log_dir(log);
         // A copy before this one may have got so far.
         Wal::remove(&shared.host, &dir)?;
-        let wal = Wal::create(&shared.host, &dir, shared.identity, applied, shared.files.wal_options)?;
+        let mut wal = Wal::create(&shared.host, &dir, shared.identity, applied, shared.files.wal_options)?;
+        wal.retain_released();
         *shared.files.copy_needs.lock().expect("nothing in here panics") = None;
         let placing = Placing { backend, applied, log, old_log, _turn: self.turn };
         Ok(Box::new(Arrived { state, wal, placing }))

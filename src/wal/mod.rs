@@ -411,8 +411,14 @@ impl Wal {
     /// The entries up to `up_to` are in a durable checkpoint. Segments that hold nothing else become chores.
     pub fn release(&mut self, up_to: Index) {
         while let Some(segment) = self.closed.pop_front_if(|segment| segment.until <= up_to) {
-            self.pool.release(segment);
+            self.pool.release(segment, self.host.clock.now());
         }
+    }
+
+    /// Delays the recycling of released segments. `kubeadm upgrade` copies a live data directory, the checkpoint first, and that
+    /// copy needs the segments which later checkpoints release. Salvage needs them to start from the previous checkpoint.
+    pub(crate) fn retain_released(&mut self) {
+        self.pool.retain_released(self.host.clock.now());
     }
 
     /// Work that may be done beside appends, by any thread. Its result must come back through [`Wal::finish_chore`]; there is

@@ -26,6 +26,13 @@ const RETRY_AFTER_FAULT: Duration = Duration::from_secs(60);
 /// whole folio as dirtied and written (`write_bytes`, dirty limits) for each frame of a few hundred bytes that falls into it.
 static ZEROS: [u8; 4 * 1024] = [0; 4 * 1024];
 
+/// How long a released segment is retained: enough to copy a 2 GB checkpoint at 10 MB/s.
+const RETENTION: Duration = Duration::from_secs(300);
+/// Most space that retained segments take, in segments of the configured length.
+const RETAINED_SEGMENTS: u64 = 8;
+/// Free space below which the WAL reuses retained segments instead of growing, in the same unit.
+const MIN_FREE_SEGMENTS: u64 = 32;
+
 /// A file ready to become a segment. What it holds does not matter: its nonce will be new.
 pub(super) struct Spare {
     pub path: PathBuf,
@@ -128,7 +135,10 @@ pub(super) struct Pool {
     dir: PathBuf,
     options: Options,
     spares: Vec<Spare>,
+    /// Segments that may be recycled now, oldest first.
     released: VecDeque<Closed>,
+    /// Newer released segments that keep their names for now, with the time of their release. `None` if retention is off.
+    retained: Option<VecDeque<(Closed, Duration)>>,
     next_number: u64,
     out: bool,
     retry_at: Duration,
@@ -138,13 +148,38 @@ impl Pool {
     /// `next_number` is above those of all spares there are.
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, options: Options, spares: Vec<Spare>, next_number: u64) -> Pool {
         let released = VecDeque::new();
-        Pool { disk, dir, options, spares, released, next_number, out: false, retry_at: Duration::ZERO }
+        Pool { disk, dir, options, spares, released, retained: None, next_number, out: false, retry_at: Duration::ZERO }
     }
 
     /// Takes a segment whose entries are all in the checkpoint. Oldest first.
-    pub(super) fn release(&mut self, segment: Closed) {
-        self.released.push_back(segment);
+    pub(super) fn release(&mut self, segment: Closed, now: Duration) {
         self.retry_at = Duration::ZERO;
+        let Some(retained) = &mut self.retained else { return self.released.push_back(segment) };
+        retained.push_back((segment, now));
+        while retained.iter().map(|(segment, _)| segment.len).sum::<u64>() > RETAINED_SEGMENTS * self.options.segment_bytes {
+            self.released.extend(retained.pop_front().map(|(segment, _)| segment));
+        }
+        self.end_retention_if_disk_is_low();
+    }
+
+    /// Turns retention on, also for the segments that are already released.
+    pub(super) fn retain_released(&mut self, now: Duration) {
+        self.retained.get_or_insert_default();
+        std::mem::take(&mut self.released).into_iter().for_each(|segment| self.release(segment, now));
+    }
+
+    fn end_retention_if_disk_is_low(&mut self) {
+        if let Some(retained) = self.retained.as_mut().filter(|retained| !retained.is_empty())
+            && self.disk.free_bytes(&self.dir).is_ok_and(|free| free < MIN_FREE_SEGMENTS * self.options.segment_bytes)
+        {
+            self.released.extend(retained.drain(..).map(|(segment, _)| segment));
+        }
+    }
+
+    /// Gives up the oldest retained segment if it was released at `latest` or before.
+    fn end_oldest_retention(&mut self, latest: Duration) {
+        let oldest = self.retained.as_mut().and_then(|retained| retained.pop_front_if(|(_, released)| *released <= latest));
+        self.released.extend(oldest.map(|(segment, _)| segment));
     }
 
     /// Bytes of frames that the spares can take.
@@ -166,6 +201,15 @@ impl Pool {
     pub(super) fn next_chore(&mut self, wanted: bool, now: Duration) -> Option<Chore> {
         if self.out || now < self.retry_at {
             return None;
+        }
+        // An expired segment stays until its file is needed. Removing it would only mean writing a new one in the next burst.
+        if self.spares.is_empty() && self.released.is_empty() {
+            if let Some(latest) = now.checked_sub(RETENTION) {
+                self.end_oldest_retention(latest);
+            }
+            if wanted {
+                self.end_retention_if_disk_is_low();
+            }
         }
         let task = match self.released.pop_front() {
             Some(segment) => self.task_for(segment),
@@ -206,6 +250,10 @@ impl Pool {
 
     /// A spare of at least `len` bytes; one is made at once if there is none.
     pub(super) fn take(&mut self, len: u64) -> Result<Spare, AppendError> {
+        if self.spares.is_empty() && self.released.is_empty() {
+            // No spare was prepared in time, or the disk refused one. Appends take priority over retention.
+            self.end_oldest_retention(Duration::MAX);
+        }
         while !self.out && !self.has(len) && self.released.front().is_some_and(|segment| segment.len >= len) {
             let segment = self.released.pop_front().expect("looked at above");
             let task = self.task_for(segment);

@@ -4,6 +4,7 @@ mod corners;
 mod damage;
 mod model;
 mod relaxed;
+mod retention;
 mod thread;
 mod writing;
 

@@ -1,0 +1,51 @@
+//! Released segments are retained within bounds of time and space.
+
+use std::time::Duration;
+
+use super::*;
+
+/// Fills `segments` segments, releasing each entry at once, and returns the number of files.
+fn fill(wal: &mut Wal, host: &Host, segments: usize) -> usize {
+    for _ in 0..6 * segments {
+        let index = wal.last().index.0 + 1;
+        wal.append(None, &[entry(1, index, 100)]).unwrap();
+        wal.release(Index(index));
+        tend(wal);
+    }
+    host.disk.list(dir()).unwrap().len()
+}
+
+fn retaining(host: &Host) -> Wal {
+    let mut wal = create(host, SMALL);
+    wal.retain_released();
+    wal
+}
+
+#[test]
+fn at_most_eight_segments_are_retained() {
+    let host = sim::host(1).0;
+    let mut wal = retaining(&host);
+    assert_eq!(fill(&mut wal, &host, 9), 10, "eight retained, the current one and a spare");
+    assert!(host.disk.open(&segment(1)).is_ok());
+    assert_eq!(fill(&mut wal, &host, 20), 10);
+    assert!(host.disk.open(&segment(20)).is_err() && host.disk.open(&segment(21)).is_ok());
+}
+
+#[test]
+fn expired_segments_are_reused_instead_of_allocating() {
+    let clock = std::sync::Arc::new(sim::SimClock::default());
+    let host = Host { clock: clock.clone(), ..sim::host(1).0 };
+    let mut wal = retaining(&host);
+    assert_eq!(fill(&mut wal, &host, 2), 3);
+    for _ in 0..10 {
+        clock.advance(Duration::from_secs(300));
+        assert_eq!(fill(&mut wal, &host, 1), 3);
+    }
+}
+
+#[test]
+fn nothing_is_retained_on_a_nearly_full_disk() {
+    let (host, disk) = sim::host(1);
+    disk.set_capacity(Some(20 * SMALL.segment_bytes));
+    assert_eq!(fill(&mut retaining(&host), &host, 10), 2);
+}
