@@ -93,6 +93,12 @@ impl Fault {
         Fault::new(format!("cannot {doing} {}: {error}", path.display()))
     }
 
+    /// A read from a file of the data directory failed. An unreadable sector counts as corruption.
+    pub(crate) fn unreadable(path: &Path, error: &io::Error) -> Fault {
+        let fault = Fault::io("read", path, error);
+        if error.raw_os_error() == Some(libc::EIO) { Fault::corrupt(fault.message) } else { fault }
+    }
+
     /// Damage found in a file of ours: where, what, and the remedy.
     pub fn damaged(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
         Fault { message: format!("{} is damaged at byte {offset}: {what}", path.display()), remedy: Some(remedy.into()) }
@@ -101,6 +107,16 @@ impl Fault {
     /// Corruption in a data directory that has no single file offset.
     pub(crate) fn corrupt(message: impl Into<String>) -> Fault {
         Fault { message: message.into(), remedy: Some(CORRUPTION_REMEDY.into()) }
+    }
+
+    /// The message without the remedy for corruption.
+    pub(crate) fn cause(&self) -> &str {
+        &self.message
+    }
+
+    /// Whether the fault is corruption, as opposed to a missing permission, say.
+    pub(crate) fn is_corruption(&self) -> bool {
+        self.remedy.is_some()
     }
 }
 

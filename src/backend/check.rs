@@ -33,7 +33,17 @@ pub(super) fn check_all(path: &Path, each: Each<'_>) -> Result<(), Fault> {
     Walk::open(path)?.run(None, each)
 }
 
+/// Like [`check_all`] for the commit that `meta` describes, but calls `on_gap` in place of each corrupt part and continues.
+pub(super) fn check_readable(path: &Path, meta: Meta, each: Each<'_>, on_gap: &dyn Fn()) -> Result<(), Fault> {
+    let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
+    let mut walk = Walk { on_gap: Some(on_gap), ..Walk::new(path, file, meta)? };
+    walk.tree(Tree { record: meta.main, found: Record::default(), order: Order::Bytes, until: None, each })
+}
+
 struct Walk<'p> {
+    /// If set, corrupt subtrees and values are skipped.
+    on_gap: Option<&'p dyn Fn()>,
+    has_gaps: bool,
     path: &'p Path,
     file: File,
     meta: Meta,
@@ -104,11 +114,33 @@ impl<'p> Walk<'p> {
     fn open(path: &'p Path) -> Result<Walk<'p>, Fault> {
         let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
         let meta = Meta::newest(path, &file)?;
+        Walk::new(path, file, meta)
+    }
+
+    fn new(path: &'p Path, file: File, meta: Meta) -> Result<Walk<'p>, Fault> {
         let len = file.metadata().map_err(|e| Fault::io("stat", path, &e))?.len();
         let pages = (len / meta.page_bytes).min(meta.last_page + 1);
         let words = usize::try_from(pages.div_ceil(64)).map_err(|_| Fault::new("the checkpoint is larger than memory"))?;
         let seen = Seen { bits: vec![0; words], pages };
-        Ok(Walk { path, file, meta, seen, value: Vec::new(), nodes: Vec::new(), pages: Vec::new() })
+        Ok(Walk {
+            on_gap: None,
+            has_gaps: false,
+            path,
+            file,
+            meta,
+            seen,
+            value: Vec::new(),
+            nodes: Vec::new(),
+            pages: Vec::new(),
+        })
+    }
+
+    /// Passes `fault` on, unless it is corruption that this walk skips.
+    fn skip(&mut self, fault: Fault) -> Result<(), Fault> {
+        let Some(on_gap) = self.on_gap.filter(|_| fault.is_corruption()) else { return Err(fault) };
+        self.has_gaps = true;
+        on_gap();
+        Ok(())
     }
 
     fn run(&mut self, until: Option<&[u8]>, each: Each<'_>) -> Result<(), Fault> {
@@ -134,7 +166,7 @@ impl<'p> Walk<'p> {
         if tree.until.is_some() {
             (found.entries, found.overflow_pages) = (tree.record.entries, tree.record.overflow_pages);
         }
-        if found != tree.record {
+        if found != tree.record && !self.has_gaps {
             return Err(self.damaged(self.meta.page, "the tree is not of the size that the meta page says: rows are missing"));
         }
         Ok(())
@@ -183,7 +215,7 @@ impl<'p> Walk<'p> {
             if to.is_some_and(|to| !tree.takes(to) || from.is_some_and(|from| !tree.is_before(from, to))) {
                 return Err(self.damaged(number, "the branch page's keys are out of order"));
             }
-            self.subtree(tree, page.child(at), height - 1, (from, to))?;
+            self.subtree(tree, page.child(at), height - 1, (from, to)).or_else(|fault| self.skip(fault))?;
             from = to;
         }
         Ok(())
@@ -205,10 +237,13 @@ impl<'p> Walk<'p> {
             tree.found.entries += 1;
             match page.value(at) {
                 Value::Here(value) => (tree.each)(key, value)?,
-                Value::Overflow { page, bytes } => {
-                    tree.found.overflow_pages += self.overflow(page, bytes)?;
-                    (tree.each)(key, &self.value)?;
-                }
+                Value::Overflow { page, bytes } => match self.overflow(page, bytes) {
+                    Ok(pages) => {
+                        tree.found.overflow_pages += pages;
+                        (tree.each)(key, &self.value)?;
+                    }
+                    Err(fault) => self.skip(fault)?,
+                },
             }
         }
         Ok(())

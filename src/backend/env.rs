@@ -1,5 +1,7 @@
 //! The LMDB environment: opening, one writer, short readers, and the compacting copy that shrinks the file.
 
+mod offline;
+
 use std::fs;
 use std::io::{self, Read};
 use std::num::NonZeroU64;
@@ -506,7 +508,7 @@ fn has_content(path: &Path) -> Result<bool, Fault> {
     let mut file = match fs::File::open(path) {
         Ok(file) => file,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(e) => return Err(Fault::io("read", path, &e)),
+        Err(e) => return Err(Fault::unreadable(path, &e)),
     };
     let mut piece = vec![0; 64 << 10];
     loop {
@@ -515,7 +517,7 @@ fn has_content(path: &Path) -> Result<bool, Fault> {
             Ok(read) if piece[..read].iter().any(|byte| *byte != 0) => return Ok(true),
             Ok(_) => {}
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(Fault::io("read", path, &e)),
+            Err(e) => return Err(Fault::unreadable(path, &e)),
         }
     }
 }

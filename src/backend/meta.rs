@@ -93,6 +93,16 @@ impl Meta {
         Ok(newest)
     }
 
+    /// The meta pages that are valid on their own, newest first.
+    pub fn readable(path: &Path, file: &File) -> Vec<Meta> {
+        let mut sizes = (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|bits| 1 << bits);
+        let second = sizes.find_map(|size| Meta::read(path, file, 1, size).ok().filter(|meta| meta.page_bytes == size));
+        let both = Meta::read(path, file, 0, 0).into_iter().chain(second);
+        let mut metas: Vec<Meta> = both.filter(|meta| meta.nonsense().is_none()).collect();
+        metas.sort_by_key(|meta| std::cmp::Reverse(meta.txn));
+        metas
+    }
+
     fn read(path: &Path, file: &File, page: u64, page_bytes: u64) -> Result<Meta, Fault> {
         let damaged = |at: u64, what: &str| Fault::damaged(path.to_owned(), at, what, REMEDY);
         let mut bytes = [0; END];
@@ -102,20 +112,19 @@ impl Meta {
                 let len = file.metadata().map_or(0, |meta| meta.len());
                 return Err(damaged(len, "the file ends inside its first pages"));
             }
-            Err(e) => return Err(Fault::io("read", path, &e)),
+            Err(e) => return Err(Fault::unreadable(path, &e)),
         }
         if bytes[BBOLT_MAGIC_AT..].starts_with(&BBOLT_MAGIC) {
             return Err(Fault::new(format!(
-                "{} is a database of etcd, which cannot be read here. It is left as it is: start with another --data-dir, and copy \
-                 the keys from a running etcd with etcdctl make-mirror",
+                "{} is a database of etcd, not a Bramble checkpoint. `bramble snapshot status` can read it",
                 path.display()
             )));
         }
         if u32_at(&bytes, MAGIC_AT) != MAGIC && u32_at(&bytes, OTHER_MAGIC_AT) == MAGIC {
             let (ours, other) = if WORD == 8 { (64, 32) } else { (32, 64) };
             return Err(Fault::new(format!(
-                "{} was written by a {other}-bit bramble, and this one has {ours} bits. It is left as it is: start that one on it again, this one \
-                 with another --data-dir, and copy the keys with make-mirror",
+                "{} was written by a {other}-bit bramble, and this one has {ours} bits. It is left as it is: run \
+                 `bramble snapshot save --data-dir` with that one, and `bramble snapshot restore` with this one",
                 path.display()
             )));
         }

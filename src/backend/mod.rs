@@ -13,6 +13,7 @@ mod meta;
 mod pace;
 mod page;
 mod parts;
+mod salvage;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -20,4 +21,5 @@ mod tests;
 use crate::error::CORRUPTION_REMEDY as REMEDY;
 
 pub use env::{Backend, Options, ReadAhead, Reader, Size, WriteError, Writer};
+pub(crate) use salvage::{Commit, Salvaged};
 pub use table::Table;

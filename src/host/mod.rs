@@ -9,6 +9,7 @@ mod real;
 pub mod sim;
 
 pub use memory::{give_back_memory, own_memory, share_one_heap};
+pub(crate) use real::ReadOnlyDisk;
 pub use real::{BootClock, OsDisk, OsRandom, free_bytes};
 
 use std::io;

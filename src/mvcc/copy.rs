@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockReadGuard};
 
 use super::Revision;
-use super::state::State;
+use super::state::{Pruning, State};
 use super::store::{COMPACTED, REVISION, Store, StoredRows};
 use crate::error::Fault;
 
@@ -18,6 +18,8 @@ pub struct StoreCopy {
     compacted: i64,
     next: Option<Revision>,
     replaced: u64,
+    /// No compacted row was awaiting removal when the copy began, so the index names every row.
+    is_scrubbed: bool,
     _copying: Arc<()>,
 }
 
@@ -30,6 +32,7 @@ impl Store {
             compacted: state.compacted,
             next: Some(Revision::default()),
             replaced: state.replaced,
+            is_scrubbed: state.pruning == Pruning::Done && state.garbage.is_empty(),
             _copying: self.copying.clone(),
             store: self.clone(),
         }
@@ -56,6 +59,16 @@ impl StoreCopy {
         self.at
     }
 
+    /// The compacted revision; -1 before the first compaction.
+    pub(crate) fn compacted(&self) -> i64 {
+        self.compacted
+    }
+
+    /// Starts again from the first row. Every pass yields the same rows.
+    pub(crate) fn rewind(&mut self) {
+        self.next = Some(Revision::default());
+    }
+
     /// Calls `each(revision, row)` for the next rows, in revision order, until they have `max_bytes`. Returns false when there is none left.
     ///
     /// # Errors
@@ -65,7 +78,9 @@ impl StoreCopy {
         // Rows that the index does not name make no page.
         while is_empty && let Some(from) = self.next.take() {
             let mut take = |state: &State, revision: Revision, row: &[u8]| {
-                if state.index.get(super::read::head(row).key).is_some_and(|index| index.names(revision)) {
+                // Only compaction removes rows from the index, so newer rows need no lookup.
+                let is_indexed = || state.index.get(super::read::head(row).key).is_some_and(|index| index.names(revision));
+                if revision.main > self.compacted || self.is_scrubbed || is_indexed() {
                     is_empty = false;
                     each(revision, row);
                 }

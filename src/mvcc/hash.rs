@@ -105,12 +105,8 @@ impl Hasher {
         if revision.main > self.upto || !self.counts(state.index.get(head.key), revision) {
             return;
         }
-        let mut key = [0; 18];
-        key[..8].copy_from_slice(&revision.main.to_be_bytes());
-        key[8] = b'_';
-        key[9..17].copy_from_slice(&i64::from(revision.sub).to_be_bytes());
-        key[17] = b't';
-        let key = if tombstone { &key[..] } else { &key[..17] };
+        let mut buffer = [0; 18];
+        let key = revision.to_etcd_key(tombstone, &mut buffer);
         self.hash = crc32c_append(crc32c_append(self.hash, key), row);
     }
 

@@ -30,6 +30,7 @@ pub use revision::Revision;
 pub use room::{Answered, Held, MOST_HELD};
 pub use row::{RowHead, encode_delete, encode_row};
 pub use state::Change;
+pub(crate) use store::{COMPACTED as META_COMPACTED, REVISION as META_REVISION};
 pub use store::{Checkpoint, Stats, Store};
 pub use write::{Batch, LeaseExists, Written};
 

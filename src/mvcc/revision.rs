@@ -33,6 +33,15 @@ impl Revision {
         key
     }
 
+    /// The key of this revision in etcd's database, which HashKV and backups use.
+    pub(crate) fn to_etcd_key(self, is_tombstone: bool, buffer: &mut [u8; 18]) -> &[u8] {
+        buffer[..8].copy_from_slice(&self.main.to_be_bytes());
+        buffer[8] = b'_';
+        buffer[9..17].copy_from_slice(&i64::from(self.sub).to_be_bytes());
+        buffer[17] = b't';
+        &buffer[..17 + usize::from(is_tombstone)]
+    }
+
     /// The reverse of [`Revision::to_key`]; none if no write can have had this revision.
     pub fn from_key(key: &[u8]) -> Option<Revision> {
         let (main, sub) = key.split_first_chunk::<8>()?;

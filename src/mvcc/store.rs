@@ -17,8 +17,8 @@ use crate::error::Fault;
 use crate::metrics;
 
 /// Names of the store's own rows in [`Table::Meta`].
-pub(super) const REVISION: &[u8] = b"revision";
-pub(super) const COMPACTED: &[u8] = b"compacted_revision";
+pub(crate) const REVISION: &[u8] = b"revision";
+pub(crate) const COMPACTED: &[u8] = b"compacted_revision";
 
 /// Keys looked at per hold of the lock while the index is pruned, and revisions taken out of it, but for those of one key.
 const PRUNE_STEP: usize = 1000;

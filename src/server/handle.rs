@@ -19,6 +19,7 @@ use super::command::{Command, LEASE_COST, put_cost, txn_growth};
 use super::inbox::{Ask, Proposal};
 use super::membership::Member;
 use super::shared::Shared;
+use super::state::StateView;
 use crate::error::{Error, Fault};
 use crate::lease::LeaseId;
 use crate::metrics;
@@ -302,6 +303,16 @@ impl Handle {
         let (reply, answer) = oneshot::channel();
         self.shared.inbox.ask(Ask::Defragment(reply));
         answer.await.unwrap_or(Err(Error::Stopped))
+    }
+
+    /// Takes a point-in-time view of everything that this member has applied.
+    ///
+    /// # Errors
+    /// `NoLeader` if the member has yet to receive any state, or `Stopped`.
+    pub(crate) async fn state_view(&self) -> Result<StateView, Error> {
+        let (reply, view) = oneshot::channel();
+        self.shared.inbox.ask(Ask::View(reply));
+        view.await.unwrap_or(Err(Error::Stopped))
     }
 
     /// The members, as this one has them.

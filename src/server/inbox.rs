@@ -12,6 +12,7 @@ use super::copy::Arrived;
 use super::handle::Response;
 use super::membership::Change;
 use super::seams::Unanswered;
+use super::state::StateView;
 use crate::error::{Error, Fault};
 use crate::lease::LeaseId;
 use crate::mvcc::HashKv;
@@ -64,6 +65,8 @@ pub(super) enum Ask {
     Ended(LeaseId, Reply<()>),
     /// What was asked under this number has an answer, or will have none.
     Answered(u64, Result<Bytes, Unanswered>),
+    /// Take a view of the replicated state, for a backup.
+    View(Reply<StateView>),
     /// Hash history up to this revision.
     Hash(i64, Reply<HashKv>),
     /// Others say that this member is none any more.

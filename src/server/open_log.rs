@@ -47,9 +47,9 @@ pub(super) fn open_log(
     let others = LOG_NUMBERS.into_iter().filter(|number| *number != stored.log).map(|number| log_dir(&dirs.wal, number));
     if !Wal::exists(host, &dir)? {
         if stored.identity.is_some() {
-            return Err(Fault::new(format!(
+            return Err(Fault::corrupt(format!(
                 "{} holds no WAL, but the checkpoint in {} was written beside one: writes may be missing. Put the WAL back (is \
-                 --wal-dir right?), or delete the data directory to start with an empty store",
+                 --wal-dir right?)",
                 dir.display(),
                 dirs.snap.display()
             )));

@@ -295,6 +295,12 @@ impl Loop {
                 Ok(())
             }
             Ask::Answered(number, answer) => self.answered(number, answer),
+            Ask::View(reply) => {
+                // A member that has just joined has no state yet, and an empty backup would pass for a good one.
+                let view = (self.applied.index > Index(0)).then(|| self.shared.state.view());
+                send(Some(reply), view.ok_or(Error::NoLeader));
+                Ok(())
+            }
             Ask::Hash(revision, reply) => {
                 self.checkpoints.submit(Job::Hash(revision, Some(reply)));
                 Ok(())

@@ -46,6 +46,7 @@ use relaxed::Run;
 use segment::{Header, Name, SECTOR, Segment};
 use spare::{Closed, Pool};
 
+pub(crate) use recover::inspect::{read_only, readable_prefix};
 pub use spare::{Chore, ChoreDone};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
 

@@ -3,6 +3,8 @@
 //! Only the frames that were written since the last sync can be spoilt by a power cut: one, or a run of them at the end of the newest
 //! segment. `tail.rs` tells that tail, which is cut, from damage. Everything else that does not check is damage, and is refused.
 
+pub(super) mod inspect;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -155,7 +157,10 @@ fn open_needed(
     expected: Option<Identity>,
     after: Index,
 ) -> Result<Vec<Segment>, Fault> {
-    let newest = *listing.segments.last().ok_or_else(|| Fault::new(format!("{} holds no WAL", dir.display())))?;
+    let newest = *listing
+        .segments
+        .last()
+        .ok_or_else(|| Fault::corrupt(format!("{} holds no WAL (is --wal-dir right?)", dir.display())))?;
     let mut expected = expected;
     let mut opened = Vec::new();
     for sequence in (0..=newest).rev() {
@@ -189,7 +194,7 @@ fn open_segment(disk: &dyn Disk, path: PathBuf, sequence: u64, expected: Option<
         return Err(damaged(len, "the file ends within its header"));
     }
     let mut sector = [0; SECTOR];
-    file.read_at(&mut sector, 0).map_err(|error| Fault::io("read", &path, &error))?;
+    file.read_at(&mut sector, 0).map_err(|error| Fault::unreadable(&path, &error))?;
     let header = Header::decode(&sector).map_err(|what| damaged(0, &what))?;
     if header.sequence != sequence {
         return Err(damaged(32, &format!("the file is segment {:016x} under another name", header.sequence)));
@@ -251,7 +256,7 @@ impl Log {
         let mut last_run = None;
         let mut run = (*end, *chain);
         loop {
-            let next = window.following(*end, *chain).map_err(|error| Fault::io("read", path, &error))?;
+            let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
             let Some((place, Frame { header: frame, crc, payload, end: frame_end })) = next else {
                 return Ok(End { last_run, sealed: false });
             };

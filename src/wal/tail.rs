@@ -29,7 +29,7 @@ impl Tail {
     /// Looks behind the last frame of the newest segment.
     pub(super) fn look(segment: &Segment) -> Result<Tail, Fault> {
         let Segment { header, path, file, end, .. } = segment;
-        let io = |error| Fault::io("read", path, &error);
+        let io = |error| Fault::unreadable(path, &error);
         let mut window = Window::new(&**file, header);
         let mut tail = Tail { torn: false, wipe_to: *end };
         for place in [*end, segment.next_sector()] {
@@ -134,7 +134,7 @@ impl<'a> Window<'a> {
     }
 
     /// The first valid frame of this segment at `at` or behind it, wherever frames may begin, and its place.
-    fn next_from(&mut self, at: u64) -> io::Result<Option<(u64, Frame<'_>)>> {
+    pub(super) fn next_from(&mut self, at: u64) -> io::Result<Option<(u64, Frame<'_>)>> {
         let mut at = at;
         while let Some(place) = self.next_magic(at)? {
             if self.frame(place)?.is_some() {

@@ -1,0 +1,106 @@
+//! Reads and verifies a stopped member's data directory without changing it.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use super::replay::Replay;
+use super::{CheckpointBuilder, LEASE_CONFIG};
+use crate::backend::Backend;
+use crate::error::Fault;
+use crate::mvcc::Stats;
+use crate::raft::Index;
+use crate::server::checkpoint::Stored;
+use crate::server::copy::log_dir;
+use crate::server::state::{LoadedState, StateView};
+use crate::wal::{self, Identity};
+
+/// A data directory that no server can open while this value exists. It must outlive any view taken from it.
+pub(crate) struct StoppedMember {
+    pub(super) db: PathBuf,
+    pub(super) wal: PathBuf,
+    scratch_parent: PathBuf,
+    scratch: Vec<TempDir>,
+    _lock: Option<File>,
+}
+
+/// The state of an intact member.
+pub(crate) struct Verified {
+    pub identity: Identity,
+    pub stats: Stats,
+    pub view: StateView,
+    pub checkpoint_index: Index,
+    pub last_index: Index,
+    /// Findings that do not prevent a start, one sentence each.
+    pub notes: Vec<String>,
+}
+
+impl StoppedMember {
+    /// Locks the data directory. Temporary files, if any are needed, go below `scratch_parent`.
+    pub fn open(data_dir: &Path, wal_dir: Option<&Path>, scratch_parent: &Path) -> Result<StoppedMember, Fault> {
+        let member = data_dir.join("member");
+        fs::read_dir(&member)
+            .map_err(|error| Fault::new(format!("{data_dir:?} is not a readable data directory: member: {error}")))?;
+        let path = member.join("lock");
+        let lock = match File::open(&path) {
+            // No server has run here yet.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(opened.map_err(|error| Fault::io("open", &path, &error))?),
+        };
+        lock.iter().try_for_each(File::try_lock_shared).map_err(|error| match error {
+            TryLockError::WouldBlock => Fault::new(format!("{data_dir:?} is in use by a running member. Stop it first")),
+            TryLockError::Error(error) => Fault::io("lock", &path, &error),
+        })?;
+        Ok(StoppedMember {
+            db: member.join("snap/db"),
+            wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned),
+            scratch_parent: scratch_parent.to_owned(),
+            scratch: Vec::new(),
+            _lock: lock,
+        })
+    }
+
+    /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and replays the WAL in memory.
+    pub fn verify(&mut self) -> Result<Verified, Fault> {
+        let backend = self.open_checkpoint()?;
+        let Stored { identity, applied, log, kept, leases, tables } = Stored::read(&backend)?;
+        let mut replay = Replay::new(LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
+        let dir = log_dir(&self.wal, log);
+        let log = wal::read_only(&dir, identity, kept.index)?;
+        if log.last.index < applied.index {
+            let (dir, last) = (dir.display(), log.last);
+            return Err(Fault::corrupt(format!("the WAL in {dir} ends at {last}, before the checkpoint at {applied}")));
+        }
+        replay.apply(log.entries)?;
+        replay.skip_revisions(log.may_have_lost)?;
+        let mut notes = Vec::new();
+        if let Some((path, offset)) = log.torn {
+            notes.push(format!("{} ends with an unfinished write at byte {offset}, which is ignored", path.display()));
+        }
+        let unconfirmed = log.last.index.0 - log.hard_state.commit.max(applied.index).0;
+        if unconfirmed > 0 && replay.state.members().voters().count() > 1 {
+            notes.push(format!("the last {unconfirmed} entries are included, although the member had not recorded their commit"));
+        }
+        let (stats, view) = (replay.state.store.stats(), replay.view());
+        Ok(Verified { identity: log.identity, stats, view, checkpoint_index: applied.index, last_index: log.last.index, notes })
+    }
+
+    /// A missing or blank checkpoint counts as empty, as it does at startup.
+    pub(super) fn open_checkpoint(&mut self) -> Result<Arc<Backend>, Fault> {
+        match Backend::open_read_only(&self.db)? {
+            Some(backend) => Ok(Arc::new(backend)),
+            None => self.scratch_checkpoint(0)?.into_backend(),
+        }
+    }
+
+    pub(super) fn scratch_checkpoint(&mut self, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
+        let dir = TempDir::with_prefix_in("bramble-scratch-", &self.scratch_parent);
+        let dir = dir.map_err(|error| Fault::io("create a directory in", &self.scratch_parent, &error))?;
+        let builder = CheckpointBuilder::create(&dir.path().join("db"), expected_bytes)?;
+        self.scratch.push(dir);
+        Ok(builder)
+    }
+}

@@ -1,0 +1,18 @@
+//! Works on data directories while no server is running: creates them, verifies them and salvages them.
+
+mod builder;
+mod member;
+mod replay;
+mod salvage;
+
+pub(crate) use builder::{CheckpointBuilder, InitialState};
+pub(crate) use member::{StoppedMember, Verified};
+pub(crate) use salvage::Salvage;
+
+use std::time::Duration;
+
+use crate::lease;
+
+/// Leases are neither granted by clients nor expired offline, so these values have no effect.
+const LEASE_CONFIG: lease::Config =
+    lease::Config { min_ttl_secs: 1, retry_interval: Duration::ZERO, checkpoint_interval: Duration::ZERO };

@@ -1,0 +1,60 @@
+//! Applies WAL entries to a checkpoint in memory, with the server's own state machine.
+
+use crate::error::Fault;
+use crate::host::BootClock;
+use crate::pb::etcdserverpb::SkipRevisionsRequest;
+use crate::raft::{Entry, EntryKind, LogId};
+use crate::server::apply::Applier;
+use crate::server::command::Command;
+use crate::server::state::{LoadedState, ReplicatedState, StateView};
+
+/// A state and the last entry applied to it.
+pub(super) struct Replay {
+    pub state: ReplicatedState,
+    pub applied: LogId,
+}
+
+impl Replay {
+    pub fn new(loaded: LoadedState, applied: LogId) -> Replay {
+        Replay { state: ReplicatedState::new(loaded), applied }
+    }
+
+    /// Applies every entry after the applied one. The stored commit index lags behind acknowledged writes, so it is no limit.
+    pub fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Fault> {
+        for entry in entries {
+            if entry.id.index <= self.applied.index {
+                continue;
+            }
+            if entry.id.term < self.applied.term {
+                // A later leader replaced this suffix, in a part of the WAL that is unreadable.
+                break;
+            }
+            match entry.kind {
+                EntryKind::ConfChange => drop(Applier::default().conf_change(&self.state, entry.data)?),
+                EntryKind::Normal if entry.data.is_empty() => {}
+                EntryKind::Normal => self.execute(Command::decode(entry.data)?.0)?,
+            }
+            self.applied = entry.id;
+        }
+        Ok(())
+    }
+
+    /// Skips the revisions that relaxed writes may have used before a power cut, as startup does on a single member.
+    pub fn skip_revisions(&self, count: u32) -> Result<(), Fault> {
+        if count == 0 || self.state.members().list().len() > 1 {
+            return Ok(());
+        }
+        self.execute(Command::SkipRevisions(SkipRevisionsRequest { count, ..SkipRevisionsRequest::default() }))
+    }
+
+    /// Finishes any pending compaction and takes a view.
+    pub fn view(&self) -> StateView {
+        while self.state.store.prune_step() {}
+        self.state.view()
+    }
+
+    /// A command that the state machine rejects was rejected in the same way when the member ran.
+    fn execute(&self, command: Command) -> Result<(), Fault> {
+        Applier::default().run(&self.state, &BootClock::new()).apply(command, false).map(drop)
+    }
+}

@@ -1,0 +1,69 @@
+//! Reads a stopped member's WAL without changing it.
+
+use std::path::Path;
+
+use super::{Listing, Log, open_segment, replay};
+use crate::error::Fault;
+use crate::host::ReadOnlyDisk;
+use crate::raft::{Entry, Index};
+use crate::wal::record::{self, Record};
+use crate::wal::segment::{Name, SECTOR, Segment};
+use crate::wal::tail::Window;
+use crate::wal::{Identity, Recovered};
+
+/// Returns what [`Wal::open`](crate::wal::Wal::open) would recover, or the error that it would report.
+pub(crate) fn read_only(dir: &Path, expected: Option<Identity>, after: Index) -> Result<Recovered, Fault> {
+    let log = replay(&ReadOnlyDisk, dir, &Listing::if_there(&ReadOnlyDisk, dir)?, expected, after)?;
+    Ok(Recovered {
+        identity: log.identity,
+        hard_state: log.hard_state,
+        last: log.last,
+        entries: log.entries,
+        may_have_lost: if log.clean { 0 } else { log.current.header.max_unsynced },
+        torn: log.torn.then_some((log.current.path, log.current.end)),
+    })
+}
+
+/// The usable part of a corrupt WAL.
+pub(crate) struct Prefix {
+    /// Consecutive entries from the requested index up to the first corruption.
+    pub entries: Vec<Entry>,
+    /// The last index that any intact header or frame mentions, including those after the corruption.
+    pub last_seen: Index,
+}
+
+/// Reads the entries above `after` until a frame or a segment is corrupt, unreadable or missing.
+pub(crate) fn readable_prefix(dir: &Path, expected: Option<Identity>, after: Index) -> Prefix {
+    let listing = Listing::read(&ReadOnlyDisk, dir).unwrap_or_default();
+    let open = |sequence: &u64| open_segment(&ReadOnlyDisk, Name::Segment(*sequence).path(dir), *sequence, expected).ok();
+    let mut segments: Vec<Segment> = listing.segments.iter().filter_map(open).collect();
+    let last_seen = segments.last().map_or(Index(0), last_index);
+    let Some(first) = segments.iter().rposition(|segment| segment.header.base.index <= after) else {
+        return Prefix { entries: Vec::new(), last_seen };
+    };
+    let header = segments[first].header;
+    let mut log = Log { after, last: header.base, hard_state: header.hard_state, entries: Vec::new(), clean: false };
+    let mut rest = &mut segments[first..];
+    while let [segment, later @ ..] = rest
+        && log.read(segment).is_ok()
+        && later.first().is_some_and(|next| log.check_joint(segment, next).is_ok())
+    {
+        rest = later;
+    }
+    Prefix { entries: log.entries, last_seen }
+}
+
+/// The index of the last entry in any valid frame of `segment`, whether or not the frames before it are intact.
+fn last_index(segment: &Segment) -> Index {
+    let mut window = Window::new(&*segment.file, &segment.header);
+    let (mut last, mut offset) = (segment.header.base.index, SECTOR as u64);
+    while let Ok(Some((_, frame))) = window.next_from(offset) {
+        for record in record::decode(frame.payload) {
+            if let Ok(Record::Entry { id, .. }) = record {
+                last = id.index;
+            }
+        }
+        offset = frame.end;
+    }
+    last
+}
