@@ -7,6 +7,8 @@
 //!              |        |           +-> mvcc -> backend
 //!              |        +-> http2
 //!              +-> ctl -> client -> rpc, http2
+//!
+//! cli, ctl, rpc -> backup -> server, bbolt
 //! ```
 //!
 //! [`ctl`] are the commands of whoever runs a cluster, and [`client`] is how they ask; a server uses neither.
@@ -18,6 +20,7 @@
 #![allow(rustdoc::private_intra_doc_links)] // the documentation is built with private items: its readers work on them
 
 pub mod backend;
+pub mod backup;
 pub mod bbolt;
 pub mod cli;
 pub mod client;

@@ -7,10 +7,20 @@ use std::path::{Path, PathBuf};
 /// What each room may name besides itself. `main` is the crate's own `main.rs`.
 const ARROWS: &[(&str, &[&str])] = &[
     ("main", &["cli", "error"]),
-    ("cli", &["ctl", "rpc", "server", "transport", "wal", "config", "error", "host", "logging", "metrics", "net"]),
-    ("ctl", &["client", "rpc", "config", "json", "logging", "pb"]),
+    ("cli", &["backup", "ctl", "rpc", "server", "transport", "wal", "config", "error", "host", "logging", "metrics", "net"]),
+    ("ctl", &["backup", "error", "client", "rpc", "config", "json", "logging", "pb"]),
     ("client", &["rpc", "http2", "config", "net", "pb"]),
-    ("rpc", &["server", "mvcc", "lease", "raft", "http2", "config", "error", "host", "json", "logging", "metrics", "net", "pb"]),
+    (
+        "backup",
+        &["server", "bbolt", "wal", "raft", "lease", "mvcc", "config", "error", "host", "logging", "metrics", "net", "pb"],
+    ),
+    (
+        "rpc",
+        &[
+            "backup", "server", "mvcc", "lease", "raft", "http2", "config", "error", "host", "json", "logging", "metrics", "net",
+            "pb",
+        ],
+    ),
     ("server", &["transport", "wal", "raft", "lease", "mvcc", "backend", "config", "error", "host", "metrics", "net", "pb"]),
     ("transport", &["raft", "config", "error", "metrics", "net", "outgoing"]),
     ("wal", &["raft", "error", "host", "metrics"]),

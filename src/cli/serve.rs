@@ -12,6 +12,7 @@ use futures_lite::{StreamExt, future};
 use smol::{Executor, channel};
 
 use super::systemd;
+use crate::backup;
 use crate::config::{Config, ListenAddr, ListenUrl, Tls};
 use crate::error::Fault;
 use crate::host::{self, Host};
@@ -86,6 +87,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
         let front = if matches!(kind, Kind::Metrics) { &monitors } else { &front };
         executors[0].spawn(front.clone().accept(listener, offer)).detach();
     }
+    backup::start_schedule(&config, server.handle())?;
     log::info!("ready to serve client requests");
     systemd::ready();
     systemd::start_watchdog(server.handle(), [executors, vec![executor]].concat())?;
@@ -116,16 +118,18 @@ pub fn serve(config: Config) -> Result<(), Fault> {
 /// may be cut short anywhere. None if that signal did not end us.
 fn start(config: &Config, host: &Host, signals: &mut Signals, door: Door) -> Result<Option<Server>, Fault> {
     let (begun, has_begun) = channel::bounded(1);
-    let (config, host) = (config.clone(), host.clone());
+    let (owned_config, host) = (config.clone(), host.clone());
     let around = Surroundings {
         executor: door.executor.clone(),
         timers: door.timers.clone(),
-        dial: Network::new(&peer_tls(&config)?)?,
+        dial: Network::new(&peer_tls(config)?)?,
         frame_limit: config.max_request_bytes.saturating_add(LONGEST_ANSWER),
         is_new: door.is_new.clone(),
     };
     let work = move || {
-        let started = Server::start_linked(&config, host, Arc::new(Metered), &around, |own, links| door.open(own, links));
+        let started = backup::prepare_data_dir(&owned_config).and_then(|()| {
+            Server::start_linked(&owned_config, host, Arc::new(Metered), &around, |own, links| door.open(own, links))
+        });
         // Nobody listens if a signal was faster.
         let _ = begun.send_blocking(started);
     };
@@ -139,13 +143,23 @@ fn start(config: &Config, host: &Host, signals: &mut Signals, door: Door) -> Res
         }
     };
     match future::block_on(future::or(begun, asked)) {
-        Ok(server) => server.map(Some),
+        Ok(server) => server.map(Some).map_err(|fault| suggest_verify(fault, config)),
         Err(signal) => {
             log::info!("received {} while starting: leaving at once", name(signal));
             end_by(signal);
             Ok(None)
         }
     }
+}
+
+/// Adds the command to run next to a corruption error.
+fn suggest_verify(fault: Fault, config: &Config) -> Fault {
+    if !fault.is_corruption() {
+        return fault;
+    }
+    let wal_dir = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", dir.display())).unwrap_or_default();
+    let data_dir = config.data_dir.display();
+    Fault::new(format!("{fault}. To save what is readable, run `bramble verify --data-dir {data_dir}{wal_dir} --salvage FILE`"))
 }
 
 /// These end a process without a word, and mean nothing to etcd. Tools that rotate logs send the first two; without the third, a write beyond

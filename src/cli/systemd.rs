@@ -97,7 +97,9 @@ async fn comes_within(patience: Duration, answer: impl Future<Output = ()>) -> b
 /// what it holds may keep anybody waiting.
 fn waits_for_disk() -> bool {
     let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    tasks.into_iter().any(|task| fs::read_to_string(task.path().join("stat")).is_ok_and(|stat| state(&stat) == Some('D')))
+    // No request waits for the backup directory, so a hung backup mount must not disable the watchdog.
+    let is_blocked = |stat: String| state(&stat) == Some('D') && !stat.contains(crate::backup::WORKER_THREAD);
+    tasks.into_iter().any(|task| fs::read_to_string(task.path().join("stat")).is_ok_and(is_blocked))
 }
 
 /// The state in a thread's `stat` (proc_pid_stat(5)); its name, in brackets before it, may hold anything.

@@ -156,6 +156,7 @@ pub fn config(low: LowArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         snapshot_catchup_entries: low.snapshot_catchup_entries.filter(|n| *n > 0).unwrap_or(5_000),
         quota_backend_bytes: quota(low.quota_backend_bytes.unwrap_or(0), notices),
         memory_limit: memory_limit(low.memory_limit.unwrap_or(0), context.memory)?,
+        backups: super::Backups::from_flags(&low, notices)?,
         max_txn_ops: size("max-txn-ops", low.max_txn_ops.unwrap_or(128))?,
         max_request_bytes,
         max_concurrent_streams: low.max_concurrent_streams.filter(|n| *n > 0).unwrap_or(u32::MAX),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use log::{Level, LevelFilter};
 
+mod backups;
 mod bootstrap;
 mod check;
 mod env;
@@ -26,6 +27,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use backups::Backups;
 pub use bootstrap::same_urls;
 pub use env::Env;
 pub use help::{help, usage};
@@ -286,6 +288,8 @@ pub struct Config {
     pub max_learners: usize,
     /// `--relaxed-prefixes` and what belongs to it; none: every write is synced before it is acknowledged.
     pub relaxed: Option<Relaxed>,
+    /// Scheduled backups; `None` without `--backup-dir`.
+    pub backups: Option<Backups>,
     /// How and where to log.
     pub log: Log,
     /// What to say once in the log: ignored flags, adjusted values.

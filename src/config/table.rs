@@ -291,6 +291,11 @@ flags! {
         "bootstrap-defrag-threshold-megabytes" bootstrap_defrag_threshold_megabytes: u64 = "0", "defragment at the start if it frees as much.", inert "space is freed while running";
         "max-learners" max_learners: i64 = "1", "most learners in the cluster.";
     }
+    "Scheduled backups (not in etcd)" {
+        "backup-dir" backup_dir: String = "", "existing directory for compressed snapshots, preferably on another disk. Empty disables scheduled backups.";
+        "backup-interval" backup_interval: Nanos = "12h", "time between backups, at least 1s. No backup is written if nothing has changed.";
+        "backup-retention" backup_retention: u64 = "5", "number of backups of this member to keep, at least 1.";
+    }
     "Memory (not in etcd)" {
         "memory-limit" memory_limit: i64 = "0", "bytes of memory at which writes are refused, and by which it is measured what clients may make the server hold; 0 is half of what the machine or the container has (with a 32-bit binary 512 MiB at the most), a negative number is none.";
     }

@@ -4,6 +4,7 @@
 //! kinds.rs     counters, gauges, histograms: a few relaxed atomics each, made at compile time
 //! names.rs     all of those that count as things happen
 //! peers.rs     those that each other member has
+//! backups.rs   the health of scheduled backups
 //! day.rs       what was written in the last day
 //! text.rs      the exposition format
 //! process.rs   the process as the kernel sees it
@@ -17,6 +18,7 @@
 //! Names, types, labels and buckets are those of etcd 3.7, on which dashboards and alerts are built. No `go_*` names: nothing
 //! here has a Go runtime to tell of, and constants in their place would mislead.
 
+mod backups;
 mod day;
 mod kinds;
 mod names;
@@ -24,6 +26,8 @@ mod peers;
 pub mod process;
 pub mod text;
 
+pub(crate) use backups::BACKUPS;
+pub use backups::BackupStatus;
 pub use day::{Day, Written};
 pub use kinds::{Counter, Gauge, Held, Histogram, Scale, Summed};
 pub use names::*;

@@ -19,6 +19,8 @@ pub static BACKEND_COMMIT: Histogram = Histogram::new(Scale::seconds(1000, 14));
 pub static DAY: Day = Day::new();
 /// Rewrites of the checkpoint file.
 pub static DEFRAG: Histogram = Histogram::new(Scale::seconds(100_000, 13));
+/// Exports of a snapshot, for a client or a scheduled backup.
+pub(crate) static SNAPSHOT_EXPORT: Histogram = Histogram::new(Scale::seconds(10_000, 17));
 /// Rewrites under way.
 pub static DEFRAGS_INFLIGHT: Gauge = Gauge::new();
 /// Open read transactions of LMDB.
@@ -172,9 +174,11 @@ pub fn families(text: &mut Text) {
     mvcc(text);
     leases(text);
     peers::families(text);
+    super::backups::families(text);
 }
 
 fn disk(text: &mut Text) {
+    text.histogram("etcd_disk_backend_snapshot_duration_seconds", "Time taken to export a snapshot.", &SNAPSHOT_EXPORT);
     text.histogram("etcd_disk_wal_fsync_duration_seconds", "Time that syncs of the WAL take.", &WAL_FSYNC);
     text.histogram("etcd_disk_wal_write_duration_seconds", "Time that writes to the WAL take, without the sync.", &WAL_WRITE);
     text.value("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", WAL_BYTES.get() as f64);

@@ -72,6 +72,7 @@ impl Sample {
         let message = self.refused();
         assert!(message.contains(&file.display().to_string()), "{message}");
         assert!(message.contains(REMEDY), "{message}");
+        assert!(message.contains("run `bramble verify --data-dir /"), "{message}");
         says.iter().for_each(|part| assert!(message.contains(part), "no {part:?}: {message}"));
         assert!(fs::read(file).unwrap() == bytes, "a refused start has changed {}", file.display());
         fs::write(file, before).unwrap();

@@ -1,0 +1,130 @@
+//! Writes the replicated state as a snapshot. The output depends only on the state, so equal checksums mean equal states.
+
+use std::io::Write;
+
+use prost::Message;
+use ring::digest::{Context, SHA256};
+
+use super::Progress;
+use super::checksum::Checksum;
+use super::output::PendingFile;
+use super::schema::{self, RevisionKey};
+use crate::bbolt::{Builder, Layout};
+use crate::error::Fault;
+use crate::mvcc::{RowHead, StoreCopy};
+use crate::server::{StateView, Tables};
+
+/// etcd keeps the page size of a restored file, and small pages cost it the fewest writes.
+const PAGE_BYTES: usize = 4096;
+/// Bytes of rows that are read from the store at a time.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// A snapshot whose size is known and whose bytes have yet to be produced.
+pub struct Export<'a> {
+    view: StateView,
+    layout: Layout,
+    pause: &'a mut dyn FnMut() -> Result<(), Fault>,
+}
+
+impl<'a> Export<'a> {
+    /// Reads the state once to lay the file out. Both passes call `pause` between batches, holding no lock; an error cancels them.
+    pub fn new(mut view: StateView, pause: &'a mut dyn FnMut() -> Result<(), Fault>) -> Result<Export<'a>, Fault> {
+        // bbolt compares keys as bytes, so negative ids sort last.
+        view.leases.sort_unstable_by_key(|lease| lease.id.0.cast_unsigned());
+        let layout = Layout::measure(PAGE_BYTES, &mut |builder| write_buckets(&mut view, builder, pause))?;
+        Ok(Export { view, layout, pause })
+    }
+
+    /// Length of the database, without the checksum.
+    pub fn database_bytes(&self) -> u64 {
+        self.layout.file_bytes()
+    }
+
+    /// Passes the database to `sink` and returns the checksum that must follow it.
+    pub fn write(mut self, sink: &mut dyn FnMut(&[u8]) -> Result<(), Fault>) -> Result<Checksum, Fault> {
+        let mut context = Context::new(&SHA256);
+        let mut hashing = |bytes: &[u8]| {
+            context.update(bytes);
+            sink(bytes)
+        };
+        self.layout.write(&mut hashing, &mut |builder| write_buckets(&mut self.view, builder, self.pause))?;
+        Ok(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+/// Writes `view` to `file` and commits the file.
+pub fn save(view: StateView, mut file: PendingFile, progress: Progress<'_>) -> Result<(), Fault> {
+    let mut no_pause = || Ok(());
+    let export = Export::new(view, &mut no_pause)?;
+    let (total, mut done) = (export.database_bytes(), 0);
+    let mut write = |bytes: &[u8]| {
+        progress("Saving", done, total);
+        done += bytes.len() as u64;
+        file.write_all(bytes).map_err(|error| Fault::io("write", file.path(), &error))
+    };
+    let checksum = export.write(&mut write)?;
+    write(&checksum)?;
+    file.commit()
+}
+
+fn write_buckets(
+    view: &mut StateView,
+    builder: &mut Builder<'_>,
+    pause: &mut dyn FnMut() -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    // Membership is left out: a restore founds a new cluster, and etcd 3.4 would keep the old members beside the new ones.
+    // The cluster and storage versions are left out too, because an older etcd refuses to start on a newer one.
+    let StateView { keyspace, leases, tables: Tables { alarms, membership: _ } } = view;
+
+    let mut alarms: Vec<Vec<u8>> = alarms.list().iter().map(Message::encode_to_vec).collect();
+    alarms.sort_unstable();
+    alarms.iter().try_for_each(|alarm| builder.put(alarm, b""))?;
+    builder.end_bucket(schema::ALARM)?;
+
+    write_rows(keyspace, builder, pause)?;
+    builder.end_bucket(schema::KEY)?;
+
+    for lease in leases {
+        let record = schema::Lease { id: lease.id.0, ttl: lease.ttl_secs, remaining_ttl: lease.remaining_secs.unwrap_or(0) };
+        builder.put(&record.id.to_be_bytes(), &record.encode_to_vec())?;
+    }
+    builder.end_bucket(schema::LEASE)?;
+
+    if keyspace.compacted() >= 0 {
+        for name in schema::COMPACTIONS {
+            builder.put(name, RevisionKey::first_of(keyspace.compacted()).encode(&mut [0; 18]))?;
+        }
+    }
+    builder.end_bucket(schema::META)
+}
+
+fn write_rows(
+    keyspace: &mut StoreCopy,
+    builder: &mut Builder<'_>,
+    pause: &mut dyn FnMut() -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    keyspace.rewind();
+    let (mut rows, mut bytes) = (Vec::new(), Vec::new());
+    let (mut last_main, mut has_more) = (1, true);
+    while has_more {
+        // The callback runs under the store's lock and the sink may block, so rows are copied out first.
+        has_more = keyspace.page(BATCH_BYTES, |revision, row| {
+            rows.push((revision, bytes.len()..bytes.len() + row.len()));
+            bytes.extend_from_slice(row);
+        })?;
+        for (revision, range) in rows.drain(..) {
+            let row = &bytes[range];
+            let is_tombstone = RowHead::parse(row).expect("the store validates its rows").is_tombstone();
+            builder.put(RevisionKey { revision, is_tombstone }.encode(&mut [0; 18]), row)?;
+            last_main = revision.main;
+        }
+        bytes.clear();
+        pause()?;
+    }
+    if last_main < keyspace.revision() {
+        // etcd derives its revision from the last row. After skipped revisions, an empty row carries it, like the one that
+        // `etcdutl snapshot restore --bump-revision` writes.
+        builder.put(RevisionKey::first_of(keyspace.revision()).encode(&mut [0; 18]), b"")?;
+    }
+    Ok(())
+}

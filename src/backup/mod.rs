@@ -1,0 +1,43 @@
+//! Backup and restore in etcd's snapshot format: a bbolt database followed by its SHA-256.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`schema`] | etcd's buckets and their encodings |
+//! | [`export`], [`stream`] | Turn the replicated state into a snapshot; do so on a thread while the member serves |
+//! | [`input`], [`output`], [`checksum`] | Open, create and check snapshot files |
+//! | [`status`] | The figures of `snapshot status` |
+//! | [`import`], [`mod@restore`] | Turn a snapshot into a checkpoint; create a data directory around it |
+//! | [`convert`], [`etcd_wal`] | Start on a directory made by `etcdutl snapshot restore` |
+//! | [`schedule`], [`directory`] | Scheduled backups and their retention |
+//!
+//! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
+//! complete result or the previous state.
+
+mod checksum;
+mod convert;
+mod directory;
+mod etcd_wal;
+mod export;
+mod import;
+mod input;
+mod output;
+mod restore;
+mod schedule;
+mod schema;
+mod status;
+mod stream;
+
+pub(crate) use checksum::Verifier;
+#[doc(hidden)] // for the fuzz target
+pub use convert::prepare_data_dir;
+pub(crate) use export::save;
+pub(crate) use output::{PendingFile, parent};
+pub use restore::{RestoreOptions, Restored, restore};
+pub(crate) use schedule::{WORKER_THREAD, start_schedule};
+pub use status::SnapshotStatus;
+pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
+
+pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified};
+
+/// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.
+pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);

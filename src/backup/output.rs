@@ -1,0 +1,107 @@
+//! Creates a snapshot file atomically.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::error::Fault;
+
+/// Suffix of a file that is still being written. etcdctl uses the same.
+pub const PARTIAL_SUFFIX: &str = ".part";
+/// Bytes written between two syncs. A backlog of dirty pages would delay the WAL's syncs and take a small board's memory.
+const SYNC_BYTES: usize = 4 << 20;
+
+/// A file of mode 0600 that gets its name on [`PendingFile::commit`]. Dropping it earlier removes it.
+pub struct PendingFile {
+    file: File,
+    path: PathBuf,
+    destination: PathBuf,
+    unsynced: usize,
+    is_committed: bool,
+}
+
+impl PendingFile {
+    /// Starts the file that will replace `destination`.
+    pub fn create(destination: &Path) -> Result<PendingFile, Fault> {
+        // The rename would replace a device, or a link such as /dev/stdout.
+        if fs::symlink_metadata(destination).is_ok_and(|metadata| !metadata.is_file()) || destination.file_name().is_none() {
+            return Err(Fault::new(format!("cannot write a snapshot to {destination:?}: it is not a regular file")));
+        }
+        let mut path = destination.to_owned();
+        path.as_mut_os_string().push(PARTIAL_SUFFIX);
+        if let Ok(leftover) = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path) {
+            lock(&leftover, &path)?;
+            fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error))?;
+        }
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+        let file = file.map_err(|error| Fault::io("create", &path, &error))?;
+        lock(&file, &path)?;
+        Ok(PendingFile { file, path, destination: destination.to_owned(), unsynced: 0, is_committed: false })
+    }
+
+    /// The temporary path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Makes the contents durable.
+    pub fn sync(&self) -> Result<(), Fault> {
+        self.file.sync_all().map_err(|error| Fault::io("sync", &self.path, &error))
+    }
+
+    /// Makes the file durable under its final name.
+    pub fn commit(mut self) -> Result<(), Fault> {
+        self.sync()?;
+        fs::rename(&self.path, &self.destination).map_err(|error| Fault::io("rename", &self.path, &error))?;
+        self.is_committed = true;
+        sync_dir(parent(&self.destination))
+    }
+}
+
+impl Write for PendingFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced >= SYNC_BYTES {
+            self.file.sync_data()?;
+            self.unsynced = 0;
+        }
+        let count = self.file.write(bytes)?;
+        self.unsynced += count;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for PendingFile {
+    fn drop(&mut self) {
+        if !self.is_committed {
+            // The next attempt removes it if this fails.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Locks `file` exclusively until it is closed. A file system without locks, such as some network mounts, is accepted.
+pub fn lock(file: &File, path: &Path) -> Result<(), Fault> {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(Fault::new(format!("{} is in use by another process", path.display()))),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    }
+}
+
+/// The directory that contains `path`, which may be a bare file name.
+pub fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Makes the entries of `dir` durable.
+pub fn sync_dir(dir: &Path) -> Result<(), Fault> {
+    match File::open(dir).and_then(|dir| dir.sync_all()) {
+        // Some network file systems cannot sync a directory, and say so with EINVAL.
+        Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(Fault::io("sync", dir, &error)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,70 @@
+//! Summarises a snapshot as `etcdutl snapshot status` does.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use crc32c::crc32c_append;
+
+use super::input::{self, HashCheck};
+use super::{Progress, schema};
+use crate::bbolt::Database;
+use crate::error::Fault;
+
+/// The summary of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotStatus {
+    /// CRC-32C of all bucket names, keys and values.
+    pub hash: u32,
+    /// Revision of the last row; 0 if there is none.
+    pub revision: i64,
+    /// Number of keys that exist at that revision.
+    pub keys: u64,
+    /// Size of the uncompressed database in bytes.
+    pub size: u64,
+    /// etcd's storage version; empty if the snapshot records none.
+    pub version: String,
+}
+
+impl SnapshotStatus {
+    /// Reads the whole snapshot at `path`. Unlike etcdutl, this also checks the SHA-256 if there is one.
+    ///
+    /// # Errors
+    /// If the file is unreadable, truncated, corrupt or of another format.
+    pub fn read(path: &Path, progress: Progress<'_>) -> Result<SnapshotStatus, Fault> {
+        input::open(path, &scratch_dir(path), HashCheck::IfPresent, progress)
+            .and_then(|database| summarise(&database, progress))
+            .map_err(|fault| Fault::new(format!("cannot read snapshot {path:?}: {fault}")))
+    }
+}
+
+/// `/tmp` is often in memory, and a container may have no temporary directory at all.
+fn scratch_dir(snapshot: &Path) -> PathBuf {
+    let mut candidates = std::env::var_os("TMPDIR").into_iter().chain(["/var/tmp".into()]).map(PathBuf::from);
+    candidates.find(|dir| dir.is_dir()).unwrap_or_else(|| super::parent(snapshot).to_owned())
+}
+
+fn summarise(database: &Database, progress: Progress<'_>) -> Result<SnapshotStatus, Fault> {
+    let (mut hash, mut revision, mut done) = (0, 0, 0);
+    let mut live: BTreeSet<Box<[u8]>> = BTreeSet::new();
+    for bucket in database.buckets() {
+        hash = crc32c_append(hash, bucket);
+        database.scan(bucket, &mut |key, value| {
+            hash = crc32c_append(crc32c_append(hash, key), value);
+            done += (key.len() + value.len()) as u64;
+            progress("Reading", done, database.size());
+            if bucket == schema::KEY {
+                let (key, row) = schema::decode_row(key, value)?;
+                revision = key.revision.main;
+                if key.is_tombstone {
+                    live.remove(row.key);
+                } else {
+                    live.insert(row.key.into());
+                }
+            }
+            Ok(())
+        })?;
+    }
+    let version = schema::storage_version(database)?.map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
+    Ok(SnapshotStatus { hash, revision, keys: live.len() as u64, size: database.size(), version: version.unwrap_or_default() })
+}

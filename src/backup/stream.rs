@@ -1,0 +1,95 @@
+//! Exports a running member's state on a separate thread.
+//!
+//! That thread owns the [`StateView`] and gives it up when the consumer stalls, so neither a dead client nor a hung mount can
+//! suspend compaction for long.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_lite::future;
+use smol::channel::{self, Receiver, Sender};
+
+use super::export::Export;
+use crate::error::Fault;
+use crate::metrics;
+use crate::server::StateView;
+
+/// How long a consumer may take for one [`Chunk`].
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CHUNK_BYTES: usize = 256 << 10;
+const QUEUED_CHUNKS: usize = 2;
+
+/// A part of a snapshot. The last chunk is the checksum alone.
+pub struct Chunk {
+    pub bytes: Bytes,
+    /// Bytes of the database that follow this chunk, without the checksum.
+    pub remaining: u64,
+}
+
+/// A chunk, or `None` after the last one.
+type Item = Result<Option<Chunk>, Fault>;
+
+/// The receiving end of an export. Dropping it cancels the export.
+pub struct SnapshotStream(Receiver<Item>);
+
+impl SnapshotStream {
+    /// Starts exporting `view`. `permit` is dropped when the export thread ends.
+    pub fn start(view: StateView, permit: impl Send + 'static) -> Result<SnapshotStream, Fault> {
+        let (sender, receiver) = channel::bounded(QUEUED_CHUNKS);
+        let run = move || {
+            let result = export(view, &sender);
+            drop(permit);
+            // If this fails, the consumer is gone or will find the channel closed.
+            let _ = send(&sender, result.map(|()| None));
+        };
+        let spawned = thread::Builder::new().name("snapshot".into()).spawn(run);
+        spawned.map_err(|error| Fault::new(format!("cannot start the snapshot thread: {error}")))?;
+        Ok(SnapshotStream(receiver))
+    }
+
+    /// Returns the next chunk, or `None` once the snapshot is complete.
+    pub async fn next(&mut self) -> Item {
+        self.0.recv().await.unwrap_or_else(|_| Err(abandoned()))
+    }
+}
+
+fn export(view: StateView, sender: &Sender<Item>) -> Result<(), Fault> {
+    let started = Instant::now();
+    let mut pause = || {
+        // Threads that serve requests go first.
+        thread::yield_now();
+        if sender.is_closed() { Err(abandoned()) } else { Ok(()) }
+    };
+    let export = Export::new(view, &mut pause)?;
+    let mut remaining = export.database_bytes();
+    let mut buffer = Vec::with_capacity(CHUNK_BYTES);
+    let checksum = export.write(&mut |mut bytes| {
+        while !bytes.is_empty() {
+            let (part, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - buffer.len()));
+            buffer.extend_from_slice(part);
+            remaining = remaining.saturating_sub(part.len() as u64);
+            bytes = rest;
+            if buffer.len() == CHUNK_BYTES || remaining == 0 {
+                let full = std::mem::replace(&mut buffer, Vec::with_capacity(CHUNK_BYTES));
+                send(sender, Ok(Some(Chunk { bytes: full.into(), remaining })))?;
+            }
+        }
+        Ok(())
+    })?;
+    metrics::SNAPSHOT_EXPORT.observe(started.elapsed());
+    send(sender, Ok(Some(Chunk { bytes: Bytes::copy_from_slice(&checksum), remaining: 0 })))
+}
+
+fn send(sender: &Sender<Item>, item: Item) -> Result<(), Fault> {
+    let timeout = async {
+        smol::Timer::after(STALL_TIMEOUT).await;
+        sender.close();
+        Err(abandoned())
+    };
+    future::block_on(future::or(async { sender.send(item).await.map_err(|_| abandoned()) }, timeout))
+}
+
+fn abandoned() -> Fault {
+    Fault::new(format!("the snapshot was abandoned because its destination accepted no data for {STALL_TIMEOUT:?}"))
+}

@@ -1,0 +1,63 @@
+//! The health of scheduled backups, for `/metrics` and the status page.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use super::text::Text;
+
+pub(crate) static BACKUPS: BackupMetrics = BackupMetrics(Mutex::new(None));
+
+/// The status and the moment at which its age was exact. `None` unless backups are scheduled.
+pub(crate) struct BackupMetrics(Mutex<Option<(BackupStatus, Instant)>>);
+
+/// The outcome of scheduled backups so far.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct BackupStatus {
+    /// `--backup-interval`
+    pub interval: Duration,
+    /// Revision of the last good backup, if one is known.
+    pub revision: Option<i64>,
+    /// Time since that backup was written or found up to date; without one, since startup.
+    pub age: Duration,
+    /// Failed attempts since startup.
+    pub failures: u64,
+    /// The error of the last attempt, if it failed.
+    pub error: Option<String>,
+}
+
+impl BackupMetrics {
+    pub fn enable(&self, interval: Duration) {
+        *self.lock() = Some((BackupStatus { interval, ..BackupStatus::default() }, Instant::now()));
+    }
+
+    pub fn succeeded(&self, revision: i64, age: Duration) {
+        if let Some((status, at)) = &mut *self.lock() {
+            (status.revision, status.age, status.error, *at) = (Some(revision), age, None, Instant::now());
+        }
+    }
+
+    pub fn failed(&self, error: String) {
+        if let Some((status, _)) = &mut *self.lock() {
+            status.failures += 1;
+            status.error = Some(error);
+        }
+    }
+
+    pub fn status(&self) -> Option<BackupStatus> {
+        self.lock().clone().map(|(status, at)| BackupStatus { age: status.age + at.elapsed(), ..status })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(BackupStatus, Instant)>> {
+        self.0.lock().expect("a panic aborts the process")
+    }
+}
+
+pub(super) fn families(text: &mut Text) {
+    let Some(BackupStatus { interval, revision, age, failures, error }) = BACKUPS.status() else { return };
+    text.value("bramble_backup_interval_seconds", "Configured time between backups.", interval.as_secs_f64());
+    text.value("bramble_backup_age_seconds", "Time since the last good backup; without one, since startup.", age.as_secs_f64());
+    text.value("bramble_backup_revision", "Revision of the last good backup; 0 without one.", revision.unwrap_or(0) as f64);
+    text.value("bramble_backup_failing", "1 if the last backup attempt failed.", f64::from(u8::from(error.is_some())));
+    text.counters("bramble_backup_failures_total", "Failed backup attempts.", [(&[][..], failures as f64)]);
+}
