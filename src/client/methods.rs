@@ -37,6 +37,7 @@ macro_rules! unary {
 }
 
 methods! {
+    SnapshotRequest, "Maintenance/Snapshot", SnapshotResponse, true;
     WatchRequest, "Watch/Watch", WatchResponse, true;
     LeaseKeepAliveRequest, "Lease/LeaseKeepAlive", LeaseKeepAliveResponse, true;
 }

@@ -5,12 +5,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::services::{Kind, Method};
+use super::methods::{Kind, Rpc};
 use super::status::Code;
 use crate::metrics::text::{Label, Text};
 use crate::metrics::{ByOutcome, Counter, Histogram, Scale};
 
-const METHODS: usize = Method::ALL.len();
+const METHODS: usize = Rpc::ALL.len();
 const CODES: usize = Code::ALL.len();
 
 struct Calls {
@@ -58,24 +58,24 @@ pub fn time_every_method() {
 }
 
 /// A call begins.
-pub fn started(method: Method) {
+pub fn started(method: Rpc) {
     CALLS[method as usize].started.inc();
 }
 
 /// A message came.
-pub fn received(method: Method, bytes: usize) {
+pub fn received(method: Rpc, bytes: usize) {
     CALLS[method as usize].received.inc();
     RECEIVED_BYTES.add(bytes as u64);
 }
 
 /// A message goes.
-pub fn sent(method: Method, bytes: u64) {
+pub fn sent(method: Rpc, bytes: u64) {
     CALLS[method as usize].sent.inc();
     SENT_BYTES.add(bytes);
 }
 
 /// A call is over.
-pub fn handled(method: Method, code: Code, took: Duration) {
+pub fn handled(method: Rpc, code: Code, took: Duration) {
     let calls = &CALLS[method as usize];
     calls.handled[code as usize].inc();
     if TIMED.load(Ordering::Relaxed) {
@@ -85,7 +85,7 @@ pub fn handled(method: Method, code: Code, took: Duration) {
     if let Some(number) = request_type(method) {
         REQUESTS.of(number, success).observe(took);
     }
-    if matches!(method, Method::Range | Method::RangeStream) {
+    if matches!(method, Rpc::Range | Rpc::RangeStream) {
         RANGES.of(0, success).observe(took);
     }
 }
@@ -106,15 +106,15 @@ const REQUEST_TYPES: [&str; 9] =
 const TXN: usize = 7;
 const READONLY_TXN: usize = 8;
 
-fn request_type(method: Method) -> Option<usize> {
+fn request_type(method: Rpc) -> Option<usize> {
     match method {
-        Method::Range => Some(0),
-        Method::Put => Some(1),
-        Method::DeleteRange => Some(2),
-        Method::Compact => Some(3),
-        Method::LeaseGrant => Some(4),
-        Method::LeaseRevoke => Some(5),
-        Method::Alarm => Some(6),
+        Rpc::Range => Some(0),
+        Rpc::Put => Some(1),
+        Rpc::DeleteRange => Some(2),
+        Rpc::Compact => Some(3),
+        Rpc::LeaseGrant => Some(4),
+        Rpc::LeaseRevoke => Some(5),
+        Rpc::Alarm => Some(6),
         _ => None,
     }
 }
@@ -164,7 +164,7 @@ pub fn families(text: &mut Text) {
 }
 
 fn by_method(text: &mut Text) {
-    let labels = Method::ALL.map(|method| {
+    let labels = Rpc::ALL.map(|method| {
         let (service, name, kind) = method.path();
         let kind = match kind {
             Kind::Unary => "unary",
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn every_request_type_has_its_own_place() {
-        let mut numbers: Vec<usize> = Method::ALL.into_iter().filter_map(request_type).chain([TXN, READONLY_TXN]).collect();
+        let mut numbers: Vec<usize> = Rpc::ALL.into_iter().filter_map(request_type).chain([TXN, READONLY_TXN]).collect();
         numbers.sort_unstable();
         assert_eq!(numbers, (0..REQUEST_TYPES.len()).collect::<Vec<_>>());
     }
@@ -250,7 +250,7 @@ mod tests {
         let mut text = Text::new();
         families(&mut text);
         let text = text.finish();
-        for method in Method::ALL {
+        for method in Rpc::ALL {
             let (service, name, _) = method.path();
             let line =
                 format!("grpc_server_handled_total{{grpc_code=\"Aborted\",grpc_method=\"{name}\",grpc_service=\"{service}\"");

@@ -11,6 +11,7 @@
 //! allowance.rs  memory that clients may take     stop.rs       the end of all connections
 //! grpc.rs       what the services implement      http.rs       what the HTTP endpoints implement
 //! services.rs   etcd's gRPC services             endpoints/    /health, /metrics, /version
+//! methods.rs    the table of their methods       snapshot.rs   the backup stream
 //! ```
 //!
 //! In: connections, as any `AsyncRead + AsyncWrite`. Out: [`grpc::Services`] and [`http::Endpoints`] are asked, and their answers sent.
@@ -37,9 +38,11 @@ mod lease;
 pub mod listen;
 mod maintenance;
 mod metadata;
+mod methods;
 mod outlet;
 mod sender;
 pub mod services;
+mod snapshot;
 pub mod status;
 mod stop;
 mod streams;

@@ -11,164 +11,20 @@ use smol::lock::Semaphore;
 
 use super::calls::{self, Shape};
 use super::grpc::{Call, MethodId, Replies, Reply, Requests, Route, Services};
+use super::methods::Rpc;
+pub use super::methods::{Kind, Method};
 use super::status::{Code, Status};
 use super::watch::{WatchServer, Work};
-use super::{check, cluster, health, kv, lease, maintenance};
+use super::{check, cluster, health, kv, lease, maintenance, snapshot};
 use crate::config::Config;
 use crate::error::Error;
 use crate::host::Host;
 use crate::http2::Head;
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
-use crate::pb::etcdserverpb::{DefragmentRequest, HashRequest, RangeRequest, ResponseHeader, StatusRequest};
+use crate::pb::etcdserverpb::{DefragmentRequest, HashRequest, RangeRequest, ResponseHeader, SnapshotRequest, StatusRequest};
 use crate::raft::MemberId;
 use crate::server::Handle;
-
-/// A method that is offered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // named after the methods
-pub enum Method {
-    Range,
-    Txn,
-    Put,
-    DeleteRange,
-    Compact,
-    RangeStream,
-    Watch,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseKeepAlive,
-    LeaseTimeToLive,
-    LeaseLeases,
-    MemberAdd,
-    MemberRemove,
-    MemberUpdate,
-    MemberList,
-    MemberPromote,
-    Alarm,
-    Status,
-    Defragment,
-    Hash,
-    HashKv,
-    MoveLeader,
-    Downgrade,
-    HealthCheck,
-    HealthWatch,
-}
-
-/// How many messages go each way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// One request, one reply.
-    Unary,
-    /// One request, any number of replies.
-    ServerStream,
-    /// Any number of both.
-    BidiStream,
-}
-
-impl Method {
-    /// All methods; a method's [`MethodId`] is its place. The frequent ones come first.
-    pub const ALL: [Method; 26] = [
-        Method::Range,
-        Method::Txn,
-        Method::Put,
-        Method::DeleteRange,
-        Method::Compact,
-        Method::RangeStream,
-        Method::Watch,
-        Method::LeaseGrant,
-        Method::LeaseRevoke,
-        Method::LeaseKeepAlive,
-        Method::LeaseTimeToLive,
-        Method::LeaseLeases,
-        Method::MemberAdd,
-        Method::MemberRemove,
-        Method::MemberUpdate,
-        Method::MemberList,
-        Method::MemberPromote,
-        Method::Alarm,
-        Method::Status,
-        Method::Defragment,
-        Method::Hash,
-        Method::HashKv,
-        Method::MoveLeader,
-        Method::Downgrade,
-        Method::HealthCheck,
-        Method::HealthWatch,
-    ];
-
-    /// The method behind a number. The transport has it from [`Services::find`].
-    pub fn of(id: MethodId) -> Method {
-        Method::ALL[usize::from(id.0)]
-    }
-
-    /// Its number.
-    pub fn id(self) -> MethodId {
-        MethodId(self as u16)
-    }
-
-    /// Service, method and kind, as the wire and the metrics name them.
-    pub fn path(self) -> (&'static str, &'static str, Kind) {
-        use Kind::{BidiStream, ServerStream, Unary};
-        const KV: &str = "etcdserverpb.KV";
-        const WATCH: &str = "etcdserverpb.Watch";
-        const LEASE: &str = "etcdserverpb.Lease";
-        const CLUSTER: &str = "etcdserverpb.Cluster";
-        const MAINTENANCE: &str = "etcdserverpb.Maintenance";
-        const HEALTH: &str = "grpc.health.v1.Health";
-        match self {
-            Method::Range => (KV, "Range", Unary),
-            Method::Txn => (KV, "Txn", Unary),
-            Method::Put => (KV, "Put", Unary),
-            Method::DeleteRange => (KV, "DeleteRange", Unary),
-            Method::Compact => (KV, "Compact", Unary),
-            Method::RangeStream => (KV, "RangeStream", ServerStream),
-            Method::Watch => (WATCH, "Watch", BidiStream),
-            Method::LeaseGrant => (LEASE, "LeaseGrant", Unary),
-            Method::LeaseRevoke => (LEASE, "LeaseRevoke", Unary),
-            Method::LeaseKeepAlive => (LEASE, "LeaseKeepAlive", BidiStream),
-            Method::LeaseTimeToLive => (LEASE, "LeaseTimeToLive", Unary),
-            Method::LeaseLeases => (LEASE, "LeaseLeases", Unary),
-            Method::MemberAdd => (CLUSTER, "MemberAdd", Unary),
-            Method::MemberRemove => (CLUSTER, "MemberRemove", Unary),
-            Method::MemberUpdate => (CLUSTER, "MemberUpdate", Unary),
-            Method::MemberList => (CLUSTER, "MemberList", Unary),
-            Method::MemberPromote => (CLUSTER, "MemberPromote", Unary),
-            Method::Alarm => (MAINTENANCE, "Alarm", Unary),
-            Method::Status => (MAINTENANCE, "Status", Unary),
-            Method::Defragment => (MAINTENANCE, "Defragment", Unary),
-            Method::Hash => (MAINTENANCE, "Hash", Unary),
-            Method::HashKv => (MAINTENANCE, "HashKV", Unary),
-            Method::MoveLeader => (MAINTENANCE, "MoveLeader", Unary),
-            Method::Downgrade => (MAINTENANCE, "Downgrade", Unary),
-            Method::HealthCheck => (HEALTH, "Check", Unary),
-            Method::HealthWatch => (HEALTH, "Watch", ServerStream),
-        }
-    }
-
-    /// What a path leads to.
-    pub fn find(service: &str, method: &str) -> Route {
-        let mut service_is_known = false;
-        for candidate in Method::ALL {
-            let (of_service, name, kind) = candidate.path();
-            if of_service != service {
-                continue;
-            }
-            service_is_known = true;
-            if name == method {
-                let id = candidate.id();
-                return match kind {
-                    Kind::Unary => Route::Unary(id),
-                    Kind::ServerStream => Route::ServerStream(id),
-                    Kind::BidiStream if candidate == Method::LeaseKeepAlive => Route::LightStream(id),
-                    Kind::BidiStream => Route::BidiStream(id),
-                };
-            }
-        }
-        if service_is_known { Route::UnknownMethod } else { Route::UnknownService }
-    }
-}
 
 /// What requests may ask for, from the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -200,6 +56,8 @@ pub struct Api {
     /// Places of transactions whose answers may be large: of those that only read, and of the others.
     pub(super) large_reads: Arc<Semaphore>,
     pub(super) large_writes: Arc<Semaphore>,
+    /// Permits for snapshot downloads.
+    pub(super) downloads: Arc<Semaphore>,
     watches: WatchServer,
 }
 
@@ -215,7 +73,8 @@ impl Api {
         let watches =
             WatchServer::new(header, timers.clone(), host.random.clone(), offload, progress_interval, max_request_bytes);
         let [large_reads, large_writes] = [(); 2].map(|()| Arc::new(Semaphore::new(kv::LARGE_TRANSACTIONS)));
-        Arc::new(Api { server, limits, timers, large_reads, large_writes, watches })
+        let downloads = Arc::new(Semaphore::new(snapshot::MAX_DOWNLOADS));
+        Arc::new(Api { server, limits, timers, large_reads, large_writes, downloads, watches })
     }
 
     async fn watch(&self, requests: Requests, replies: Replies) -> Result<(), Status> {
@@ -242,11 +101,11 @@ impl Api {
     }
 
     /// A learner answers for itself, and refuses everything that needs the cluster.
-    fn check_learner(method: Method, message: &Bytes) -> Result<(), Error> {
+    fn check_learner(method: Rpc, message: &Bytes) -> Result<(), Error> {
         let is_local = match method {
-            Method::Status => true,
+            Rpc::Status => true,
             // What cannot be read is refused for that.
-            Method::Range => RangeRequest::decode(message.clone()).map_or(true, |range| range.serializable),
+            Rpc::Range => RangeRequest::decode(message.clone()).map_or(true, |range| range.serializable),
             _ => false,
         };
         if !is_local { Err(Error::LearnerNotSupported) } else { Ok(()) }
@@ -263,15 +122,15 @@ impl Api {
         check_metadata(&call.head, shape, self.server.leader())
     }
 
-    async fn answer(&self, method: Method, call: &Call, message: Bytes) -> Result<Reply, Status> {
+    async fn answer(&self, method: Rpc, call: &Call, message: Bytes) -> Result<Reply, Status> {
         if self.server.is_learner() {
             Api::check_learner(method, &message)?;
         }
         match method {
-            Method::Range => kv::range(self, call, self.open(call, message)?).await,
-            Method::Put => kv::put(self, call, self.open(call, message)?).await,
-            Method::DeleteRange => kv::delete_range(self, call, self.open(call, message)?).await,
-            Method::Txn => match check::encoded_txn(&message, self.limits.max_txn_ops) {
+            Rpc::Range => kv::range(self, call, self.open(call, message)?).await,
+            Rpc::Put => kv::put(self, call, self.open(call, message)?).await,
+            Rpc::DeleteRange => kv::delete_range(self, call, self.open(call, message)?).await,
+            Rpc::Txn => match check::encoded_txn(&message, self.limits.max_txn_ops) {
                 Ok(()) => kv::txn(self, call, self.open(call, message.clone())?, message).await,
                 Err(check::Unread::Garbled) => Err(Status::undecodable("a field of the transaction is malformed or cut short")),
                 Err(check::Unread::Endless) => {
@@ -279,49 +138,53 @@ impl Api {
                     Err(Error::TooManyOps.into())
                 }
             },
-            Method::Compact => kv::compact(self, self.open(call, message)?).await,
-            Method::LeaseGrant => lease::grant(self, self.open(call, message)?).await,
-            Method::LeaseRevoke => lease::revoke(self, self.open(call, message)?).await,
-            Method::LeaseTimeToLive => lease::time_to_live(self, self.open(call, message)?).await,
-            Method::LeaseLeases => Ok(lease::leases(self, self.open(call, message)?)),
-            Method::MemberAdd => cluster::add(self, self.open(call, message)?).await,
-            Method::MemberRemove => cluster::remove(self, self.open(call, message)?).await,
-            Method::MemberUpdate => cluster::update(self, self.open(call, message)?).await,
-            Method::MemberList => cluster::list(self, self.open(call, message)?).await,
-            Method::MemberPromote => cluster::promote(self, self.open(call, message)?).await,
-            Method::Alarm => maintenance::alarm(self, self.open(call, message)?).await,
-            Method::Status => self.open::<StatusRequest>(call, message).and_then(|_| maintenance::status(self)),
-            Method::Defragment => {
+            Rpc::Compact => kv::compact(self, self.open(call, message)?).await,
+            Rpc::LeaseGrant => lease::grant(self, self.open(call, message)?).await,
+            Rpc::LeaseRevoke => lease::revoke(self, self.open(call, message)?).await,
+            Rpc::LeaseTimeToLive => lease::time_to_live(self, self.open(call, message)?).await,
+            Rpc::LeaseLeases => Ok(lease::leases(self, self.open(call, message)?)),
+            Rpc::MemberAdd => cluster::add(self, self.open(call, message)?).await,
+            Rpc::MemberRemove => cluster::remove(self, self.open(call, message)?).await,
+            Rpc::MemberUpdate => cluster::update(self, self.open(call, message)?).await,
+            Rpc::MemberList => cluster::list(self, self.open(call, message)?).await,
+            Rpc::MemberPromote => cluster::promote(self, self.open(call, message)?).await,
+            Rpc::Alarm => maintenance::alarm(self, self.open(call, message)?).await,
+            Rpc::Status => self.open::<StatusRequest>(call, message).and_then(|_| maintenance::status(self)),
+            Rpc::Defragment => {
                 self.open::<DefragmentRequest>(call, message)?;
                 maintenance::defragment(self).await
             }
-            Method::Hash => {
+            Rpc::Hash => {
                 self.open::<HashRequest>(call, message)?;
                 maintenance::hash(self).await
             }
-            Method::HashKv => maintenance::hash_kv(self, self.open(call, message)?).await,
-            Method::MoveLeader => maintenance::move_leader(self, &self.open(call, message)?).await,
-            Method::Downgrade => maintenance::downgrade(self, &self.open(call, message)?),
-            Method::HealthCheck => health::check(&self.open(call, message)?),
-            Method::RangeStream | Method::Watch | Method::LeaseKeepAlive | Method::HealthWatch => {
+            Rpc::HashKv => maintenance::hash_kv(self, self.open(call, message)?).await,
+            Rpc::MoveLeader => maintenance::move_leader(self, &self.open(call, message)?).await,
+            Rpc::Downgrade => maintenance::downgrade(self, &self.open(call, message)?),
+            Rpc::HealthCheck => health::check(&self.open(call, message)?),
+            Rpc::RangeStream | Rpc::Watch | Rpc::LeaseKeepAlive | Rpc::HealthWatch | Rpc::Snapshot => {
                 unreachable!("{method:?} is a stream")
             }
         }
     }
 
-    async fn converse(&self, method: Method, call: &Call, mut requests: Requests, mut replies: Replies) -> Result<(), Status> {
-        if self.server.is_learner() {
+    async fn converse(&self, method: Rpc, call: &Call, mut requests: Requests, mut replies: Replies) -> Result<(), Status> {
+        if self.server.is_learner() && method != Rpc::Snapshot {
             return Err(Error::LearnerNotSupported.into());
         }
         self.check_metadata(call, Shape::Stream)?;
         match method {
-            Method::RangeStream => {
+            Rpc::RangeStream => {
                 let request: RangeRequest = only(&mut requests).await?;
                 kv::range_stream(self, call, request, &mut replies).await
             }
-            Method::LeaseKeepAlive => lease::keep_alive(self, &mut requests, &mut replies).await,
-            Method::HealthWatch => health::watch(&only(&mut requests).await?, &mut replies).await,
-            Method::Watch => self.watch(requests, replies).await,
+            Rpc::LeaseKeepAlive => lease::keep_alive(self, &mut requests, &mut replies).await,
+            Rpc::HealthWatch => health::watch(&only(&mut requests).await?, &mut replies).await,
+            Rpc::Snapshot => {
+                only::<SnapshotRequest>(&mut requests).await?;
+                snapshot::download(self, &mut replies).await
+            }
+            Rpc::Watch => self.watch(requests, replies).await,
             _ => unreachable!("{method:?} is unary"),
         }
     }
@@ -363,11 +226,11 @@ pub(super) fn decode_streamed<M: Message + Default>(message: Bytes) -> Result<M,
 
 impl Services for Api {
     fn find(&self, service: &str, method: &str) -> Route {
-        Method::find(service, method)
+        Rpc::find(service, method)
     }
 
     fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<Reply, Status>> {
-        Box::pin(async move { self.answer(Method::of(method), &call, message).await })
+        Box::pin(async move { self.answer(Rpc::of(method), &call, message).await })
     }
 
     fn stream(
@@ -379,7 +242,7 @@ impl Services for Api {
     ) -> BoxFuture<Result<(), Status>> {
         Box::pin(async move {
             // Most streams have no end of their own; without this a stop would wait for clients that only listen.
-            let ends = Method::of(method) == Method::RangeStream;
+            let ends = matches!(Rpc::of(method), Rpc::RangeStream | Rpc::Snapshot);
             let stopping = async {
                 if ends {
                     future::pending::<()>().await;
@@ -394,25 +257,25 @@ impl Services for Api {
                 self.server.leader_lost().await;
                 Err(Error::NoLeader.into())
             };
-            let work = self.converse(Method::of(method), &call, requests, replies);
+            let work = self.converse(Rpc::of(method), &call, requests, replies);
             future::or(work, future::or(stopping, leader_lost)).await
         })
     }
 
     fn started(&self, method: MethodId) {
-        calls::started(Method::of(method));
+        calls::started(Rpc::of(method));
     }
 
     fn received(&self, method: MethodId, bytes: usize) {
-        calls::received(Method::of(method), bytes);
+        calls::received(Rpc::of(method), bytes);
     }
 
     fn sent(&self, method: MethodId, bytes: u64) {
-        calls::sent(Method::of(method), bytes);
+        calls::sent(Rpc::of(method), bytes);
     }
 
     fn handled(&self, method: MethodId, code: Code, took: Duration) {
-        calls::handled(Method::of(method), code, took);
+        calls::handled(Rpc::of(method), code, took);
     }
 }
 

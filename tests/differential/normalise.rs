@@ -80,13 +80,9 @@ pub fn is_streamed_by_mistake(method: &Method, request: &Bytes) -> bool {
 
 /// What etcd has and we do not have yet, and how we say so.
 pub fn is_not_offered(path: &str) -> Option<Status> {
-    let (service, method) = path.strip_prefix('/')?.rsplit_once('/')?;
-    let text = match (service, method) {
-        ("etcdserverpb.Auth" | "v3lockpb.Lock" | "v3electionpb.Election", _) => format!("unknown service {service}"),
-        ("etcdserverpb.Maintenance", "Snapshot") => format!("unknown method {method} for service {service}"),
-        _ => return None,
-    };
-    Some(Status::new(Code::Unimplemented, text))
+    let (service, _) = path.strip_prefix('/')?.rsplit_once('/')?;
+    let is_missing = matches!(service, "etcdserverpb.Auth" | "v3lockpb.Lock" | "v3electionpb.Election");
+    is_missing.then(|| Status::new(Code::Unimplemented, format!("unknown service {service}")))
 }
 
 /// Chance says who leads, and in which term.

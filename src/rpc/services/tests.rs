@@ -32,6 +32,10 @@ pub(super) struct Served {
 
 impl Served {
     pub fn new() -> Served {
+        Served::with_timers(Arc::new(SystemTimers::new(Host::real().clock)))
+    }
+
+    pub fn with_timers(timers: Arc<dyn Timers>) -> Served {
         let dir = TempDir::new().unwrap();
         let data = dir.path().join("data");
         let args = [format!("--data-dir={}", data.display()), "--unsafe-no-fsync".to_owned(), "--max-txn-ops=8".to_owned()];
@@ -39,7 +43,6 @@ impl Served {
         let host = Host::real();
         let server = Server::start(&config, host.clone(), Arc::new(NoObserver)).unwrap();
         let limits = Limits::of(&config);
-        let timers = Arc::new(SystemTimers::new(host.clock.clone()));
         Served { api: Api::new(server.handle(), limits, timers, &host), server: Some(server), _dir: dir }
     }
 

@@ -160,7 +160,7 @@ impl Generator {
             "/etcdserverpb.Auth/UserList",
             "/etcdserverpb.Auth/RoleGrantPermission",
             "/etcdserverpb.Auth/Nonsense",
-            "/etcdserverpb.Maintenance/Snapshot",
+            "/etcdserverpb.Maintenance/Snapshots",
             "/v3lockpb.Lock/Lock",
             "/v3electionpb.Election/Leader",
         ]);

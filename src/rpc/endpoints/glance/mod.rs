@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use super::{PLAIN_TEXT, Served, respond};
 use crate::config::value::show_bytes;
 use crate::json::Json;
-use crate::metrics::{self, Summed, Written};
+use crate::metrics::{self, BackupStatus, Summed, Written};
 use crate::rpc::http::Body;
 use crate::server::Handle;
 
@@ -51,6 +51,8 @@ pub struct Glance {
     pub written: Written,
     /// How long syncs of the log took: upper bounds in seconds, and how many there were not above the one before.
     pub syncs: Vec<(String, u64)>,
+    /// The health of scheduled backups; `None` if there are none.
+    pub backups: Option<BackupStatus>,
 }
 
 /// A member of the cluster.
@@ -86,10 +88,14 @@ impl Glance {
             wal_bytes: server.wal_bytes(),
             written: server.written(),
             syncs: between(&metrics::WAL_FSYNC.summed()),
+            backups: metrics::BACKUPS.status(),
             ..Glance::default()
         };
         // A store that is broken ends the process before anyone reads this.
-        let Ok(status) = server.status() else { return glance };
+        let Ok(mut status) = server.status() else { return glance };
+        // Only here, and not in the Status RPC: its clients take any error for an unhealthy member.
+        let backup_error = glance.backups.as_ref().and_then(|backups| backups.error.as_ref());
+        status.errors.extend(backup_error.map(|error| format!("scheduled backup failed: {error}")));
         Glance {
             db_bytes: status.db_bytes,
             db_in_use_bytes: status.db_in_use_bytes,
@@ -131,6 +137,14 @@ impl Glance {
         found.map(|(bound, _)| bound.as_str())
     }
 
+    /// One line about scheduled backups.
+    fn backup_summary(&self) -> Option<String> {
+        let BackupStatus { interval, revision, age, .. } = *self.backups.as_ref()?;
+        let last =
+            revision.map_or("none yet".to_owned(), |revision| format!("last good {} ago at revision {revision}", span(age)));
+        Some(format!("{last}; every {}", span(interval)))
+    }
+
     fn json(&self) -> Json {
         let number = |value: u64| Json::from(value);
         let member = |row: &Row| {
@@ -146,6 +160,15 @@ impl Glance {
             |(prefix, count): &(String, u64)| Json::Map(vec![("prefix", Json::Text(prefix.clone())), ("writes", number(*count))]);
         let syncs =
             |(bound, count): &(String, u64)| Json::Map(vec![("seconds", Json::Text(bound.clone())), ("count", number(*count))]);
+        let backups = |status: &BackupStatus| {
+            Json::Map(vec![
+                ("intervalSeconds", number(status.interval.as_secs())),
+                ("ageSeconds", number(status.age.as_secs())),
+                ("revision", status.revision.map_or(Json::Null, Json::from)),
+                ("failures", number(status.failures)),
+                ("error", status.error.clone().map_or(Json::Null, Json::Text)),
+            ])
+        };
         Json::Map(vec![
             ("name", Json::Text(self.name())),
             ("member", Json::Text(format!("{:x}", self.member))),
@@ -165,6 +188,7 @@ impl Glance {
             ("writtenBytesAYear", number(self.written_a_year())),
             ("writesByPrefix", Json::List(self.written.writes.iter().map(writes).collect())),
             ("syncs", Json::List(self.syncs.iter().map(syncs).collect())),
+            ("backups", self.backups.as_ref().map_or(Json::Null, backups)),
         ])
     }
 }
@@ -238,6 +262,12 @@ pub mod tests {
         let row =
             |id: u64, name: &str| Row { id, name: name.into(), urls: vec![format!("http://{name}:2379")], is_learner: id == 3 };
         Glance {
+            backups: Some(BackupStatus {
+                interval: Duration::from_secs(43_200),
+                revision: Some(1_200_311),
+                age: Duration::from_secs(7_500),
+                ..BackupStatus::default()
+            }),
             member: 1,
             cluster: 0xabc,
             leader: 2,

@@ -17,6 +17,9 @@ pub fn write(glance: &Glance) -> String {
     );
     head(glance, &name, &mut page);
     figures(glance, &mut page);
+    if let Some(summary) = glance.backup_summary() {
+        _ = writeln!(page, "<section><h2>Backups</h2><p>{summary}</p></section>");
+    }
     flash(glance, &mut page);
     syncs(glance, &mut page);
     writes(glance, &mut page);

@@ -25,6 +25,9 @@ pub fn write(glance: &Glance) -> String {
     let quota = if glance.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", show_bytes(glance.quota_bytes)) };
     let (all, in_use) = (show_bytes(glance.db_bytes), show_bytes(glance.db_in_use_bytes));
     line("disk", format!("{all} checkpoint ({in_use} in use, {quota}), {} log", show_bytes(glance.wal_bytes)));
+    if let Some(summary) = glance.backup_summary() {
+        line("backups", summary);
+    }
     let (written, time) = (show_bytes(glance.written_bytes()), span(glance.written.time));
     line("flash", format!("{written} written in {time}; {}", pace(glance)));
     let syncs = glance.sync_within(50).zip(glance.sync_within(99));

@@ -5,7 +5,7 @@ use crate::config::{Command, Program};
 use crate::host::Host;
 use crate::pb::etcdserverpb::AlarmRequest;
 use crate::rpc::calls::{self, Shape};
-use crate::rpc::services::Method as Called;
+use crate::rpc::methods::Rpc as Called;
 use crate::rpc::status::Code;
 use crate::server::Server;
 use crate::wal::Metered;
@@ -56,6 +56,7 @@ const GAUGES: &[&str] = &[
     "etcd_debugging_mvcc_watch_stream_total",
     "etcd_debugging_mvcc_watcher_total",
     "etcd_debugging_server_alarms",
+    "etcd_disk_backend_snapshot_duration_seconds",
     "etcd_disk_defrag_inflight",
     "etcd_disk_wal_write_bytes_total",
     "etcd_mvcc_db_open_read_transactions",
@@ -142,7 +143,6 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ("etcd_debugging_store_watch_requests_total", "the store of etcd 2"),
     ("etcd_debugging_store_watchers", "the store of etcd 2"),
     ("etcd_debugging_store_writes_total", "the store of etcd 2"),
-    ("etcd_disk_backend_snapshot_duration_seconds", "comes with the Snapshot method"),
     ("etcd_grpc_proxy_cache_hits_total", "the proxy is another program"),
     ("etcd_grpc_proxy_cache_keys_total", "the proxy is another program"),
     ("etcd_grpc_proxy_cache_misses_total", "the proxy is another program"),

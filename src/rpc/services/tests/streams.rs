@@ -12,6 +12,7 @@ use super::super::super::front::{Front, Offer, Settings};
 use super::super::super::tests::rig::Wire;
 use super::*;
 use crate::net::stream::Stream;
+use crate::net::testing::TestTimers;
 use crate::net::timers::SystemTimers;
 use crate::net::tls::Protocol;
 
@@ -230,4 +231,54 @@ fn a_health_watch_tells_the_status_and_stays() {
             assert!(exchange.status.is_none());
         });
     }
+}
+
+const SNAPSHOT: &str = "etcdserverpb.Maintenance/Snapshot";
+
+/// Requests a snapshot, and advances `timers` until `is_done`.
+async fn request_snapshot(call: &mut Exchange, timers: &TestTimers, mut is_done: impl AsyncFnMut(&mut Exchange) -> bool) {
+    call.send(&SnapshotRequest {});
+    call.finish();
+    while !is_done(call).await {
+        timers.advance(crate::backup::STALL_TIMEOUT);
+        smol::Timer::after(Duration::from_millis(1)).await;
+    }
+}
+
+#[test]
+fn a_stalled_snapshot_download_is_dropped_and_releases_the_store() {
+    let timers = Arc::new(TestTimers::default());
+    let served = Served::with_timers(timers.clone());
+    (0..4).for_each(|_| drop(served.put("key", vec![7; 1 << 20])));
+    let _others: Vec<_> = (1..snapshot::MAX_DOWNLOADS).map(|_| served.api.downloads.try_acquire().unwrap()).collect();
+    converse(&served, SNAPSHOT, async |call| {
+        request_snapshot(call, &timers, async |call| {
+            if call.response.is_some() {
+                call.next::<SnapshotResponse>().await.unwrap();
+            }
+            served.api.downloads.try_acquire().is_some()
+        })
+        .await;
+        // A physical compaction cannot finish while an export holds its view.
+        served.api.server.compact(CompactionRequest { revision: 5, physical: true }).await.unwrap();
+        assert!(call.rest::<SnapshotResponse>().await.iter().all(|response| response.remaining_bytes > 0));
+        assert_eq!(call.status(), Code::DeadlineExceeded.digits());
+    });
+}
+
+#[test]
+fn a_snapshot_download_without_a_permit_is_rejected_after_waiting() {
+    let timers = Arc::new(TestTimers::default());
+    let served = Served::with_timers(timers.clone());
+    let _others: Vec<_> = (0..snapshot::MAX_DOWNLOADS).map(|_| served.api.downloads.try_acquire().unwrap()).collect();
+    converse(&served, SNAPSHOT, async |call| {
+        request_snapshot(call, &timers, async |call| {
+            let response = future::poll_once(call.response.as_mut().unwrap()).await;
+            call.status = response.map(|response| response.unwrap().headers().clone());
+            call.status.is_some()
+        })
+        .await;
+        assert_eq!(call.status(), Code::ResourceExhausted.digits());
+        assert!(timers.now() >= Duration::from_secs(300));
+    });
 }
