@@ -62,6 +62,7 @@ echo "$dist/$folder.tar.gz"
 
 install -D -m 755 "$binary" "$dist/image/$platform/bin/etcd"
 ln -sf etcd "$dist/image/$platform/bin/etcdctl"
+ln -sf etcd "$dist/image/$platform/bin/etcdutl"
 if [ "$platform" = arm64 ]; then
     # What podman calls it.
     rm -rf "$dist/image/arm64v8" && cp -al "$dist/image/arm64" "$dist/image/arm64v8"

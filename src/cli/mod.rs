@@ -42,8 +42,9 @@ pub fn run(
     // What is not UTF-8 can be no value of a flag. Its name is kept, so that it is noted or conflicts as it should.
     let env: Vec<(String, String)> =
         env.into_iter().map(|(key, value)| (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
-    if is_etcdctl(&path) || ctl::is_command(&args) {
-        return ExitCode::from(ctl::run(if is_etcdctl(&path) { "etcdctl" } else { name }, &args, &env));
+    let tool = tool_name(&path);
+    if tool.is_some() || ctl::is_command(&args) {
+        return ExitCode::from(ctl::run(tool.unwrap_or(name), &args, &env));
     }
     match config::read(program, &args, &env) {
         Ok(Command::Help) => {
@@ -56,9 +57,9 @@ pub fn run(
     }
 }
 
-/// Under etcdctl's name there is no server.
-fn is_etcdctl(path: &str) -> bool {
-    path.rsplit('/').next() == Some("etcdctl")
+/// The etcd tool that the binary is named after, if any. Under such a name it never runs a server.
+fn tool_name(path: &str) -> Option<&str> {
+    path.rsplit('/').next().filter(|name| matches!(*name, "etcdctl" | "etcdutl"))
 }
 
 fn name(program: Program) -> &'static str {

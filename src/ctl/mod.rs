@@ -10,7 +10,7 @@
 //! answers/     each kind of answer in each format
 //! ```
 //!
-//! `registry/` and `status.rs` are ours alone; the other files are etcdctl's commands. In: words and variables. Out: stdout, stderr and an exit code. `tests/side_by_side` holds what is
+//! `registry/`, `status.rs` and `verify.rs` are ours alone; the other files are etcdctl's commands. In: words and variables. Out: stdout, stderr and an exit code. `tests/side_by_side` holds what is
 //! printed against etcdctl 3.7.3.
 
 /// A line to stdout. Nobody is left to be told if it cannot be written; `println!` would end the process with a panic.
@@ -40,15 +40,19 @@ mod maintenance;
 mod member;
 mod mirror;
 mod page;
+mod progress;
 mod registry;
 mod session;
+mod snapshot;
 mod status;
 mod tree;
 mod txn;
+mod verify;
 mod watch;
 mod words;
 
 use crate::client::Failure;
+use crate::error::Fault;
 
 pub use tree::{is_command, run};
 
@@ -94,6 +98,12 @@ impl Exit {
     /// Arguments that make no sense.
     pub fn bad_args(text: impl Into<String>) -> Exit {
         Exit::new(128, text)
+    }
+}
+
+impl From<Fault> for Exit {
+    fn from(fault: Fault) -> Exit {
+        Exit::error(fault.to_string())
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 use std::io::{self, BufWriter, Stdout, Write as _};
 
 use super::Exit;
+use super::flags::Line;
 
 /// `--write-out`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +18,11 @@ pub enum Format {
 }
 
 impl Format {
+    /// The format that `--write-out` selects.
+    pub fn requested(line: &Line) -> Result<Format, Exit> {
+        Format::of(line.text("write-out")).ok_or_else(|| Exit::bad_feature("unsupported output format"))
+    }
+
     /// By its name.
     pub fn of(name: &str) -> Option<Format> {
         Some(match name {

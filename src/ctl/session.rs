@@ -62,7 +62,7 @@ pub struct Session {
 impl Session {
     /// By what the flags say.
     pub fn open(line: &Line) -> Result<Session, Exit> {
-        let format = Format::of(line.text("write-out")).ok_or_else(|| Exit::bad_feature("unsupported output format"))?;
+        let format = Format::requested(line)?;
         let page = Page::new(line.is_on("hex"));
         Ok(Session { client: Client::new(options(line)?), page, format, limit: line.span("command-timeout") })
     }
@@ -85,16 +85,21 @@ impl Session {
 
     /// Prints an answer, at once.
     pub fn show(&mut self, answer: &dyn Answer) -> Result<(), Exit> {
-        let unsupported = || Exit::bad_feature(format!("{} not supported as output format", self.format.name()));
-        match self.format {
-            Format::Simple => answer.simple(&mut self.page),
-            Format::Fields => answer.fields(&mut self.page).then_some(()).ok_or_else(unsupported)?,
-            Format::Json => self.page.line(answer.json(self.page.hex)),
-            Format::Protobuf => self.page.bytes(&answer.protobuf().ok_or_else(unsupported)?),
-            Format::Table => self.page.line(answer.table().ok_or_else(unsupported)?),
-        }
-        self.page.finish()
+        show(answer, self.format, &mut self.page)
     }
+}
+
+/// Prints a response in `format` and flushes it.
+pub fn show(answer: &dyn Answer, format: Format, page: &mut Page) -> Result<(), Exit> {
+    let unsupported = || Exit::bad_feature(format!("{} not supported as output format", format.name()));
+    match format {
+        Format::Simple => answer.simple(page),
+        Format::Fields => answer.fields(page).then_some(()).ok_or_else(unsupported)?,
+        Format::Json => page.line(answer.json(page.hex)),
+        Format::Protobuf => page.bytes(&answer.protobuf().ok_or_else(unsupported)?),
+        Format::Table => page.line(answer.table().ok_or_else(unsupported)?),
+    }
+    page.finish()
 }
 
 fn options(line: &Line) -> Result<Options, Exit> {

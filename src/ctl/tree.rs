@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use super::Exit;
-use super::flags::{Flag, Line};
-use super::{endpoint, kv, lease, lock, maintenance, member, mirror, registry, session, status, txn, watch};
+use super::flags::{Flag, Line, flag};
+use super::{endpoint, kv, lease, lock, maintenance, member, mirror, registry, session, snapshot, status, txn, verify, watch};
 use crate::config::ETCD_VERSION;
 use crate::config::value::{Form, quote};
 
@@ -37,10 +37,35 @@ const fn group(name: &'static str, about: &'static str, flags: &'static [Flag], 
     Command { name, takes: "COMMAND", about, flags, action: Action::Group(commands) }
 }
 
+const SNAPSHOT: Command = group(
+    "snapshot",
+    "Back up and restore, in etcd's snapshot format",
+    &[],
+    &[
+        command("save", "FILE", "Save a snapshot of a running or stopped member", snapshot::SAVE, snapshot::save),
+        command("status", "FILE", "Check a snapshot and show its hash, revision, key count and size", &[], snapshot::status),
+        command("restore", "FILE", "Create a member's data directory from a snapshot", snapshot::RESTORE, snapshot::restore),
+    ],
+);
+const VERIFY: Command =
+    command("verify", "", "Check a stopped member's data directory, or salvage a corrupt one", verify::FLAGS, verify::verify);
+const OPTIONS: Command = command("options", "", "Show the flags of all commands", &[], options);
+
+/// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and `ver` means `version`.
+const LOW_PRIORITY: [&str; 2] = [SNAPSHOT.name, VERIFY.name];
+
+/// The commands when the binary is named `etcdutl`.
+static ETCDUTL: Command = group(
+    "",
+    "Commands that work on snapshot files and data directories.",
+    &[flag("timeout", Form::Duration, "10s", "ignored; accepted for compatibility with etcdutl")],
+    &[SNAPSHOT, VERIFY, command("version", "", "Show the version", &[], |_| version("etcdutl")), OPTIONS],
+);
+
 static ROOT: Command = group(
     "",
     "Commands for etcd's API, as etcdctl has them.",
-    session::FLAGS,
+    &[],
     &[
         command("get", "KEY [END]", "Show a key, or a range of keys", kv::GET, kv::get),
         command("put", "KEY [VALUE]", "Write a key; without a value it comes from stdin", kv::PUT, kv::put),
@@ -121,23 +146,27 @@ static ROOT: Command = group(
             mirror::FLAGS,
             mirror::make_mirror,
         ),
-        command("version", "", "Show the version", &[], version),
-        command("options", "", "Show the flags of all commands", &[], options),
+        SNAPSHOT,
+        VERIFY,
+        command("version", "", "Show the version", &[], |_| version("etcdctl")),
+        OPTIONS,
     ],
 );
 
 /// Whether a command line is one of these commands and not the server's.
 pub fn is_command(args: &[String]) -> bool {
-    let mut line = Line::new(session::FLAGS);
+    let mut line = initial_line(&ROOT, args);
     let found = line.read_to_word(&mut args.iter().map(String::as_str));
     found.is_ok_and(|word| word.is_some_and(|word| word == "help" || ROOT.find(word).is_some()))
 }
 
 /// Runs a command: `name` is the program's, for its help. The exit code.
 pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
-    let mut line = Line::new(session::FLAGS);
+    // etcdutl reads no environment variables.
+    let (root, env) = if name == "etcdutl" { (&ETCDUTL, &[][..]) } else { (&ROOT, env) };
+    let mut line = initial_line(root, args);
     let mut words = args.iter().map(String::as_str);
-    let mut path = vec![&ROOT];
+    let mut path = vec![root];
     loop {
         let current = path[path.len() - 1];
         let word = match line.read_to_word(&mut words) {
@@ -174,6 +203,17 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
     }
 }
 
+/// The flags that may precede the command. Runbooks also put a restore's flags there: `etcdutl --data-dir DIR snapshot restore`.
+fn initial_line(root: &Command, args: &[String]) -> Line {
+    let mut line = Line::new(session::FLAGS);
+    line.allow(root.flags);
+    let mut restore = line.clone();
+    restore.allow(snapshot::RESTORE);
+    let (mut trial, mut words) = (restore.clone(), args.iter().map(String::as_str));
+    let is_restore = ["snapshot", "restore"].into_iter().all(|name| trial.read_to_word(&mut words) == Ok(Some(name)));
+    if is_restore { restore } else { line }
+}
+
 fn carry_out(run: Run, mut line: Line, env: &[(String, String)]) -> Result<(), Exit> {
     line.allow(watch::VARIABLES);
     for flags in [session::FLAGS, watch::VARIABLES] {
@@ -195,8 +235,11 @@ impl Command {
     fn find(&self, word: &str) -> Option<&'static Command> {
         let Action::Group(commands) = self.action else { return None };
         let exact = commands.iter().find(|command| command.name == word);
-        let mut similar = commands.iter().filter(|command| command.name.starts_with(word));
-        exact.or_else(|| similar.next().filter(|_| similar.next().is_none()))
+        let mut similar: Vec<&Command> = commands.iter().filter(|command| command.name.starts_with(word)).collect();
+        if similar.len() > 1 {
+            similar.retain(|command| !LOW_PRIORITY.contains(&command.name));
+        }
+        exact.or_else(|| similar.pop().filter(|_| similar.is_empty()))
     }
 }
 
@@ -242,9 +285,9 @@ fn listed(flags: &[&Flag]) -> String {
 }
 
 /// `version`: etcdctl's lines, and ours.
-fn version(_: &Line) -> Result<(), Exit> {
+fn version(program: &str) -> Result<(), Exit> {
     let minor = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor);
-    say!("etcdctl version: {ETCD_VERSION}\nAPI version: {minor}\nbramble version: {}", env!("CARGO_PKG_VERSION"));
+    say!("{program} version: {ETCD_VERSION}\nAPI version: {minor}\nbramble version: {}", env!("CARGO_PKG_VERSION"));
     Ok(())
 }
 

@@ -4,6 +4,7 @@ mod cluster;
 mod kv;
 mod lease;
 mod listing;
+mod snapshot;
 
 use prost::Message;
 

@@ -1,0 +1,24 @@
+//! `kubeadm upgrade` copies the data directory of a running member with `cp -r`.
+
+use bramble::pb::etcdserverpb::DefragmentRequest;
+
+use super::*;
+use crate::support::dataset::hash;
+use crate::support::requests::put;
+
+#[test]
+fn a_copy_starts_although_checkpoints_released_segments_meanwhile() {
+    let server = populated(under_test());
+    let mut copy = Server::builder().prepare();
+    let (from, to) = (server.data_dir().join("member"), copy.data_dir().join("member"));
+    fs::create_dir_all(&to).unwrap();
+    run(Path::new("cp"), &["-r", text(&from.join("snap")), text(&to)]).success();
+    let client = server.client();
+    (0..170).for_each(|n| drop(client.call(&put("key", vec![n; 100_000]))));
+    // This waits for a checkpoint.
+    client.call(&DefragmentRequest {});
+    client.call(&put("last", "write"));
+    run(Path::new("cp"), &["-r", text(&from.join("wal")), text(&to)]).success();
+    copy.restart();
+    assert_eq!(hash(&copy.client()), hash(&client));
+}

@@ -1,0 +1,163 @@
+//! `verify`, `verify --salvage` and `snapshot save --data-dir` on a stopped member.
+
+use bramble::pb::etcdserverpb::{DefragmentRequest, LeaseRevokeRequest};
+
+use super::*;
+use crate::support::dataset::dump;
+use crate::support::requests::*;
+
+const DB: &str = "member/snap/db";
+const SEGMENT: &str = "member/wal/0000000000000001.wal";
+
+/// Runs a command on the data directory and asserts that it changes nothing there.
+fn offline(server: &Server, args: &[&str]) -> Output {
+    let before = fingerprint(server.data_dir());
+    let output = bramble(&[args, &["--data-dir", text(server.data_dir())]].concat());
+    assert_eq!(fingerprint(server.data_dir()), before);
+    output
+}
+
+/// Salvages a corrupt member, asserts that the report contains `loss`, and serves the result.
+#[track_caller]
+fn salvage(server: &Server, flags: &[&str], loss: &str) -> Server {
+    let snapshot = Snapshot::unwritten();
+    offline(server, &["verify"]).failure(3, "--salvage");
+    offline(server, &["snapshot", "save", &snapshot.path]).failure(3, "--salvage");
+    let report = offline(server, &[&["verify", "--salvage", &snapshot.path], flags].concat()).success();
+    assert!(report.contains(&format!("Lost: {loss}")), "{report}");
+    assert_eq!(fs::read_dir(snapshot.dir.path()).unwrap().count(), 1, "scratch files remain");
+    snapshot.on_bramble()
+}
+
+fn change(server: &Server, file: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    let path = server.data_dir().join(file);
+    let mut bytes = fs::read(&path).unwrap();
+    change(&mut bytes);
+    fs::write(path, bytes).unwrap();
+}
+
+/// Flips a bit in each occurrence of the value `MARKER`.
+fn corrupt_marker(server: &Server, file: &str) {
+    change(server, file, |bytes| {
+        let end = bytes.len().min(1 << 20);
+        while let Some(offset) = bytes[..end].windows(6).position(|window| window == b"MARKER") {
+            bytes[offset] ^= 1;
+        }
+    });
+}
+
+/// A member at revision 15 whose WAL does not reach back to the first write, as after recycling.
+fn long_running() -> Server {
+    Snapshot::of(&populated(under_test())).on_bramble()
+}
+
+#[test]
+fn a_stopped_member_is_verified_and_saved_with_its_wal() {
+    let no_checkpoint = Server::start();
+    no_checkpoint.client().call(&put("a", "1"));
+    for (mut server, is_killed) in [(no_checkpoint, true), (populated(under_test()), true), (populated(under_test()), false)] {
+        let (online, stopped) = (Snapshot::of(&server), Snapshot::unwritten());
+        bramble(&["verify", "--data-dir", text(server.data_dir())]).failure(1, "in use by a running member");
+        if is_killed {
+            server.kill()
+        } else {
+            _ = server.terminate()
+        }
+        assert!(offline(&server, &["verify"]).success().contains("is intact"));
+        offline(&server, &["snapshot", "save", &stopped.path]).success();
+        assert!(stopped.bytes() == online.bytes());
+        offline(&server, &["verify", "--salvage", &stopped.path]).failure(1, "does not overwrite");
+        bramble(&["verify", "--data-dir", text(stopped.dir.path())]).failure(1, "not a readable data directory");
+    }
+}
+
+#[test]
+fn a_corrupt_wal_is_salvaged_up_to_the_corruption() {
+    let mut server = populated(under_test());
+    let expected = dump(&server.client());
+    ["MARKER", "later", "last"].iter().for_each(|value| drop(server.client().call(&put("key", value))));
+    server.kill();
+    corrupt_marker(&server, SEGMENT);
+    assert_eq!(dump(&salvage(&server, &[], "all writes after revision 15 (at least 3 log entries").client()), expected);
+    fs::remove_file(server.data_dir().join(SEGMENT)).unwrap();
+    assert_eq!(salvage(&server, &[], "any writes after revision 10").client().call(&key("t2")).revision(), 10);
+}
+
+#[test]
+fn a_destroyed_checkpoint_is_rebuilt_only_from_a_complete_wal() {
+    let (mut young, mut old) = (populated(under_test()), long_running());
+    let expected = dump(&young.client());
+    for server in [&mut young, &mut old] {
+        server.kill();
+        change(server, DB, |bytes| bytes.fill(0x55));
+    }
+    assert_eq!(dump(&salvage(&young, &[], "nothing").client()), expected);
+    offline(&old, &["verify", "--allow-gaps", "--salvage", &Snapshot::unwritten().path]).failure(1, "nothing can be salvaged");
+}
+
+#[test]
+fn corruption_in_the_last_commit_is_repaired_from_the_previous_one() {
+    let mut server = long_running();
+    server.client().call(&put("key", "MARKER"));
+    let expected = dump(&server.client());
+    server.terminate();
+    let intact = fs::read(server.data_dir().join(DB)).unwrap();
+    corrupt_marker(&server, DB);
+    assert_eq!(dump(&salvage(&server, &[], "nothing").client()), expected);
+    for meta_page in [0, rustix::param::page_size()] {
+        change(&server, DB, |bytes| {
+            bytes.clone_from(&intact);
+            bytes[meta_page..][..512].fill(0x55);
+        });
+        assert_eq!(dump(&salvage(&server, &[], "nothing").client()), expected);
+    }
+}
+
+#[test]
+fn an_old_corrupt_row_needs_a_rollback_or_gaps() {
+    for is_compacted in [false, true] {
+        let mut server = long_running();
+        let client = server.client();
+        let before = client.call(&everything()).kvs;
+        client.call(&then(vec![put("half", "of a transaction").op(), put("lost", "MARKER").op()]));
+        client.call(&put("later", "write"));
+        client.call(&LeaseRevokeRequest { id: 7 });
+        if is_compacted {
+            client.call(&compact(18));
+        }
+        client.call(&DefragmentRequest {});
+        client.call(&put("only", "in the WAL"));
+        let mut after = client.call(&everything()).kvs;
+        server.kill();
+        corrupt_marker(&server, DB);
+        if is_compacted {
+            offline(&server, &["verify", "--salvage", &Snapshot::unwritten().path]).failure(1, "--allow-gaps");
+        } else {
+            assert_eq!(salvage(&server, &[], "all writes after revision 15").client().call(&everything()).kvs, before);
+        }
+        after.retain(|kv| kv.key != "lost");
+        let with_gaps = salvage(&server, &["--allow-gaps"], "writes between revisions 16 and 17");
+        assert_eq!(with_gaps.client().call(&everything()).kvs, after);
+    }
+}
+
+#[test]
+fn salvage_never_hides_the_loss_of_a_page() {
+    let mut server = long_running();
+    (0..12).for_each(|n| drop(server.client().call(&put(format!("{n}"), vec![n + 1; 700 * usize::from(n)]))));
+    server.client().call(&DefragmentRequest {});
+    server.client().call(&put("last", "write"));
+    let expected = Snapshot::of(&server).bytes();
+    server.terminate();
+    let intact = fs::read(server.data_dir().join(DB)).unwrap();
+    for offset in (0..intact.len()).step_by(4096) {
+        change(&server, DB, |bytes| {
+            bytes.clone_from(&intact);
+            bytes[offset..][..4096].fill(0x55);
+        });
+        let snapshot = Snapshot::unwritten();
+        let report =
+            bramble(&["verify", "--allow-gaps", "--salvage", &snapshot.path, "--data-dir", text(server.data_dir())]).success();
+        assert!(!report.contains("Lost: nothing") || snapshot.bytes() == expected, "at {offset}: {report}");
+    }
+}
