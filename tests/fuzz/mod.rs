@@ -64,6 +64,11 @@ fn no_request_message_breaks_the_server() {
 }
 
 #[test]
+fn no_snapshot_breaks_a_restore() {
+    replay_and_mutate("snapshot");
+}
+
+#[test]
 fn no_certificate_file_or_handshake_breaks_tls() {
     replay_and_mutate("tls");
 }

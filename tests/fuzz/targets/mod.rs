@@ -16,6 +16,7 @@ mod messages;
 mod pipe;
 mod requests;
 mod served;
+mod snapshot;
 mod tls;
 mod wal;
 mod yaml;
@@ -41,6 +42,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "log", run: log::run },
     Target { name: "members", run: members::run },
     Target { name: "requests", run: requests::run },
+    Target { name: "snapshot", run: snapshot::run },
     Target { name: "tls", run: tls::run },
     Target { name: "wal", run: wal::run },
     Target { name: "yaml", run: yaml::run },
