@@ -97,6 +97,29 @@ inside sh -c ': >/etc/fstab && systemctl daemon-reload && systemctl start brambl
 serves || fail "with its disk again, it should have its data"
 echo "ok: without the disk of its data, it begins no new store"
 
+# restore FILE: the steps of docs/backup-restore.md.
+restore() {
+    inside sh -ec "systemctl stop bramble
+        rm -r /var/lib/bramble/member
+        bramble snapshot restore $1 --data-dir /var/lib/bramble --bump-revision 1000000000 --mark-compacted
+        timeout 60 systemctl start bramble" || fail "the restore of $1 should succeed"
+    until_true "restored by root from $1, it serves" serves
+}
+
+inside bramble snapshot save /root/backup.db >/dev/null
+restore /root/backup.db
+
+inside sh -ec 'systemctl stop bramble
+    useradd --system --user-group bramble
+    printf "ETCD_BACKUP_DIR=/mnt/backup/bramble\nETCD_BACKUP_INTERVAL=1s\n" >>/etc/default/bramble
+    systemctl start bramble'
+until_true "a missing backup mount is reported" inside sh -c 'bramble status | grep "mount or create it"'
+serves || fail "without its backup mount, it should serve"
+inside sh -ec 'mkdir /mnt/backup; mount -t tmpfs none /mnt/backup; install -d -o bramble -g bramble -m 700 /mnt/backup/bramble'
+until_true "a mount that appears later receives a backup" inside sh -c 'ls /mnt/backup/bramble/*-000001-*.db.gz'
+restore '/mnt/backup/bramble/*-000001-*.db.gz'
+until_true "a mount that is present at startup receives a backup" inside sh -c 'ls /mnt/backup/bramble/*-000002-*.db.gz'
+
 inside dpkg -r bramble >/dev/null
 inside test -d /var/lib/private/bramble/member || fail "removed, it should leave its data"
 inside dpkg -i /bramble.deb >/dev/null

@@ -47,3 +47,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses writes"
+      - alert: BrambleBackupFailing
+        expr: bramble_backup_failing{job=~"bramble.*"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Scheduled backups of {{ $labels.instance }} fail"
+          description: "bramble status names the cause."
+      - alert: BrambleBackupStale
+        expr: bramble_backup_age_seconds{job=~"bramble.*"} > 2 * bramble_backup_interval_seconds
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has had no good backup for {{ $value | humanizeDuration }}"

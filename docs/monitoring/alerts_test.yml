@@ -84,3 +84,22 @@ tests:
             exp_annotations:
               summary: "pi1 has written 5.588GiB of log within a day"
               description: "An idle Kubernetes writes about 0.1 GB. Who writes so much wears the flash."
+  - interval: 1m
+    input_series:
+      - {series: 'bramble_backup_failing{job="bramble-etcd", instance="pi1"}', values: "1x30"}
+      - {series: 'bramble_backup_failing{job="bramble-etcd", instance="pi2"}', values: "1x5 0x25"}
+      - {series: 'bramble_backup_age_seconds{job="bramble-etcd", instance="pi1"}', values: "7200+60x30"}
+      - {series: 'bramble_backup_age_seconds{job="bramble-etcd", instance="pi2"}', values: "3600+60x30"}
+      - {series: 'bramble_backup_interval_seconds{job="bramble-etcd", instance="pi1"}', values: "3600x30"}
+      - {series: 'bramble_backup_interval_seconds{job="bramble-etcd", instance="pi2"}', values: "3600x30"}
+    alert_rule_test:
+      - alertname: BrambleBackupFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1}
+            exp_annotations: {summary: "Scheduled backups of pi1 fail", description: "bramble status names the cause."}
+      - alertname: BrambleBackupStale
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: bramble-etcd, instance: pi1}
+            exp_annotations: {summary: "pi1 has had no good backup for 2h 20m 0s"}
