@@ -5,7 +5,7 @@ ORACLE := tests/oracle
 DATA ?= data
 RELEASE = $(abspath $(or $(CARGO_TARGET_DIR),target))/release/bramble
 
-.PHONY: all run test test-kube test-upgrade check unit limits figures release cross dist dist-test package-test board diff crash crash-disk power-cut guards sim mutants kube-shaped fuzz linear chaos hostile bench bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside counts profile screenshots fmt doc clippy bless oracle oracle-kube clean
+.PHONY: all run test test-kube test-upgrade bench-backup check unit limits figures release cross dist dist-test package-test board diff crash crash-disk power-cut guards sim mutants kube-shaped fuzz linear chaos hostile bench bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside counts profile screenshots fmt doc clippy bless oracle oracle-kube clean
 
 all: run
 
@@ -20,7 +20,8 @@ test: toolchain check oracle release board
 # Kubernetes' own control plane on it (about ten minutes, and ten more to build Kubernetes the first time).
 test-kube: toolchain oracle-kube
 	$(CARGO) test --locked --test tests -- --ignored --exact --nocapture --test-threads=1 kube::kubernetes_cannot_tell_it_from_etcd \
-		kube::new_pod::the_keys_of_a_new_pod_are_shown_by_name kube::members::kubernetes_outlives_every_leader
+		kube::new_pod::the_keys_of_a_new_pod_are_shown_by_name kube::members::kubernetes_outlives_every_leader \
+		kube::restore::kubernetes_runs_again_from_a_backup_taken_under_load
 
 # A rolling upgrade under load from the first release, which is built from this repository's history.
 RELEASED := 31b32ef
@@ -148,6 +149,12 @@ bench-slow: release oracle
 # million events of history, at a real etcd and here. LOADS= picks by the beginnings of: checkpoint, watch, range, defragmentation, compaction.
 bench-beside: release oracle
 	LOADS=$(LOADS) $(BENCH) bench::beside::table_of_puts_beside_heavy_work
+
+# Snapshot save and restore at 50 and 500 MB, on the static binary beside etcd.
+STATIC = $(shell uname -m)-unknown-linux-musl
+bench-backup: toolchain oracle
+	cross/build.sh $(STATIC)
+	$(subst /release/bramble,/$(STATIC)/release/bramble,$(BENCH)) bench::beside::backup::table_of_save_and_restore
 
 # Idle memory, sizes and start times, beside a real etcd in the same run; of the release binary, or of another by AT=.
 figures: release oracle

@@ -6,6 +6,8 @@
 //! on etcd and on Bramble in turn, on the same disk, both alive all the time. The aim is the project's: the puts' p99 beside it stays
 //! under twice the calm one's, or under etcd's in the same case.
 
+mod backup;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

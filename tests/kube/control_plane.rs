@@ -54,25 +54,34 @@ impl ControlPlane {
         let (store, dir) = (store.into(), tempfile::Builder::new().prefix("bramble-kube-").tempdir().unwrap());
         let files = Files::write(dir.path(), &store);
         let kubectl = Kubectl::new(dir.path(), files.kubeconfig("admin"));
-        let apiserver = files.apiserver(&store);
         let mut plane = ControlPlane { kubectl, components: Vec::new(), files, _dir: dir };
-        plane.run(apiserver);
+        plane.start_components(&store);
+        plane
+    }
+
+    /// Kills all components.
+    pub fn stop_components(&mut self) {
+        self.components.clear();
+    }
+
+    /// Starts the components with the existing certificates and keys.
+    pub fn start_components(&mut self, store: &Store<'_>) {
+        self.run(self.files.apiserver(store));
         until("the apiserver to be ready", || {
-            plane.assert_running();
-            plane.kubectl.try_raw("/readyz").filter(|answer| answer == "ok")
+            self.assert_running();
+            self.kubectl.try_raw("/readyz").filter(|answer| answer == "ok")
         });
         for name in FOLLOWERS {
-            plane.run(plane.files.follower(name));
+            self.run(self.files.follower(name));
         }
         for name in FOLLOWERS {
             until(&format!("{name} to lead"), || {
-                plane.assert_running();
-                plane.kubectl.try_json(&["get", "lease", name, "-n", "kube-system"])?["spec"]["holderIdentity"]
+                self.assert_running();
+                self.kubectl.try_json(&["get", "lease", name, "-n", "kube-system"])?["spec"]["holderIdentity"]
                     .as_str()
                     .map(|_| ())
             });
         }
-        plane
     }
 
     fn run(&mut self, (name, command): (&'static str, Command)) {

@@ -8,6 +8,7 @@ mod idle;
 mod kubectl;
 mod members;
 mod new_pod;
+mod restore;
 mod story;
 mod verdict;
 

@@ -1,0 +1,83 @@
+//! Save and restore beside etcd's, at two store sizes: `make bench-backup`.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{FULL, Pair, Report, Side, Work, feel, milliseconds, rows};
+use crate::backup::Snapshot;
+use crate::bench::load::{Ask, fill};
+use crate::support::process::Memory;
+use crate::support::{Server, oracle, under_test};
+
+const VALUE_BYTES: usize = 2000;
+const ROUNDS: usize = 5;
+const SAVE: Work = Work { name: "snapshot save", once: false, run: |server, _| drop(Snapshot::of(server)) };
+
+/// Seconds to save, extra megabytes of anonymous memory meanwhile, megabytes of the file, and seconds to restore it.
+fn save_and_restore(server: &Server, side: Side) -> [f64; 4] {
+    let (before, started) = (Memory::of(server).own, Instant::now());
+    let mut peak = before;
+    let (snapshot, save) = thread::scope(|scope| {
+        let saving = scope.spawn(|| (Snapshot::of(server), started.elapsed()));
+        while !saving.is_finished() {
+            peak = peak.max(Memory::of(server).own);
+            thread::sleep(Duration::from_millis(5));
+        }
+        saving.join().unwrap()
+    });
+    let tool = if side == Side::Etcd { oracle("etcdutl") } else { under_test() };
+    let (target, started) = (Server::builder().prepare(), Instant::now());
+    snapshot.restore_with(&tool, &target, &[]).success();
+    let (restore, file) = (started.elapsed(), std::fs::metadata(&snapshot.path).unwrap().len());
+    [save.as_secs_f64(), (peak - before) as f64 / 1e6, file as f64 / 1e6, restore.as_secs_f64()]
+}
+
+/// The 99th percentile of put latency in milliseconds, before and during back-to-back saves.
+fn put_latency(server: &Server, _: Side) -> [f64; 2] {
+    let felt = feel(server, &FULL, &SAVE);
+    assert_eq!(felt.failed, 0);
+    [&felt.calm, &felt.beside].map(|puts| milliseconds(puts.at(0.99)))
+}
+
+/// The sorted samples of each figure, from interleaved rounds.
+fn sample<const N: usize>(servers: &Pair<Server>, measure: fn(&Server, Side) -> [f64; N]) -> [Pair<Vec<f64>>; N] {
+    let mut figures = [(); N].map(|()| Pair { ours: Vec::new(), etcd: Vec::new() });
+    for (_, side) in Side::interleaved(ROUNDS) {
+        let server = if side == Side::Etcd { &servers.etcd } else { &servers.ours };
+        for (pair, value) in figures.iter_mut().zip(measure(server, side)) {
+            let samples = if side == Side::Etcd { &mut pair.etcd } else { &mut pair.ours };
+            samples.push(value);
+            samples.sort_by(f64::total_cmp);
+        }
+    }
+    figures
+}
+
+#[test]
+#[ignore = "make bench-backup: measures the static binary for about eight minutes"]
+fn table_of_save_and_restore() {
+    let mut report = Report::begin("backup", "one for both servers and the snapshot files");
+    report.note(&format!(
+        "Medians of {ROUNDS} rounds; memory is the maximum. Values of {VALUE_BYTES} bytes. Both are saved with etcdctl."
+    ));
+    report.note(&format!("Latency: {} puts a second during {:?} of back-to-back saves.", FULL.rate, FULL.stretch));
+    let median = |figure: &Pair<Vec<f64>>| figure.map(|samples| samples[ROUNDS / 2]);
+    let limit = |value: f64| Some((value * 100.0).round() / 100.0);
+    for megabytes in [50, 500] {
+        let servers = Pair { ours: Side::Bramble.start(), etcd: Side::Etcd.start() };
+        let keys = megabytes * 1_000_000 / VALUE_BYTES as u64;
+        servers.map(|server| fill(server.addr(), &Ask::Put { keys: rows(keys), value: VALUE_BYTES }, keys));
+        let [save, memory, file, restore] = sample(&servers, save_and_restore);
+        report.row(&format!("{megabytes} MB of values: save, s"), median(&save), limit(1.5 * median(&save).etcd));
+        report.row("  extra anonymous memory, MB", memory.map(|samples| samples[ROUNDS - 1]), Some(16.0));
+        report.row("  snapshot file, MB", median(&file), None);
+        report.row("  restore, s", median(&restore), None);
+        let [idle, saving] = sample(&servers, put_latency);
+        report.row("  put p99 before, ms", median(&idle), None);
+        report.row("  put p99 while saving, ms", median(&saving), limit(2.0 * median(&idle).ours));
+        for (name, figure) in [("save", save), ("restore", restore), ("p99 before", idle), ("p99 while saving", saving)] {
+            report.raw(&format!("{megabytes} MB, {name}"), &figure.map(|samples| format!("{samples:.2?}")));
+        }
+    }
+    report.end();
+}
