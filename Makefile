@@ -54,7 +54,7 @@ unit: toolchain
 	$(CARGO) test --locked --lib
 
 # Random requests at real etcd and at ours, answers compared: N in all, in cases of 500, the first of them determined by SEED. What differs
-# is made small and written to a file that tests/differential/kept/ can keep; at the end stands what was played.
+# is made small and written to a file that tests/compat/differential/kept/ can keep; at the end stands what was played.
 SEED ?= 1
 N ?= 200000
 diff: toolchain oracle
@@ -71,7 +71,7 @@ power-cut: N = 300
 power-cut: toolchain
 	SEED=$(SEED) N=$(N) $(CARGO) test --locked --test tests -- --ignored --nocapture --test-threads=1 power_cut::
 
-# Breaks each guard of tests/guards in a copy of the tree, one after the other, and runs the tests that have to fall then. GUARD= picks
+# Breaks each guard of tests/mutation/guards in a copy of the tree, one after the other, and runs the tests that have to fall then. GUARD= picks
 # those whose title, file or tests hold a text.
 GUARD ?=
 guards: toolchain oracle
@@ -83,13 +83,13 @@ SEEDS ?= 10000
 sim: toolchain
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test --locked --profile load --test sim -- --ignored --nocapture
 
-# Every small change that cargo-mutants can think of in these rooms, and whether a test notices. Half an hour; tests/mutants/README.md judges
+# Every small change that cargo-mutants can think of in these rooms, and whether a test notices. Half an hour; tests/mutation/mutants/README.md judges
 # those that survive.
 ROOMS ?= lease wal mvcc
 mutants: toolchain
-	tests/mutants/run.sh $(ROOMS)
+	tests/mutation/mutants/run.sh $(ROOMS)
 
-# Hostile bytes, guided by coverage, for SECONDS at one TARGET (their names: tests/fuzz/targets/mod.rs). It goes on from what it has
+# Hostile bytes, guided by coverage, for SECONDS at one TARGET (their names: tests/robustness/fuzz/targets/mod.rs). It goes on from what it has
 # found interesting before, in CORPUS, and leaves an input that breaks something in FOUND. SANITIZE=1: under AddressSanitizer, LMDB too;
 # leaks are left to the limit of memory, since a server runs on from one input to the next, and at the end.
 TARGET ?= http2
@@ -101,7 +101,7 @@ fuzz: toolchain
 	fuzz/words.sh $(TARGET) >$(CORPUS).words
 	TARGET=$(TARGET) ASAN_OPTIONS=quarantine_size_mb=64:detect_leaks=0 $$(fuzz/build.sh) \
 		-dict=$(CORPUS).words -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 \
-		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/fuzz/corpus/$(TARGET)
+		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/robustness/fuzz/corpus/$(TARGET)
 
 # Clients and watches over kills, their answers judged: N rounds of some thirty starts of the server, the first determined by SEED.
 linear: N = 5
@@ -215,7 +215,7 @@ board: toolchain
 	cross/build.sh armv7-unknown-linux-musleabihf dev
 	cross/emulate.sh dev armv7
 
-# Rewrites the expected output of the scripts under tests/scripts; read the difference before you keep it.
+# Rewrites the expected output of the scripts under tests/golden/scripts; read the difference before you keep it.
 bless: toolchain
 	BLESS=1 $(CARGO) test --locked --test tests -- script raft lease
 

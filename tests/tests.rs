@@ -1,30 +1,11 @@
-//! All tests that look at the crate from outside: one target, so that it links once.
+//! All black-box tests, in one target so that they link once.
 
-mod api;
-mod backup;
 mod bench;
-mod boards;
-mod cli;
-mod cluster;
-mod commands;
-mod counts;
-mod crash;
-mod differential;
-mod fuzz;
-mod guards;
-mod hostile;
-mod kube;
-mod kube_shaped;
-mod lease;
-mod limits;
-mod linearizable;
-mod power_cut;
-mod raft;
-mod script;
-mod seed;
-mod serving;
-mod side_by_side;
+mod compat;
+mod durability;
+mod e2e;
+mod golden;
+mod mutation;
+mod robustness;
 mod support;
-mod syncs;
 mod tidy;
-mod upgrade;

@@ -1,4 +1,4 @@
-//! libFuzzer over the targets of `tests/fuzz/targets`. One binary for all: the variable TARGET names the one to run.
+//! libFuzzer over the targets of `tests/robustness/fuzz/targets`. One binary for all: the variable TARGET names the one to run.
 
 #![no_main]
 
@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../tests/fuzz/targets/mod.rs"]
+#[path = "../../tests/robustness/fuzz/targets/mod.rs"]
 mod targets;
 
 static TARGET: LazyLock<&targets::Target> = LazyLock::new(|| {

@@ -4,7 +4,7 @@
 ///
 /// glibc gives each thread a heap of its own and returns what is free at the end of a heap only: what a burst of clients on one thread
 /// has left behind is of no use to the next thread's burst, and hostile clients took half as much again as they were allowed. The lock
-/// of the one heap is not what limits us (`tests/hostile`; puts of 1,000 clients: as many as before, and a tenth less memory).
+/// of the one heap is not what limits us (`tests/robustness/hostile`; puts of 1,000 clients: as many as before, and a tenth less memory).
 #[cfg(target_env = "gnu")]
 pub fn share_one_heap() {
     // SAFETY: mallopt takes two numbers; glibc allows the call at any time, and a value that it refuses changes nothing.

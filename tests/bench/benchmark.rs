@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use super::load::{Ask, Crowd, Puts, Watches};
+use crate::support::load::{Ask, Crowd, Puts, Watches};
 use crate::support::{Server, oracle};
 
 /// One of its summaries.

@@ -18,11 +18,11 @@ use bramble::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeReque
 use prost::Message;
 
 use super::flash::Pair;
-use super::load::{Ask, Crowd, Histogram, History, Keys, Paced, Session, fill};
 use super::report::Report;
 use super::sides::Side;
 use super::wanted;
 use crate::support::Server;
+use crate::support::load::{Ask, Crowd, Histogram, History, Keys, Paced, Session, fill};
 use crate::support::process::Memory;
 use crate::support::requests::{Unary, range};
 

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::flash::Pair;
-use super::load::{Ask, Crowd, Keys, Puts, Session, Watchers, Watches, fill};
 use super::process::{Usage, forget_peak};
 use super::report::Report;
 use super::samples::Figures;
 use super::sides::Side;
 use super::{number, wanted};
-use crate::cluster::members::{Address, Cluster};
+use crate::support::cluster::members::{Address, Cluster};
+use crate::support::load::{Ask, Crowd, Keys, Puts, Session, Watchers, Watches, fill};
 use crate::support::process::Memory;
 use crate::support::requests::put;
 use crate::support::{Client, oracle, under_test};

@@ -1,12 +1,12 @@
 //! The loads of `make bench`, and how one of them is measured once.
 
 use super::benchmark;
-use super::load::canned::Canned;
-use super::load::{Ask, Crowd, Keys, Puts, Session, Watchers, Watches, fill, own_cpu};
 use super::process::{Usage, forget_peak};
 use super::samples::{By, Figures};
 use super::sides::Side;
 use crate::support::Server;
+use crate::support::load::canned::Canned;
+use crate::support::load::{Ask, Crowd, Keys, Puts, Session, Watchers, Watches, fill, own_cpu};
 
 /// A load by name.
 pub struct Load {

@@ -10,7 +10,6 @@ mod beside;
 mod cluster;
 mod flash;
 mod growth;
-pub mod load;
 pub mod loads;
 pub mod machine;
 mod process;
@@ -20,7 +19,7 @@ mod sides;
 mod slow;
 mod table;
 
-use crate::limits::figures;
+use crate::robustness::limits::figures;
 use crate::support::{oracle, under_test};
 use samples::{By, Figures, Sample, Samples};
 use sides::Side;

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::flash::{Pair, number};
-use super::load::{Ask, Crowd, Histogram, Keys, Puts, Session, Watchers, Watches, fill};
 use super::report::Report;
-use crate::hostile::wire::{PING, Sent, Wire, frame};
+use crate::support::load::{Ask, Crowd, Histogram, Keys, Puts, Session, Watchers, Watches, fill};
+use crate::support::wire::{PING, Sent, Wire, frame};
 use crate::support::{Server, oracle, under_test};
 use device::SlowVolume;
 

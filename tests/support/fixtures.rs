@@ -1,11 +1,11 @@
-//! Files in `tests/fixtures`, which other binaries wrote.
+//! Files in `tests/compat/fixtures`, which other binaries wrote.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The path of a fixture.
 pub fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures").join(name)
 }
 
 /// The contents of `NAME.txt`: what the binary that wrote the fixture served.

@@ -5,18 +5,22 @@
 
 pub mod calendar;
 pub mod certs;
+pub mod cluster;
 pub mod command;
 pub mod dataset;
 pub mod etcdctl;
 pub mod fixtures;
 pub mod grpc;
 pub mod http;
+pub mod kubernetes;
+pub mod load;
 pub mod process;
 pub mod random;
 pub mod requests;
 pub mod server;
 pub mod volume;
 pub mod wait;
+pub mod wire;
 
 use std::io::Write;
 use std::path::PathBuf;

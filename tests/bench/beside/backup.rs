@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{FULL, Pair, Report, Side, Work, feel, milliseconds, rows};
-use crate::backup::Snapshot;
-use crate::bench::load::{Ask, fill};
+use crate::e2e::backup::Snapshot;
+use crate::support::load::{Ask, fill};
 use crate::support::process::Memory;
 use crate::support::{Server, oracle, under_test};
 

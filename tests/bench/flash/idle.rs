@@ -10,7 +10,7 @@ use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, WatchCreateRequest};
 use bytes::Bytes;
 
-use crate::kube_shaped::resources::{RESOURCES, Resource};
+use crate::support::kubernetes::resources::{RESOURCES, Resource};
 use crate::support::requests::{IntoOp, Revision, Watch, cmp, key, prefix, put, put_leased, txn, watch_prefix};
 use crate::support::{Client, Server};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Pair, disk, idle_rows, minutes, named};
 use crate::bench::report::Report;
-use crate::kube::control_plane::ControlPlane;
+use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::server::Builder;
 
 /// After its start it creates what every cluster has, and fills its caches.

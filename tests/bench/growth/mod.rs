@@ -8,14 +8,14 @@ mod plot;
 
 use std::time::Duration;
 
-use super::load::{Ask, Crowd, Keys, Puts, Watchers, Watches, fill};
 use super::loads::{calls, deliver, prepare};
 use super::samples::{By, Figures, Sample, Samples};
 use super::sides::Side;
 use super::table::show;
 use super::{number, wanted};
-use crate::limits::figures::median_start;
+use crate::robustness::limits::figures::median_start;
 use crate::support::Server;
+use crate::support::load::{Ask, Crowd, Keys, Puts, Watchers, Watches, fill};
 use crate::support::process::Memory;
 use plot::{Curve, Panel};
 

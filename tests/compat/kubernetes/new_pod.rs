@@ -1,0 +1,49 @@
+//! What creating one Pod writes, as `registry diff` tells it on a store that the real kube-apiserver fills.
+
+use crate::support::kubernetes::control_plane::ControlPlane;
+use crate::support::wait::until;
+use crate::support::{Etcdctl, Server, Version};
+
+#[test]
+#[ignore = "takes a minute and Kubernetes' binaries: make test-kube"]
+fn the_keys_of_a_new_pod_are_shown_by_name() {
+    let server = Server::builder().kubeadm().start();
+    let plane = ControlPlane::start(&server);
+    let kubectl = plane.kubectl();
+    until("the account that pods run under", || kubectl.try_json(&["get", "serviceaccount", "default"]));
+    until("the authority that pods trust", || kubectl.try_json(&["get", "configmap", "kube-root-ca.crt"]));
+    let bramble = Etcdctl::new(Version::Own, &server);
+    let revision = || {
+        let json: serde_json::Value = serde_json::from_str(&bramble.stdout(&["get", "none", "-w", "json"])).unwrap();
+        json["header"]["revision"].to_string()
+    };
+    let before = revision();
+    kubectl.stdout(&["run", "web", "--image=registry.example/web", "--labels=app=web"]);
+    // There is no node: the scheduler says so in an event, and in the pod.
+    until("the scheduler's word", || {
+        let events = kubectl.json(&["get", "events"]);
+        events["items"]
+            .as_array()
+            .is_some_and(|items| items.iter().any(|event| event["reason"] == "FailedScheduling"))
+            .then_some(())
+    });
+    let diff = bramble.stdout(&["registry", "diff", &before, &revision(), "-n", "default"]);
+    println!("$ bramble registry diff {before}\n{diff}");
+    let created: Vec<&str> = diff.lines().filter_map(|line| line.strip_prefix("created")?.split_whitespace().next()).collect();
+    assert!(
+        created.contains(&"pods/default/web") && created.iter().any(|name| name.starts_with("events/default/web.")),
+        "{diff}"
+    );
+    assert_eq!(created.len(), 2, "{diff}");
+
+    let pod = bramble.stdout(&["registry", "get", "pod", "default/web"]);
+    println!("$ bramble registry get pod default/web\n{pod}");
+    for part in ["pods/default/web: v1 Pod", "metadata.labels[app]: \"web\"", "metadata.managedFields: manager: \"kubectl-run\""]
+    {
+        assert!(pod.contains(part), "{part} is not in {pod}");
+    }
+    let node = bramble.stdout(&["registry", "get", "apiservices/v1.apps"]);
+    assert!(node.contains("\"kind\": \"APIService\""), "{node}");
+    println!("$ bramble registry top\n{}", bramble.stdout(&["registry", "top", "--limit=5"]));
+    println!("$ bramble status\n{}", bramble.stdout(&["status"]));
+}

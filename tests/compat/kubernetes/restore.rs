@@ -1,0 +1,39 @@
+//! Disaster recovery with the steps of `docs/backup-restore.md`.
+
+use std::sync::Mutex;
+
+use super::{Acknowledged, KEPT, outlives, story};
+use crate::e2e::backup::Snapshot;
+use crate::support::kubernetes::control_plane::ControlPlane;
+use crate::support::kubernetes::kubectl::{items, name};
+use crate::support::{Etcdctl, Server, Version, under_test};
+
+#[test]
+#[ignore = "takes some minutes and Kubernetes' binaries: make test-kube"]
+fn kubernetes_runs_again_from_a_backup_taken_under_load() {
+    let mut server = Server::builder().kubeadm().start();
+    let mut plane = ControlPlane::start(&server);
+    let kubectl = plane.kubectl().clone();
+    story::live_in(&kubectl, "before");
+    kubectl.stdout(&["create", "namespace", KEPT]);
+    let (acknowledged, seen) = (Mutex::<Acknowledged>::default(), Mutex::default());
+    let (snapshot, mut backed_up) = (Snapshot::unwritten(), Acknowledged::new());
+    outlives(&kubectl, 1, &acknowledged, &seen, || {
+        backed_up = acknowledged.lock().unwrap().clone();
+        Etcdctl::new(Version::Own, &server).stdout(&["snapshot", "save", &snapshot.path]);
+    });
+    kubectl.stdout(&["create", "configmap", "after-the-backup", "-n", KEPT]);
+
+    plane.stop_components();
+    server.kill();
+    std::fs::remove_dir_all(server.data_dir()).unwrap();
+    snapshot.restore_with(&under_test(), &server, &["--bump-revision=1000000000", "--mark-compacted"]).success();
+    server.restart();
+    plane.start_components(&(&server).into());
+
+    // Every backed-up object has its uid and resource version, and resource versions of lists never go back.
+    outlives(&kubectl, 2, &Mutex::new(backed_up), &seen, || {});
+    assert!(items(&kubectl.json(&["get", "configmaps", "-n", KEPT])).iter().all(|object| name(object) != "after-the-backup"));
+    story::live_in(&kubectl, "afterwards");
+    plane.assert_running();
+}

@@ -1,0 +1,7 @@
+//! Compatibility with etcd, etcdctl, Kubernetes and earlier releases.
+
+mod differential;
+mod etcdctl;
+mod kubernetes;
+mod kubernetes_load;
+pub mod released_formats;

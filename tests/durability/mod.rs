@@ -1,0 +1,6 @@
+//! Acknowledged writes survive kills and power loss, and histories are linearizable.
+
+mod crash;
+pub mod linearizability;
+mod power_cut;
+mod syncs;

@@ -1,0 +1,96 @@
+//! The static binaries for boards, under emulated processors: what only another word size, another C library or another way to make
+//! atomics can break. `BOARDS` names them, made by `cross/emulate.sh`; `make test` has the 32-bit one, `make dist-test` all.
+
+use std::path::PathBuf;
+
+use bramble::pb::etcdserverpb::{DefragmentRequest, LeaseTimeToLiveRequest, StatusRequest};
+
+use crate::support::requests::{Revision, compact, everything, grant, key, put, put_leased};
+use crate::support::server::Builder;
+use crate::support::wait::DEADLINE;
+use crate::support::{Etcdctl, Security, Server, Version};
+
+/// The binary of each board.
+pub fn binaries() -> Vec<PathBuf> {
+    let named = std::env::var("BOARDS").unwrap_or_default();
+    if named.is_empty() {
+        crate::support::skipped("BOARDS names no binary for a board, as `make test` does");
+    }
+    named.split_whitespace().map(PathBuf::from).collect()
+}
+
+/// Servers to configure, one for each board.
+fn boards() -> impl Iterator<Item = Builder> {
+    binaries().into_iter().inspect(|path| println!("on {}", path.display())).map(|path| Server::builder().binary(path))
+}
+
+#[test]
+fn released_data_directories_open_whole() {
+    for binary in binaries() {
+        let bits = if binary.ends_with("armv6") || binary.ends_with("armv7") { 32 } else { 64 };
+        crate::compat::released_formats::assert_fixtures_open(|| Server::builder().binary(binary.clone()), bits);
+    }
+}
+
+#[test]
+fn etcdctl_finds_everything_again_after_a_stop_and_a_kill() {
+    for board in boards() {
+        let mut server = board.security(Security::Mutual).start();
+        let etcdctl = Etcdctl::new(Version::V37, &server);
+        let mut watch = etcdctl.spawn(&["watch", "--prefix", "/pi/", "--rev=1"], "");
+        assert_eq!(etcdctl.stdout(&["put", "/pi/1", "raspberry"]), "OK\n");
+        assert!(watch.wait_for(DEADLINE, |seen| seen == "PUT\n/pi/1\nraspberry\n"), "{:?}", watch.so_far());
+        assert!(server.terminate().code().is_none(), "it ends by the signal");
+        server.restart();
+        assert_eq!(etcdctl.stdout(&["put", "/pi/2", "blackberry"]), "OK\n");
+        server.kill();
+        server.restart();
+        assert_eq!(etcdctl.stdout(&["get", "--prefix", "/pi/"]), "/pi/1\nraspberry\n/pi/2\nblackberry\n");
+    }
+}
+
+/// A checkpoint of some megabytes goes through LMDB, is compacted and copied, and is read again by a start.
+#[test]
+fn the_checkpoint_keeps_what_it_was_given() {
+    const KEYS: usize = 60;
+    let value = |n: usize| vec![n as u8; 100_000];
+    for board in boards() {
+        let mut server = board.start();
+        let client = server.client();
+        for round in 0..2 {
+            for n in 0..KEYS {
+                client.call(&put(format!("{n:02}"), value(n + round)));
+            }
+        }
+        client.call(&compact(client.call(&key("00")).revision()));
+        client.call(&DefragmentRequest {});
+        let status = client.call(&StatusRequest {});
+        assert!((6_000_000..12_000_000).contains(&status.db_size), "{status:?}");
+        server.terminate();
+        server.restart();
+        let found = server.client().call(&everything());
+        let is_whole = |(n, kv): (usize, &bramble::pb::mvccpb::KeyValue)| kv.value == value(n + 1);
+        assert!(found.kvs.len() == KEYS && found.kvs.iter().enumerate().all(is_whole));
+    }
+}
+
+/// Numbers that do not fit into a word of 32 bits, and a quota that no 32-bit process can map.
+#[test]
+fn numbers_of_64_bits_stay_whole() {
+    const ID: i64 = 0x7123_4567_89ab_cdef;
+    const TTL: i64 = 9_000_000_000;
+    for board in boards() {
+        let mut server = board.flag("--quota-backend-bytes=8589934592").start();
+        let client = server.client();
+        assert_eq!(client.call(&grant(TTL, ID)).ttl, TTL);
+        client.call(&put_leased("k", "v", ID));
+        let quota = client.call(&StatusRequest {}).db_size_quota;
+        assert!(quota == 8 << 30 || (256 << 20..2 << 30).contains(&quota), "{quota}: what was asked for, or what can be mapped");
+        server.kill();
+        server.restart();
+        let client = server.client();
+        assert_eq!(client.call(&key("k")).kvs[0].lease, ID);
+        let left = client.call(&LeaseTimeToLiveRequest { id: ID, keys: true });
+        assert!(left.granted_ttl == TTL && left.ttl > TTL - 3600 && left.keys == ["k"], "{left:?}");
+    }
+}

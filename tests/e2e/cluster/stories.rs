@@ -1,0 +1,106 @@
+//! What a client of one member can rely on when that member or another one is in trouble: without load, answer by answer.
+
+use std::time::{Duration, Instant};
+
+use bramble::pb::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, PutRequest, RangeRequest, WatchRequest, WatchResponse,
+};
+use prost::Message;
+
+use crate::support::cluster::members::{Address, Cluster, name, patiently};
+use crate::support::grpc::{Stream, frame};
+use crate::support::http::get;
+use crate::support::requests::{KEEP_ALIVE, Unary, WATCH, compact, grant, keep_alive, key, put, put_leased};
+use crate::support::{Code, Status, under_test};
+
+#[test]
+fn a_member_without_a_leader_says_so_and_serves_what_it_has() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, &put("a", "1"));
+    cluster.agree();
+    let alone = cluster.follower();
+    let client = cluster.server(alone).client();
+    let needs_leader = [("hasleader", "true")];
+    let mut watching: Stream<WatchRequest, WatchResponse> = client.open(WATCH, &needs_leader);
+    let mut renewing: Stream<LeaseKeepAliveRequest, LeaseKeepAliveResponse> = client.open(KEEP_ALIVE, &needs_leader);
+    // An answer says that it has begun.
+    renewing.send(&LeaseKeepAliveRequest { id: 7 });
+    assert_eq!(renewing.recv().ttl, 0);
+    let leader = cluster.id(cluster.leader());
+    cluster.cut_off(alone, true, true);
+    let status = patiently("the member to miss its leader", || cluster.status(alone).filter(|status| status.leader == 0));
+    assert!(status.errors.iter().any(|error| error == "etcdserver: no leader"), "{status:?}");
+    let log = cluster.server(alone).log();
+    for what in ["elected", "lost"] {
+        assert!(log.contains(&format!("{what} leader {leader:x} at term ")), "{log}");
+    }
+
+    let no_leader = Status::new(Code::Unavailable, "etcdserver: no leader");
+    assert_eq!([watching.end(), renewing.end()], [no_leader.clone(), no_leader.clone()]);
+    let request = frame(false, &put("a", "2").encode_to_vec());
+    assert_eq!(client.raw(PutRequest::PATH, &needs_leader, request).expect("an answer").status, no_leader);
+    let mut stream: Stream<WatchRequest, WatchResponse> = client.open(WATCH, &needs_leader);
+    assert_eq!(stream.end(), no_leader);
+    assert_eq!(client.call(&RangeRequest { serializable: true, ..key("a") }).kvs[0].value, "1");
+    // Who does not ask for a leader is kept waiting for one.
+    assert_eq!(client.fail(&put("a", "2")), Status::new(Code::Unavailable, "etcdserver: request timed out"));
+
+    let other = cluster.leader();
+    cluster.insist(other, &put("a", "3"));
+    cluster.heal();
+    assert_eq!(cluster.insist(alone, &key("a")).kvs[0].value, "3");
+}
+
+#[test]
+fn a_lease_knows_no_calendar() {
+    let mut cluster = Cluster::at(&[Address { jumps: true, ..Address::free() }], under_test(), &[]);
+    let (long, short) = (cluster.insist(0, &grant(600, 0)).id, cluster.insist(0, &grant(2, 0)).id);
+    cluster.insist(0, &put_leased("long", "", long));
+    let is_gone = |cluster: &Cluster, id| cluster.insist(0, &LeaseTimeToLiveRequest { id, keys: false }).ttl == -1;
+    if cluster.set_calendar(0, 4_000) {
+        // What it does now has the date of then.
+        let year = |cluster: &Cluster| {
+            patiently("a compaction", || {
+                let revision = cluster.insist(0, &put("a", "")).header.unwrap().revision;
+                cluster.ask(0, &compact(revision)).ok()
+            });
+            let metrics = get(cluster.server(0), "/metrics").body;
+            let line = metrics.lines().find(|line| line.starts_with("etcd_debugging_mvcc_db_compaction_last ")).unwrap();
+            1970 + line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as i64 / 31_557_600
+        };
+        assert!(year(&cluster) > 2035);
+        assert!(!is_gone(&cluster, long));
+        cluster.set_calendar(0, -19_999);
+        assert!(year(&cluster) < 1990);
+    }
+    patiently("the short lease to end in 1970", || is_gone(&cluster, short).then_some(()));
+    cluster.kill(0);
+    cluster.heal();
+    assert!(!is_gone(&cluster, long));
+}
+
+#[test]
+fn a_lease_outlives_its_leader_and_ends_everywhere() {
+    const TTL_SECS: i64 = 10;
+    let mut cluster = Cluster::start(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let id = cluster.insist(follower, &grant(TTL_SECS, 0)).id;
+    cluster.insist(follower, &put_leased("leased", "", id));
+    let times = cluster.insist(follower, &LeaseTimeToLiveRequest { id, keys: true });
+    assert_eq!((times.granted_ttl, &times.keys[..]), (TTL_SECS, &["leased".into()][..]), "{times:?}");
+
+    let renewed = Instant::now();
+    let client = cluster.server(follower).client();
+    let mut renewals = keep_alive(&client);
+    renewals.send(&LeaseKeepAliveRequest { id });
+    assert_eq!(renewals.recv().ttl, TTL_SECS);
+    cluster.kill(leader);
+    for member in cluster.running() {
+        patiently("the lease to expire", || cluster.ask(member, &key("leased")).ok().filter(|reply| reply.count == 0));
+        assert!(renewed.elapsed() >= Duration::from_secs(TTL_SECS as u64), "too early at {}", name(member));
+    }
+    cluster.heal();
+    assert_eq!(cluster.insist(leader, &key("leased")).count, 0);
+    assert_eq!(cluster.insist(leader, &LeaseTimeToLiveRequest { id, keys: true }).ttl, -1);
+    cluster.agree();
+}

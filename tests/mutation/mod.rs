@@ -1,0 +1,3 @@
+//! Mutation testing: checks that tests fail when the code is broken.
+
+mod guards;

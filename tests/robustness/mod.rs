@@ -1,0 +1,6 @@
+//! Malformed input, misbehaving clients, resource limits and the cost of a request.
+
+mod costs;
+mod fuzz;
+mod hostile;
+pub mod limits;
