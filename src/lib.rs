@@ -41,5 +41,7 @@ pub mod pb;
 pub mod raft;
 pub mod rpc;
 pub mod server;
+#[cfg(test)]
+mod testing;
 pub mod transport;
 pub mod wal;

@@ -70,7 +70,7 @@ fn rooms() -> BTreeMap<String, Vec<(PathBuf, String)>> {
     for entry in fs::read_dir(&src).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
-        if name != "lib" {
+        if name != "lib" && name != "testing" {
             rooms.insert(name, sources(&path));
         }
     }

@@ -18,17 +18,19 @@ pub mod process;
 pub mod random;
 pub mod requests;
 pub mod server;
+#[path = "../../src/testing.rs"]
+mod skip;
 pub mod volume;
 pub mod wait;
 pub mod wire;
 
-use std::io::Write;
 use std::path::PathBuf;
 
 pub use certs::Certs;
 pub use etcdctl::{Etcdctl, Version};
 pub use grpc::{Client, Code, Status};
 pub use server::{Security, Server};
+pub use skip::skipped;
 
 /// A binary of `tests/oracle/bin`. Missing, it is no reason to skip a test: the test fails and says how to build it.
 pub fn oracle(name: &str) -> PathBuf {
@@ -55,9 +57,4 @@ pub fn under_test() -> PathBuf {
 /// The binary of the first release, which `make test-upgrade` builds.
 pub fn released() -> PathBuf {
     std::env::var_os("RELEASED_BIN").expect("RELEASED_BIN names the released binary: run make test-upgrade").into()
-}
-
-/// Says that a test, or a part of one, is left out. Not by `eprintln!`: the output of tests that pass is not shown.
-pub fn skipped(why: &str) {
-    let _ = writeln!(std::io::stderr(), "\nSKIPPED: {why}\n");
 }
