@@ -1,13 +1,15 @@
-//! Two ideas, two types. [`Error`] is an answer: all that a client may be told; `rpc/status.rs` chooses its code and text.
-//! [`Fault`] is no answer: it ends the process, and the WAL is replayed at the next start.
+//! The two error types. An [`Error`] is returned to a client; the API layer maps it to a gRPC code
+//! and etcd's text. A [`Fault`] is fatal: the process exits, and replays the WAL at the next
+//! startup.
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What a client may hear. Equal on every member for the same log entry, so it may not hold anything local.
+/// An error that is returned to a client. Every member must derive the same error from the same log
+/// entry, so it holds no local state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // each variant is named after the text it becomes
+#[allow(missing_docs)] // each variant is named after its error text
 pub enum Error {
     // InvalidArgument
     EmptyKey,
@@ -20,7 +22,7 @@ pub enum Error {
     InvalidSortOption,
     MemberBadUrls,
     RequestTooLarge,
-    /// An alarm action or type that etcd does not know (etcd itself dies of it).
+    /// An unknown alarm action or type. etcd itself crashes on such a request.
     UnknownAlarmAction,
     // OutOfRange
     Compacted,
@@ -29,7 +31,7 @@ pub enum Error {
     // ResourceExhausted
     NoSpace,
     TooManyRequests,
-    /// Of a write or a transaction, which is done all the same.
+    /// The response to a write or transaction is too large. The write was applied nonetheless.
     AnswerTooLarge,
     // NotFound
     LeaseNotFound,
@@ -50,23 +52,23 @@ pub enum Error {
     LeaderChanged,
     Stopped,
     Timeout,
-    /// The leader that had the request has failed: nobody knows what became of it.
+    /// The leader failed while it had the request, so the outcome is unknown.
     TimeoutLeaderFailed,
-    /// Too few members can be reached.
+    /// The request timed out while a quorum was unreachable.
     TimeoutConnectionLost,
     TimeoutWaitAppliedIndex,
     Unhealthy,
-    /// The one that was to lead does not.
+    /// The leadership transfer did not complete in time.
     TransferTimeout,
     // Unknown
-    /// The copy could not be made, and the old file stays in use.
+    /// Defragmentation could not write the new file. The old file stays in use.
     NotDefragmented,
     // DataLoss
     Corrupt,
     // Unimplemented
     StreamSort,
     StreamRevisionFilter,
-    // grpc's own
+    // gRPC's own errors
     Canceled,
     DeadlineExceeded,
 }
@@ -74,23 +76,25 @@ pub enum Error {
 /// The ways to recover from a corrupt data directory.
 pub(crate) const CORRUPTION_REMEDY: &str = "Restore a backup (`bramble snapshot restore`), or in a cluster remove this member, delete its data directory and add it again";
 
-/// What ends the process: IO errors, damaged files, broken invariants. Names what is wrong, where, and what to do.
+/// A fatal error: an I/O failure, a corrupt file or a broken invariant. The message names the
+/// cause, the location and the remedy.
 #[derive(Debug)]
 pub struct Fault {
     message: String,
-    /// What the operator should do next. Present only for corrupt data.
+    /// The remedy for the operator. Present only for corrupt data.
     remedy: Option<Box<str>>,
 }
 
 impl Fault {
-    /// A fault with its whole story: what happened, to what, and what the operator can do.
+    /// Creates a fault. The message should name the operation, the object, the cause and the
+    /// remedy.
     pub fn new(message: impl Into<String>) -> Fault {
         Fault { message: message.into(), remedy: None }
     }
 
-    /// `doing` (for example "sync") failed on `path`.
-    pub fn io(doing: &str, path: &Path, error: &io::Error) -> Fault {
-        Fault::new(format!("cannot {doing} {}: {error}", path.display()))
+    /// A fault for an `operation`, such as "sync", that failed on `path`.
+    pub fn io(operation: &str, path: &Path, error: &io::Error) -> Fault {
+        Fault::new(format!("cannot {operation} {}: {error}", path.display()))
     }
 
     /// A read from a file of the data directory failed. An unreadable sector counts as corruption.
@@ -99,9 +103,9 @@ impl Fault {
         if error.raw_os_error() == Some(libc::EIO) { Fault::corrupt(fault.message) } else { fault }
     }
 
-    /// Damage found in a file of ours: where, what, and the remedy.
+    /// A fault for corruption at byte `offset` of the file at `path`. `what` describes the defect.
     pub fn damaged(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
-        Fault { message: format!("{} is damaged at byte {offset}: {what}", path.display()), remedy: Some(remedy.into()) }
+        Fault { message: format!("{} is corrupt at byte {offset}: {what}", path.display()), remedy: Some(remedy.into()) }
     }
 
     /// Corruption in a data directory that has no single file offset.
@@ -129,7 +133,8 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
-/// Whether the disk, or the user's share of it, is full: that can be waited out, and is no fault.
+/// Whether the error means that the disk or the user's quota is full. Such an operation can be
+/// retried, and is not a fault.
 pub fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
