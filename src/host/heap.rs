@@ -1,6 +1,8 @@
-//! The heap of static binaries, in place of their C library's. A small machine has other use for what a burst leaves behind, and Zig's libc,
-//! which `cross/build.sh` links, keeps all blocks of less than 32 KiB for ever, each size apart. (LMDB is written in C and goes on using that
-//! one: it keeps what its largest checkpoint took, and no more.)
+//! The global allocator of static builds: dlmalloc, with a way to return free pages to the kernel.
+//!
+//! Zig's libc, which `cross/build.sh` links, never frees blocks under 32 KiB and keeps each size
+//! class separate, so a burst would hold its memory forever. LMDB is written in C and still uses
+//! that allocator; it retains only what its largest checkpoint needed.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr;
@@ -9,61 +11,68 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use dlmalloc::{Allocator, Dlmalloc};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
-/// One heap for all threads. Free neighbours become one piece again, whatever sizes they were taken in. It points into itself, and so
-/// has to stay where it is from the first use on.
+/// One heap for all threads, which coalesces adjacent free blocks. It is self-referential, and must
+/// not move after its first use.
 pub struct Heap(Mutex<Dlmalloc<Pages>>);
 
 impl Heap {
-    /// An empty one.
+    /// Creates an empty heap.
     pub const fn new() -> Heap {
-        Heap(Mutex::new(Dlmalloc::new_with_allocator(Pages { closed: false })))
+        Heap(Mutex::new(Dlmalloc::new_with_allocator(Pages { frozen: false })))
     }
 
-    /// Linux's mutexes take no memory from a heap.
+    /// Locks the heap. On Linux a mutex does not allocate.
     fn lock(&self) -> MutexGuard<'_, Dlmalloc<Pages>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the kernel every whole page that is free. dlmalloc itself gives back only what is free at an end, and there is always something
-    /// that stays. So all that is free is taken, the largest pieces first, and is freed again without its pages.
-    pub fn give_back(&self) {
+    /// Returns every completely free page to the kernel.
+    ///
+    /// dlmalloc only trims the end of a region, which a live block usually prevents. This method
+    /// therefore allocates all free memory, largest chunks first, discards their pages, and frees
+    /// them again.
+    pub fn trim(&self) {
         let page = rustix::param::page_size();
         let mut heap = self.lock();
-        heap.allocator_mut().closed = true;
+        heap.allocator_mut().frozen = true;
         let mut taken: *mut u8 = ptr::null_mut();
         let mut size = 1 << 30;
-        // A smaller piece may hold no whole page.
+        // A smaller chunk may contain no whole page.
         while size >= 2 * page {
-            // SAFETY: any size may be asked for.
-            let piece = unsafe { heap.c_malloc(size) };
-            if piece.is_null() {
+            // SAFETY: any size is valid.
+            let chunk = unsafe { heap.c_malloc(size) };
+            if chunk.is_null() {
                 size /= 2;
                 continue;
             }
-            // SAFETY: the piece is ours, longer than a pointer, and aligned for any: it keeps the way to the one before.
-            unsafe { piece.cast::<*mut u8>().write(taken) };
-            let begin = (piece.addr() + size_of::<*mut u8>()).next_multiple_of(page) - piece.addr();
+            // SAFETY: the chunk is allocated, pointer-aligned and larger than a pointer. It links
+            // to the previous chunk.
+            unsafe { chunk.cast::<*mut u8>().write(taken) };
+            let begin = (chunk.addr() + size_of::<*mut u8>()).next_multiple_of(page) - chunk.addr();
             let whole = (size - begin) / page * page;
-            // SAFETY: these pages lie within the piece, behind that pointer, and nobody needs what is in them. If the kernel refuses, they stay.
-            let _ = unsafe { madvise(piece.add(begin).cast(), whole, Advice::LinuxDontNeed) };
-            taken = piece;
+            // SAFETY: the pages lie within the chunk, after the link, and their contents are
+            // unused. A failure only leaves them resident.
+            let _ = unsafe { madvise(chunk.add(begin).cast(), whole, Advice::LinuxDontNeed) };
+            taken = chunk;
         }
-        heap.allocator_mut().closed = false;
+        heap.allocator_mut().frozen = false;
         while !taken.is_null() {
-            // SAFETY: written above, for each piece.
+            // SAFETY: the loop above wrote a link into each chunk.
             let before = unsafe { taken.cast::<*mut u8>().read() };
-            // SAFETY: taken above, and freed once.
+            // SAFETY: the chunk was allocated above, and is freed once.
             unsafe { heap.c_free(taken) };
             taken = before;
         }
     }
 }
 
-/// A block that grows beyond this is copied without the lock, and nobody waits for that.
-const LONG: usize = 64 << 10;
+/// A block that grows beyond this many bytes is copied outside the lock, so that other threads do
+/// not wait.
+const COPY_UNLOCKED_BYTES: usize = 64 << 10;
 
-// SAFETY: dlmalloc keeps what the trait asks for, one thread at a time; it panics only if its memory was overwritten, and a panic ends the
-// process. `alloc_zeroed` is the trait's own: it writes the zeros when the lock is free again.
+// SAFETY: dlmalloc meets the trait's contract, and the mutex serializes calls. It panics only if
+// its metadata was overwritten, and a panic aborts the process. The default `alloc_zeroed` zeroes
+// the block after the lock is released.
 unsafe impl GlobalAlloc for Heap {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: a layout's alignment is a power of two.
@@ -71,60 +80,63 @@ unsafe impl GlobalAlloc for Heap {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller promises that the block is of this heap, and of this layout.
+        // SAFETY: the caller guarantees that the block came from this heap with this layout.
         unsafe { self.lock().free(block, layout.size(), layout.align()) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if size > LONG && size > layout.size() {
-            // SAFETY: the caller promises that the new size, rounded up to the alignment, is no more than any block may have.
+        if size > COPY_UNLOCKED_BYTES && size > layout.size() {
+            // SAFETY: the caller guarantees that the new size, rounded up to the alignment, does
+            // not overflow `isize`.
             let longer = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
-            // SAFETY: it is not empty: the new size is larger than some.
+            // SAFETY: the size is not zero.
             let new = unsafe { self.alloc(longer) };
             if !new.is_null() {
-                // SAFETY: both blocks are as long as the old one was, and apart.
+                // SAFETY: both blocks have at least the old size, and do not overlap.
                 unsafe { ptr::copy_nonoverlapping(block, new, layout.size()) };
-                // SAFETY: as above.
+                // SAFETY: the caller guarantees that the block came from this heap with this
+                // layout.
                 unsafe { self.dealloc(block, layout) };
             }
             return new;
         }
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the block came from this heap with this layout.
         unsafe { self.lock().realloc(block, layout.size(), layout.align(), size) }
     }
 }
 
-/// Where the heap has its memory from.
+/// The heap's source of memory: anonymous mappings.
 struct Pages {
-    /// Nothing comes from here for now: who asks for more than the heap has is refused.
-    closed: bool,
+    /// While set, the heap cannot grow, so allocations succeed only from free blocks.
+    frozen: bool,
 }
 
-// SAFETY: what `alloc` returns is a mapping of its own, of that size, and stays until it is given back here.
+// SAFETY: `alloc` returns a new mapping of the requested size, which stays valid until `free` or
+// `free_part` unmaps it.
 unsafe impl Allocator for Pages {
     fn alloc(&self, size: usize) -> (*mut u8, usize, u32) {
-        if self.closed {
+        if self.frozen {
             return (ptr::null_mut(), 0, 0);
         }
-        // SAFETY: the kernel chooses a place where nothing is.
+        // SAFETY: with a null address, the kernel chooses an unused range.
         match unsafe { mmap_anonymous(ptr::null_mut(), size, ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE) } {
             Ok(base) => (base.cast(), size, 0),
             Err(_) => (ptr::null_mut(), 0, 0),
         }
     }
 
-    /// For blocks with a mapping of their own, which this dlmalloc never makes.
+    /// Only needed for blocks with their own mapping, which this dlmalloc never creates.
     fn remap(&self, _: *mut u8, _: usize, _: usize, _: bool) -> *mut u8 {
         ptr::null_mut()
     }
 
     fn free_part(&self, base: *mut u8, old_size: usize, new_size: usize) -> bool {
-        // SAFETY: dlmalloc names the end of a region that it has from here, and has nothing there any more.
+        // SAFETY: dlmalloc passes the unused end of a region that `alloc` returned.
         unsafe { munmap(base.add(new_size).cast(), old_size - new_size) }.is_ok()
     }
 
     fn free(&self, base: *mut u8, size: usize) -> bool {
-        // SAFETY: as above, for a whole region.
+        // SAFETY: dlmalloc passes an unused region that `alloc` returned.
         unsafe { munmap(base.cast(), size) }.is_ok()
     }
 
@@ -146,7 +158,7 @@ mod tests {
     use super::*;
     use crate::host::sim::SimRandom;
 
-    /// A block that is full of one byte.
+    /// An allocation filled with one byte value.
     struct Block {
         at: *mut u8,
         layout: Layout,
@@ -158,13 +170,13 @@ mod tests {
             // SAFETY: no layout here is empty.
             let at = unsafe { heap.alloc(layout) };
             assert!(!at.is_null() && at.addr().is_multiple_of(layout.align()));
-            // SAFETY: the block is as long.
+            // SAFETY: the block has this size.
             unsafe { at.write_bytes(byte, layout.size()) };
             Block { at, layout, byte }
         }
 
         fn check(&self, len: usize) {
-            // SAFETY: the block is as long or longer, and all of it is written.
+            // SAFETY: the block has at least `len` bytes, all initialized.
             let bytes = unsafe { std::slice::from_raw_parts(self.at, len) };
             assert!(bytes.iter().all(|byte| *byte == self.byte));
         }
@@ -175,7 +187,7 @@ mod tests {
             assert!(!self.at.is_null() && self.at.addr().is_multiple_of(self.layout.align()));
             self.check(size.min(self.layout.size()));
             self.layout = Layout::from_size_align(size, self.layout.align()).unwrap();
-            // SAFETY: the block is as long now.
+            // SAFETY: the block now has this size.
             unsafe { self.at.write_bytes(self.byte, size) };
         }
 
@@ -187,13 +199,13 @@ mod tests {
     }
 
     #[test]
-    fn blocks_keep_their_bytes_while_free_pages_go() {
+    fn trim_preserves_live_blocks() {
         static HEAP: Heap = Heap::new();
         let random = SimRandom::new(7);
         let mut blocks: Vec<Block> = Vec::new();
         for n in 0..5000 {
             if n % 500 == 0 {
-                HEAP.give_back();
+                HEAP.trim();
             }
             let size = 1 + random.below(1 << random.below(17)) as usize;
             let any = random.below(blocks.len().max(1) as u64) as usize;
@@ -206,18 +218,18 @@ mod tests {
         blocks.into_iter().for_each(|block| block.free(&HEAP));
     }
 
-    /// Whole pages between these addresses that are in memory.
+    /// Counts the resident whole pages in the address range.
     fn resident(from: *mut u8, len: usize) -> usize {
         let page = rustix::param::page_size();
         let begin = from.addr().next_multiple_of(page) - from.addr();
         let mut pages = vec![0; (len - begin) / page];
-        // SAFETY: the vector has a byte for each page. That of a page that is not mapped any more stays 0.
+        // SAFETY: the vector has one byte per page. The byte for an unmapped page stays 0.
         unsafe { libc::mincore(from.wrapping_add(begin).cast(), pages.len() * page, pages.as_mut_ptr()) };
         pages.iter().filter(|page| **page & 1 == 1).count()
     }
 
     #[test]
-    fn what_a_burst_leaves_goes_back_from_between_what_stays() {
+    fn trim_releases_pages_between_live_blocks() {
         static HEAP: Heap = Heap::new();
         let layout = Layout::from_size_align(100_000, 1).unwrap();
         let blocks: Vec<Block> = (0..200).map(|n| Block::new(&HEAP, layout, n)).collect();
@@ -226,7 +238,7 @@ mod tests {
         go.into_iter().for_each(|block| block.free(&HEAP));
         let in_memory = || left.iter().map(|at| resident(*at, layout.size())).sum::<usize>();
         let before = in_memory();
-        HEAP.give_back();
+        HEAP.trim();
         assert!(in_memory() * 4 < before, "{} of {before} pages", in_memory());
         stay.into_iter().for_each(|block| block.free(&HEAP));
     }

@@ -1,8 +1,13 @@
-//! The host behind seams: disk, clock and random source. The product uses [`real`]; a simulator brings its own, so that the
-//! whole server can run inside one process on virtual time. (The network's seam is any `AsyncRead + AsyncWrite` handed to `rpc`.)
-//! A leaf: every room but `raft` and `lease` may name it, and those two take what they need as arguments.
+//! I/O traits for the disk, the clock and randomness.
+//!
+//! The server uses the implementations in `real.rs`. Tests use [`sim`], so that whole servers run
+//! in one process on virtual time. The network needs no trait here: `rpc` accepts any `AsyncRead +
+//! AsyncWrite`.
+//!
+//! This module is a leaf. `raft` and `lease` do no I/O and may not use it; they take time and
+//! randomness as arguments.
 
-#[cfg(any(test, not(target_env = "gnu")))] // glibc's does without; tests try it everywhere
+#[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;
 mod memory;
 mod real;
@@ -17,36 +22,36 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// All seams of a running server. Cheap to clone.
+/// The I/O implementations that a server uses. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {
-    /// Files that are not LMDB's.
+    /// File access, except for LMDB's.
     pub disk: Arc<dyn Disk>,
-    /// Monotonic and calendar time.
+    /// Monotonic and wall-clock time.
     pub clock: Arc<dyn Clock>,
-    /// Seeds and ids.
+    /// Randomness for seeds and ids.
     pub random: Arc<dyn Random>,
 }
 
 impl Host {
-    /// The machine we run on.
+    /// The real operating system.
     pub fn real() -> Host {
         Host { disk: Arc::new(OsDisk), clock: Arc::new(BootClock::new()), random: Arc::new(OsRandom::new()) }
     }
 }
 
-/// The smallest unit of a disk, in bytes.
+/// The size of a disk sector in bytes.
 pub const SECTOR: usize = 512;
-/// What the address of a direct write's bytes is a multiple of: a page, which suits every disk.
+/// Buffer alignment for direct writes, in bytes. One page suits every disk.
 pub const DIRECT_ALIGN: usize = 4096;
 
-/// True if these bytes can go to `offset` past the page cache.
+/// Whether the buffer and offset are aligned for a direct write.
 fn suits_direct(buf: &[u8], offset: u64) -> bool {
     let address = buf.as_ptr().addr();
     address.is_multiple_of(DIRECT_ALIGN) && buf.len().is_multiple_of(SECTOR) && offset.is_multiple_of(SECTOR as u64)
 }
 
-/// A file system, as far as the WAL needs one. Every method blocks.
+/// The file system operations that the WAL needs. Every method blocks.
 pub trait Disk: Send + Sync {
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>>;
@@ -67,16 +72,19 @@ pub trait Disk: Send + Sync {
 }
 
 /// An open file.
-#[allow(clippy::len_without_is_empty)] // a log asks how long a file is, never whether it is empty
+#[allow(clippy::len_without_is_empty)] // no caller needs `is_empty`
 pub trait File: Send {
     /// Fills `buf` from `offset`; an end of file before that is `UnexpectedEof`.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `buf` at `offset`.
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
-    /// Writes all of `buf` at `offset`. True: it is durable. False: it is written, and [`File::sync_data`] has to make it so. What it
-    /// overwrites was written before, and is durable. Whole sectors at a whole sector, from an address that is a multiple of
-    /// [`DIRECT_ALIGN`], go past the page cache where the file system allows that: what else is in their page is not written again,
-    /// and one request to the disk does what takes two otherwise.
+    /// Writes all of `buf` at `offset`, synchronously if possible. Returns true if the data is
+    /// durable; otherwise the caller must call [`File::sync_data`]. The range must already be
+    /// written and synced.
+    ///
+    /// Whole, aligned sectors from a buffer aligned to [`DIRECT_ALIGN`] bypass the page cache if
+    /// the file system allows it. That avoids rewriting the rest of their page, and takes one disk
+    /// request instead of two.
     fn write_through_at(&self, buf: &[u8], offset: u64) -> io::Result<bool> {
         self.write_at(buf, offset)?;
         Ok(false)
@@ -85,17 +93,18 @@ pub trait File: Send {
     fn sync_data(&self) -> io::Result<()>;
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Cuts or extends (with a hole) to `len` bytes.
+    /// Truncates the file, or extends it with a hole, to `len` bytes.
     fn set_len(&self, len: u64) -> io::Result<()>;
 }
 
-/// 2026-05-01, since 1970: past for certain, as the compiler that builds this came out before. A calendar that says less has never been set: boards
-/// without a battery start in 1970, or when their system was made.
+/// 2026-05-01 as Unix time: a date that is certainly in the past. A wall clock that reads less has
+/// never been set; boards without a clock battery boot in 1970, or at their system's build date.
 pub const CERTAINLY_PAST: Duration = Duration::from_secs(1_777_593_600);
 
-/// Time. Leases and timeouts use only [`Clock::now`]; calendar time is for logs and reports.
+/// A source of time. Leases and timeouts use only [`Clock::now`]; the wall clock is for logs and
+/// reports.
 pub trait Clock: Send + Sync {
-    /// Time since some fixed moment, never going back, running on while the machine sleeps (`CLOCK_BOOTTIME`).
+    /// Monotonic time since an arbitrary origin. It advances during suspend (`CLOCK_BOOTTIME`).
     fn now(&self) -> Duration;
     /// Time since 1970-01-01 UTC. May jump.
     fn unix_time(&self) -> Duration;

@@ -1,4 +1,4 @@
-//! The machine we run on.
+//! The I/O traits implemented on the operating system.
 
 use std::fs;
 use std::io;
@@ -12,12 +12,12 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::{Clock, DIRECT_ALIGN, Disk, File, Random, SECTOR, suits_direct};
 
-/// The kernel's file systems.
+/// The operating system's file systems.
 pub struct OsDisk;
 
 struct OsFile {
     file: fs::File,
-    /// The same file past the page cache, if that can be had.
+    /// A second descriptor for direct, synchronous writes, if the file system supports them.
     direct: Option<fs::File>,
 }
 
@@ -27,10 +27,13 @@ impl OsFile {
     }
 }
 
-/// Opens a file for direct, synchronous writes. None where the file system says that it has none of whole sectors, or says nothing
-/// (`statx`, `STATX_DIOALIGN`, since Linux 6.1): it might take the writes, and do in several steps what has to be one.
+/// Opens a file for direct, synchronous writes.
+///
+/// Returns `None` unless `statx` (`STATX_DIOALIGN`, Linux 6.1) confirms support for sector-aligned
+/// direct I/O. Another file system might accept the flag but split the write into several steps.
 fn open_direct(path: &Path) -> Option<fs::File> {
-    // Not rustix's flags: its `DSYNC` is `O_SYNC`, with which ext4 commits its journal for each new time of the file.
+    // rustix defines `DSYNC` as `O_SYNC`, with which ext4 commits its journal for every timestamp
+    // change, so use libc's flags.
     let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path).ok()?;
     let stat = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
     let whole_sectors = (1..=SECTOR as u32).contains(&stat.stx_dio_offset_align);
@@ -77,7 +80,7 @@ impl Disk for OsDisk {
     }
 }
 
-/// The kernel's file systems, for tools that must not change them.
+/// Read-only file access, for offline tools.
 pub(crate) struct ReadOnlyDisk;
 
 impl Disk for ReadOnlyDisk {
@@ -101,7 +104,8 @@ impl Disk for ReadOnlyDisk {
         Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }
 
-    /// Succeeds without removing anything: WAL recovery removes stale names, and does not depend on the result.
+    /// Succeeds without removing anything: WAL recovery removes stale names, and does not depend on
+    /// the result.
     fn remove(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -115,7 +119,8 @@ impl Disk for ReadOnlyDisk {
     }
 }
 
-/// [`Disk::free_bytes`] of the machine we run on. A file system that tells no sizes, as one in memory may, has no end.
+/// [`Disk::free_bytes`] on the real system. Returns `u64::MAX` if the file system reports no size,
+/// as an in-memory one may.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(path)?;
     Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) })
@@ -136,7 +141,8 @@ impl File for OsFile {
         };
         match direct.write_at(buf, offset) {
             Ok(written) if written == buf.len() => Ok(true),
-            // A part of it, or refused after all: the page cache takes everything.
+            // After a short or rejected direct write, repeat the whole write through the page
+            // cache.
             Ok(_) => self.write_at(buf, offset).map(|()| false),
             Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Interrupted) => {
                 self.write_at(buf, offset).map(|()| false)
@@ -158,7 +164,8 @@ impl File for OsFile {
     }
 }
 
-/// `CLOCK_BOOTTIME`: boards without a clock battery boot in 1970 and jump later; this one never jumps.
+/// A clock based on `CLOCK_BOOTTIME`. Unlike the wall clock of a board without a battery, it never
+/// jumps.
 pub struct BootClock {
     start: Duration,
 }
@@ -210,7 +217,7 @@ impl Default for OsRandom {
 impl Random for OsRandom {
     fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
-        // getrandom(2) fails only on kernels without it, where no TLS key could be made either.
+        // getrandom(2) fails only on kernels that lack it, where TLS could not work either.
         self.0.fill(&mut bytes).expect("the kernel has no random source");
         u64::from_ne_bytes(bytes)
     }
@@ -220,13 +227,12 @@ impl Random for OsRandom {
 mod tests {
     use super::*;
 
-    /// Past the capture of tests that pass.
-    fn skipped(dir: &Path) {
-        let text = format!("\nSKIPPED: the file system of {} has no direct writes of sectors\n", dir.display());
-        let _ = io::Write::write_all(&mut io::stderr(), text.as_bytes());
+    fn skip_without_direct_writes(dir: &Path) {
+        crate::testing::skipped(&format!("the file system of {} does not support sector-aligned direct writes", dir.display()));
     }
 
-    /// The kernel refuses to sync what has nothing to sync, so that its refusal shows that it was asked.
+    /// The kernel rejects a sync of these special files, which proves that the system call was
+    /// made.
     #[test]
     fn syncs_reach_the_kernel() {
         let invalid = Some(rustix::io::Errno::INVAL.raw_os_error());
@@ -241,34 +247,34 @@ mod tests {
     }
 
     #[test]
-    fn a_direct_write_syncs_what_it_writes_and_not_the_times_of_the_file() {
+    fn system_direct_write_uses_o_dsync() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let file = fs::File::create(&path).unwrap();
         let Some(direct) = open_direct(&path) else {
-            return skipped(dir.path());
+            return skip_without_direct_writes(dir.path());
         };
         drop(file);
         let flags = rustix::fs::fcntl_getfl(&direct).unwrap().bits().cast_signed();
-        assert_eq!(flags & libc::O_SYNC, libc::O_DSYNC, "O_SYNC is O_DSYNC and more");
+        assert_eq!(flags & libc::O_SYNC, libc::O_DSYNC, "O_SYNC includes the O_DSYNC bit");
     }
 
     #[test]
-    fn whole_sectors_go_past_the_page_cache_and_are_read_through_it() {
+    fn system_direct_write_is_visible_to_buffered_read() {
         let dir = tempfile::tempdir().unwrap();
         let file = OsDisk.create(&dir.path().join("file")).unwrap();
         file.write_at(&[1; 4 * SECTOR], 0).unwrap();
         file.sync_data().unwrap();
-        // What the page cache holds is the older content.
+        // Load the old contents into the page cache.
         let mut read = [0; 4 * SECTOR];
         file.read_at(&mut read, 0).unwrap();
         let bytes = vec![2; DIRECT_ALIGN + 2 * SECTOR];
         let start = bytes.as_ptr().addr().next_multiple_of(DIRECT_ALIGN) - bytes.as_ptr().addr();
         let durable = file.write_through_at(&bytes[start..start + SECTOR], SECTOR as u64).unwrap();
         if !durable {
-            skipped(dir.path());
+            skip_without_direct_writes(dir.path());
         }
-        assert!(!file.write_through_at(&bytes[start + 1..start + 1 + SECTOR], 2 * SECTOR as u64).unwrap(), "a crooked address");
+        assert!(!file.write_through_at(&bytes[start + 1..start + 1 + SECTOR], 2 * SECTOR as u64).unwrap(), "an unaligned buffer");
         assert!(!file.write_through_at(&bytes[start..start + 10], 3 * SECTOR as u64).unwrap(), "a part of a sector");
         file.read_at(&mut read, 0).unwrap();
         let expected = [vec![1; SECTOR], vec![2; 2 * SECTOR + 10], vec![1; SECTOR - 10]].concat();
