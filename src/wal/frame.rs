@@ -1,8 +1,9 @@
-//! Frames: the unit of append. One for each sync, or of a relaxed class several.
+//! Frames: the unit of append. Each sync covers one frame, or several with relaxed durability.
 //!
-//! A frame is a header, a payload of records and zeros up to a whole sector, or unit of a relaxed class. Its CRC covers all of that, names the segment (by
-//! nonce) and the frame before (by that one's CRC: the chain), so a frame is valid in one place only. A seal is a frame without
-//! payload that ends a segment: it says that the next segment exists.
+//! A frame is a header, a payload of records, and zero padding up to the segment's alignment. Its
+//! CRC covers all three. The header holds the segment's nonce and the previous frame's CRC (the
+//! *CRC chain*), so a frame is valid at one position only. A *seal* is a frame without payload that
+//! ends a segment and proves that the next segment exists.
 
 use std::io;
 
@@ -11,18 +12,19 @@ use crate::host::{DIRECT_ALIGN, File};
 use super::record::Payload;
 use super::segment::{SECTOR, u32_at, u64_at};
 
-/// Bytes of a frame's header.
+/// Size of a frame header in bytes.
 pub(super) const HEADER: usize = 24;
 const CRC_AT: usize = 20;
-/// Below this the write buffer is kept, above it is given back when it is no longer needed.
+/// Write buffer capacity, in bytes, that is always retained. Any excess is freed when frames get
+/// smaller.
 const BUFFER_KEPT: usize = 64 * 1024;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It holds records.
+    /// A frame of records.
     Records,
-    /// It ends a segment.
+    /// The frame that ends a segment.
     Seal,
 }
 
@@ -34,21 +36,21 @@ impl Kind {
         }
     }
 
-    /// By the four bytes that a frame begins with.
+    /// Identifies a frame by its first four bytes.
     pub(super) fn of(bytes: &[u8]) -> Option<Kind> {
         [Kind::Records, Kind::Seal].into_iter().find(|kind| bytes[..4] == kind.magic())
     }
 }
 
-/// A frame's header, all but the CRC.
+/// A frame's header, without the CRC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub kind: Kind,
     /// Bytes of records, without header and padding.
     pub payload: u32,
-    /// Its segment's nonce.
+    /// The segment's nonce.
     pub nonce: u64,
-    /// The chain before it.
+    /// The CRC of the previous frame, or of the segment header.
     pub previous: u32,
 }
 
@@ -62,7 +64,8 @@ impl Header {
         bytes
     }
 
-    /// Reads the header that these bytes begin with; `None` if there is none with this nonce. The CRC is not looked at.
+    /// Decodes the header at the start of `bytes`. Returns `None` unless it has a valid magic and
+    /// this nonce. Does not check the CRC.
     pub(super) fn decode(bytes: &[u8], nonce: u64) -> Option<Header> {
         let kind = Kind::of(bytes)?;
         let header = Header { kind, payload: u32_at(bytes, 4), nonce: u64_at(bytes, 8), previous: u32_at(bytes, 16) };
@@ -70,31 +73,31 @@ impl Header {
     }
 }
 
-/// Bytes of a frame with this payload in a segment of this unit.
+/// The size in bytes of a frame with `payload` bytes of records, padded to a multiple of `unit`.
 pub(super) fn total(payload: usize, unit: usize) -> u64 {
     (HEADER as u64 + payload as u64).next_multiple_of(unit as u64)
 }
 
-/// The CRC of a whole frame, if it is the one its header gives.
+/// Verifies a complete frame's CRC, and returns it if it matches.
 pub(super) fn check(frame: &[u8]) -> Option<u32> {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&frame[..CRC_AT]), &frame[HEADER..]);
     (u32_at(frame, CRC_AT) == crc).then_some(crc)
 }
 
-/// The buffer that frames are encoded in. It never grows beyond its cap: a longer frame leaves in pieces.
+/// The buffer in which frames are encoded. A frame larger than its cap is written in chunks.
 pub(super) struct Buffer {
-    /// What a frame is made of begins at `start`, the first address in it that direct writes can begin at.
+    /// The frame's bytes begin at `start`, the first address that is aligned for direct writes.
     bytes: Vec<u8>,
     start: usize,
     cap: usize,
 }
 
-/// A frame on its way to the disk.
+/// The result of writing a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Written {
     /// The frame's CRC.
     pub crc: u32,
-    /// It is there for good. If not, it has to be synced.
+    /// Whether the frame is already durable. If not, the caller must sync it.
     pub durable: bool,
 }
 
@@ -104,8 +107,10 @@ impl Buffer {
         Buffer { bytes: Vec::new(), start: 0, cap: cap.next_multiple_of(SECTOR).max(2 * SECTOR) }
     }
 
-    /// Writes one frame at `at`, and zeros behind it to the end of its last sector; one write unless it is longer than the cap.
-    /// `through` asks for a write that is durable at once, which one write may be.
+    /// Writes one frame at offset `at`, zero-padded to the end of its last sector.
+    ///
+    /// A frame within the cap takes one write, which is synchronous if `through` is set and the
+    /// file supports it.
     pub(super) fn write(
         &mut self,
         file: &dyn File,
@@ -118,18 +123,19 @@ impl Buffer {
         let total = total(header.payload as usize, unit);
         self.fit(usize::try_from(total).unwrap_or(usize::MAX));
         let begin = header.encode();
-        let mut pieces = Pieces { file, begin: at, at, buffer: self, crc: crc32c::crc32c(&begin), head: None };
-        pieces.buffer.bytes.extend_from_slice(&begin);
-        pieces.buffer.bytes.extend_from_slice(&[0; HEADER - CRC_AT]);
-        payload.encode(|piece| pieces.put(piece))?;
-        pieces.finish(total, through)
+        let mut writer = FrameWriter { file, begin: at, at, buffer: self, crc: crc32c::crc32c(&begin), first_sector: None };
+        writer.buffer.bytes.extend_from_slice(&begin);
+        writer.buffer.bytes.extend_from_slice(&[0; HEADER - CRC_AT]);
+        payload.encode(|chunk| writer.put(chunk))?;
+        writer.finish(total, through)
     }
 
-    /// Room for the frame that comes, and no more than [`BUFFER_KEPT`] or four times its need for those that are over.
+    /// Sizes the buffer for a frame of `total` bytes. Shrinks it if it exceeds both [`BUFFER_KEPT`]
+    /// and four times that size.
     fn fit(&mut self, total: usize) {
         let wanted = total.min(self.cap) + DIRECT_ALIGN + SECTOR;
         let (had, most) = (self.bytes.capacity(), BUFFER_KEPT.max(wanted.saturating_mul(4)));
-        // Otherwise it stays where it is, and what stands before `start` need not be written again.
+        // Keeping the allocation avoids rewriting the padding before `start`.
         if !(wanted..=most).contains(&had) {
             self.bytes.clear();
             self.bytes.shrink_to(BUFFER_KEPT.max(wanted));
@@ -153,19 +159,21 @@ impl Buffer {
     }
 }
 
-/// A frame under way. Its first sector holds the CRC of all the others, so it leaves last.
-struct Pieces<'a> {
+/// Writes one frame through the buffer. The first sector holds the CRC of the whole frame, so it is
+/// written last.
+struct FrameWriter<'a> {
     file: &'a dyn File,
-    /// Where the frame begins.
+    /// File offset of the frame.
     begin: u64,
-    /// Where the buffer's first byte goes.
+    /// File offset of the buffer's first byte.
     at: u64,
     buffer: &'a mut Buffer,
     crc: u32,
-    head: Option<[u8; SECTOR]>,
+    /// The frame's first sector, once it has been held back.
+    first_sector: Option<[u8; SECTOR]>,
 }
 
-impl Pieces<'_> {
+impl FrameWriter<'_> {
     fn put(&mut self, mut data: &[u8]) -> io::Result<()> {
         while !data.is_empty() {
             if self.buffer.len() == self.buffer.cap {
@@ -178,7 +186,8 @@ impl Pieces<'_> {
         Ok(())
     }
 
-    /// Adds what the buffer holds to the CRC, which starts behind its own field.
+    /// Adds the buffer's contents to the CRC, skipping the header, whose fields are already
+    /// included.
     fn add_to_crc(&mut self) {
         let from = if self.at == self.begin { HEADER } else { 0 };
         self.crc = crc32c::crc32c_append(self.crc, &self.buffer.content()[from..]);
@@ -190,11 +199,12 @@ impl Pieces<'_> {
         self.write_out()
     }
 
-    /// Writes the buffer, whose bytes are in the CRC, but for the frame's first sector.
+    /// Writes the buffer, which must already be in the CRC, but holds back the frame's first
+    /// sector.
     fn write_out(&mut self) -> io::Result<()> {
         let from = if self.at == self.begin { SECTOR } else { 0 };
         if from > 0 {
-            self.head = Some(self.buffer.content()[..SECTOR].try_into().expect("a sector"));
+            self.first_sector = Some(self.buffer.content()[..SECTOR].try_into().expect("a sector"));
         }
         self.file.write_at(&self.buffer.content()[from..], self.at + from as u64)?;
         self.at += self.buffer.len() as u64;
@@ -202,7 +212,7 @@ impl Pieces<'_> {
         Ok(())
     }
 
-    /// Fills the buffer up with zeros.
+    /// Pads the buffer with zeros up to file offset `end`.
     fn pad_to(&mut self, end: u64) {
         let len = usize::try_from(end - self.at).expect("at most the buffer's cap and a sector");
         self.buffer.bytes.resize(self.buffer.start + len, 0);
@@ -213,7 +223,7 @@ impl Pieces<'_> {
         self.pad_to(end);
         self.add_to_crc();
         self.pad_to(end.next_multiple_of(SECTOR as u64));
-        let Some(mut head) = self.head else {
+        let Some(mut first_sector) = self.first_sector else {
             let crc_at = self.buffer.start + CRC_AT;
             self.buffer.bytes[crc_at..crc_at + 4].copy_from_slice(&self.crc.to_le_bytes());
             let frame = self.buffer.content();
@@ -225,8 +235,8 @@ impl Pieces<'_> {
             return Ok(Written { crc: self.crc, durable });
         };
         self.write_out()?;
-        head[CRC_AT..HEADER].copy_from_slice(&self.crc.to_le_bytes());
-        self.file.write_at(&head, self.begin)?;
+        first_sector[CRC_AT..HEADER].copy_from_slice(&self.crc.to_le_bytes());
+        self.file.write_at(&first_sector, self.begin)?;
         Ok(Written { crc: self.crc, durable: false })
     }
 }

@@ -1,24 +1,30 @@
-//! The write-ahead log: the durable truth. In: hard states and entries. Out: their durability, and after a start the log as it was.
+//! The write-ahead log (WAL). It makes Raft's hard state and entries durable, and recovers them at
+//! startup.
 //!
-//! What it assumes of the disk: a synced write stays; an unsynced one may be lost, reordered or torn within its own sectors, and
-//! touches no others; a rename is whole or not done. What is always true:
+//! The WAL assumes this of the disk: a synced write persists; an unsynced write may be lost,
+//! reordered or torn within its own sectors, and affects no others; a rename is atomic.
 //!
-//! - One frame holds all that was queued, and costs one write and one sync, which are one step where the file system has direct writes.
-//!   The next frame is written only after that sync, unless the log has a relaxed class (`relaxed.rs`): then some wait for it together.
-//! - What was synced is never written again with other bytes: after a sync, frames begin at a new sector.
-//! - Frames go to space that was written and synced before, so an append needs no allocation, and only the birth of a segment
-//!   can find the disk full.
-//! - A start cuts the torn tail of the newest segment, none of which was ever synced, and nothing else. Other damage is refused, with
-//!   file, offset and remedy.
-//! - After a failed sync nothing is tried again: the kernel may have dropped the pages and call them clean.
+//! Invariants:
 //!
-//! ARCHITECTURE.md describes the format byte by byte. [`Writer`] is the thread that owns a [`Wal`].
+//! - One frame holds everything that was queued, and costs one write and one sync (a single
+//!   operation where the file system supports direct writes). The next frame is written only after
+//!   that sync. With relaxed durability (`relaxed.rs`), several frames may share a sync.
+//! - A synced sector is never rewritten with different bytes: after a sync, the next frame starts
+//!   at a new sector.
+//! - Frames overwrite space that was already written and synced. An append therefore allocates
+//!   nothing, and only segment creation can find the disk full.
+//! - Recovery truncates the torn tail of the newest segment, which was never synced, and nothing
+//!   else. It reports any other corruption with file, offset and remedy.
+//! - A failed sync is never retried, because the kernel may have marked the unwritten pages clean.
+//!
+//! `segment.rs`, `frame.rs` and `record.rs` define the format. [`Writer`] runs a [`Wal`] on its own
+//! thread.
 
-mod birth;
 mod frame;
 mod record;
 mod recover;
 mod relaxed;
+mod rotation;
 mod segment;
 mod spare;
 mod tail;
@@ -38,11 +44,11 @@ use crate::host::Host;
 use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId};
 
-use birth::first_segment;
 use frame::{Buffer, Kind, Written};
 use record::Payload;
 use recover::{Listing, Replayed};
 use relaxed::Run;
+use rotation::first_segment;
 use segment::{Header, Name, SECTOR, Segment};
 use spare::{Closed, Pool};
 
@@ -50,7 +56,8 @@ pub(crate) use recover::inspect::{read_only, readable_prefix};
 pub use spare::{Chore, ChoreDone};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
 
-/// Whose log it is. Stands in every segment, so that a file from elsewhere is noticed.
+/// The owner of a WAL. Every segment header records it, so that recovery detects a file from
+/// another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
@@ -65,18 +72,20 @@ impl fmt::Display for Identity {
     }
 }
 
-/// How the log is laid out. Files keep the length they were made with.
+/// Layout and sync settings. Existing files keep the length that they were created with.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Length of a segment in bytes, rounded up to whole sectors. A frame that is longer gets a segment of its own length.
+    /// Segment length in bytes, rounded up to whole sectors. A longer frame gets a segment sized to
+    /// fit it.
     pub segment_bytes: u64,
-    /// Released segments to keep for later; more are removed.
+    /// Maximum number of released segments to keep as spares. The rest are removed.
     pub max_spares: usize,
-    /// The most that a frame takes in memory. A longer one is written in pieces.
+    /// Maximum size of the write buffer in bytes. A longer frame is written in chunks.
     pub buffer_bytes: usize,
-    /// Never sync: for tests of others. A power cut may then lose or damage everything.
+    /// Skips every sync (`--unsafe-no-fsync`). A power cut may then lose or corrupt the whole WAL.
     pub no_fsync: bool,
-    /// The most entries that may wait for a sync in the segments to come; 0: none. See [`Wal::append_relaxed`].
+    /// Maximum number of unsynced entries in new segments. 0 disables relaxed durability. See
+    /// [`Wal::append_relaxed`].
     pub max_unsynced: u32,
 }
 
@@ -87,36 +96,37 @@ impl Default for Options {
 }
 
 impl Options {
-    fn checked(self) -> Options {
+    fn normalized(self) -> Options {
         let segment_bytes = self.segment_bytes.next_multiple_of(SECTOR as u64).max(4 * SECTOR as u64);
         Options { segment_bytes, ..self }
     }
 }
 
-/// What a start found.
+/// The state that recovery read from the WAL.
 #[derive(Debug)]
 pub struct Recovered {
-    /// Whose log it is.
+    /// The member that owns the WAL.
     pub identity: Identity,
     /// The last hard state.
     pub hard_state: HardState,
-    /// The log's last entry. If it is below what the checkpoint has, the checkpoint and this log do not belong together.
+    /// The last entry. If it precedes the checkpoint's last entry, the checkpoint and this WAL do
+    /// not belong together.
     pub last: LogId,
-    /// Entries above the index that was asked for, without a gap.
+    /// The consecutive entries after the requested index.
     pub entries: Vec<Entry>,
-    /// Where unsynced frames were cut off, if some were: file and byte.
+    /// The file and byte offset at which a torn tail was truncated, if there was one.
     pub torn: Option<(PathBuf, u64)>,
-    /// The most entries that can have been acknowledged and are lost: 0 but after a power cut, or a stop that was none in good
-    /// order, of a log with a relaxed class.
+    /// Upper bound on the acknowledged entries that were lost. It is 0 unless the WAL uses relaxed
+    /// durability and has no clean-shutdown marker.
     pub may_have_lost: u32,
 }
 
-/// Why an append did not happen.
+/// Why an append failed.
 #[derive(Debug)]
 pub enum AppendError {
-    /// The disk is full. Nothing changed, and the same append may be tried again.
+    /// The disk is full. The WAL is unchanged, and the caller may retry the same append.
     Full,
-    /// The process has to end.
+    /// The error is fatal: the process must exit.
     Fault(Fault),
 }
 
@@ -126,21 +136,21 @@ impl From<Fault> for AppendError {
     }
 }
 
-/// Sorts an IO error: a full disk can be waited out, everything else can't.
-fn failed(doing: &str, path: &Path, error: &io::Error) -> AppendError {
-    if is_no_space(error) { AppendError::Full } else { AppendError::Fault(Fault::io(doing, path, error)) }
+/// Classifies an I/O error: a full disk can be retried, and everything else is fatal.
+fn failed(operation: &str, path: &Path, error: &io::Error) -> AppendError {
+    if is_no_space(error) { AppendError::Full } else { AppendError::Fault(Fault::io(operation, path, error)) }
 }
 
-/// What an append does with its frame once that is written.
+/// When an appended frame is synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Then {
-    /// It is synced, and all before it.
-    Sync,
-    /// If it may, it waits for a sync with others.
-    Wait,
+enum SyncMode {
+    /// Sync the frame, and all frames before it, before returning.
+    Immediate,
+    /// Leave the frame for a later sync if [`Wal::may_defer_sync`] allows it.
+    Deferred,
 }
 
-/// What an append cost.
+/// The cost of one append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Appended {
     /// Bytes written, padding included.
@@ -149,13 +159,13 @@ pub struct Appended {
     pub sync: Duration,
 }
 
-/// The log, open for appending. Every method that names the disk blocks.
+/// A WAL that is open for appending. Methods that access the disk block.
 pub struct Wal {
     host: Host,
     dir: PathBuf,
     options: Options,
     current: Segment,
-    /// The segment before, until its seal is written.
+    /// The previous segment, until its seal is written.
     unsealed: Option<Segment>,
     /// Older segments, oldest first.
     closed: VecDeque<Closed>,
@@ -163,25 +173,28 @@ pub struct Wal {
     buffer: Buffer,
     last: LogId,
     hard_state: HardState,
-    /// The frames that wait for a sync.
+    /// The frames that are written but not yet synced.
     run: Run,
-    /// The log ends with the mark of a stop in good order.
+    /// Whether the last record is a clean-shutdown marker.
     clean: bool,
-    /// The next frame begins a segment if it can: the one before is not laid out as the options say.
-    renew: bool,
+    /// Whether the next append should rotate because the current segment's `max_unsynced` differs
+    /// from the options.
+    needs_new_format: bool,
+    /// Whether a write or sync has failed. No further I/O is attempted then.
     failed: bool,
 }
 
 impl Wal {
-    /// True if `dir` holds a log. A directory that is not there holds none.
+    /// Returns whether `dir` contains a WAL. A missing directory contains none.
     pub fn exists(host: &Host, dir: &Path) -> Result<bool, Fault> {
-        Ok(!Listing::if_there(&*host.disk, dir)?.segments.is_empty())
+        Ok(!Listing::read_if_exists(&*host.disk, dir)?.segments.is_empty())
     }
 
-    /// Removes the log in `dir`, if it holds one, and its spares. Whatever else is there stays. For a log that nothing names any more: a
-    /// crash may leave a part of it, which is no log.
+    /// Removes the segments and spares in `dir`, and leaves other files alone.
+    ///
+    /// The removal is not atomic, so call this only for a WAL that no checkpoint refers to.
     pub fn remove(host: &Host, dir: &Path) -> Result<(), Fault> {
-        let listing = Listing::if_there(&*host.disk, dir)?;
+        let listing = Listing::read_if_exists(&*host.disk, dir)?;
         let segments = listing.segments.iter().map(|number| Name::Segment(*number));
         let spares = listing.spares.iter().map(|number| Name::Spare(*number));
         let unfinished = listing.unfinished.iter().map(|number| Name::Unfinished(*number));
@@ -192,24 +205,28 @@ impl Wal {
         Ok(())
     }
 
-    /// Gives a spare of the log in `dir` back to the disk. True if there was one.
+    /// Removes one spare from `dir` to free disk space. Returns whether there was one.
     pub fn give_up_spare(host: &Host, dir: &Path) -> Result<bool, Fault> {
-        let listing = Listing::if_there(&*host.disk, dir)?;
+        let listing = Listing::read_if_exists(&*host.disk, dir)?;
         let Some(number) = listing.spares.first() else { return Ok(false) };
         let path = Name::Spare(*number).path(dir);
         host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
         Ok(true)
     }
 
-    /// Creates a log in `dir`, which may be there but must hold no log. Its first entry will be the one after `base`.
+    /// Creates a WAL in `dir`, whose first entry will follow `base`. The directory may already
+    /// exist.
+    ///
+    /// # Errors
+    /// Fails if `dir` already contains a WAL, or on an I/O error, including a full disk.
     pub fn create(host: &Host, dir: &Path, identity: Identity, base: LogId, options: Options) -> Result<Wal, Fault> {
-        let options = options.checked();
+        let options = options.normalized();
         let disk = &*host.disk;
         disk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error))?;
         let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
         if let Some(&sequence) = listing.segments.first() {
             let path = Name::Segment(sequence).path(dir);
-            return Err(Fault::new(format!("cannot create a WAL: {} is there already", path.display())));
+            return Err(Fault::new(format!("cannot create a WAL: {} already exists", path.display())));
         }
         let spares = listing.spares(disk, dir, options.segment_bytes)?;
         let pool = Pool::new(host.disk.clone(), dir.to_path_buf(), options, spares, listing.next_spare());
@@ -237,13 +254,16 @@ impl Wal {
             last: base,
             hard_state: header.hard_state,
             clean: false,
-            renew: false,
+            needs_new_format: false,
             failed: false,
         })
     }
 
-    /// Opens the log in `dir`, cuts a torn tail, and reads the entries above `after`, the last index in the checkpoint. Refuses
-    /// a damaged or foreign log; `expected` is the identity if the caller knows it.
+    /// Opens the WAL in `dir`, truncates a torn tail, and reads the entries after `after`, the
+    /// checkpoint's last index.
+    ///
+    /// # Errors
+    /// Fails if the WAL is missing or corrupt, or if its identity differs from `expected`.
     pub fn open(
         host: &Host,
         dir: &Path,
@@ -251,7 +271,7 @@ impl Wal {
         after: Index,
         options: Options,
     ) -> Result<(Wal, Recovered), Fault> {
-        let options = options.checked();
+        let options = options.normalized();
         let disk = &*host.disk;
         let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
         let replayed = recover::replay(disk, dir, &listing, expected, after)?;
@@ -266,7 +286,7 @@ impl Wal {
             dir: dir.to_path_buf(),
             options,
             run: Run::at_end_of(&current),
-            renew: current.header.max_unsynced != options.max_unsynced,
+            needs_new_format: current.header.max_unsynced != options.max_unsynced,
             current,
             unsealed,
             closed: closed.into(),
@@ -283,23 +303,26 @@ impl Wal {
         Ok((wal, Recovered { identity, hard_state, last, entries, torn, may_have_lost }))
     }
 
-    /// Makes durable for certain what was just read: a process that died on a failed sync leaves pages that the kernel calls
-    /// clean and the disk never saw. Only the last run can hold such; writing the same bytes again dirties its pages. What is left of
-    /// it behind its end, up to `wipe_to`, is wiped, so that it is never taken for a frame that follows.
+    /// Makes the frames that recovery has just read durable.
+    ///
+    /// After a failed sync, the page cache may hold clean pages that never reached the disk. Only
+    /// the last run can be affected, and rewriting its bytes dirties those pages again. The torn
+    /// remainder of the run, up to `wipe_to`, is zeroed so that it cannot be mistaken for a later
+    /// frame.
     fn make_durable(&mut self, last_run: Option<u64>, wipe_to: u64) -> Result<(), Fault> {
         let wipe_to = wipe_to.max(self.current.next_sector());
         let Segment { path, file, end, .. } = &self.current;
         let mut at = last_run.unwrap_or(*end);
-        let mut piece = vec![0; self.options.buffer_bytes.clamp(SECTOR, 64 * 1024)];
+        let mut chunk = vec![0; self.options.buffer_bytes.clamp(SECTOR, 64 * 1024)];
         while at < wipe_to {
             let until = if at < *end { *end } else { wipe_to };
-            let now = piece.len().min(usize::try_from(until - at).unwrap_or(usize::MAX));
+            let now = chunk.len().min(usize::try_from(until - at).unwrap_or(usize::MAX));
             if at < *end {
-                file.read_at(&mut piece[..now], at).map_err(|error| Fault::io("read", path, &error))?;
+                file.read_at(&mut chunk[..now], at).map_err(|error| Fault::io("read", path, &error))?;
             } else {
-                piece[..now].fill(0);
+                chunk[..now].fill(0);
             }
-            file.write_at(&piece[..now], at).map_err(|error| Fault::io("write", path, &error))?;
+            file.write_at(&chunk[..now], at).map_err(|error| Fault::io("write", path, &error))?;
             at += now as u64;
         }
         if !self.options.no_fsync {
@@ -309,28 +332,34 @@ impl Wal {
         self.sync_dir()
     }
 
-    /// Makes a hard state and entries durable: one frame, one sync. Entries follow each other; if the first is not behind the
-    /// log's last, it replaces the tail. A commit index beyond the log's end is cut down to it: it is a hint, and its batch may
-    /// come in several appends.
+    /// Makes a hard state and entries durable with one frame and one sync.
     ///
-    /// After a fault nothing more can be appended.
+    /// If the first entry's index is not above the last index, the entries replace the log's tail.
+    /// A commit index beyond the last entry is clamped to it: the index is only a hint, and its
+    /// batch may be split over several appends.
+    ///
+    /// # Errors
+    /// [`AppendError::Full`] may be retried. After [`AppendError::Fault`], every append fails.
+    ///
+    /// # Panics
+    /// If the entries leave a gap or replace a committed entry, or if the term decreases.
     pub fn append(&mut self, hard_state: Option<HardState>, entries: &[Entry]) -> Result<Appended, AppendError> {
-        self.append_and(Then::Sync, hard_state, entries)
+        self.append_with(SyncMode::Immediate, hard_state, entries)
     }
 
-    fn append_and(&mut self, then: Then, hard_state: Option<HardState>, entries: &[Entry]) -> Result<Appended, AppendError> {
+    fn append_with(&mut self, mode: SyncMode, hard_state: Option<HardState>, entries: &[Entry]) -> Result<Appended, AppendError> {
         let last = self.check(hard_state, entries);
         let hard_state = hard_state
             .map(|state| HardState { commit: state.commit.min(last.index), ..state })
             .filter(|&state| state != self.hard_state);
         if hard_state.is_none() && entries.is_empty() {
-            let sync = if then == Then::Sync { self.sync()? } else { Duration::ZERO };
+            let sync = if mode == SyncMode::Immediate { self.sync()? } else { Duration::ZERO };
             return Ok(Appended { bytes: 0, sync });
         }
         if self.failed {
-            return Err(Fault::new(format!("an earlier write to {} failed", self.dir.display())).into());
+            return Err(Fault::new(format!("cannot write to the WAL in {}: an earlier write failed", self.dir.display())).into());
         }
-        let appended = self.append_frame(then, Payload::new(hard_state, entries));
+        let appended = self.append_frame(mode, Payload::new(hard_state, entries));
         match &appended {
             Ok(_) => {
                 self.clean = false;
@@ -343,7 +372,8 @@ impl Wal {
         appended
     }
 
-    /// Asserts what Raft promises of everything it wants on disk. Returns the log's new last entry.
+    /// Asserts Raft's invariants for a batch (Raft paper, figure 2). Returns the last entry after
+    /// the append.
     fn check(&self, hard_state: Option<HardState>, entries: &[Entry]) -> LogId {
         let mut last = self.last;
         for (at, entry) in entries.iter().enumerate() {
@@ -353,37 +383,43 @@ impl Wal {
             last = entry.id;
         }
         if let Some(state) = hard_state {
-            assert!(state.term >= self.hard_state.term, "the term cannot fall from {} to {}", self.hard_state.term, state.term);
+            assert!(
+                state.term >= self.hard_state.term,
+                "the term cannot decrease from {} to {}",
+                self.hard_state.term,
+                state.term
+            );
         }
         last
     }
 
-    fn append_frame(&mut self, then: Then, payload: Payload<'_>) -> Result<Appended, AppendError> {
+    fn append_frame(&mut self, mode: SyncMode, payload: Payload<'_>) -> Result<Appended, AppendError> {
         let payload = Payload { in_run: self.in_run(), ..payload };
         let bytes = frame::total(payload.size(), self.current.header.unit());
-        let (fits, renew) = (bytes <= self.current.room(), std::mem::take(&mut self.renew));
-        if !fits || renew {
+        let (fits, needs_new_format) = (bytes <= self.current.remaining_bytes(), std::mem::take(&mut self.needs_new_format));
+        if !fits || needs_new_format {
             match self.rotate(payload) {
-                // A disk without room for another layout has to go on with the one it has.
-                Err(AppendError::Full) if renew => return self.append_frame(then, payload),
+                // The disk has no space for a segment in the new format, so continue in the current
+                // one.
+                Err(AppendError::Full) if needs_new_format => return self.append_frame(mode, payload),
                 rotated => {
                     let sync = rotated?;
                     return Ok(Appended { bytes: self.current.next_sector(), sync });
                 }
             }
         }
-        let waits = then == Then::Wait && self.may_wait(&payload, bytes);
-        let through = !(waits || payload.in_run.is_some() || self.options.no_fsync);
-        let (segment, begin, begun) = (&self.current, self.current.end, self.host.clock.now());
+        let deferred = mode == SyncMode::Deferred && self.may_defer_sync(&payload, bytes);
+        let through = !(deferred || payload.in_run.is_some() || self.options.no_fsync);
+        let (segment, begin, started) = (&self.current, self.current.end, self.host.clock.now());
         let Written { crc, durable } = write_frame(&mut self.buffer, segment, through, &payload)?;
-        let took = self.host.clock.now().saturating_sub(begun);
+        let took = self.host.clock.now().saturating_sub(started);
         metrics::WAL_WRITE.observe(took);
         self.current.end += bytes;
         self.current.chain = crc;
         self.run.add(payload.entries);
-        let sync = match (waits, durable) {
+        let sync = match (deferred, durable) {
             (true, _) => Duration::ZERO,
-            // A write that was durable at once is a sync too, and took as long.
+            // A synchronous direct write counts as a sync of the same duration.
             (false, true) => {
                 self.end_run();
                 took
@@ -409,46 +445,55 @@ impl Wal {
         self.host.disk.sync_dir(&self.dir).map_err(|error| Fault::io("sync", &self.dir, &error))
     }
 
-    /// The entries up to `up_to` are in a durable checkpoint. Segments that hold nothing else become chores.
+    /// Releases the segments that hold only entries up to `up_to`, which must be in a durable
+    /// checkpoint. Later file jobs recycle or remove them.
     pub fn release(&mut self, up_to: Index) {
         while let Some(segment) = self.closed.pop_front_if(|segment| segment.until <= up_to) {
             self.pool.release(segment, self.host.clock.now());
         }
     }
 
-    /// Delays the recycling of released segments. `kubeadm upgrade` copies a live data directory, the checkpoint first, and that
-    /// copy needs the segments which later checkpoints release. Salvage needs them to start from the previous checkpoint.
+    /// Delays the recycling of released segments. `kubeadm upgrade` copies a live data directory,
+    /// the checkpoint first, and that copy needs the segments which later checkpoints release.
+    /// Salvage needs them to start from the previous checkpoint.
     pub(crate) fn retain_released(&mut self) {
         self.pool.retain_released(self.host.clock.now());
     }
 
-    /// Work that may be done beside appends, by any thread. Its result must come back through [`Wal::finish_chore`]; there is
-    /// never more than one at a time. A spare is made when the current segment is half full.
+    /// Returns the next file job, which any thread may run concurrently with appends.
+    ///
+    /// The caller must pass its result to [`Wal::finish_file_job`]; at most one job is outstanding.
+    /// A spare is prepared once the current segment is half full.
     pub fn next_chore(&mut self) -> Option<Chore> {
         let wanted = self.current.end >= self.current.header.len / 2;
         self.pool.next_chore(wanted, self.host.clock.now())
     }
 
-    /// Takes back a chore's result.
+    /// Accepts the result of the outstanding file job.
+    ///
+    /// # Errors
+    /// Fails if recycling or removing a segment failed for a reason other than a full disk.
     pub fn finish_chore(&mut self, done: ChoreDone) -> Result<(), Fault> {
         self.pool.finish(done, self.host.clock.now())
     }
 
-    /// Whether a chore is under way whose result has not come back.
-    fn has_chore_out(&self) -> bool {
-        self.pool.is_out()
+    /// Whether a file job is outstanding.
+    fn has_outstanding_job(&self) -> bool {
+        self.pool.has_outstanding_job()
     }
 
-    /// True if this append needs a spare that a chore under way may bring. Appending all the same is right, but makes another.
+    /// Returns whether this append needs a spare that the outstanding file job may deliver.
+    /// Appending anyway is correct, but creates a second spare.
     pub fn awaits_chore(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
         let payload = Payload { in_run: self.in_run(), ..Payload::new(hard_state, entries) };
         let bytes = frame::total(payload.size(), SECTOR);
-        self.pool.is_out() && bytes > self.current.room() && !self.pool.has(bytes + 2 * SECTOR as u64)
+        self.pool.has_outstanding_job() && bytes > self.current.remaining_bytes() && !self.pool.has(bytes + 2 * SECTOR as u64)
     }
 
-    /// Bytes of frames that can be appended even if the disk is full: room in the current segment and in the spares.
+    /// Bytes of frames that fit in the current segment and the spares, and so can be appended even
+    /// if the disk is full.
     pub fn reserve_bytes(&self) -> u64 {
-        self.current.room() + self.pool.reserve_bytes()
+        self.current.remaining_bytes() + self.pool.reserve_bytes()
     }
 
     /// The log's last entry.
@@ -462,7 +507,7 @@ impl Wal {
     }
 }
 
-/// Writes a frame of records at the segment's end. Returns its CRC.
+/// Writes a frame of records at the segment's end. `through` requests a synchronous direct write.
 fn write_frame(buffer: &mut Buffer, segment: &Segment, through: bool, payload: &Payload<'_>) -> Result<Written, AppendError> {
     let Segment { header: Header { nonce, .. }, chain: previous, .. } = *segment;
     let bytes = u32::try_from(payload.size()).expect("a frame is far smaller than 4 GiB");

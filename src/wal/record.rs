@@ -1,7 +1,8 @@
-//! Records: what a frame's payload is made of.
+//! Records: the contents of a frame's payload.
 //!
-//! One kind byte, then fixed fields, little end first; an entry's data follows its length. Most entries follow the one before them in
-//! their frame, and have neither term nor index of their own. A frame's CRC covers its records, so they have none.
+//! A record is one kind byte followed by fixed little-endian fields; an entry's data follows its
+//! length. An entry that directly follows the previous one in its frame omits term and index.
+//! Records have no checksum of their own, because the frame's CRC covers them.
 
 use std::io;
 
@@ -13,65 +14,67 @@ const HARD_STATE: u8 = 1;
 const NORMAL: u8 = 2;
 const CONF_CHANGE: u8 = 3;
 const IN_RUN: u8 = 4;
-const CLEAN_STOP: u8 = 5;
+const CLEAN_SHUTDOWN: u8 = 5;
 const NEXT: u8 = 6;
 
 const HARD_STATE_BYTES: usize = 25;
 const ENTRY_BYTES: usize = 21;
 const NEXT_BYTES: usize = 5;
 const IN_RUN_BYTES: usize = 9;
-const CLEAN_STOP_BYTES: usize = 1;
+const CLEAN_SHUTDOWN_BYTES: usize = 1;
 
-/// One record as it stands in a frame.
+/// One decoded record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Record<'a> {
-    /// Replaces the hard state before it.
+    /// Replaces the previous hard state.
     HardState(HardState),
     /// Follows the log's last entry, or replaces the log's tail from its index on.
     Entry { id: LogId, kind: EntryKind, data: &'a [u8] },
-    /// The frame was written while others before it were not synced.
+    /// The frame was written while earlier frames were unsynced.
     InRun(InRun),
-    /// Everything before is synced, and nothing followed in that life of the process.
-    CleanStop,
+    /// The clean-shutdown marker: all earlier frames are synced, and the process wrote nothing
+    /// after it.
+    CleanShutdown,
 }
 
-/// How much of the log was synced when a frame was written. Of a frame without one, everything before it was.
+/// How far the WAL was synced when a frame was written. A frame without this record was written
+/// with all earlier frames synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct InRun {
-    /// Bytes from the frame back to the end of what was synced.
+    /// Distance in bytes from the frame back to the start of its run.
     pub back: u32,
-    /// The chain there.
+    /// The CRC chain at the start of the run.
     pub chain: u32,
 }
 
-/// What a frame holds.
+/// The records to encode in one frame.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Payload<'a> {
-    /// If frames before it are not synced.
+    /// Set if earlier frames are unsynced.
     pub in_run: Option<InRun>,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
     /// Entries in index order.
     pub entries: &'a [Entry],
-    /// The process ends, and all it wrote is synced.
-    pub clean_stop: bool,
+    /// Whether to add the clean-shutdown marker.
+    pub clean_shutdown: bool,
 }
 
 impl<'a> Payload<'a> {
-    /// A payload of what Raft wants on disk.
+    /// A payload for one batch from Raft.
     pub(super) fn new(hard_state: Option<HardState>, entries: &'a [Entry]) -> Payload<'a> {
         Payload { hard_state, entries, ..Payload::default() }
     }
 
-    /// Bytes that [`Payload::encode`] makes.
+    /// The encoded size in bytes.
     pub(super) fn size(&self) -> usize {
         self.in_run.map_or(0, |_| IN_RUN_BYTES)
             + self.hard_state.map_or(0, |_| HARD_STATE_BYTES)
             + pairs(self.entries).map(|(before, entry)| entry_size(before, entry)).sum::<usize>()
-            + if self.clean_stop { CLEAN_STOP_BYTES } else { 0 }
+            + if self.clean_shutdown { CLEAN_SHUTDOWN_BYTES } else { 0 }
     }
 
-    /// Hands itself to `put`, piece by piece, data uncopied.
+    /// Encodes the payload as a series of slices passed to `put`, without copying entry data.
     pub(super) fn encode(&self, mut put: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         if let Some(InRun { back, chain }) = self.in_run {
             let mut bytes = [IN_RUN; IN_RUN_BYTES];
@@ -105,21 +108,21 @@ impl<'a> Payload<'a> {
             }
             put(&entry.data)?;
         }
-        if self.clean_stop { put(&[CLEAN_STOP]) } else { Ok(()) }
+        if self.clean_shutdown { put(&[CLEAN_SHUTDOWN]) } else { Ok(()) }
     }
 }
 
-/// Bytes that an entry takes in a payload, behind the one before it.
+/// The encoded size of `entry` in bytes, given the entry before it in the frame.
 pub(super) fn entry_size(before: Option<&Entry>, entry: &Entry) -> usize {
     entry.data.len() + if follows(before, entry) { NEXT_BYTES } else { ENTRY_BYTES }
 }
 
-/// Each entry, and the one before it.
+/// Pairs each entry with its predecessor.
 pub(super) fn pairs(entries: &[Entry]) -> impl Iterator<Item = (Option<&Entry>, &Entry)> {
     std::iter::once(None).chain(entries.iter().map(Some)).zip(entries)
 }
 
-/// Whether an entry's term and index go without saying.
+/// Whether the entry's term and index are implied by its predecessor.
 fn follows(before: Option<&Entry>, entry: &Entry) -> bool {
     entry.kind == EntryKind::Normal && before.is_some_and(|before| next(before.id) == entry.id)
 }
@@ -128,7 +131,7 @@ fn next(LogId { term, index }: LogId) -> LogId {
     LogId { term, index: Index(index.0.wrapping_add(1)) }
 }
 
-/// Reads a payload's records in order. The error says what is wrong.
+/// Decodes a payload's records in order. An error describes the defect and ends the iteration.
 pub(super) fn decode(mut payload: &[u8]) -> impl Iterator<Item = Result<Record<'_>, &'static str>> {
     let mut last = None;
     std::iter::from_fn(move || {
@@ -142,7 +145,7 @@ pub(super) fn decode(mut payload: &[u8]) -> impl Iterator<Item = Result<Record<'
     })
 }
 
-/// `last`: the last entry before it in the frame.
+/// Splits the first record off `bytes`. `last` is the previous entry in the frame.
 fn split_record(bytes: &[u8], last: Option<LogId>) -> Result<(Record<'_>, &[u8]), &'static str> {
     const SHORT: &str = "a record ends beyond its frame";
     let kind = match bytes[0] {
@@ -160,16 +163,16 @@ fn split_record(bytes: &[u8], last: Option<LogId>) -> Result<(Record<'_>, &[u8])
             let (fixed, rest) = bytes.split_at_checked(IN_RUN_BYTES).ok_or(SHORT)?;
             return Ok((Record::InRun(InRun { back: u32_at(fixed, 1), chain: u32_at(fixed, 5) }), rest));
         }
-        CLEAN_STOP => return Ok((Record::CleanStop, &bytes[CLEAN_STOP_BYTES..])),
+        CLEAN_SHUTDOWN => return Ok((Record::CleanShutdown, &bytes[CLEAN_SHUTDOWN_BYTES..])),
         NEXT => {
             let (fixed, rest) = bytes.split_at_checked(NEXT_BYTES).ok_or(SHORT)?;
             let (data, rest) = rest.split_at_checked(u32_at(fixed, 1) as usize).ok_or(SHORT)?;
-            let id = next(last.ok_or("an entry leans on one before it, and there is none")?);
+            let id = next(last.ok_or("an entry with an implied index has no predecessor in its frame")?);
             return Ok((Record::Entry { id, kind: EntryKind::Normal, data }, rest));
         }
         NORMAL => EntryKind::Normal,
         CONF_CHANGE => EntryKind::ConfChange,
-        _ => return Err("a record has a kind that this program does not know"),
+        _ => return Err("a record has an unknown kind"),
     };
     let (fixed, rest) = bytes.split_at_checked(ENTRY_BYTES).ok_or(SHORT)?;
     let (data, rest) = rest.split_at_checked(u32_at(fixed, 17) as usize).ok_or(SHORT)?;
@@ -183,7 +186,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn records_read_back_as_they_were_written() {
+    fn records_round_trip() {
         let state = HardState { term: Term(3), vote: Some(MemberId(4)), commit: Index(5) };
         let id = LogId { term: Term(3), index: Index(6) };
         let [second, third, later] =
@@ -195,11 +198,11 @@ mod tests {
             Entry { id: later, kind: EntryKind::Normal, data: Bytes::new() },
         ];
         let in_run = InRun { back: 4096, chain: 0x0102_0304 };
-        let written = Payload { in_run: Some(in_run), hard_state: Some(state), entries: &entries, clean_stop: true };
+        let written = Payload { in_run: Some(in_run), hard_state: Some(state), entries: &entries, clean_shutdown: true };
         let mut payload = Vec::new();
         written
-            .encode(|piece| {
-                payload.extend_from_slice(piece);
+            .encode(|chunk| {
+                payload.extend_from_slice(chunk);
                 Ok(())
             })
             .unwrap();
@@ -214,7 +217,7 @@ mod tests {
                 Record::Entry { id: second, kind: EntryKind::Normal, data: b"the next" },
                 Record::Entry { id: third, kind: EntryKind::ConfChange, data: b"" },
                 Record::Entry { id: later, kind: EntryKind::Normal, data: b"" },
-                Record::CleanStop,
+                Record::CleanShutdown,
             ]
         );
         for cut in 1..payload.len() {
@@ -225,12 +228,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_ends_the_reading() {
+    fn unknown_kind_ends_decoding() {
         assert_eq!(decode(&[9, 1, 1]).collect::<Vec<_>>().len(), 1);
     }
 
     #[test]
-    fn an_entry_that_follows_none_is_refused() {
+    fn implied_id_without_predecessor_is_rejected() {
         assert!(decode(&[NEXT, 1, 0, 0, 0, b'x']).next().unwrap().is_err());
     }
 }

@@ -1,7 +1,8 @@
-//! Reading the log back after a start.
+//! WAL recovery at startup.
 //!
-//! Only the frames that were written since the last sync can be spoilt by a power cut: one, or a run of them at the end of the newest
-//! segment. `tail.rs` tells that tail, which is cut, from damage. Everything else that does not check is damage, and is refused.
+//! A power cut can tear only the frames written since the last sync: the last run of the newest
+//! segment. `tail.rs` distinguishes that torn tail, which is truncated, from corruption. Any other
+//! failed check is corruption, and recovery fails.
 
 pub(super) mod inspect;
 
@@ -21,7 +22,7 @@ use super::segment::{Header, Name, SECTOR, Segment};
 use super::spare::{Closed, Spare};
 use super::tail::{Frame, Tail, Window};
 
-/// What the directory holds.
+/// The WAL files in a directory, by number.
 #[derive(Default)]
 pub(super) struct Listing {
     /// Sequence numbers, ascending.
@@ -31,15 +32,15 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// [`Listing::read`] of a directory that may not be there, and holds nothing then.
-    pub(super) fn if_there(disk: &dyn Disk, dir: &Path) -> Result<Listing, Fault> {
+    /// Like [`Listing::read`], but treats a missing directory as empty.
+    pub(super) fn read_if_exists(disk: &dyn Disk, dir: &Path) -> Result<Listing, Fault> {
         match Listing::read(disk, dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Listing::default()),
             listing => listing.map_err(|error| Fault::io("list", dir, &error)),
         }
     }
 
-    /// Files that are not ours are passed over.
+    /// Lists `dir`, ignoring files that do not belong to the WAL.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Listing> {
         let mut listing = Listing::default();
         for name in disk.list(dir)? {
@@ -59,7 +60,7 @@ impl Listing {
         self.spares.iter().chain(&self.unfinished).max().map_or(1, |number| number + 1)
     }
 
-    /// Opens the spares of the right length; removes the others and what was never finished.
+    /// Opens the spares of length `len`. Removes other spares and unfinished files.
     pub(super) fn spares(&self, disk: &dyn Disk, dir: &Path, len: u64) -> Result<Vec<Spare>, Fault> {
         let remove = |path: &Path| disk.remove(path).map_err(|error| Fault::io("remove", path, &error));
         for &number in &self.unfinished {
@@ -79,29 +80,29 @@ impl Listing {
     }
 }
 
-/// The log as the disk has it.
+/// The result of reading the WAL.
 pub(super) struct Replayed {
     pub identity: Identity,
-    /// The segment that frames go to next.
+    /// The newest segment, positioned for the next append.
     pub current: Segment,
-    /// Where the last run of frames begins, if the current segment has frames.
+    /// Offset of the last run, if the current segment has frames.
     pub last_run: Option<u64>,
-    /// Behind the last frame, up to here, there may be frames of the same run that are cut off.
+    /// Frames of the truncated run may remain between the last accepted frame and this offset.
     pub wipe_to: u64,
-    /// Older segments, oldest first: those not needed for the entries asked for, and those needed.
+    /// All older segments, oldest first, including those that were not read.
     pub closed: Vec<Closed>,
-    /// A needed segment whose seal is missing: the crash came between it and the next segment's birth.
+    /// A segment without a seal, because the process crashed between rotation and sealing.
     pub unsealed: Option<Segment>,
     pub last: LogId,
     pub hard_state: HardState,
     pub entries: Vec<Entry>,
-    /// A torn tail was cut here.
+    /// Whether the current segment ends with a torn tail.
     pub torn: bool,
-    /// The log ends with the mark of a stop in good order.
+    /// Whether the WAL ends with a clean-shutdown marker.
     pub clean: bool,
 }
 
-/// Reads the entries above `after`, and nothing that is older than the segment where they begin.
+/// Reads the entries after `after`, starting at the segment that contains the first of them.
 pub(super) fn replay(
     disk: &dyn Disk,
     dir: &Path,
@@ -123,7 +124,7 @@ pub(super) fn replay(
             if end.sealed {
                 return Err(missing_successor(&segment));
             }
-            let Tail { torn, wipe_to } = Tail::look(&segment)?;
+            let Tail { torn, wipe_to } = Tail::scan(&segment)?;
             let Log { last, hard_state, entries, clean, .. } = log;
             let (current, last_run) = (segment, end.last_run);
             return Ok(Replayed {
@@ -140,16 +141,17 @@ pub(super) fn replay(
                 clean: clean && !torn,
             });
         };
-        log.check_joint(&segment, next)?;
+        log.check_continuity(&segment, next)?;
         closed.push(Closed { sequence: segment.header.sequence, len: segment.header.len, until: log.last.index });
-        // The seal has a sector of its own, as every write beside what is synced.
+        // The seal gets its own sector, because a synced sector is never rewritten.
         segment.end = segment.next_sector();
         unsealed = (!end.sealed).then_some(segment);
     }
     unreachable!("there is a newest segment")
 }
 
-/// Opens segments from the newest down to the one in which the entries above `after` begin. Oldest first.
+/// Opens segments from the newest back to the one where the entries after `after` start. Returns
+/// them oldest first.
 fn open_needed(
     disk: &dyn Disk,
     dir: &Path,
@@ -183,37 +185,39 @@ fn open_needed(
 fn missing(path: &Path, next: Option<&Segment>, after: Index) -> Fault {
     let base = next.map_or(after, |segment| segment.header.base.index);
     let path = path.display();
-    Fault::corrupt(format!("{path} is missing, and the checkpoint stands at index {after}: the entries up to {base} are lost"))
+    Fault::corrupt(format!("{path} is missing, and the checkpoint is at index {after}: the entries up to {base} are lost"))
 }
 
 fn open_segment(disk: &dyn Disk, path: PathBuf, sequence: u64, expected: Option<Identity>) -> Result<Segment, Fault> {
-    let damaged = |at: u64, what: &str| Fault::damaged(path.clone(), at, what, REMEDY);
+    let corrupt = |at: u64, what: &str| Fault::damaged(path.clone(), at, what, REMEDY);
     let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
     let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
     if len < SECTOR as u64 {
-        return Err(damaged(len, "the file ends within its header"));
+        return Err(corrupt(len, "the file ends within its header"));
     }
     let mut sector = [0; SECTOR];
     file.read_at(&mut sector, 0).map_err(|error| Fault::unreadable(&path, &error))?;
-    let header = Header::decode(&sector).map_err(|what| damaged(0, &what))?;
+    let header = Header::decode(&sector).map_err(|what| corrupt(0, &what))?;
     if header.sequence != sequence {
-        return Err(damaged(32, &format!("the file is segment {:016x} under another name", header.sequence)));
+        return Err(corrupt(32, &format!("the file is segment {:016x} under another name", header.sequence)));
     }
     if let Some(expected) = expected.filter(|&expected| expected != header.identity) {
         let what = format!("it belongs to {}, but this is {expected}: it comes from another data directory", header.identity);
-        return Err(damaged(16, &what));
+        return Err(corrupt(16, &what));
     }
     if header.len != len {
-        return Err(damaged(len.min(header.len), &format!("the file has {len} bytes, its header says {}", header.len)));
+        return Err(corrupt(len.min(header.len), &format!("the file has {len} bytes, its header says {}", header.len)));
     }
     if header.hard_state.commit > header.base.index {
-        return Err(damaged(88, "the commit index in the header is beyond the log's end there"));
+        return Err(corrupt(88, "the commit index in the header is beyond the log's end there"));
     }
     Ok(Segment { header, path, file, end: SECTOR as u64, chain: header.chain() })
 }
 
-/// Segments older than the first one needed. They may have gaps: a crash can come while they are being recycled. It may also have left a recycled
-/// one its old name beside the new one: then the name goes, and not the file.
+/// Returns the segments older than `first`.
+///
+/// Their numbers may have gaps after a crash during recycling. A crash may also leave a recycled
+/// file with both its old and its new name; the stale name is then removed.
 fn older(disk: &dyn Disk, dir: &Path, listing: &Listing, first: &Header) -> Result<Vec<Closed>, Fault> {
     let mut closed = Vec::new();
     for &sequence in listing.segments.iter().filter(|&&sequence| sequence < first.sequence) {
@@ -230,26 +234,26 @@ fn older(disk: &dyn Disk, dir: &Path, listing: &Listing, first: &Header) -> Resu
     Ok(closed)
 }
 
-/// Where a segment's frames end.
+/// How a segment's frames end.
 struct End {
-    /// Where the run begins that the last frame is in.
+    /// Offset of the run that contains the last frame.
     last_run: Option<u64>,
     sealed: bool,
 }
 
-/// The log while it is read.
+/// The Raft log as reconstructed so far.
 struct Log {
     after: Index,
     last: LogId,
     hard_state: HardState,
-    /// Those above `after`, without a gap.
+    /// The consecutive entries after `after`.
     entries: Vec<Entry>,
-    /// The last record was the mark of a stop in good order.
+    /// Whether the last record was a clean-shutdown marker.
     clean: bool,
 }
 
 impl Log {
-    /// Reads frames up to the first that does not follow, and leaves `segment` ready to take the next.
+    /// Reads frames until the CRC chain ends, and leaves `segment` positioned for the next append.
     fn read(&mut self, segment: &mut Segment) -> Result<End, Fault> {
         let Segment { header, path, file, end, chain } = segment;
         let mut window = Window::new(&**file, header);
@@ -257,26 +261,26 @@ impl Log {
         let mut run = (*end, *chain);
         loop {
             let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
-            let Some((place, Frame { header: frame, crc, payload, end: frame_end })) = next else {
+            let Some((offset, Frame { header: frame, crc, payload, end: frame_end })) = next else {
                 return Ok(End { last_run, sealed: false });
             };
-            let damaged = |what: &str| Fault::damaged(path.clone(), place, what, REMEDY);
+            let corrupt = |what: &str| Fault::damaged(path.clone(), offset, what, REMEDY);
             if frame.kind == Kind::Seal {
                 return Ok(End { last_run, sealed: true });
             }
             let mut records = record::decode(payload).peekable();
             match records.next_if(|record| matches!(record, Ok(Record::InRun(_)))) {
                 Some(Ok(Record::InRun(InRun { back, chain })))
-                    if (place.checked_sub(back.into()), chain) == (Some(run.0), run.1) => {}
-                Some(_) => return Err(damaged("a frame names another run than the one it stands in")),
-                None => run = (place, *chain),
+                    if (offset.checked_sub(back.into()), chain) == (Some(run.0), run.1) => {}
+                Some(_) => return Err(corrupt("a frame's run record does not match its run")),
+                None => run = (offset, *chain),
             }
             self.clean = false;
             for record in records {
-                record.and_then(|record| self.add(record)).map_err(damaged)?;
+                record.and_then(|record| self.add(record)).map_err(corrupt)?;
             }
             if self.hard_state.commit > self.last.index {
-                return Err(damaged("the commit index is beyond the log's end"));
+                return Err(corrupt("the commit index is beyond the log's end"));
             }
             last_run = Some(run.0);
             *end = frame_end;
@@ -290,8 +294,8 @@ impl Log {
                 self.hard_state = state;
                 return Ok(());
             }
-            Record::InRun(_) => return Err("a frame names its run twice, or too late"),
-            Record::CleanStop => {
+            Record::InRun(_) => return Err("a run record is not the first record of its frame"),
+            Record::CleanShutdown => {
                 self.clean = true;
                 return Ok(());
             }
@@ -300,7 +304,7 @@ impl Log {
         if id.index == Index(0) || id.index.0 - 1 > self.last.index.0 {
             return Err("an entry does not follow the one before it");
         }
-        // An entry at or below the last one replaces the log's tail (paper §5.3).
+        // An entry at or below the last index replaces the log's tail (Raft paper, §5.3).
         let kept = (id.index.0 - 1).saturating_sub(self.after.0);
         self.entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
         if id.index > self.after {
@@ -310,24 +314,24 @@ impl Log {
         Ok(())
     }
 
-    /// The next segment's header must agree with all that was read.
-    fn check_joint(&self, segment: &Segment, next: &Segment) -> Result<(), Fault> {
+    /// Checks that the header of `next` continues from the end of `segment`.
+    fn check_continuity(&self, segment: &Segment, next: &Segment) -> Result<(), Fault> {
         let header = &next.header;
         if header.previous != segment.chain {
             let what = "a frame is invalid here, and the next segment shows that there was one";
             return Err(Fault::damaged(segment.path.clone(), segment.end, what, REMEDY));
         }
         if header.base != self.last || header.hard_state != self.hard_state {
-            let what = "the log's state in the header is not the one that the segment before ends with";
+            let what = "the log state in the header does not match the end of the previous segment";
             return Err(Fault::damaged(next.path.clone(), 56, what, REMEDY));
         }
         Ok(())
     }
 }
 
-/// The newest segment says that there is a newer one.
+/// The fault for a newest segment that is sealed, which proves that its successor is lost.
 fn missing_successor(segment: &Segment) -> Fault {
     let Segment { header, path, .. } = segment;
     let next = path.with_file_name(format!("{:016x}.wal", header.sequence + 1));
-    Fault::corrupt(format!("{} is missing: {} says that it exists", next.display(), path.display()))
+    Fault::corrupt(format!("{} is missing, but the seal of {} shows that it existed", next.display(), path.display()))
 }

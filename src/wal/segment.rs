@@ -1,7 +1,8 @@
-//! Segment files: their names and the sector they begin with.
+//! Segment files: their names and their header sector.
 //!
-//! A segment is born as a spare (`spare.rs`). Its header and first frame are written and synced while it is still called a spare,
-//! and the rename to `.wal` commits both. So a file with a segment's name always has a whole header: a bad one is damage.
+//! A segment starts as a spare (`spare.rs`). Its header and first frame are written and synced
+//! under the spare's name, and the rename to `.wal` commits both. A `.wal` file therefore always
+//! has a complete header, and an invalid one is corruption.
 
 use std::path::{Path, PathBuf};
 
@@ -10,45 +11,47 @@ use crate::raft::{HardState, Index, LogId, MemberId, Term};
 
 use super::Identity;
 
-/// The unit of every write. No acknowledged sector is ever written again with other bytes.
+/// The unit of every write, in bytes. A synced sector is never rewritten with different bytes.
 pub(super) const SECTOR: usize = host::SECTOR;
-/// Where frames may begin in a segment of the relaxed class: those of one run share sectors.
-const PACKED: usize = 8;
+/// Frame alignment in bytes with relaxed durability, where the frames of one run share sectors.
+const RELAXED_ALIGN: usize = 8;
 const MAGIC: [u8; 8] = *b"BRMBLWAL";
-/// Every frame is synced before the next is written.
+/// Format version in which every frame is synced before the next is written.
 const STRICT: u32 = 1;
-/// Frames may stand in runs that are synced together.
+/// Format version in which a run of several frames may be synced together.
 const RELAXED: u32 = 2;
-/// Where the header's CRC stands, in this version and all later ones.
+/// Offset of the header's CRC, in this format version and all later ones.
 const CRC_AT: usize = SECTOR - 4;
 const MAX_UNSYNCED_AT: usize = 96;
-/// Numbers are given out one by one, from 1. No file of ours has a higher one, so that there always is a next.
-const HIGHEST: u64 = u64::MAX >> 1;
+/// Highest accepted file number. Numbers count up from 1, so the limit only rules out overflow.
+const MAX_FILE_NUMBER: u64 = u64::MAX >> 1;
 
-/// The first sector of a segment: whose it is, where it stands, and the log's state before its first frame, so that it can be
-/// read with every older segment gone.
+/// The first sector of a segment. It records the log's state before the first frame, so that the
+/// segment can be read after all older ones are gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Whose log this is.
+    /// The member that owns the WAL.
     pub identity: Identity,
     /// Segments are numbered from 1 without a gap.
     pub sequence: u64,
     /// The file's length in bytes.
     pub len: u64,
-    /// Random. Frames repeat it, so that what an earlier life of a recycled file left behind never passes for a frame of this one.
+    /// A random number that every frame repeats, so that stale frames in a recycled file are never
+    /// accepted.
     pub nonce: u64,
-    /// The chain at the end of the segment before; 0 for the first.
+    /// The CRC chain at the end of the previous segment, or 0 in the first segment.
     pub previous: u32,
     /// The log's last entry before this segment.
     pub base: LogId,
     /// The hard state before this segment.
     pub hard_state: HardState,
-    /// The most entries that wait for a sync at any time, acknowledged as they may be; 0: none ever does. It makes the version.
+    /// Maximum number of acknowledged but unsynced entries. 0 selects format 1, and any other value
+    /// format 2.
     pub max_unsynced: u32,
 }
 
 impl Header {
-    /// The sector.
+    /// Encodes the header, little-endian, with a trailing CRC-32C.
     pub(super) fn encode(&self) -> [u8; SECTOR] {
         let mut sector = [0; SECTOR];
         let mut put = |at: usize, bytes: &[u8]| sector[at..at + bytes.len()].copy_from_slice(bytes);
@@ -71,10 +74,10 @@ impl Header {
         sector
     }
 
-    /// Reads a sector back. The error says what is wrong with it.
+    /// Decodes and validates a header. The error describes the defect.
     pub(super) fn decode(sector: &[u8; SECTOR]) -> Result<Header, String> {
         if sector[..8] != MAGIC {
-            return Err("this is no segment header".into());
+            return Err("the file does not start with a segment header".into());
         }
         if u32_at(sector, CRC_AT) != crc32c::crc32c(&sector[..CRC_AT]) {
             return Err("the segment header's CRC does not match".into());
@@ -84,7 +87,7 @@ impl Header {
         let known = version == if max_unsynced == 0 { STRICT } else { RELAXED };
         if !known || sector[MAX_UNSYNCED_AT + 4..CRC_AT].iter().any(|&byte| byte != 0) {
             return Err(format!(
-                "the segment has format version {version} or a newer feature, and this program reads versions {STRICT} and {RELAXED}"
+                "the segment has format version {version} or a newer feature, and this build reads only versions {STRICT} and {RELAXED}"
             ));
         }
         let vote = u64_at(sector, 80);
@@ -104,64 +107,65 @@ impl Header {
         })
     }
 
-    /// What the places and lengths of frames are multiples of.
+    /// The alignment, in bytes, of frame offsets and lengths.
     pub(super) fn unit(&self) -> usize {
-        if self.max_unsynced == 0 { SECTOR } else { PACKED }
+        if self.max_unsynced == 0 { SECTOR } else { RELAXED_ALIGN }
     }
 
-    /// The chain's first link in this segment: the header's own CRC.
+    /// The start of this segment's CRC chain: the header's own CRC.
     pub(super) fn chain(&self) -> u32 {
         u32_at(&self.encode(), CRC_AT)
     }
 }
 
-/// The segment that frames go to.
+/// An open segment file and its append position.
 pub(super) struct Segment {
     pub header: Header,
     pub path: PathBuf,
     pub file: Box<dyn File>,
-    /// Where the next frame goes.
+    /// Offset of the next frame.
     pub end: u64,
     /// The CRC of the last frame, or of the header if there is none.
     pub chain: u32,
 }
 
 impl Segment {
-    /// Bytes that frames may still take. The last sector is kept for the seal.
-    pub(super) fn room(&self) -> u64 {
-        frame_room(self.header.len).saturating_sub(self.end - SECTOR as u64)
+    /// Bytes still available for frames. The last sector is reserved for the seal.
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        frame_capacity(self.header.len).saturating_sub(self.end - SECTOR as u64)
     }
 
-    /// Where the next sector begins: a frame never shares one with a frame that is synced.
+    /// The first sector boundary at or after `end`. A new frame never shares a sector with a synced
+    /// one.
     pub(super) fn next_sector(&self) -> u64 {
         self.end.next_multiple_of(SECTOR as u64)
     }
 }
 
-/// Bytes that frames may take in a segment of `len` bytes: all but the header and the seal.
-pub(super) fn frame_room(len: u64) -> u64 {
+/// Bytes available for frames in a segment of `len` bytes: all but the header and the seal.
+pub(super) fn frame_capacity(len: u64) -> u64 {
     len.saturating_sub(2 * SECTOR as u64)
 }
 
-/// What a file in the WAL directory is to us.
+/// The name of a file in the WAL directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     /// Part of the log.
     Segment(u64),
-    /// Written and synced in full, waiting to become a segment.
+    /// A preallocated, synced file that can become a segment.
     Spare(u64),
-    /// Not yet written in full.
+    /// A file whose preallocation has not finished.
     Unfinished(u64),
 }
 
 impl Name {
-    /// `None` for a file that is not ours.
+    /// Parses a file name. Returns `None` for a file that does not belong to the WAL.
     pub(super) fn parse(name: &str) -> Option<Name> {
         let (number, kind) = name.split_once('.')?;
         if number.len() != 16 || !number.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
             return None;
         }
-        let number = u64::from_str_radix(number, 16).ok().filter(|&number| number <= HIGHEST)?;
+        let number = u64::from_str_radix(number, 16).ok().filter(|&number| number <= MAX_FILE_NUMBER)?;
         match kind {
             "wal" => Some(Name::Segment(number)),
             "spare" => Some(Name::Spare(number)),
@@ -170,7 +174,7 @@ impl Name {
         }
     }
 
-    /// Where it is.
+    /// The file's path in `dir`.
     pub(super) fn path(self, dir: &Path) -> PathBuf {
         dir.join(match self {
             Name::Segment(number) => format!("{number:016x}.wal"),
@@ -180,12 +184,12 @@ impl Name {
     }
 }
 
-/// Four bytes, little end first. Panics beyond the end: the caller knows the length.
+/// Reads a little-endian `u32` at offset `at`. Panics if it is out of bounds.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-/// Eight bytes, little end first. Panics beyond the end: the caller knows the length.
+/// Reads a little-endian `u64` at offset `at`. Panics if it is out of bounds.
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
@@ -208,14 +212,18 @@ mod tests {
     }
 
     #[test]
-    fn a_header_reads_back_as_it_was_written() {
+    fn header_round_trips() {
         assert_eq!(Header::decode(&header().encode()), Ok(header()));
         let relaxed = Header { max_unsynced: 1000, ..header() };
         assert_eq!(Header::decode(&relaxed.encode()), Ok(relaxed));
-        assert_eq!((header().encode()[8], relaxed.encode()[8]), (1, 2), "who does not know the class must not open its logs");
+        assert_eq!(
+            (header().encode()[8], relaxed.encode()[8]),
+            (1, 2),
+            "a build without relaxed durability must reject the segment"
+        );
     }
 
-    /// The header with this byte changed, and a CRC that fits.
+    /// Decodes a header with one byte changed and the CRC recomputed.
     fn changed(at: usize, byte: u8) -> Result<Header, String> {
         let mut sector = header().encode();
         sector[at] = byte;
@@ -225,19 +233,19 @@ mod tests {
     }
 
     #[test]
-    fn a_header_of_another_version_says_so() {
+    fn unknown_version_is_reported() {
         assert!(changed(8, 3).unwrap_err().contains("format version 3"));
     }
 
     #[test]
-    fn a_header_with_a_feature_we_do_not_know_is_refused() {
+    fn unknown_feature_is_rejected() {
         assert!(changed(MAX_UNSYNCED_AT + 4, 1).is_err());
         assert!(changed(MAX_UNSYNCED_AT, 1).is_err(), "version 1 with a field of version 2");
         assert!(changed(8, 2).is_err(), "version 2 without its field");
     }
 
     #[test]
-    fn names_are_sixteen_lower_case_hexadecimal_digits_and_a_kind() {
+    fn file_names_are_parsed_strictly() {
         assert_eq!(Name::parse("00000000000000ff.wal"), Some(Name::Segment(255)));
         assert_eq!(Name::parse("00000000000000ff.spare"), Some(Name::Spare(255)));
         assert_eq!(Name::parse("00000000000000ff.tmp"), Some(Name::Unfinished(255)));

@@ -1,10 +1,13 @@
-//! Spares: files written and synced in full, so that a segment begins without allocating anything, and a full disk is noticed
-//! before it matters. A released segment becomes a spare by a rename: a steady load allocates nothing.
+//! Spares: preallocated segment files. They are written and synced in full, so that rotation
+//! allocates nothing and a full disk is detected early. A released segment is recycled into a spare
+//! by a rename, so a steady load creates no files.
 //!
-//! Neither the rename nor a removal is synced: a crash may bring old names back, in any order and with newer contents, and a start
-//! looks into no segment older than those it needs. The birth of the next segment makes them durable.
+//! Neither that rename nor a removal is synced until the next rotation. A crash may therefore bring
+//! old names back, in any order and with newer contents. This is safe because recovery reads no
+//! frames from segments older than those it needs.
 //!
-//! The work is cut into [`Chore`]s, which touch no segment in use, so that another thread may run them while frames are synced.
+//! The work is split into [`FileJob`]s. They touch no segment in use, so another thread can run
+//! them while frames are synced.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,24 +19,27 @@ use crate::error::Fault;
 use crate::host::{Disk, File};
 use crate::raft::Index;
 
-use super::segment::{Name, frame_room};
+use super::segment::{Name, frame_capacity};
 use super::{AppendError, Options, failed};
 
-/// How long a full disk is left alone before a spare is tried again, and one that fails.
+/// Delay before the next file job after one found the disk full.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Delay before the next file job after preparing a spare failed with another error.
 const RETRY_AFTER_FAULT: Duration = Duration::from_secs(60);
-/// Zeros go out a page at a time. Linux (ext4 from 6.16 on) caches a larger write as one folio of that size, and then counts the
-/// whole folio as dirtied and written (`write_bytes`, dirty limits) for each frame of a few hundred bytes that falls into it.
+/// Zeros are written one page at a time. Linux (ext4 from 6.16 on) caches a larger write as one
+/// folio of that size, and then counts the whole folio as dirtied and written (`write_bytes`, dirty
+/// limits) for each frame of a few hundred bytes that falls into it.
 static ZEROS: [u8; 4 * 1024] = [0; 4 * 1024];
 
 /// How long a released segment is retained: enough to copy a 2 GB checkpoint at 10 MB/s.
 const RETENTION: Duration = Duration::from_secs(300);
-/// Most space that retained segments take, in segments of the configured length.
+/// Maximum space for retained segments, in segments of the configured length.
 const RETAINED_SEGMENTS: u64 = 8;
 /// Free space below which the WAL reuses retained segments instead of growing, in the same unit.
 const MIN_FREE_SEGMENTS: u64 = 32;
 
-/// A file ready to become a segment. What it holds does not matter: its nonce will be new.
+/// A file that is ready to become a segment. Its contents are irrelevant, because the segment gets
+/// a new nonce.
 pub(super) struct Spare {
     pub path: PathBuf,
     pub file: Box<dyn File>,
@@ -45,11 +51,12 @@ pub(super) struct Spare {
 pub(super) struct Closed {
     pub sequence: u64,
     pub len: u64,
-    /// The log's last index at its end. Once the checkpoint has it, the segment may go.
+    /// The log's last index at the segment's end. The segment can be released once a checkpoint
+    /// covers this index.
     pub until: Index,
 }
 
-/// Work on files that no frame goes to.
+/// A background job that prepares a spare, or recycles or removes a released segment.
 pub struct Chore {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -64,14 +71,14 @@ enum Task {
     Remove { segment: Closed },
 }
 
-/// What came of a [`Chore`].
+/// The result of a [`FileJob`].
 pub struct ChoreDone {
     task: Task,
     result: Result<Option<Spare>, AppendError>,
 }
 
 impl Chore {
-    /// Does it. Blocks.
+    /// Runs the job. Blocks on the disk.
     pub fn run(self) -> ChoreDone {
         let result = match self.task {
             Task::Prepare { number, len } => self.prepare(number, len).map(Some),
@@ -89,7 +96,8 @@ impl Chore {
             Ok(Spare { path, file, len })
         });
         if written.is_err() {
-            // What it took so far is given back; no data were in it. There may not even have been room for its name.
+            // Free the partial file, which holds no data. It may not exist if even its creation
+            // failed.
             match self.disk.remove(&unfinished) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(Fault::io("remove", &unfinished, &error).into());
@@ -114,7 +122,8 @@ impl Chore {
     }
 }
 
-/// Creates a file of `len` zeros, written and synced: its blocks are not only reserved, so later syncs write no metadata.
+/// Creates a file of `len` zeros, written and synced. Merely reserving the blocks would make later
+/// syncs write metadata.
 pub(super) fn write_zeros(disk: &dyn Disk, path: &Path, len: u64, no_fsync: bool) -> Result<Box<dyn File>, AppendError> {
     let file = disk.create(path).map_err(|error| failed("create", path, &error))?;
     let mut at = 0;
@@ -129,7 +138,8 @@ pub(super) fn write_zeros(disk: &dyn Disk, path: &Path, len: u64, no_fsync: bool
     Ok(file)
 }
 
-/// Spares at hand, and the segments that may become some. Always: at most one chore is out.
+/// The available spares and the released segments that can be recycled. At most one file job is
+/// outstanding.
 pub(super) struct Pool {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -137,21 +147,35 @@ pub(super) struct Pool {
     spares: Vec<Spare>,
     /// Segments that may be recycled now, oldest first.
     released: VecDeque<Closed>,
-    /// Newer released segments that keep their names for now, with the time of their release. `None` if retention is off.
+    /// Newer released segments that keep their names for now, with the time of their release.
+    /// `None` if retention is off.
     retained: Option<VecDeque<(Closed, Duration)>>,
     next_number: u64,
-    out: bool,
+    /// Whether a file job is outstanding.
+    job_outstanding: bool,
+    /// No file job starts before this time.
     retry_at: Duration,
 }
 
 impl Pool {
-    /// `next_number` is above those of all spares there are.
+    /// Creates a pool. `next_number` must exceed the number of every existing spare.
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, options: Options, spares: Vec<Spare>, next_number: u64) -> Pool {
         let released = VecDeque::new();
-        Pool { disk, dir, options, spares, released, retained: None, next_number, out: false, retry_at: Duration::ZERO }
+        Pool {
+            disk,
+            dir,
+            options,
+            spares,
+            released,
+            retained: None,
+            next_number,
+            job_outstanding: false,
+            retry_at: Duration::ZERO,
+        }
     }
 
-    /// Takes a segment whose entries are all in the checkpoint. Oldest first.
+    /// Accepts a segment whose entries are all in the checkpoint. Segments must arrive oldest
+    /// first.
     pub(super) fn release(&mut self, segment: Closed, now: Duration) {
         self.retry_at = Duration::ZERO;
         let Some(retained) = &mut self.retained else { return self.released.push_back(segment) };
@@ -176,33 +200,34 @@ impl Pool {
         }
     }
 
-    /// Gives up the oldest retained segment if it was released at `latest` or before.
+    /// Makes the oldest retained segment recyclable if it was released at `latest` or before.
     fn end_oldest_retention(&mut self, latest: Duration) {
         let oldest = self.retained.as_mut().and_then(|retained| retained.pop_front_if(|(_, released)| *released <= latest));
         self.released.extend(oldest.map(|(segment, _)| segment));
     }
 
-    /// Bytes of frames that the spares can take.
+    /// Bytes of frames that fit in the spares.
     pub(super) fn reserve_bytes(&self) -> u64 {
-        self.spares.iter().map(|spare| frame_room(spare.len)).sum()
+        self.spares.iter().map(|spare| frame_capacity(spare.len)).sum()
     }
 
-    /// True if a spare for a segment of `len` bytes is at hand.
+    /// Whether a spare of at least `len` bytes is available.
     pub(super) fn has(&self, len: u64) -> bool {
         self.spares.iter().any(|spare| spare.len >= len)
     }
 
-    /// True while a chore is out: its [`Pool::finish`] may bring a spare.
-    pub(super) fn is_out(&self) -> bool {
-        self.out
+    /// Whether a file job is outstanding. Its result may add a spare.
+    pub(super) fn has_outstanding_job(&self) -> bool {
+        self.job_outstanding
     }
 
-    /// The next thing to do off the path of appends; `wanted` if a spare will be needed soon.
+    /// Returns the next background job, if any. `wanted` means that a spare will be needed soon.
     pub(super) fn next_chore(&mut self, wanted: bool, now: Duration) -> Option<Chore> {
-        if self.out || now < self.retry_at {
+        if self.job_outstanding || now < self.retry_at {
             return None;
         }
-        // An expired segment stays until its file is needed. Removing it would only mean writing a new one in the next burst.
+        // An expired segment stays until its file is needed. Removing it would only mean writing a
+        // new one in the next burst.
         if self.spares.is_empty() && self.released.is_empty() {
             if let Some(latest) = now.checked_sub(RETENTION) {
                 self.end_oldest_retention(latest);
@@ -214,7 +239,7 @@ impl Pool {
         let task = match self.released.pop_front() {
             Some(segment) => self.task_for(segment),
             None if wanted && self.spares.is_empty() => {
-                // To fill a disk up to its last byte would come to nothing, and stop others.
+                // The attempt would fail, and would fill the disk for other processes meanwhile.
                 if self.disk.free_bytes(&self.dir).is_ok_and(|free| free < self.options.segment_bytes) {
                     self.retry_at = now + RETRY_AFTER;
                     return None;
@@ -223,18 +248,19 @@ impl Pool {
             }
             None => return None,
         };
-        self.out = true;
-        Some(self.chore(task))
+        self.job_outstanding = true;
+        Some(self.job(task))
     }
 
-    /// Takes back a chore's result.
+    /// Accepts the result of the outstanding file job.
     pub(super) fn finish(&mut self, done: ChoreDone, now: Duration) -> Result<(), Fault> {
-        self.out = false;
+        self.job_outstanding = false;
         match done.result {
             Ok(spare) => self.spares.extend(spare),
             Err(AppendError::Fault(fault)) if matches!(done.task, Task::Prepare { .. }) => {
-                // Nobody relies on it yet. A segment that needs one has it made at once, and fails if that does.
-                log::error!("a file for the log cannot be prepared: {fault}");
+                // Nothing depends on this spare yet. A rotation that needs one creates it
+                // synchronously, and fails if that does.
+                log::error!(error:% = fault; "cannot preallocate a WAL segment; will retry");
                 self.retry_at = now + RETRY_AFTER_FAULT;
             }
             Err(AppendError::Fault(fault)) => return Err(fault),
@@ -248,16 +274,17 @@ impl Pool {
         Ok(())
     }
 
-    /// A spare of at least `len` bytes; one is made at once if there is none.
+    /// Takes a spare of at least `len` bytes, and creates one synchronously if none is available.
     pub(super) fn take(&mut self, len: u64) -> Result<Spare, AppendError> {
         if self.spares.is_empty() && self.released.is_empty() {
-            // No spare was prepared in time, or the disk refused one. Appends take priority over retention.
+            // No spare was prepared in time, or the disk refused one. Appends take priority over
+            // retention.
             self.end_oldest_retention(Duration::MAX);
         }
-        while !self.out && !self.has(len) && self.released.front().is_some_and(|segment| segment.len >= len) {
-            let segment = self.released.pop_front().expect("looked at above");
+        while !self.job_outstanding && !self.has(len) && self.released.front().is_some_and(|segment| segment.len >= len) {
+            let segment = self.released.pop_front().expect("the loop condition checked the front");
             let task = self.task_for(segment);
-            let done = self.chore(task).run();
+            let done = self.job(task).run();
             if let Err(AppendError::Full) = done.result {
                 self.released.push_front(segment);
                 break;
@@ -268,16 +295,16 @@ impl Pool {
             return Ok(self.spares.swap_remove(at));
         }
         let task = self.prepare(len.max(self.options.segment_bytes));
-        let spare = self.chore(task).run().result?;
+        let spare = self.job(task).run().result?;
         Ok(spare.expect("a prepared spare"))
     }
 
-    /// Gives back a spare that was not used after all.
+    /// Returns an unused spare to the pool.
     pub(super) fn put_back(&mut self, spare: Spare) {
         self.spares.push(spare);
     }
 
-    fn chore(&self, task: Task) -> Chore {
+    fn job(&self, task: Task) -> Chore {
         Chore { disk: self.disk.clone(), dir: self.dir.clone(), no_fsync: self.options.no_fsync, task }
     }
 

@@ -1,10 +1,11 @@
-//! The thread that owns the [`Wal`]: it alone waits for the disk. In: [`Writer::submit`] and [`Writer::release`], which never block on
-//! it. Out: [`Report`]s, in order, on that thread.
+//! The WAL thread, which owns the [`Wal`] so that no other thread waits for it. [`Writer::submit`]
+//! and [`Writer::release`] never block on the disk. The thread delivers [`Report`]s in order.
 //!
-//! Whatever is queued when a sync ends goes into the next one: no timer and no count, so the slower the disk the larger the batch.
-//! A second thread prepares and recycles files, so that no sync waits for them.
+//! Group commit uses no timer or batch size: everything queued when a sync ends goes into the next
+//! one, so a slower disk gets larger batches. A second thread prepares and recycles segment files,
+//! so that no sync waits for that work.
 
-mod owner;
+mod worker;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -19,13 +20,13 @@ use crate::raft::{Entry, HardState, Index, LogId, Unsynced};
 use super::record::Payload;
 use super::{ChoreDone, Wal};
 
-use owner::Owner;
-pub use owner::Stepped;
+pub use worker::Stepped;
+use worker::Worker;
 
-/// What is durable now.
+/// The durable state of the WAL after a sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Synced {
-    /// Every batch with this ticket or a lower one.
+    /// Every batch up to this sequence number is durable.
     pub ticket: u64,
     /// The log's last entry on disk.
     pub last: LogId,
@@ -33,27 +34,29 @@ pub struct Synced {
     pub hard_state: HardState,
 }
 
-/// What the writer has to say.
+/// A notification from the WAL thread.
 #[derive(Debug)]
 pub enum Report {
-    /// More is durable.
+    /// A sync has completed.
     Synced(Synced),
-    /// Every batch with this ticket or a lower one is durable or, if it was submitted as relaxed, written: it survives the process, and
-    /// a power cut from the next `Synced` on.
+    /// Every batch up to this sequence number is durable or, if it was submitted as relaxed,
+    /// written. A written batch survives a process crash, and after the next `Synced` also a power
+    /// cut.
     Written(u64),
-    /// The disk is full. What is queued is kept and tried again each second and after each release. The next `Synced` ends it.
+    /// The disk is full. The queue is kept, and retried every second and after each release. The
+    /// next `Synced` or `Written` ends the stall.
     Stalled,
-    /// Nothing more will be written: the process has to end. The last report.
+    /// A fatal error: the process must exit. This is the last report.
     Fault(Fault),
 }
 
-/// Told of each sync. Called on the writer's thread.
+/// Observes each sync. It is called on the WAL thread.
 pub trait Observer: Send + Sync {
-    /// A frame of `bytes` was written, and its sync took `duration`.
+    /// A sync made `bytes` bytes durable and took `duration`.
     fn synced(&self, bytes: u64, duration: Duration);
 }
 
-/// Tells the process's metrics.
+/// An observer that updates the WAL metrics.
 pub struct Metered;
 
 impl Observer for Metered {
@@ -63,63 +66,75 @@ impl Observer for Metered {
     }
 }
 
-/// For those who do not look.
+/// An observer that does nothing.
 pub struct NoObserver;
 
 impl Observer for NoObserver {
     fn synced(&self, _: u64, _: Duration) {}
 }
 
-/// A handle on the WAL's thread.
+/// A handle to the WAL thread.
 pub struct Writer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Writer {
-    /// Starts the thread. `report` is called on it and must not wait for anything.
+    /// Starts the WAL thread and its file job thread. `report` is called on the WAL thread and must
+    /// not block.
     pub fn start(wal: Wal, observer: Arc<dyn Observer>, report: Box<dyn FnMut(Report) + Send>) -> Result<Writer, Fault> {
-        let (owner, todo) = Owner::new(wal, observer, report);
-        let shared = owner.shared.clone();
+        let (worker, jobs_rx) = Worker::new(wal, observer, report);
+        let shared = worker.shared.clone();
         let for_helper = shared.clone();
         let helper = spawn("wal-spare", move || {
-            for chore in todo {
-                for_helper.give_back(chore.run());
+            for job in jobs_rx {
+                for_helper.deliver_job_result(job.run());
             }
         })?;
         let thread = spawn("wal", move || {
-            owner.run();
-            // The owner dropped its end of the channel, so the helper comes to an end too.
-            helper.join().expect("a panic would have ended the process");
+            worker.run();
+            // The worker has dropped the channel's sender, so the helper thread exits too.
+            helper.join().expect("panics abort the process");
         })?;
         Ok(Writer { shared, thread: Some(thread) })
     }
 
-    /// A writer without threads: whoever holds the other part decides when the disk comes to its work.
+    /// Creates a writer without threads, for simulation. The caller drives its I/O through the
+    /// returned [`Stepped`].
     pub fn stepped(wal: Wal, observer: Arc<dyn Observer>, report: Box<dyn FnMut(Report) + Send>) -> (Writer, Stepped) {
-        let (owner, chores) = Owner::new(wal, observer, report);
-        (Writer { shared: owner.shared.clone(), thread: None }, Stepped::new(owner, chores))
+        let (worker, jobs) = Worker::new(wal, observer, report);
+        (Writer { shared: worker.shared.clone(), thread: None }, Stepped::new(worker, jobs))
     }
 
-    /// Queues a batch and returns its ticket: 1, 2, 3... Batches become durable in order. Never blocks on the disk. The queue is
-    /// as long as callers make it: who submits looks at [`Writer::queued_bytes`].
+    /// Queues a batch and returns its sequence number, starting at 1. Batches become durable in
+    /// order.
+    ///
+    /// Never blocks on the disk. The queue itself is unbounded: the caller applies backpressure
+    /// using [`Writer::queued_bytes`].
     pub fn submit(&self, batch: Unsynced) -> u64 {
         self.enqueue(batch, true)
     }
 
-    /// [`Writer::submit`], for a batch that counts once it is written. It is synced with the next batch that has to be, by
-    /// [`Writer::sync`], or when there are too many of its kind.
+    /// Like [`Writer::submit`], for a batch that may be acknowledged once it is written. It is
+    /// synced with the next strict batch, by [`Writer::sync`], or when the limit on unsynced data
+    /// is reached.
     pub fn submit_relaxed(&self, batch: Unsynced) -> u64 {
         self.enqueue(batch, false)
     }
 
-    /// Goes on in another log, which holds nothing yet, with this batch and all that follow. What was submitted before is written to the
-    /// old one first. That stays on the disk: a crash may find either, until something says which one counts.
+    /// Switches to the empty WAL `log` for this batch and all later ones. Earlier batches are
+    /// written to the old WAL first.
+    ///
+    /// The old WAL stays on disk, so recovery may find both. The checkpoint records which one is
+    /// current.
+    ///
+    /// # Panics
+    /// If an earlier switch is still pending.
     pub fn submit_behind(&self, log: Wal, batch: Unsynced) -> u64 {
         let mut state = self.shared.lock();
-        assert!(state.next.is_none(), "one log follows the other");
-        let ticket = state.queue.ticket;
-        state.next = Some(Box::new(NextLog { wal: log, queue: Queue { ticket, ..Queue::default() } }));
+        assert!(state.next.is_none(), "a WAL switch is already pending");
+        let sequence = state.queue.sequence;
+        state.next = Some(Box::new(NextLog { wal: log, queue: Queue { sequence, ..Queue::default() } }));
         drop(state);
         self.submit(batch)
     }
@@ -131,24 +146,25 @@ impl Writer {
         let State { queue, next, .. } = &mut *state;
         let queue = next.as_mut().map_or(queue, |next| &mut next.queue);
         queue.strict |= strict;
-        let ticket = queue.add(batch, bytes);
+        let sequence = queue.add(batch, bytes);
         drop(state);
         self.shared.wake.notify_all();
-        ticket
+        sequence
     }
 
-    /// Has everything synced that was submitted. [`Report::Synced`] tells when, if there was anything to sync.
+    /// Requests a sync of all submitted batches. [`Report::Synced`] follows if any were unsynced.
     pub fn sync(&self) {
         self.shared.lock().sync = true;
         self.shared.wake.notify_all();
     }
 
-    /// How long the oldest write has waited for a sync; zero if none does.
+    /// How long the oldest unsynced write has waited for a sync, or zero if there is none.
     pub fn unsynced_for(&self) -> Duration {
         self.shared.since(&self.shared.unsynced_since)
     }
 
-    /// The entries up to `up_to` are in a durable checkpoint: segments that hold nothing else may be used again.
+    /// Allows the recycling of segments that hold only entries up to `up_to`, which must be in a
+    /// durable checkpoint.
     pub fn release(&self, up_to: Index) {
         let mut state = self.shared.lock();
         state.release = state.release.max(up_to);
@@ -157,12 +173,12 @@ impl Writer {
         self.shared.wake.notify_all();
     }
 
-    /// Bytes submitted and not yet durable.
+    /// Bytes submitted and not yet written (and synced, unless the batch is relaxed).
     pub fn queued_bytes(&self) -> u64 {
         self.shared.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes written since the start, padding included.
+    /// Bytes written since startup, padding included.
     pub fn written_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
@@ -177,13 +193,14 @@ impl Writer {
         Duration::from_nanos(self.shared.last_sync.load(Ordering::Relaxed))
     }
 
-    /// Time that the write under way has taken so far; zero if none is. A leader whose disk stalls must notice it by this.
+    /// How long the current write has taken so far, or zero if the thread is idle. A leader uses
+    /// this to detect a stalled disk.
     pub fn stalled_for(&self) -> Duration {
         self.shared.since(&self.shared.busy_since)
     }
 
-    /// Writes and syncs what is queued and ends the threads. What a full disk does not take is dropped: it was never reported as
-    /// durable. Returns the last entry that is.
+    /// Writes and syncs the queue, stops the threads, and returns the last durable index. Batches
+    /// that do not fit on a full disk are dropped; they were never reported as durable.
     pub fn close(mut self) -> Index {
         self.join();
         Index(self.shared.synced_to.load(Ordering::Relaxed))
@@ -193,7 +210,7 @@ impl Writer {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.thread.take() {
-            thread.join().expect("a panic would have ended the process");
+            thread.join().expect("panics abort the process");
         }
     }
 }
@@ -209,21 +226,24 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<
     thread.map_err(|error| Fault::new(format!("cannot start the thread {name}: {error}")))
 }
 
-/// Batches that wait, as one. A later hard state replaces an earlier one: of it, only the last counts.
+/// The pending batches, merged into one. Only the latest hard state is kept.
 #[derive(Default)]
 struct Queue {
     hard_state: Option<HardState>,
     entries: Vec<Entry>,
     bytes: u64,
-    /// Of the newest batch.
-    ticket: u64,
-    /// One of the batches counts only when it is durable.
+    /// Sequence number of the newest batch.
+    sequence: u64,
+    /// Whether any of the batches must be synced before it is acknowledged.
     strict: bool,
 }
 
 impl Queue {
-    /// Entries that the batch replaces leave the queue unwritten. So a commit index in the queue never stands beside an entry that
-    /// is not the committed one, even if the queue leaves in several frames.
+    /// Merges a batch into the queue and returns its sequence number.
+    ///
+    /// Queued entries that the batch replaces are dropped unwritten. The commit index therefore
+    /// never reaches the disk together with a superseded entry, even if the queue is split over
+    /// several frames.
     fn add(&mut self, batch: Unsynced, bytes: u64) -> u64 {
         self.hard_state = batch.hard_state.or(self.hard_state);
         if let Some(first) = batch.entries.first() {
@@ -235,17 +255,18 @@ impl Queue {
             self.entries.extend(batch.entries);
         }
         self.bytes += bytes;
-        self.ticket += 1;
-        self.ticket
+        self.sequence += 1;
+        self.sequence
     }
 }
 
-/// A log that waits for its turn, and what is to be written to it.
+/// A WAL that the writer will switch to, and the batches queued for it.
 struct NextLog {
     wal: Wal,
     queue: Queue,
 }
 
+/// Requests to the WAL thread, protected by a mutex.
 #[derive(Default)]
 struct State {
     queue: Queue,
@@ -253,18 +274,20 @@ struct State {
     release: Index,
     sync: bool,
     done: Option<ChoreDone>,
-    /// Something other than the queue wants a look.
+    /// Whether a release or a file job result needs handling.
     changed: bool,
     closing: bool,
 }
 
 impl State {
-    /// Whether there is something to write, to sync or to end. `done`: the last ticket of which everything is written.
+    /// Whether there is anything to write, sync or close. `done` is the last completely written
+    /// sequence number.
     fn wants_work(&self, done: u64) -> bool {
-        self.queue.ticket != done || self.closing || self.sync || self.next.is_some()
+        self.queue.sequence != done || self.closing || self.sync || self.next.is_some()
     }
 }
 
+/// State shared by the [`Writer`] and its threads. Times are in nanoseconds.
 struct Shared {
     state: Mutex<State>,
     wake: Condvar,
@@ -275,7 +298,7 @@ struct Shared {
     last_sync: AtomicU64,
     busy_since: AtomicU64,
     unsynced_since: AtomicU64,
-    /// Index of the last entry that is durable.
+    /// Index of the last durable entry.
     synced_to: AtomicU64,
 }
 
@@ -296,16 +319,16 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("a panic would have ended the process")
+        self.state.lock().expect("panics abort the process")
     }
 
-    /// Waits while this holds.
+    /// Blocks while the predicate holds.
     fn wait_while(&self, waits: impl Fn(&State) -> bool) {
         let state = self.wake.wait_while(self.lock(), |state| waits(state));
-        drop(state.expect("a panic would have ended the process"));
+        drop(state.expect("panics abort the process"));
     }
 
-    fn give_back(&self, done: ChoreDone) {
+    fn deliver_job_result(&self, done: ChoreDone) {
         let mut state = self.lock();
         state.done = Some(done);
         state.changed = true;
@@ -313,7 +336,7 @@ impl Shared {
         self.wake.notify_all();
     }
 
-    /// Never 0: that means idle.
+    /// The current time in nanoseconds. Never 0, which means idle.
     fn now_nanos(&self) -> u64 {
         nanos(self.clock.now()).max(1)
     }

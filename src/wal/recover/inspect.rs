@@ -11,9 +11,10 @@ use crate::wal::segment::{Name, SECTOR, Segment};
 use crate::wal::tail::Window;
 use crate::wal::{Identity, Recovered};
 
-/// Returns what [`Wal::open`](crate::wal::Wal::open) would recover, or the error that it would report.
+/// Returns what [`Wal::open`](crate::wal::Wal::open) would recover, or the error that it would
+/// report.
 pub(crate) fn read_only(dir: &Path, expected: Option<Identity>, after: Index) -> Result<Recovered, Fault> {
-    let log = replay(&ReadOnlyDisk, dir, &Listing::if_there(&ReadOnlyDisk, dir)?, expected, after)?;
+    let log = replay(&ReadOnlyDisk, dir, &Listing::read_if_exists(&ReadOnlyDisk, dir)?, expected, after)?;
     Ok(Recovered {
         identity: log.identity,
         hard_state: log.hard_state,
@@ -28,7 +29,8 @@ pub(crate) fn read_only(dir: &Path, expected: Option<Identity>, after: Index) ->
 pub(crate) struct Prefix {
     /// Consecutive entries from the requested index up to the first corruption.
     pub entries: Vec<Entry>,
-    /// The last index that any intact header or frame mentions, including those after the corruption.
+    /// The last index that any intact header or frame mentions, including those after the
+    /// corruption.
     pub last_seen: Index,
 }
 
@@ -46,14 +48,15 @@ pub(crate) fn readable_prefix(dir: &Path, expected: Option<Identity>, after: Ind
     let mut rest = &mut segments[first..];
     while let [segment, later @ ..] = rest
         && log.read(segment).is_ok()
-        && later.first().is_some_and(|next| log.check_joint(segment, next).is_ok())
+        && later.first().is_some_and(|next| log.check_continuity(segment, next).is_ok())
     {
         rest = later;
     }
     Prefix { entries: log.entries, last_seen }
 }
 
-/// The index of the last entry in any valid frame of `segment`, whether or not the frames before it are intact.
+/// The index of the last entry in any valid frame of `segment`, whether or not the frames before it
+/// are intact.
 fn last_index(segment: &Segment) -> Index {
     let mut window = Window::new(&*segment.file, &segment.header);
     let (mut last, mut offset) = (segment.header.base.index, SECTOR as u64);

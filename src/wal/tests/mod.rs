@@ -1,12 +1,12 @@
-//! What the log promises, as claims.
+//! Tests of the WAL's guarantees, on a simulated disk.
 
-mod corners;
-mod damage;
+mod append;
+mod corruption;
+mod edge_cases;
 mod model;
 mod relaxed;
 mod retention;
-mod thread;
-mod writing;
+mod writer;
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ use crate::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 
 const DIR: &str = "/data/wal";
 const IDENTITY: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1 };
-/// Six sectors of frames in a segment, so that a few entries fill some.
+/// Each segment holds six sectors of frames, so a few entries cause a rotation.
 const SMALL: Options =
     Options { segment_bytes: 8 * SECTOR as u64, max_spares: 2, buffer_bytes: 2 * SECTOR, no_fsync: false, max_unsynced: 0 };
 
@@ -37,7 +37,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId { term: Term(term), index: Index(index) }
 }
 
-/// An entry with `len` bytes that say which it is.
+/// An entry with `len` bytes derived from its term and index.
 fn entry(term: u64, index: u64, len: usize) -> Entry {
     let data = (0..len).map(|at| (term as usize * 31 + index as usize * 7 + at) as u8).collect::<Vec<u8>>();
     Entry { id: id(term, index), kind: EntryKind::Normal, data: Bytes::from(data) }
@@ -55,15 +55,15 @@ fn open(host: &Host, after: u64) -> Result<(Wal, Recovered), Fault> {
     Wal::open(host, dir(), Some(IDENTITY), Index(after), SMALL)
 }
 
-/// Does what the helper thread would do.
-fn tend(wal: &mut Wal) {
+/// Seals the previous segment and runs all file jobs, as the writer's threads would.
+fn run_file_jobs(wal: &mut Wal) {
     wal.seal().unwrap();
-    while let Some(chore) = wal.next_chore() {
-        wal.finish_chore(chore.run()).unwrap();
+    while let Some(job) = wal.next_chore() {
+        wal.finish_chore(job.run()).unwrap();
     }
 }
 
-/// A host on the same disk that comes after a crash: its numbers are new.
+/// A host on the same disk with a new random seed, as after a restart.
 fn next_host(disk: &SimDisk, seed: u64) -> Host {
     Host { disk: std::sync::Arc::new(disk.clone()), ..sim::host(seed).0 }
 }

@@ -1,13 +1,14 @@
-//! Random work, with the machine going down at every single change of the disk. The log must come back as it was acknowledged,
-//! with or without the one append that was under way. Of appends that wait for a sync, a power cut may take the last ones, and the
-//! end of the process none.
+//! A model-based test: random operations, with a crash at every disk change in turn.
+//!
+//! Recovery must return the acknowledged log, with or without the append in flight. A power cut may
+//! lose a suffix of the relaxed appends; a process crash may lose none.
 
 use super::*;
 use crate::host::sim::SimRandom;
 
 const STEPS: u64 = 40;
 
-/// What the log should be.
+/// The expected log.
 #[derive(Clone, Debug, PartialEq)]
 struct Model {
     entries: Vec<Entry>,
@@ -28,37 +29,38 @@ impl Model {
     }
 }
 
-struct Run {
+struct Scenario {
     disk: SimDisk,
     random: SimRandom,
     model: Model,
-    /// What the log was since it was last synced, oldest first, `model` left out.
+    /// The log's earlier states since the last sync, oldest first, excluding `model`.
     earlier: Vec<Model>,
-    /// The power has gone since.
+    /// Whether the power has failed since the last recovery.
     cut: bool,
     options: Options,
     checkpoint: u64,
-    lives: u64,
-    story: String,
+    boots: u64,
+    replay_hint: String,
 }
 
-impl Run {
-    /// With a relaxed class if the seed's first bit says so.
-    fn new(seed: u64, crash_after: Option<u64>) -> Run {
+impl Scenario {
+    /// The seed's top bit enables relaxed durability.
+    fn new(seed: u64, crash_after: Option<u64>) -> Scenario {
         let disk = SimDisk::new(seed);
         crash_after.into_iter().for_each(|changes| disk.crash_after(changes));
-        let story = format!("replay with WAL_REPLAY={seed},{}", crash_after.map_or("none".into(), |changes| changes.to_string()));
+        let replay_hint =
+            format!("replay with WAL_REPLAY={seed},{}", crash_after.map_or("none".into(), |changes| changes.to_string()));
         let model = Model { entries: Vec::new(), hard_state: HardState::default() };
         let max_unsynced = if seed & 1 << 63 == 0 { 0 } else { 12 };
         let options = Options { max_unsynced, ..SMALL };
         let random = SimRandom::new(seed);
-        Run { disk, random, model, earlier: Vec::new(), cut: false, options, checkpoint: 0, lives: 0, story }
+        Scenario { disk, random, model, earlier: Vec::new(), cut: false, options, checkpoint: 0, boots: 0, replay_hint }
     }
 
-    /// Starts, if need be several times: the machine may go down meanwhile.
+    /// Opens or creates the WAL, retrying if the machine crashes meanwhile.
     fn start(&mut self, pending: Option<Model>) -> Wal {
         loop {
-            self.lives += 1;
+            self.boots += 1;
             let host = next_host(&self.disk, self.random.next());
             let started = match Wal::exists(&host, dir()) {
                 Ok(true) => Wal::open(&host, dir(), Some(IDENTITY), Index(self.checkpoint), self.options),
@@ -71,16 +73,16 @@ impl Run {
                         )
                     })
                 }
-                Ok(false) => panic!("the log is gone; {}", self.story),
+                Ok(false) => panic!("the log is gone; {}", self.replay_hint),
                 Err(fault) => Err(fault),
             };
             match started {
                 Ok((wal, recovered)) => {
-                    self.judge(&recovered, pending);
+                    self.check(&recovered, pending);
                     return wal;
                 }
                 Err(_) if self.disk.has_crashed() => self.power_cut(),
-                Err(fault) => panic!("{fault}; {}", self.story),
+                Err(fault) => panic!("{fault}; {}", self.replay_hint),
             }
         }
     }
@@ -90,8 +92,8 @@ impl Run {
         self.cut = true;
     }
 
-    /// What was acknowledged is there, and at the most what was under way besides.
-    fn judge(&mut self, recovered: &Recovered, pending: Option<Model>) {
+    /// Checks that recovery found the acknowledged log, plus at most the append in flight.
+    fn check(&mut self, recovered: &Recovered, pending: Option<Model>) {
         let fits = |model: &Model| {
             let above = model.entries.get(self.checkpoint as usize..).unwrap_or_default();
             recovered.hard_state == model.hard_state && recovered.entries == above && recovered.last.index.0 == model.last()
@@ -103,15 +105,15 @@ impl Run {
             whole.clone()
         } else {
             let Some(found) = earlier.into_iter().rfind(|model| fits(model)) else {
-                panic!("{recovered:?}\nis not\n{model:?}\n{}", self.story);
+                panic!("{recovered:?}\nis not\n{model:?}\n{}", self.replay_hint);
             };
-            assert!(model.last() <= found.last() + u64::from(recovered.may_have_lost), "{recovered:?} {}", self.story);
+            assert!(model.last() <= found.last() + u64::from(recovered.may_have_lost), "{recovered:?} {}", self.replay_hint);
             found
         };
         self.cut = false;
     }
 
-    /// A log that is synced.
+    /// Forgets the earlier states if the WAL is synced.
     fn synced(&mut self, wal: &Wal) {
         if wal.is_synced() {
             self.earlier.clear();
@@ -129,7 +131,7 @@ impl Run {
                 wal
             }
             8 => self.sync(wal),
-            _ => self.tend(wal),
+            _ => self.run_file_jobs(wal),
         }
     }
 
@@ -168,19 +170,19 @@ impl Run {
             Ok(_) => {
                 self.earlier.push(std::mem::replace(&mut self.model, next));
                 self.synced(&wal);
-                assert!(relaxed && self.options.max_unsynced > 0 || wal.is_synced(), "{}", self.story);
+                assert!(relaxed && self.options.max_unsynced > 0 || wal.is_synced(), "{}", self.replay_hint);
                 wal
             }
             Err(error) => self.crashed(wal, &format!("{error:?}"), Some(next)),
         }
     }
 
-    fn tend(&mut self, mut wal: Wal) -> Wal {
+    fn run_file_jobs(&mut self, mut wal: Wal) -> Wal {
         if let Err(fault) = wal.seal() {
             return self.crashed(wal, &fault.to_string(), None);
         }
-        while let Some(chore) = wal.next_chore() {
-            if let Err(fault) = wal.finish_chore(chore.run()) {
+        while let Some(job) = wal.next_chore() {
+            if let Err(fault) = wal.finish_chore(job.run()) {
                 return self.crashed(wal, &fault.to_string(), None);
             }
         }
@@ -188,7 +190,7 @@ impl Run {
     }
 
     fn crashed(&mut self, wal: Wal, fault: &str, pending: Option<Model>) -> Wal {
-        assert!(self.disk.has_crashed(), "{fault}; {}", self.story);
+        assert!(self.disk.has_crashed(), "{fault}; {}", self.replay_hint);
         drop(wal);
         if self.random.below(3) == 0 {
             self.disk.kill();
@@ -196,14 +198,14 @@ impl Run {
             self.power_cut();
         }
         // The next crash may come while the log is being opened.
-        if self.lives < 4 {
+        if self.boots < 4 {
             self.disk.crash_after(self.random.below(30));
         }
         self.start(pending)
     }
 
-    /// All steps, then a last power cut. Returns how often the disk was changed.
-    fn go(mut self) -> u64 {
+    /// Runs all steps and a final power cut. Returns the number of disk changes.
+    fn run(mut self) -> u64 {
         let mut wal = self.start(None);
         for _ in 0..STEPS {
             wal = self.step(wal);
@@ -226,31 +228,32 @@ impl Next for SimRandom {
     }
 }
 
-/// Some runs, each with a crash at each of its changes.
+/// For each seed, repeats the scenario with a crash at each of its disk changes.
 fn crash_everywhere(seeds: impl Iterator<Item = u64>) {
     for seed in seeds {
-        let changes = Run::new(seed, None).go();
+        let changes = Scenario::new(seed, None).run();
         assert!(changes > 50, "the run is too short to mean anything");
         for crash_after in 0..changes {
-            Run::new(seed ^ crash_after << 32, Some(crash_after)).go();
+            Scenario::new(seed ^ crash_after << 32, Some(crash_after)).run();
         }
     }
 }
 
 #[test]
-fn a_crash_at_any_change_of_the_disk_loses_nothing_acknowledged() {
+fn crash_at_any_change_loses_nothing_acknowledged() {
     crash_everywhere(0..6);
 }
 
 #[test]
-fn a_crash_at_any_change_of_the_disk_takes_a_relaxed_end_of_the_log_and_nothing_else() {
+fn crash_at_any_change_loses_only_relaxed_suffix() {
     crash_everywhere((0..8).map(|seed| seed | 1 << 63));
 }
 
-/// `WAL_REPLAY=seed,crash_after` runs what a failure of the test above named.
+/// Replays the scenario that a failure above printed as `WAL_REPLAY=seed,crash_after`.
 #[test]
-fn a_named_run_replays() {
-    let Ok(replay) = std::env::var("WAL_REPLAY") else { return };
+#[ignore = "replays one scenario; needs WAL_REPLAY=seed,crash_after"]
+fn replay_scenario() {
+    let replay = std::env::var("WAL_REPLAY").expect("set WAL_REPLAY=seed,crash_after");
     let (seed, crash_after) = replay.split_once(',').expect("WAL_REPLAY=seed,crash_after");
-    Run::new(seed.parse().unwrap(), crash_after.parse().ok()).go();
+    Scenario::new(seed.parse().unwrap(), crash_after.parse().ok()).run();
 }

@@ -1,12 +1,12 @@
-//! Frames that wait for a sync: what a power cut may take of them, and what it never takes.
+//! Relaxed durability: which frames a power cut may lose, and which it may not.
 
 use super::*;
 use crate::host::Disk;
 use crate::host::sim::SimRandom;
 
-/// At most so many entries wait.
-const MOST: u32 = 20;
-const RELAXED: Options = Options { segment_bytes: 40 * SECTOR as u64, max_unsynced: MOST, ..SMALL };
+/// The limit on unsynced entries.
+const MAX_UNSYNCED: u32 = 20;
+const RELAXED: Options = Options { segment_bytes: 40 * SECTOR as u64, max_unsynced: MAX_UNSYNCED, ..SMALL };
 
 fn reopen(disk: &SimDisk) -> Result<(Wal, Recovered), Fault> {
     Wal::open(&next_host(disk, 2), dir(), Some(IDENTITY), Index(0), RELAXED)
@@ -22,7 +22,7 @@ fn strict(wal: &mut Wal, index: u64, len: usize) {
     assert!(wal.is_synced());
 }
 
-/// Indexes of the entries that a start finds.
+/// The indexes of the recovered entries.
 fn indexes(recovered: &Recovered) -> Vec<u64> {
     recovered.entries.iter().map(|entry| entry.id.index.0).collect()
 }
@@ -32,7 +32,7 @@ fn sequence(last: u64) -> Vec<u64> {
 }
 
 #[test]
-fn frames_that_wait_share_sectors_and_one_sync() {
+fn relaxed_frames_share_sectors_and_sync() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, RELAXED);
     strict(&mut wal, 1, 10);
@@ -42,14 +42,14 @@ fn frames_that_wait_share_sectors_and_one_sync() {
         relaxed(&mut wal, index, 100);
     }
     assert_eq!((disk.counts().writes - before.writes, disk.counts().syncs - before.syncs), (10, 0));
-    // Header, run, hard state, entry: the first frame needs not say where its run began.
+    // Frame header, run record, hard state and entry. The first frame has no run record.
     assert_eq!(
         wal.current.end - start,
         (24 + 25 + 21 + 100_u64).next_multiple_of(8) + 9 * (24 + 9 + 25 + 21 + 100_u64).next_multiple_of(8)
     );
     wal.sync().unwrap();
     assert!(wal.is_synced());
-    assert_eq!(wal.current.end, start + 4 * SECTOR as u64, "what comes next has a sector of its own");
+    assert_eq!(wal.current.end, start + 4 * SECTOR as u64, "the next run starts in a new sector");
     wal.sync().unwrap();
     assert_eq!(disk.counts().syncs - before.syncs, 1, "nothing new, nothing synced");
     disk.power_cut();
@@ -57,7 +57,7 @@ fn frames_that_wait_share_sectors_and_one_sync() {
 }
 
 #[test]
-fn a_frame_that_must_be_durable_makes_all_before_it_durable() {
+fn strict_frame_syncs_earlier_frames() {
     for seed in 0..200 {
         let (host, disk) = sim::host(seed);
         let mut wal = create(&host, RELAXED);
@@ -73,9 +73,10 @@ fn a_frame_that_must_be_durable_makes_all_before_it_durable() {
     }
 }
 
-/// Where the run ends with a sector, a direct write would be durable by itself alone.
+/// If the run ends at a sector boundary, a direct write would be possible, and would make only
+/// itself durable.
 #[test]
-fn neither_does_a_direct_write_overtake_what_waits() {
+fn direct_write_does_not_overtake_run() {
     for seed in 0..50 {
         let (host, disk) = sim::host(seed);
         disk.set_direct(true);
@@ -90,7 +91,7 @@ fn neither_does_a_direct_write_overtake_what_waits() {
 }
 
 #[test]
-fn a_process_that_dies_loses_nothing_and_the_next_start_makes_it_durable() {
+fn recovery_syncs_run_after_process_crash() {
     for seed in 0..50 {
         let (host, disk) = sim::host(seed);
         let mut wal = create(&host, RELAXED);
@@ -108,10 +109,10 @@ fn a_process_that_dies_loses_nothing_and_the_next_start_makes_it_durable() {
     }
 }
 
-/// Two strict frames, then a run of six that nobody has synced.
+/// Two strict frames followed by an unsynced run of six.
 struct Unsynced {
     disk: SimDisk,
-    /// The segment without the run, and with it.
+    /// The segment's bytes without the run. `whole` includes it.
     synced: Vec<u8>,
     whole: Vec<u8>,
     /// Where each frame of the run begins, and where the last ends.
@@ -133,20 +134,20 @@ fn unsynced(fill: u8) -> Unsynced {
     Unsynced { whole: disk.bytes(&segment(1)), disk, synced, frames }
 }
 
-/// What a start makes of these bytes, and a start after that, with other frames written between: the frames of the run that are whole
-/// and have none before them that is not, and then the new ones. Nothing that was cut off comes back.
-fn is_cut_where_it_is_torn(sample: &Unsynced, torn: Vec<u8>, case: &str) {
+/// Recovers from `torn`, appends new frames, and recovers again. Checks that the run's intact
+/// prefix and the new frames survive, and that no truncated frame reappears.
+fn assert_truncated_at_tear(sample: &Unsynced, torn: Vec<u8>, case: &str) {
     let Unsynced { disk, whole, frames, .. } = sample;
     let disk = disk.fork();
     let kept = frames.windows(2).take_while(|frame| torn[frame[0]..frame[1]] == whole[frame[0]..frame[1]]).count() as u64;
     disk.set_bytes(&segment(1), torn);
     let (mut wal, recovered) = reopen(&disk).unwrap_or_else(|fault| panic!("{fault}: {case}"));
     assert_eq!(indexes(&recovered), sequence(2 + kept), "{case}");
-    assert_eq!(recovered.may_have_lost, MOST);
+    assert_eq!(recovered.may_have_lost, MAX_UNSYNCED);
     let left = disk.bytes(&segment(1));
     let is_left = |frame: &[usize]| left[frame[0]..frame[1]] == whole[frame[0]..frame[1]];
-    assert!(!frames.windows(2).skip(kept as usize).any(is_left), "{case}: a frame behind the cut is still there");
-    // Frames as long as those that were cut off end where those ended.
+    assert!(!frames.windows(2).skip(kept as usize).any(is_left), "{case}: a truncated frame was not zeroed");
+    // A new frame with the length of a truncated one ends where that one ended.
     let lens = [[150, 900, 20], [60, 60, 1300], [0, 1, 2000]][case.len() % 3];
     let mut index = 2 + kept;
     for len in lens {
@@ -156,11 +157,14 @@ fn is_cut_where_it_is_torn(sample: &Unsynced, torn: Vec<u8>, case: &str) {
     wal.sync().unwrap();
     let (_, again) = reopen(&disk).unwrap_or_else(|fault| panic!("{fault}: {case}, and more"));
     assert_eq!(indexes(&again), sequence(index), "{case}, and more");
-    assert!(again.entries[2 + kept as usize..].iter().all(|entry| entry.id.term == Term(2)), "{case}: what was cut off is back");
+    assert!(
+        again.entries[2 + kept as usize..].iter().all(|entry| entry.id.term == Term(2)),
+        "{case}: a truncated frame reappeared"
+    );
 }
 
 #[test]
-fn whichever_sectors_of_a_run_are_kept_it_is_cut_at_the_first_that_is_missing() {
+fn run_is_truncated_at_first_lost_sector() {
     for fill in [0, 0xa5] {
         let sample = unsynced(fill);
         let (from, to) = (sample.frames[0] / SECTOR, sample.frames.last().unwrap().div_ceil(SECTOR));
@@ -171,13 +175,13 @@ fn whichever_sectors_of_a_run_are_kept_it_is_cut_at_the_first_that_is_missing() 
                 let bytes = sector * SECTOR..(sector + 1) * SECTOR;
                 torn[bytes.clone()].copy_from_slice(&sample.whole[bytes]);
             }
-            is_cut_where_it_is_torn(&sample, torn, &format!("{fill:x} {kept:b}"));
+            assert_truncated_at_tear(&sample, torn, &format!("{fill:x} {kept:b}"));
         }
     }
 }
 
 #[test]
-fn wherever_sectors_of_a_run_are_torn_it_is_cut_there() {
+fn run_is_truncated_at_first_torn_sector() {
     let (random, sample) = (SimRandom::new(3), unsynced(0x77));
     for case in 0..3000 {
         let mut torn = sample.synced.clone();
@@ -186,12 +190,12 @@ fn wherever_sectors_of_a_run_are_torn_it_is_cut_there() {
             let bytes = sector * SECTOR..sector * SECTOR + count;
             torn[bytes.clone()].copy_from_slice(&sample.whole[bytes]);
         }
-        is_cut_where_it_is_torn(&sample, torn, &format!("case {case}"));
+        assert_truncated_at_tear(&sample, torn, &format!("case {case}"));
     }
 }
 
 #[test]
-fn a_start_after_a_power_cut_may_lose_its_power_too() {
+fn power_cut_during_recovery_is_safe() {
     for seed in 0..400 {
         let (host, disk) = sim::host(seed);
         let mut wal = create(&host, RELAXED);
@@ -206,17 +210,17 @@ fn a_start_after_a_power_cut_may_lose_its_power_too() {
             last = found.unwrap_or(last).min(last);
         }
         let (mut wal, recovered) = reopen(&disk).unwrap();
-        assert!(last == u64::MAX || recovered.last.index.0 == last, "seed {seed}: shown once, and lost then");
+        assert!(last == u64::MAX || recovered.last.index.0 == last, "seed {seed}: recovered entries were lost later");
         wal.append(Some(state(2, 1, 0)), &[entry(2, recovered.last.index.0 + 1, 100)]).unwrap();
         disk.power_cut();
         assert_eq!(reopen(&disk).unwrap().1.last.index.0, recovered.last.index.0 + 1, "seed {seed}");
     }
 }
 
-/// Runs that were synced, each followed by something, and one that was not.
+/// Several synced runs followed by an unsynced one.
 struct Runs {
     disk: SimDisk,
-    /// Where the last run that was synced ends, and the log.
+    /// Offset at which the last synced run ends. `end` is the end of the WAL.
     synced: usize,
     end: usize,
 }
@@ -237,37 +241,39 @@ fn runs() -> Runs {
 }
 
 #[test]
-fn every_flipped_bit_of_a_synced_run_is_refused_or_without_effect() {
+fn bit_flip_in_synced_run_is_rejected_or_harmless() {
     let Runs { disk, synced, end } = runs();
     let whole = reopen(&disk.fork()).unwrap().1.entries;
-    let (mut refused, mut idle) = (0, 0);
+    let (mut refused, mut harmless) = (0, 0);
     for bit in 0..end * 8 {
         let copy = disk.fork();
         copy.flip(&segment(1), bit);
         match reopen(&copy) {
             Err(fault) => {
                 assert!(bit / 8 < synced, "bit {bit} was never synced: {fault}");
-                assert!(fault.to_string().contains("is damaged at byte"), "{fault}");
+                assert!(fault.to_string().contains("is corrupt at byte"), "{fault}");
                 refused += 1;
             }
-            Ok((_, recovered)) if recovered.entries == whole => idle += 1,
+            Ok((_, recovered)) if recovered.entries == whole => harmless += 1,
             Ok((_, recovered)) => {
-                assert!(bit / 8 >= synced, "bit {bit} of what was synced is lost without a word");
+                assert!(bit / 8 >= synced, "bit {bit} caused a silent loss of synced data");
                 assert_eq!(recovered.entries[..], whole[..recovered.entries.len()]);
                 assert!(recovered.entries.len() >= 10);
             }
         }
     }
-    // Zeros behind runs, up to the end of their sectors.
-    assert!(idle < 4 * SECTOR * 8 && refused > 4 * SECTOR * 8, "{refused} refused, {idle} idle");
+    // The only harmless flips are in the padding after each run.
+    assert!(harmless < 4 * SECTOR * 8 && refused > 4 * SECTOR * 8, "{refused} rejected, {harmless} harmless");
 }
 
-/// Nothing in a sector says how many frames it held. But the run behind it knows the chain up to where it began.
+/// A sector does not record how many frames it held, but the next run records the CRC chain at its
+/// start.
 #[test]
-fn a_lost_frame_at_the_end_of_a_synced_run_is_refused_even_if_the_next_run_is_torn_at_its_beginning() {
+fn lost_synced_frame_before_torn_run_is_rejected() {
     let Runs { disk, synced, .. } = runs();
     let mut bytes = disk.bytes(&segment(1));
-    // The first frame of the last run, and with it the only one whose predecessor is the last that was synced.
+    // Corrupt the last run's first frame, which is the only one that chains directly to a synced
+    // frame.
     bytes[synced + 100] ^= 1;
     disk.set_bytes(&segment(1), bytes.clone());
     assert_eq!(indexes(&reopen(&disk.fork()).unwrap().1), sequence(10), "a power cut may have done that");
@@ -279,7 +285,7 @@ fn a_lost_frame_at_the_end_of_a_synced_run_is_refused_even_if_the_next_run_is_to
 }
 
 #[test]
-fn a_frame_that_names_another_run_than_its_own_is_refused() {
+fn wrong_run_record_is_rejected() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, RELAXED);
     strict(&mut wal, 1, 10);
@@ -290,15 +296,15 @@ fn a_frame_that_names_another_run_than_its_own_is_refused() {
     wal.run = earlier;
     relaxed(&mut wal, 4, 10);
     let fault = reopen(&disk).err().unwrap().to_string();
-    assert!(fault.contains("a frame names another run than the one it stands in"), "{fault}");
+    assert!(fault.contains("a frame's run record does not match its run"), "{fault}");
 }
 
 #[test]
-fn no_more_waits_than_the_log_has_said() {
+fn unsynced_data_is_bounded() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, RELAXED);
     strict(&mut wal, 1, 10);
-    let next = u64::from(MOST) + 2;
+    let next = u64::from(MAX_UNSYNCED) + 2;
     (2..next).for_each(|index| relaxed(&mut wal, index, 10));
     wal.append_relaxed(None, &[entry(1, next, 10)]).unwrap();
     assert!(wal.is_synced(), "one more than the bound");
@@ -315,7 +321,7 @@ fn no_more_waits_than_the_log_has_said() {
 }
 
 #[test]
-fn a_new_term_a_vote_and_entries_that_replace_others_never_wait() {
+fn term_vote_and_replacement_are_synced() {
     let (host, _) = sim::host(1);
     let mut wal = create(&host, RELAXED);
     strict(&mut wal, 1, 10);
@@ -329,7 +335,7 @@ fn a_new_term_a_vote_and_entries_that_replace_others_never_wait() {
 }
 
 #[test]
-fn a_log_that_knows_no_class_syncs_everything() {
+fn strict_wal_syncs_relaxed_appends() {
     let (host, _) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append_relaxed(None, &[entry(1, 1, 10)]).unwrap();
@@ -339,19 +345,19 @@ fn a_log_that_knows_no_class_syncs_everything() {
 }
 
 #[test]
-fn what_waits_stands_in_the_newest_segment_only() {
+fn only_newest_segment_is_unsynced() {
     for seed in 0..100 {
         let (host, disk) = sim::host(seed);
         let mut wal = create(&host, Options { segment_bytes: 8 * SECTOR as u64, ..RELAXED });
         let (mut durable, mut index) = (0, 0);
-        // Some with the power going right after the birth of a segment.
+        // Even seeds cut the power right after a rotation.
         while index < 10 + seed % 30 || (seed % 2 == 0 && !wal.is_synced()) {
             index += 1;
             wal.append_relaxed(None, &[entry(1, index, 300)]).unwrap();
             if wal.is_synced() {
                 durable = index;
             } else {
-                tend(&mut wal);
+                run_file_jobs(&mut wal);
             }
         }
         assert!(wal.current.header.sequence > 1 && durable > 0);
@@ -362,35 +368,35 @@ fn what_waits_stands_in_the_newest_segment_only() {
 }
 
 #[test]
-fn only_a_log_that_ends_with_its_mark_has_lost_nothing() {
+fn clean_shutdown_marker_rules_out_loss() {
     let (host, disk) = sim::host(1);
     let may_have_lost = || reopen(&disk.fork()).unwrap().1.may_have_lost;
     let mut wal = create(&host, RELAXED);
     strict(&mut wal, 1, 10);
-    assert_eq!(may_have_lost(), MOST, "what may have followed is not known");
+    assert_eq!(may_have_lost(), MAX_UNSYNCED, "later frames may have been lost");
     relaxed(&mut wal, 2, 10);
     wal.end().unwrap();
     let bytes = disk.counts().bytes;
     wal.end().unwrap();
-    assert_eq!(disk.counts().bytes, bytes, "one mark is enough");
+    assert_eq!(disk.counts().bytes, bytes, "the marker is written once");
     disk.power_cut();
     let (mut wal, recovered) = reopen(&disk).unwrap();
     assert_eq!((indexes(&recovered), recovered.may_have_lost), (sequence(2), 0));
     assert_eq!(may_have_lost(), 0, "nothing was written since");
     wal.end().unwrap();
     wal.append_relaxed(None, &[entry(1, 3, 10)]).unwrap();
-    assert!(wal.is_synced(), "the mark must not stay the last frame");
+    assert!(wal.is_synced(), "the frame after the marker must be synced");
     relaxed(&mut wal, 4, 10);
-    assert_eq!(may_have_lost(), MOST);
+    assert_eq!(may_have_lost(), MAX_UNSYNCED);
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
     wal.end().unwrap();
-    assert_eq!(open(&next_host(&disk, 2), 0).unwrap().1.may_have_lost, 0, "a log without a class");
+    assert_eq!(open(&next_host(&disk, 2), 0).unwrap().1.may_have_lost, 0, "a WAL without relaxed durability");
 }
 
 #[test]
-fn the_class_begins_and_ends_with_a_segment() {
+fn format_changes_with_rotation() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
@@ -398,7 +404,7 @@ fn the_class_begins_and_ends_with_a_segment() {
     for (options, index, versions) in [(RELAXED, 2, [1, 2]), (SMALL, 3, [2, 1])] {
         let (mut wal, recovered) = Wal::open(&next_host(&disk, index), dir(), None, Index(0), options).unwrap();
         let before = wal.current.header.sequence;
-        assert_eq!(recovered.may_have_lost, if index == 3 { MOST } else { 0 });
+        assert_eq!(recovered.may_have_lost, if index == 3 { MAX_UNSYNCED } else { 0 });
         wal.append_relaxed(None, &[entry(1, index, 10)]).unwrap();
         wal.append_relaxed(None, &[]).unwrap();
         assert_eq!(wal.current.header.sequence, before + 1);
@@ -411,7 +417,7 @@ fn the_class_begins_and_ends_with_a_segment() {
 }
 
 #[test]
-fn a_disk_without_room_for_another_layout_goes_on_with_the_one_it_has() {
+fn full_disk_keeps_current_format() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
@@ -427,9 +433,9 @@ fn a_disk_without_room_for_another_layout_goes_on_with_the_one_it_has() {
 }
 
 #[test]
-fn what_a_full_disk_has_cut_short_hides_nothing_behind_it() {
+fn short_write_does_not_hide_later_frames() {
     let (host, disk) = sim::host(1);
-    // In one piece: of several, the one with the header would come last.
+    // Use a single write. In a chunked write, the header would be written last.
     let mut wal = create(&host, Options { buffer_bytes: 16 * SECTOR, ..RELAXED });
     strict(&mut wal, 1, 10);
     relaxed(&mut wal, 2, 100);

@@ -10,7 +10,7 @@ fn fill(wal: &mut Wal, host: &Host, segments: usize) -> usize {
         let index = wal.last().index.0 + 1;
         wal.append(None, &[entry(1, index, 100)]).unwrap();
         wal.release(Index(index));
-        tend(wal);
+        run_file_jobs(wal);
     }
     host.disk.list(dir()).unwrap().len()
 }

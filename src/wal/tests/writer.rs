@@ -1,4 +1,4 @@
-//! The writer: what it batches, reports and keeps.
+//! The WAL thread: batching, reports, and its behaviour on a full or failing disk.
 
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
@@ -27,12 +27,12 @@ fn synced(reports: &Receiver<Report>) -> Synced {
     }
 }
 
-/// Waits until everything up to this ticket is durable.
+/// Waits until every batch up to this sequence number is durable.
 fn durable(reports: &Receiver<Report>, ticket: u64) -> Synced {
     std::iter::repeat_with(|| synced(reports)).find(|synced| synced.ticket >= ticket).unwrap()
 }
 
-/// Closes, and returns what was reported.
+/// Closes the writer and returns its reports.
 fn all_synced(writer: Writer, reports: &Receiver<Report>) -> Vec<Synced> {
     writer.close();
     let synced = |report| if let Report::Synced(synced) = report { synced } else { panic!("{report:?}") };
@@ -40,7 +40,7 @@ fn all_synced(writer: Writer, reports: &Receiver<Report>) -> Vec<Synced> {
 }
 
 #[test]
-fn a_batch_is_reported_once_it_is_durable() {
+fn batch_is_reported_when_durable() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     disk.hold_syncs();
@@ -57,7 +57,7 @@ fn a_batch_is_reported_once_it_is_durable() {
 }
 
 #[test]
-fn all_that_is_queued_during_a_sync_goes_into_the_next_one() {
+fn queued_batches_share_next_sync() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, Options::default()));
     disk.hold_syncs();
@@ -75,7 +75,7 @@ fn all_that_is_queued_during_a_sync_goes_into_the_next_one() {
 }
 
 #[test]
-fn of_queued_hard_states_the_last_one_counts() {
+fn last_queued_hard_state_wins() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     disk.hold_syncs();
@@ -89,14 +89,14 @@ fn of_queued_hard_states_the_last_one_counts() {
 }
 
 #[test]
-fn a_queued_entry_that_is_replaced_is_never_written() {
+fn replaced_queued_entry_is_never_written() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, Options::default()));
     disk.hold_syncs();
     writer.submit(batch(vec![entry(1, 1, 1), entry(1, 2, 1)]));
     disk.await_held_sync();
     writer.submit(batch(vec![entry(1, 3, 1 << 20), entry(1, 4, 1)]));
-    // The commit index means the new entry 3: it must never be on disk with the old one.
+    // The commit index refers to the new entry 3, and must never be on disk with the old one.
     writer.submit(Unsynced { hard_state: Some(state(2, 0, 3)), entries: vec![entry(2, 2, 1 << 20), entry(2, 3, 1)] });
     disk.let_go();
     let reported = all_synced(writer, &reports);
@@ -107,7 +107,7 @@ fn a_queued_entry_that_is_replaced_is_never_written() {
 }
 
 #[test]
-fn a_queue_beyond_the_byte_cap_takes_several_frames_and_its_ticket_comes_with_the_last() {
+fn large_batch_is_reported_with_last_frame() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, Options::default()));
     let entries: Vec<_> = (1..=5).map(|index| entry(1, index, 700_000)).collect();
@@ -116,7 +116,8 @@ fn a_queue_beyond_the_byte_cap_takes_several_frames_and_its_ticket_comes_with_th
     let reported = all_synced(writer, &reports);
     assert_eq!(reported.iter().map(|synced| synced.ticket).collect::<Vec<_>>(), [0, 0, ticket]);
     assert_eq!(reported.iter().map(|synced| synced.last.index.0).collect::<Vec<_>>(), [2, 4, 5]);
-    // Never ahead of the entries beside it, and in the end what was asked for.
+    // The commit index never exceeds the entries written with it, and finally reaches the submitted
+    // value.
     assert_eq!(reported.iter().map(|synced| synced.hard_state.commit.0).collect::<Vec<_>>(), [2, 4, 5]);
     let (_, recovered) = Wal::open(&next_host(&disk, 2), dir(), None, Index(0), Options::default()).unwrap();
     assert!(recovered.entries == entries);
@@ -124,7 +125,7 @@ fn a_queue_beyond_the_byte_cap_takes_several_frames_and_its_ticket_comes_with_th
 }
 
 #[test]
-fn closing_writes_what_is_queued() {
+fn close_writes_queue() {
     let (host, disk) = sim::host(1);
     let (writer, _reports) = start(create(&host, SMALL));
     for index in 1..=50 {
@@ -136,7 +137,7 @@ fn closing_writes_what_is_queued() {
 }
 
 #[test]
-fn a_full_disk_stalls_the_queue_until_a_release_frees_a_segment() {
+fn full_disk_stalls_until_release() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     disk.set_capacity(Some(2 * SMALL.segment_bytes + 1));
@@ -162,9 +163,9 @@ fn a_full_disk_stalls_the_queue_until_a_release_frees_a_segment() {
     assert_eq!(recovered.entries, [entry(1, last, 700), entry(1, last + 1, 700)]);
 }
 
-/// The checkpoint that would make room may wait for it.
+/// The checkpoint that would free disk space may be waiting for that sync.
 #[test]
-fn what_waits_for_a_sync_is_synced_before_a_full_disk_is_waited_for() {
+fn run_is_synced_before_stalling() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, Options { max_unsynced: 100, ..SMALL }));
     writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 9)] });
@@ -182,7 +183,7 @@ fn what_waits_for_a_sync_is_synced_before_a_full_disk_is_waited_for() {
 }
 
 #[test]
-fn relaxed_batches_are_written_at_once_and_synced_when_asked_for_or_with_a_strict_one() {
+fn relaxed_batches_sync_on_request_or_with_strict_batch() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, Options { max_unsynced: 100, segment_bytes: 1 << 20, ..SMALL }));
     writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 9)] });
@@ -209,7 +210,7 @@ fn relaxed_batches_are_written_at_once_and_synced_when_asked_for_or_with_a_stric
 }
 
 #[test]
-fn a_full_disk_is_tried_again_without_being_told() {
+fn full_disk_is_retried() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     disk.set_capacity(Some(0));
@@ -220,7 +221,7 @@ fn a_full_disk_is_tried_again_without_being_told() {
 }
 
 #[test]
-fn closing_on_a_full_disk_comes_to_an_end() {
+fn close_returns_on_full_disk() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     disk.set_capacity(Some(0));
@@ -232,7 +233,7 @@ fn closing_on_a_full_disk_comes_to_an_end() {
 }
 
 #[test]
-fn a_failed_sync_is_a_fault_and_the_last_report() {
+fn failed_sync_is_the_last_report() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     disk.fail_syncs_after(0);
@@ -246,7 +247,7 @@ fn a_failed_sync_is_a_fault_and_the_last_report() {
 }
 
 #[test]
-fn a_long_sync_can_be_seen_while_it_lasts() {
+fn slow_sync_is_observable() {
     let (sim_host, disk) = sim::host(1);
     let clock = Arc::new(sim::SimClock::default());
     let host = Host { clock: clock.clone(), ..sim_host };
@@ -265,7 +266,7 @@ fn a_long_sync_can_be_seen_while_it_lasts() {
 }
 
 #[test]
-fn the_observer_sees_each_sync_and_its_bytes() {
+fn observer_sees_each_sync() {
     #[derive(Default)]
     struct Seen(Mutex<Vec<u64>>);
     impl Observer for Seen {
@@ -282,7 +283,7 @@ fn the_observer_sees_each_sync_and_its_bytes() {
 }
 
 #[test]
-fn a_steady_load_lives_on_recycled_files() {
+fn steady_load_recycles_segments() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     for index in 1..=400 {
@@ -296,7 +297,7 @@ fn a_steady_load_lives_on_recycled_files() {
 }
 
 #[test]
-fn the_machine_we_run_on_keeps_a_log_too() {
+fn works_on_real_disk() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("member").join("wal");
     let host = Host::real();

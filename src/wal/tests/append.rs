@@ -4,7 +4,7 @@ use super::*;
 use crate::host::Disk;
 
 #[test]
-fn what_was_appended_comes_back() {
+fn appended_entries_are_recovered() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(Some(state(1, 0xa1, 0)), &[entry(1, 1, 0)]).unwrap();
@@ -23,7 +23,7 @@ fn what_was_appended_comes_back() {
 }
 
 #[test]
-fn a_new_log_comes_back_empty_and_cannot_be_made_again() {
+fn new_wal_is_empty_and_cannot_be_recreated() {
     let (host, disk) = sim::host(1);
     assert!(!Wal::exists(&host, dir()).unwrap());
     create(&host, SMALL);
@@ -32,11 +32,11 @@ fn a_new_log_comes_back_empty_and_cannot_be_made_again() {
     let (_, recovered) = open(&host, 0).unwrap();
     assert_eq!((recovered.last, recovered.hard_state), (LogId::default(), HardState::default()));
     let refused = Wal::create(&host, dir(), IDENTITY, LogId::default(), SMALL).err().unwrap();
-    assert!(refused.to_string().contains("0000000000000001.wal is there already"), "{refused}");
+    assert!(refused.to_string().contains("0000000000000001.wal already exists"), "{refused}");
 }
 
 #[test]
-fn a_log_may_begin_after_a_restored_snapshot() {
+fn wal_may_start_after_snapshot() {
     let (host, disk) = sim::host(1);
     let mut wal = Wal::create(&host, dir(), IDENTITY, id(3, 100), SMALL).unwrap();
     wal.append(None, &[entry(3, 101, 9)]).unwrap();
@@ -47,15 +47,15 @@ fn a_log_may_begin_after_a_restored_snapshot() {
 }
 
 #[test]
-fn opening_a_directory_without_a_log_says_so() {
+fn missing_wal_is_reported() {
     let (host, disk) = sim::host(1);
     disk.create_dir(dir()).unwrap();
     let fault = open(&host, 0).err().unwrap();
-    assert_eq!(fault.to_string(), "/data/wal holds no WAL");
+    assert_eq!(fault.cause(), "/data/wal holds no WAL (is --wal-dir right?)");
 }
 
 #[test]
-fn a_new_log_costs_one_segment_and_two_file_syncs_at_most() {
+fn creation_costs_one_file_and_two_syncs() {
     let (host, disk) = sim::host(1);
     create(&host, SMALL);
     assert_eq!(disk.counts().creates, 1);
@@ -63,7 +63,7 @@ fn a_new_log_costs_one_segment_and_two_file_syncs_at_most() {
 }
 
 #[test]
-fn an_append_is_one_write_and_one_sync_of_whole_sectors() {
+fn append_is_one_write_and_one_sync() {
     for direct in [false, true] {
         let (host, disk) = sim::host(1);
         disk.set_direct(direct);
@@ -79,7 +79,7 @@ fn an_append_is_one_write_and_one_sync_of_whole_sectors() {
 }
 
 #[test]
-fn nothing_new_costs_nothing() {
+fn empty_append_does_no_io() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(Some(state(2, 1, 0)), &[]).unwrap();
@@ -95,13 +95,13 @@ fn no_fsync_syncs_nothing() {
     for index in 1..40 {
         wal.append(None, &[entry(1, index, 700)]).unwrap();
         wal.release(Index(index));
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
     }
     assert_eq!((disk.counts().syncs, disk.counts().dir_syncs), (0, 0));
 }
 
 #[test]
-fn an_entry_at_or_below_the_last_replaces_the_tail() {
+fn conflicting_entry_replaces_tail() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     for index in 1..=10 {
@@ -116,7 +116,7 @@ fn an_entry_at_or_below_the_last_replaces_the_tail() {
 }
 
 #[test]
-fn a_replaced_tail_stays_replaced_when_only_newer_entries_are_asked_for() {
+fn tail_stays_replaced_for_any_checkpoint() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     for index in 1..=10 {
@@ -134,7 +134,7 @@ fn a_replaced_tail_stays_replaced_when_only_newer_entries_are_asked_for() {
 }
 
 #[test]
-fn a_commit_index_beyond_the_appended_entries_is_cut_down_to_them() {
+fn commit_index_is_clamped() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(Some(state(1, 0, 3)), &[entry(1, 1, 5)]).unwrap();
@@ -145,17 +145,17 @@ fn a_commit_index_beyond_the_appended_entries_is_cut_down_to_them() {
 }
 
 #[test]
-fn released_segments_go_and_the_rest_still_reads() {
+fn released_segments_are_recycled_or_removed() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     let entries: Vec<_> = (1..=30).map(|index| entry(1, index, 700)).collect();
     for entry in &entries {
         wal.append(Some(state(1, 1, entry.id.index.0)), std::slice::from_ref(entry)).unwrap();
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
     }
     let before = disk.list(dir()).unwrap();
     wal.release(Index(20));
-    tend(&mut wal);
+    run_file_jobs(&mut wal);
     let after = disk.list(dir()).unwrap();
     assert!(before.iter().filter(|name| name.ends_with(".wal")).count() >= 10, "{before:?}");
     assert!(after.iter().filter(|name| name.ends_with(".wal")).count() <= 5, "{after:?}");
@@ -169,14 +169,14 @@ fn released_segments_go_and_the_rest_still_reads() {
 }
 
 #[test]
-fn a_steady_load_creates_no_file_and_rewrites_the_old_ones() {
+fn steady_load_creates_no_files() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     let mut creates = 0;
     for index in 1..=300 {
         wal.append(None, &[entry(1, index, 700)]).unwrap();
         wal.release(Index(index.saturating_sub(5)));
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
         if index == 30 {
             creates = disk.counts().creates;
         }
@@ -188,14 +188,14 @@ fn a_steady_load_creates_no_file_and_rewrites_the_old_ones() {
 }
 
 #[test]
-fn what_a_recycled_file_held_before_never_comes_back() {
+fn stale_frames_are_never_recovered() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     for index in 1..=60 {
-        // The same shape each time, so that old frames stand exactly where new ones would.
+        // Equal frame sizes put stale frames exactly where new ones would be.
         wal.append(None, &[entry(1, index, 400)]).unwrap();
         wal.release(Index(index - 1));
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
         let copy = disk.fork();
         copy.power_cut();
         let (_, recovered) = open(&next_host(&copy, index), index - 1).unwrap();
@@ -204,27 +204,27 @@ fn what_a_recycled_file_held_before_never_comes_back() {
 }
 
 #[test]
-fn spares_and_released_segments_are_used_again_after_a_start() {
+fn files_are_reused_after_restart() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     for index in 1..=20 {
         wal.append(None, &[entry(1, index, 700)]).unwrap();
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
     }
     disk.power_cut();
     let (mut wal, _) = open(&host, 20).unwrap();
-    tend(&mut wal);
+    run_file_jobs(&mut wal);
     let creates = disk.counts().creates;
     for index in 21..=40 {
         wal.append(None, &[entry(1, index, 700)]).unwrap();
         wal.release(Index(index));
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
     }
     assert_eq!(disk.counts().creates, creates);
 }
 
 #[test]
-fn an_unfinished_file_and_a_spare_of_another_length_are_removed_at_a_start() {
+fn recovery_removes_unusable_spares() {
     let (host, disk) = sim::host(1);
     create(&host, SMALL);
     disk.set_bytes(&Name::Unfinished(7).path(dir()), vec![0; 100]);
@@ -236,12 +236,12 @@ fn an_unfinished_file_and_a_spare_of_another_length_are_removed_at_a_start() {
 }
 
 #[test]
-fn a_frame_longer_than_buffer_and_segment_gets_a_segment_of_its_own() {
+fn oversized_frame_gets_own_segment() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     for (index, len) in [(1, 10), (2, 100_000), (3, 10), (4, 1500), (5, 40_000), (6, 0)] {
         wal.append(None, &[entry(1, index, len)]).unwrap();
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
     }
     disk.power_cut();
     let (_, recovered) = open(&host, 0).unwrap();
@@ -251,7 +251,7 @@ fn a_frame_longer_than_buffer_and_segment_gets_a_segment_of_its_own() {
 }
 
 #[test]
-fn entries_of_two_mebibytes_come_back() {
+fn large_entries_are_recovered() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, Options::default());
     let entries: Vec<_> = (1..=5).map(|index| entry(1, index, 2 << 20)).collect();
@@ -264,7 +264,7 @@ fn entries_of_two_mebibytes_come_back() {
 }
 
 #[test]
-fn a_frame_at_every_length_around_the_sector_and_buffer_bounds_comes_back() {
+fn frames_at_sector_boundaries_are_recovered() {
     for len in (0..1700).filter(|len| (len + 45) % 512 < 3 || (len + 45) % 512 > 509) {
         let (host, disk) = sim::host(1);
         let mut wal = create(&host, SMALL);
@@ -276,7 +276,7 @@ fn a_frame_at_every_length_around_the_sector_and_buffer_bounds_comes_back() {
 }
 
 #[test]
-fn a_full_disk_refuses_an_append_changes_nothing_and_takes_it_later() {
+fn append_on_full_disk_can_be_retried() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     disk.set_capacity(Some(SMALL.segment_bytes + 3 * SECTOR as u64));
@@ -287,7 +287,7 @@ fn a_full_disk_refuses_an_append_changes_nothing_and_takes_it_later() {
     assert!(index > 2);
     assert!(matches!(wal.append(None, &[entry(1, index, 700)]), Err(AppendError::Full)));
     assert_eq!(wal.last(), id(1, index - 1));
-    assert_eq!(disk.list(dir()).unwrap(), ["0000000000000001.wal"], "what was begun is given back");
+    assert_eq!(disk.list(dir()).unwrap(), ["0000000000000001.wal"], "the partial file is removed");
     let copy = disk.fork();
     copy.power_cut();
     assert_eq!(open(&next_host(&copy, 2), 0).unwrap().1.last, id(1, index - 1));
@@ -299,7 +299,7 @@ fn a_full_disk_refuses_an_append_changes_nothing_and_takes_it_later() {
 }
 
 #[test]
-fn a_release_makes_room_on_a_disk_that_stays_full() {
+fn release_unblocks_full_disk() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     disk.set_capacity(Some(3 * SMALL.segment_bytes));
@@ -315,11 +315,11 @@ fn a_release_makes_room_on_a_disk_that_stays_full() {
 }
 
 #[test]
-fn a_write_that_finds_no_block_changes_nothing_and_keeps_the_spare() {
+fn refused_write_keeps_spare() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 1900)]).unwrap();
-    tend(&mut wal);
+    run_file_jobs(&mut wal);
     for (index, len) in [(2, 600), (3, 600)] {
         let reserve = wal.reserve_bytes();
         disk.set_refuses_writes(true);
@@ -334,12 +334,12 @@ fn a_write_that_finds_no_block_changes_nothing_and_keeps_the_spare() {
 }
 
 #[test]
-fn a_spare_that_finds_not_even_room_for_its_name_is_made_later() {
+fn failed_spare_creation_is_retried() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 1900)]).unwrap();
     disk.set_refuses_writes(true);
-    tend(&mut wal);
+    run_file_jobs(&mut wal);
     assert_eq!(disk.list(dir()).unwrap(), ["0000000000000001.wal"]);
     disk.set_refuses_writes(false);
     wal.append(None, &[entry(1, 2, 1900)]).unwrap();
@@ -347,12 +347,12 @@ fn a_spare_that_finds_not_even_room_for_its_name_is_made_later() {
 }
 
 #[test]
-fn a_spare_is_written_and_synced_before_it_is_one() {
+fn spare_is_synced_before_rename() {
     for seed in 0..20 {
         let (host, disk) = sim::host(seed);
         let mut wal = create(&host, SMALL);
         wal.append(None, &[entry(1, 1, 1900)]).unwrap();
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
         disk.sync_dir(dir()).unwrap();
         disk.power_cut();
         assert_eq!(disk.bytes(&Name::Spare(1).path(dir())), vec![0; 8 * SECTOR]);
@@ -360,11 +360,11 @@ fn a_spare_is_written_and_synced_before_it_is_one() {
 }
 
 #[test]
-fn the_reserve_is_what_a_full_disk_still_takes() {
+fn reserve_matches_capacity_on_full_disk() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 1500)]).unwrap();
-    tend(&mut wal);
+    run_file_jobs(&mut wal);
     disk.set_capacity(Some(0));
     let reserve = wal.reserve_bytes();
     let mut taken = 0;
@@ -377,15 +377,15 @@ fn the_reserve_is_what_a_full_disk_still_takes() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_more_is_appended() {
-    for (through, doing) in [(false, "sync"), (true, "write")] {
+fn failed_sync_stops_appends() {
+    for (through, operation) in [(false, "sync"), (true, "write")] {
         let (host, disk) = sim::host(1);
         disk.set_direct(through);
         let mut wal = create(&host, SMALL);
         wal.append(None, &[entry(1, 1, 700)]).unwrap();
         disk.fail_syncs_after(0);
         let Err(AppendError::Fault(fault)) = wal.append(None, &[entry(1, 2, 700)]) else { panic!("the sync failed") };
-        assert!(fault.to_string().starts_with(&format!("cannot {doing} /data/wal/0000000000000001.wal")), "{fault}");
+        assert!(fault.to_string().starts_with(&format!("cannot {operation} /data/wal/0000000000000001.wal")), "{fault}");
         let before = disk.counts();
         assert!(matches!(wal.append(None, &[entry(1, 2, 700)]), Err(AppendError::Fault(_))));
         assert_eq!(disk.counts(), before, "no second try");
@@ -393,7 +393,7 @@ fn after_a_failed_sync_nothing_more_is_appended() {
 }
 
 #[test]
-fn what_a_start_shows_survives_a_power_cut_even_if_its_sync_had_failed() {
+fn recovery_rewrites_frames_after_failed_sync() {
     for seed in 0..50 {
         let (host, disk) = sim::host(seed);
         let mut wal = create(&host, SMALL);
@@ -401,7 +401,7 @@ fn what_a_start_shows_survives_a_power_cut_even_if_its_sync_had_failed() {
         disk.fail_syncs_after(0);
         wal.append(None, &[entry(1, 2, 1400)]).unwrap_err();
         disk.kill();
-        // The page cache still shows the frame, and calls it clean.
+        // The page cache still holds the frame, marked clean.
         let (_, shown) = open(&host, 0).unwrap();
         assert_eq!(shown.last, id(1, 2));
         disk.power_cut();
@@ -411,7 +411,7 @@ fn what_a_start_shows_survives_a_power_cut_even_if_its_sync_had_failed() {
 
 #[test]
 #[should_panic(expected = "entry 1/3 cannot follow 1/1")]
-fn a_gap_is_never_written() {
+fn index_gap_panics() {
     let (host, _) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 1)]).unwrap();
@@ -420,7 +420,7 @@ fn a_gap_is_never_written() {
 
 #[test]
 #[should_panic(expected = "entry 2/1 cannot follow 1/1, commit 1")]
-fn a_committed_entry_is_never_replaced() {
+fn replacing_committed_entry_panics() {
     let (host, _) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(Some(state(1, 0, 1)), &[entry(1, 1, 1)]).unwrap();
@@ -428,17 +428,18 @@ fn a_committed_entry_is_never_replaced() {
 }
 
 #[test]
-#[should_panic(expected = "the term cannot fall from 3 to 2")]
-fn a_term_never_falls() {
+#[should_panic(expected = "the term cannot decrease from 3 to 2")]
+fn decreasing_term_panics() {
     let (host, _) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(Some(state(3, 0, 0)), &[]).unwrap();
     let _ = wal.append(Some(state(2, 0, 0)), &[]);
 }
 
-/// A process that is killed between a segment's rename and the sync of its name leaves a name that only the kernel knows.
+/// A process that is killed between a segment's rename and the directory sync leaves the name
+/// unsynced.
 #[test]
-fn what_a_start_shows_has_its_name_on_disk() {
+fn recovery_syncs_directory() {
     for changes in 0.. {
         let (host, disk) = sim::host(1);
         let mut wal = create(&host, SMALL);

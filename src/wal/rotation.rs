@@ -1,4 +1,5 @@
-//! How a segment begins: as a spare that gets its header and first frame, and with the rename its name. And how the one before it ends.
+//! Segment creation, rotation and sealing. A spare receives its header and first frame, and a
+//! rename then makes it a segment.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,9 +14,10 @@ use super::spare::{self, Closed, Spare};
 use super::{AppendError, Options, Wal, failed, write_frame};
 
 impl Wal {
-    /// Begins a segment with this frame. The rename commits both; until then the file is a spare, and can be one again.
+    /// Starts a new segment with `payload` as its first frame. The rename commits both; if a step
+    /// before it fails, the file stays a spare.
     pub(super) fn rotate(&mut self, payload: Payload<'_>) -> Result<Duration, AppendError> {
-        // Only the newest segment may hold frames that are not synced.
+        // Only the newest segment may hold unsynced frames.
         self.sync()?;
         self.seal()?;
         let payload = Payload { in_run: None, ..payload };
@@ -31,8 +33,8 @@ impl Wal {
             ..self.current.header
         };
         let path = spare.path.clone();
-        let (segment, sync) = match self.begin(spare, header, &payload) {
-            Ok(begun) => begun,
+        let (segment, sync) = match self.init_segment(spare, header, &payload) {
+            Ok(initialized) => initialized,
             Err((spare, error)) => {
                 self.pool.put_back(spare);
                 return Err(error);
@@ -52,8 +54,9 @@ impl Wal {
         Ok(sync)
     }
 
-    /// Writes and syncs a segment's header and first frame into a spare; gives the spare back if that fails.
-    fn begin(
+    /// Writes and syncs a segment's header and first frame into a spare. Returns the spare on
+    /// failure.
+    fn init_segment(
         &mut self,
         spare: Spare,
         header: Header,
@@ -72,12 +75,15 @@ impl Wal {
         }
     }
 
-    /// Marks the segment before the current one as ended, once after each birth of a segment: if the newest one is lost later, the
-    /// mark tells. It may wait until the acknowledgements are out.
+    /// Seals the previous segment if it is not sealed yet. The seal lets recovery detect the loss
+    /// of the newest segment.
+    ///
+    /// Call this after each rotation. It can wait until the append has been acknowledged.
     pub fn seal(&mut self) -> Result<(), Fault> {
         let Some(segment) = self.unsealed.take() else { return Ok(()) };
         match self.write_seal(&segment) {
-            // No room on a copy-on-write file system: the log is whole without the mark.
+            // A copy-on-write file system may have no space for the seal. The WAL is valid without
+            // it.
             Ok(()) | Err(AppendError::Full) => Ok(()),
             Err(AppendError::Fault(fault)) => {
                 self.failed = true;
@@ -96,16 +102,17 @@ impl Wal {
     }
 }
 
-/// Makes the first segment: written in full, synced, then named; then the names on the way to it are made durable.
+/// Creates the first segment: writes and syncs it, renames it, and syncs the directory and its
+/// parent.
 pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Options) -> Result<Segment, Fault> {
     let disk = &*host.disk;
     let unfinished = Name::Unfinished(0).path(dir);
     let path = Name::Segment(header.sequence).path(dir);
     let file = spare::write_zeros(disk, &unfinished, header.len, true).map_err(|error| match error {
         AppendError::Full => {
-            // Best effort: the next try removes it too.
+            // Best effort: the next attempt also removes the file.
             let _ = disk.remove(&unfinished);
-            Fault::new(format!("no space left for a WAL in {}: it needs {} bytes", dir.display(), header.len))
+            Fault::new(format!("cannot create a WAL in {}: no space left on the disk for {} bytes", dir.display(), header.len))
         }
         AppendError::Fault(fault) => fault,
     })?;

@@ -1,16 +1,16 @@
-//! What is cut, what is refused, and that nothing is ever silently wrong.
+//! Recovery truncates torn tails and rejects corruption. It never silently returns wrong data.
 
 use super::*;
 use crate::host::Disk;
 
 const COUNT: u64 = 12;
 
-/// Three full segments, and a fourth with two frames and two free sectors.
+/// Entries sized to fill three segments, and a fourth with two frames and two free sectors.
 fn sized(index: u64) -> Entry {
     entry(1, index, if index < COUNT { 300 + 60 * index as usize } else { 200 })
 }
 
-/// Where a segment's frames end: at its seal, or for the newest at the first free sector.
+/// The offset at which a segment's frames end: its seal, or else its first free sector.
 fn used(bytes: &[u8]) -> usize {
     let free =
         |sector: &usize| bytes[sector * SECTOR..].starts_with(b"SEAL") || bytes[sector * SECTOR..][..SECTOR] == [0; SECTOR];
@@ -21,7 +21,7 @@ fn used(bytes: &[u8]) -> usize {
 struct Sample {
     disk: SimDisk,
     entries: Vec<Entry>,
-    /// End of the frame in bytes, padding included, and the last entry's index.
+    /// For each frame: its end offset, padding included, and its last entry's index.
     frames: Vec<(usize, usize)>,
 }
 
@@ -33,7 +33,7 @@ fn sample() -> Sample {
     for entry in &entries {
         let before = wal.current.header.sequence;
         wal.append(Some(state(1, 1, entry.id.index.0 - 1)), std::slice::from_ref(entry)).unwrap();
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
         if wal.current.header.sequence != before {
             frames.clear();
         }
@@ -45,13 +45,13 @@ fn sample() -> Sample {
     Sample { disk, entries, frames }
 }
 
-/// Replaces all from `cut` on.
+/// Overwrites all bytes from `cut` on with `fill`.
 fn fill_from(bytes: &[u8], cut: usize, fill: u8) -> Vec<u8> {
     bytes.iter().enumerate().map(|(at, &byte)| if at < cut { byte } else { fill }).collect()
 }
 
 #[test]
-fn a_log_torn_at_any_byte_loses_the_frames_from_there_on_and_goes_on() {
+fn torn_tail_is_truncated_at_any_byte() {
     let Sample { disk, entries, frames } = sample();
     let path = segment(4);
     let whole = disk.bytes(&path);
@@ -60,14 +60,14 @@ fn a_log_torn_at_any_byte_loses_the_frames_from_there_on_and_goes_on() {
         for cut in SECTOR..whole.len() {
             let disk = disk.fork();
             let torn = fill_from(&whole, cut, fill);
-            // Zeros after the cut may be the very bytes that were there.
+            // The fill may equal the original bytes.
             let kept = frames.iter().filter(|&&(end, _)| torn[..end] == whole[..end]).count();
             disk.set_bytes(&path, torn);
             let host = next_host(&disk, cut as u64);
             let (mut wal, recovered) = open(&host, 0).unwrap();
             assert_eq!(recovered.entries, entries[..first + kept], "cut at {cut}");
 
-            // What follows is shorter than what was torn, so old bytes stand behind it.
+            // The new frame is shorter than the torn one, so stale bytes follow it.
             let index = recovered.last.index.0 + 1;
             wal.append(None, &[entry(2, index, 1)]).unwrap();
             disk.power_cut();
@@ -79,7 +79,7 @@ fn a_log_torn_at_any_byte_loses_the_frames_from_there_on_and_goes_on() {
 }
 
 #[test]
-fn a_torn_tail_is_reported_with_its_place() {
+fn torn_tail_is_reported_with_offset() {
     let Sample { disk, frames, .. } = sample();
     let mut bytes = disk.bytes(&segment(4));
     let start = frames[frames.len() - 2].0;
@@ -90,7 +90,7 @@ fn a_torn_tail_is_reported_with_its_place() {
 }
 
 #[test]
-fn a_segment_cut_short_or_grown_is_refused() {
+fn wrong_segment_length_is_rejected() {
     let Sample { disk, .. } = sample();
     for sequence in 1..=4 {
         let whole = disk.bytes(&segment(sequence));
@@ -100,14 +100,14 @@ fn a_segment_cut_short_or_grown_is_refused() {
             bytes.resize(len, 0);
             disk.set_bytes(&segment(sequence), bytes);
             let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
-            let place = format!("{} is damaged at byte {}: ", segment(sequence).display(), len.min(whole.len()));
-            assert!(fault.starts_with(&place), "{fault}");
+            let offset = format!("{} is corrupt at byte {}: ", segment(sequence).display(), len.min(whole.len()));
+            assert!(fault.starts_with(&offset), "{fault}");
         }
     }
 }
 
 #[test]
-fn every_flipped_bit_is_a_torn_last_frame_or_refused_or_without_effect() {
+fn bit_flip_is_torn_tail_rejected_or_harmless() {
     let Sample { disk, entries, frames } = sample();
     let (mut refused, mut torn) = (0, 0);
     let last_frame = frames[frames.len() - 2].0..frames[frames.len() - 1].0;
@@ -119,13 +119,13 @@ fn every_flipped_bit_is_a_torn_last_frame_or_refused_or_without_effect() {
             disk.flip(&segment(sequence), bit);
             match open(&next_host(&copy, 2), 0) {
                 Err(fault) => {
-                    assert!(fault.to_string().contains("is damaged at byte"), "{fault}");
+                    assert!(fault.to_string().contains("is corrupt at byte"), "{fault}");
                     assert!(fault.to_string().contains("Restore a backup"), "{fault}");
                     refused += 1;
                 }
                 Ok((_, recovered)) if recovered.entries == entries => {
                     assert_eq!(recovered.hard_state, state(1, 1, COUNT - 1));
-                    assert!(bit / 8 >= used, "bit {bit} of segment {sequence} was not looked at");
+                    assert!(bit / 8 >= used, "bit {bit} of segment {sequence} was not checked");
                 }
                 Ok((_, recovered)) => {
                     assert!(sequence == 4 && last_frame.contains(&(bit / 8)), "bit {bit} of segment {sequence}");
@@ -141,20 +141,20 @@ fn every_flipped_bit_is_a_torn_last_frame_or_refused_or_without_effect() {
 }
 
 #[test]
-fn damage_before_the_last_frame_is_refused_and_named() {
+fn corruption_before_last_frame_is_rejected() {
     let Sample { disk, frames, .. } = sample();
     let mut bytes = disk.bytes(&segment(4));
     bytes[SECTOR + 30] ^= 4;
     disk.set_bytes(&segment(4), bytes);
     let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
     let next = frames[0].0;
-    assert!(fault.starts_with("/data/wal/0000000000000004.wal is damaged at byte 512: "), "{fault}");
+    assert!(fault.starts_with("/data/wal/0000000000000004.wal is corrupt at byte 512: "), "{fault}");
     assert!(fault.contains(&format!("one follows at byte {next}")), "{fault}");
     assert!(fault.contains("Restore a backup"), "{fault}");
 }
 
 #[test]
-fn damage_in_an_earlier_segment_is_refused_even_in_its_last_frame() {
+fn corrupt_end_of_older_segment_is_rejected() {
     let Sample { disk, .. } = sample();
     for sequence in 1..=3 {
         let disk = disk.fork();
@@ -163,13 +163,13 @@ fn damage_in_an_earlier_segment_is_refused_even_in_its_last_frame() {
         bytes[end - 1] ^= 1;
         disk.set_bytes(&segment(sequence), bytes);
         let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
-        assert!(fault.contains(&format!("{} is damaged", segment(sequence).display())), "{fault}");
+        assert!(fault.contains(&format!("{} is corrupt", segment(sequence).display())), "{fault}");
         assert!(fault.contains("the next segment shows that there was one"), "{fault}");
     }
 }
 
 #[test]
-fn a_missing_segment_is_refused_and_named_wherever_it_stood() {
+fn missing_segment_is_rejected() {
     let Sample { disk, .. } = sample();
     for sequence in 1..=4 {
         let disk = disk.fork();
@@ -180,7 +180,7 @@ fn a_missing_segment_is_refused_and_named_wherever_it_stood() {
 }
 
 #[test]
-fn a_missing_segment_that_the_checkpoint_covers_does_not_matter() {
+fn checkpointed_segment_may_be_missing() {
     let Sample { disk, entries, .. } = sample();
     disk.remove(&segment(1)).unwrap();
     let (_, recovered) = open(&next_host(&disk, 2), 4).unwrap();
@@ -188,7 +188,7 @@ fn a_missing_segment_that_the_checkpoint_covers_does_not_matter() {
 }
 
 #[test]
-fn a_renamed_segment_is_refused() {
+fn renamed_segment_is_rejected() {
     let Sample { disk, .. } = sample();
     disk.remove(&segment(3)).unwrap();
     disk.rename(&segment(2), &segment(3)).unwrap();
@@ -197,7 +197,7 @@ fn a_renamed_segment_is_refused() {
 }
 
 #[test]
-fn a_log_of_another_cluster_or_member_is_refused() {
+fn foreign_wal_is_rejected() {
     let Sample { disk, .. } = sample();
     for other in [Identity { cluster_id: 0xc2, ..IDENTITY }, Identity { member_id: 0xa2, ..IDENTITY }] {
         let fault = Wal::open(&next_host(&disk, 2), dir(), Some(other), Index(0), SMALL).err().unwrap().to_string();
@@ -207,14 +207,14 @@ fn a_log_of_another_cluster_or_member_is_refused() {
 }
 
 #[test]
-fn a_segment_from_another_log_is_refused_even_if_it_fits() {
+fn segment_of_another_wal_is_rejected() {
     let ours = sample().disk;
     let other = {
         let (host, disk) = sim::host(77);
         let mut wal = create(&host, SMALL);
         for index in 1..=COUNT {
             wal.append(Some(state(1, 1, index - 1)), &[sized(index)]).unwrap();
-            tend(&mut wal);
+            run_file_jobs(&mut wal);
         }
         disk
     };
@@ -226,21 +226,21 @@ fn a_segment_from_another_log_is_refused_even_if_it_fits() {
 }
 
 #[test]
-fn an_older_copy_of_the_newest_segment_is_only_a_shorter_log_and_an_older_copy_of_another_is_refused() {
+fn stale_older_segment_is_rejected() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 300)]).unwrap();
     let old = disk.bytes(&segment(1));
     for index in 2..=12 {
         wal.append(None, &[entry(1, index, 700)]).unwrap();
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
     }
     disk.set_bytes(&segment(1), old);
-    assert!(open(&next_host(&disk, 2), 0).err().unwrap().to_string().contains("is damaged at byte 1024"));
+    assert!(open(&next_host(&disk, 2), 0).err().unwrap().to_string().contains("is corrupt at byte 1024"));
 }
 
 #[test]
-fn a_frame_that_follows_another_one_is_refused() {
+fn broken_crc_chain_is_rejected() {
     let (host, disk) = sim::host(1);
     create(&host, SMALL);
     let [ours, theirs] = [1, 2].map(|term| {
@@ -250,14 +250,14 @@ fn a_frame_that_follows_another_one_is_refused() {
         wal.append(None, &[entry(term, 2, 5)]).unwrap();
         disk.bytes(&segment(1))
     });
-    // As if a write had gone astray: each frame is whole, but they are not of one log.
+    // Simulates a misdirected write: both frames are valid, but they come from different histories.
     disk.set_bytes(&segment(1), [&ours[..2 * SECTOR], &theirs[2 * SECTOR..]].concat());
     let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
-    assert!(fault.contains("is damaged at byte 1024: a frame does not follow the one before it"), "{fault}");
+    assert!(fault.contains("is corrupt at byte 1024: a frame does not follow the one before it"), "{fault}");
 }
 
 #[test]
-fn a_segment_of_another_member_is_refused_even_if_the_caller_does_not_know_who_it_is() {
+fn mixed_identities_are_rejected() {
     let Sample { disk, .. } = sample();
     let (host, other) = sim::host(77);
     Wal::create(&host, dir(), Identity { member_id: 0xa2, ..IDENTITY }, LogId::default(), SMALL).unwrap();
@@ -267,7 +267,7 @@ fn a_segment_of_another_member_is_refused_even_if_the_caller_does_not_know_who_i
 }
 
 #[test]
-fn a_header_that_disagrees_with_the_log_before_it_is_refused() {
+fn discontinuous_header_is_rejected() {
     for mistake in [|wal: &mut Wal| wal.last.term = Term(7), |wal: &mut Wal| wal.hard_state = state(1, 2, 0)] {
         let (host, disk) = sim::host(1);
         let mut wal = create(&host, SMALL);
@@ -276,12 +276,12 @@ fn a_header_that_disagrees_with_the_log_before_it_is_refused() {
         wal.append(None, &[entry(1, 2, 2500)]).unwrap();
         disk.power_cut();
         let fault = open(&host, 0).err().unwrap().to_string();
-        assert!(fault.contains("0000000000000002.wal is damaged at byte 56"), "{fault}");
+        assert!(fault.contains("0000000000000002.wal is corrupt at byte 56"), "{fault}");
     }
 }
 
 #[test]
-fn a_gap_between_entries_is_refused() {
+fn index_gap_is_rejected() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 1)]).unwrap();
@@ -289,12 +289,12 @@ fn a_gap_between_entries_is_refused() {
     wal.append(None, &[entry(1, 3, 1)]).unwrap();
     disk.power_cut();
     let fault = open(&host, 0).err().unwrap().to_string();
-    assert!(fault.contains("0000000000000001.wal is damaged at byte 1024"), "{fault}");
+    assert!(fault.contains("0000000000000001.wal is corrupt at byte 1024"), "{fault}");
     assert!(fault.contains("an entry does not follow the one before it"), "{fault}");
 }
 
 #[test]
-fn a_commit_index_beyond_the_log_is_refused() {
+fn commit_beyond_log_is_rejected() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 1)]).unwrap();
@@ -306,7 +306,7 @@ fn a_commit_index_beyond_the_log_is_refused() {
 }
 
 #[test]
-fn a_commit_index_beyond_the_log_is_refused_in_a_header_too() {
+fn commit_beyond_log_in_header_is_rejected() {
     let (host, disk) = sim::host(1);
     create(&host, SMALL);
     let mut bytes = disk.bytes(&segment(1));
@@ -319,7 +319,7 @@ fn a_commit_index_beyond_the_log_is_refused_in_a_header_too() {
 }
 
 #[test]
-fn files_of_others_do_not_matter() {
+fn unrelated_files_are_ignored() {
     let Sample { disk, entries, .. } = sample();
     disk.set_bytes(&dir().join("lost+found"), vec![1]);
     disk.set_bytes(&dir().join("0000000000000009.wal.bak"), vec![1]);
@@ -327,7 +327,7 @@ fn files_of_others_do_not_matter() {
 }
 
 #[test]
-fn random_bytes_never_panic_and_never_pass_for_a_log() {
+fn random_corruption_never_yields_wrong_entries() {
     let random = sim::SimRandom::new(5);
     let Sample { disk, entries, .. } = sample();
     for _ in 0..2000 {

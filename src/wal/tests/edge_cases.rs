@@ -1,25 +1,25 @@
-//! Odd sizes, odd directories, and what appends say of themselves.
+//! Edge cases: unusual sizes and directories, file jobs, and the statistics of an append.
 
 use super::*;
 
 #[test]
-fn a_segment_is_whole_sectors_and_at_least_four_whatever_is_asked_for() {
-    for (asked, given) in [(0, 4), (1, 4), (3 * SECTOR as u64 + 1, 4), (6 * SECTOR as u64 + 1, 7)] {
+fn segment_length_is_rounded_up() {
+    for (requested, expected_sectors) in [(0, 4), (1, 4), (3 * SECTOR as u64 + 1, 4), (6 * SECTOR as u64 + 1, 7)] {
         let (host, disk) = sim::host(1);
-        create(&host, Options { segment_bytes: asked, ..SMALL });
-        assert_eq!(disk.bytes(&segment(1)).len(), given * SECTOR, "{asked} bytes asked for");
+        create(&host, Options { segment_bytes: requested, ..SMALL });
+        assert_eq!(disk.bytes(&segment(1)).len(), expected_sectors * SECTOR, "{requested} bytes requested");
     }
 }
 
 #[test]
-fn a_directory_that_cannot_be_listed_is_not_taken_for_one_without_a_log() {
+fn unlistable_directory_is_an_error() {
     let refused = Wal::exists(&Host::real(), Path::new("/dev/null")).unwrap_err().to_string();
     assert!(refused.contains("cannot list /dev/null"), "{refused}");
     assert!(!Wal::exists(&Host::real(), Path::new("/dev/shm/there is no such directory")).unwrap());
 }
 
 #[test]
-fn a_log_shorter_than_the_buffer_opens() {
+fn wal_shorter_than_buffer_opens() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[sectors(1, 6)]).unwrap();
@@ -30,11 +30,11 @@ fn a_log_shorter_than_the_buffer_opens() {
 }
 
 #[test]
-fn an_append_says_what_it_has_written_and_names_the_segment_it_went_to() {
+fn append_reports_bytes_and_failing_segment() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     for index in 1..=4 {
-        tend(&mut wal);
+        run_file_jobs(&mut wal);
         let before = disk.counts().bytes;
         let appended = wal.append(None, &[entry(1, index, 2500)]).unwrap();
         assert_eq!(appended.bytes, disk.counts().bytes - before, "entry {index}");
@@ -45,25 +45,25 @@ fn an_append_says_what_it_has_written_and_names_the_segment_it_went_to() {
     assert!(fault.to_string().contains("0000000000000004.wal"), "{fault}");
 }
 
-/// An entry whose frame takes so many sectors.
+/// An entry whose frame takes exactly `count` sectors.
 fn sectors(index: u64, count: usize) -> Entry {
     entry(1, index, count * SECTOR - 24 - 21)
 }
 
 #[test]
-fn an_append_waits_for_a_file_under_way_only_if_it_needs_one_and_has_none() {
+fn append_awaits_file_job_only_without_spare() {
     let (host, _) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[sectors(1, 4)]).unwrap();
     let awaits = |wal: &Wal, count| wal.awaits_chore(None, &[sectors(9, count)]);
-    assert!(!awaits(&wal, 6), "nothing is under way");
+    assert!(!awaits(&wal, 6), "no file job is outstanding");
     let preparing = wal.next_chore().unwrap();
-    assert!(!awaits(&wal, 2), "it has room here");
+    assert!(!awaits(&wal, 2), "the frame fits in the current segment");
     assert!(awaits(&wal, 3));
     wal.finish_chore(preparing.run()).unwrap();
     assert!(!awaits(&wal, 3));
     wal.append(None, &[sectors(2, 6)]).unwrap();
-    tend(&mut wal);
+    run_file_jobs(&mut wal);
     wal.release(Index(1));
     let recycling = wal.next_chore().unwrap();
     assert!(!awaits(&wal, 6), "a spare is there");
@@ -71,9 +71,9 @@ fn an_append_waits_for_a_file_under_way_only_if_it_needs_one_and_has_none() {
     wal.finish_chore(recycling.run()).unwrap();
 }
 
-/// Renames are not synced: of two in a row a power cut may keep the second alone.
+/// Renames are not synced, so a power cut may keep only the second of two.
 #[test]
-fn a_second_name_of_a_segment_in_use_is_no_old_segment() {
+fn stale_name_of_recycled_segment_is_removed() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     for index in 1..=20 {
@@ -85,12 +85,12 @@ fn a_second_name_of_a_segment_in_use_is_no_old_segment() {
     let (mut wal, recovered) = open(&next_host(&disk, 2), 19).unwrap();
     assert_eq!(recovered.last, id(1, 20));
     assert!(!host.disk.list(dir()).unwrap().contains(&Name::Segment(0).path(Path::new("")).display().to_string()));
-    tend(&mut wal);
+    run_file_jobs(&mut wal);
 }
 
-/// Nobody relies on it: a segment that needs a file has one made at once.
+/// Nothing depends on a spare yet: a rotation that needs one creates it synchronously.
 #[test]
-fn a_file_that_cannot_be_prepared_ends_nobody() {
+fn failed_preallocation_is_not_fatal() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[sectors(1, 4)]).unwrap();
@@ -102,7 +102,7 @@ fn a_file_that_cannot_be_prepared_ends_nobody() {
 }
 
 #[test]
-fn no_file_is_prepared_for_which_there_is_no_room() {
+fn no_preallocation_without_disk_space() {
     for (missing, begun) in [(1, false), (0, true)] {
         let (host, disk) = sim::host(1);
         let mut wal = create(&host, SMALL);
@@ -114,9 +114,9 @@ fn no_file_is_prepared_for_which_there_is_no_room() {
     }
 }
 
-/// The power may fail between a segment's birth and the mark in the one before that another follows.
+/// The power may fail between a rotation and the sealing of the previous segment.
 #[test]
-fn a_start_marks_a_successor_that_a_crash_has_left_unmarked() {
+fn recovery_writes_missing_seal() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[sectors(1, 6)]).unwrap();
@@ -127,6 +127,6 @@ fn a_start_marks_a_successor_that_a_crash_has_left_unmarked() {
     disk.power_cut();
     let host = next_host(&disk, 3);
     host.disk.remove(&segment(2)).unwrap();
-    let refusal = open(&host, 0).err().expect("what was acknowledged is gone").to_string();
+    let refusal = open(&host, 0).err().expect("an acknowledged entry is lost").to_string();
     assert!(refusal.contains("0000000000000001.wal"), "{refusal}");
 }

@@ -1,4 +1,4 @@
-//! What the writer's thread does, in steps: between two of them it waits.
+//! The WAL thread's state machine. It works in steps, and waits for work between them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,71 +10,72 @@ use crate::error::Fault;
 use crate::raft::{Entry, Index};
 use crate::wal::{AppendError, Appended, Chore, Wal, record};
 
-/// A frame is cut off once it holds this much: one entry more may follow, so this bounds memory and not an entry's size.
+/// A frame ends with the entry that takes it to this many bytes. The limit bounds memory use, not
+/// the size of an entry.
 const FRAME_BYTES: usize = 1 << 20;
-/// How often a full disk is tried again.
+/// Retry interval while the disk is full.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
-/// The thread's own side. [`Owner::step`] is all that it does.
-pub(super) struct Owner {
+/// The state owned by the WAL thread. All its work happens in [`Worker::step`].
+pub(super) struct Worker {
     wal: Wal,
     pub(super) shared: Arc<Shared>,
     observer: Arc<dyn Observer>,
     report: Box<dyn FnMut(Report) + Send>,
-    chores: mpsc::Sender<Chore>,
-    /// What is being written.
-    taken: Option<Taken>,
+    jobs: mpsc::Sender<Chore>,
+    /// The batches that are being written.
+    in_flight: Option<InFlight>,
     stalled: bool,
-    /// The last ticket of which everything is written, and durable if it has to be.
+    /// The last sequence number whose batch is completely written, and synced if it is strict.
     done: u64,
-    /// A frame is written and not yet reported as durable.
-    waits: bool,
+    /// Whether a written frame has not been reported as durable yet.
+    has_unsynced: bool,
     /// Bytes written since the last sync.
     unsynced_bytes: u64,
 }
 
-/// Batches on their way into the log, in as few frames as the cap allows.
-struct Taken {
+/// Batches taken from the queue, to be written in as few frames as [`FRAME_BYTES`] allows.
+struct InFlight {
     queue: Queue,
-    /// So many of its entries are written.
+    /// Number of entries already written.
     written: usize,
-    /// Everything is to be synced behind it.
+    /// Whether to sync after the last frame.
     sync: bool,
 }
 
-/// What the writer waits for after a step.
+/// What the thread waits for after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
-    /// Nothing: there is more to do.
+    /// Nothing: the next step can run at once.
     Nothing,
-    /// Something to do.
+    /// A new request.
     Work,
-    /// The chore that makes what this append needs.
-    Chore,
-    /// Room on the disk: a release, a chore's end, or the next try.
-    Room,
-    /// It has ended.
-    Ended,
+    /// The result of the outstanding file job.
+    FileJob,
+    /// Free disk space: a release, a file job result, or the retry interval.
+    DiskSpace,
+    /// The writer has stopped.
+    Stopped,
 }
 
-impl Owner {
-    /// With the chores that somebody has to do for it.
-    pub(super) fn new(wal: Wal, observer: Arc<dyn Observer>, report: Box<dyn FnMut(Report) + Send>) -> (Owner, Receiver<Chore>) {
+impl Worker {
+    /// Returns the worker and a channel of file jobs, which the caller must arrange to run.
+    pub(super) fn new(wal: Wal, observer: Arc<dyn Observer>, report: Box<dyn FnMut(Report) + Send>) -> (Worker, Receiver<Chore>) {
         let shared = Arc::new(Shared::new(wal.host.clock.clone(), &wal));
-        let (chores, todo) = mpsc::channel();
-        let owner = Owner {
+        let (jobs, jobs_rx) = mpsc::channel();
+        let worker = Worker {
             wal,
             shared,
             observer,
             report,
-            chores,
-            taken: None,
+            jobs,
+            in_flight: None,
             stalled: false,
             done: 0,
-            waits: false,
+            has_unsynced: false,
             unsynced_bytes: 0,
         };
-        (owner, todo)
+        (worker, jobs_rx)
     }
 
     pub(super) fn run(mut self) {
@@ -82,59 +83,59 @@ impl Owner {
             match self.step() {
                 Wait::Nothing => {}
                 Wait::Work => self.shared.wait_while(|state| !state.changed && !state.wants_work(self.done)),
-                Wait::Chore => self.shared.wait_while(|state| state.done.is_none()),
-                Wait::Room => {
+                Wait::FileJob => self.shared.wait_while(|state| state.done.is_none()),
+                Wait::DiskSpace => {
                     let waits = |state: &mut State| !state.changed && !state.closing;
                     let waited = self.shared.wake.wait_timeout_while(self.shared.lock(), RETRY_EVERY, waits);
-                    drop(waited.expect("a panic would have ended the process"));
+                    drop(waited.expect("panics abort the process"));
                 }
-                Wait::Ended => return,
+                Wait::Stopped => return,
             }
         }
     }
 
-    /// Writes one frame of what there is, or does what else there is to do.
+    /// Writes one frame, or handles other pending requests.
     fn step(&mut self) -> Wait {
         self.try_step().unwrap_or_else(|fault| {
             (self.report)(Report::Fault(fault));
-            Wait::Ended
+            Wait::Stopped
         })
     }
 
     fn try_step(&mut self) -> Result<Wait, Fault> {
-        self.tend()?;
-        let taken = match self.taken.take() {
-            Some(taken) => taken,
+        self.maintain_files()?;
+        let in_flight = match self.in_flight.take() {
+            Some(in_flight) => in_flight,
             None => {
                 let mut state = self.shared.lock();
                 let (closing, sync) = (state.closing, std::mem::take(&mut state.sync));
-                let ticket = state.queue.ticket;
-                let queue = std::mem::replace(&mut state.queue, Queue { ticket, ..Queue::default() });
+                let sequence = state.queue.sequence;
+                let queue = std::mem::replace(&mut state.queue, Queue { sequence, ..Queue::default() });
                 drop(state);
-                if ticket == self.done {
+                if sequence == self.done {
                     if sync {
                         self.sync()?;
                     }
-                    return if closing { self.end() } else { self.change_logs() };
+                    return if closing { self.shut_down() } else { self.switch_wal() };
                 }
-                Taken { queue, written: 0, sync }
+                InFlight { queue, written: 0, sync }
             }
         };
-        self.write(taken)
+        self.write(in_flight)
     }
 
-    /// Everything is written to this log: if another waits, it is that one's turn.
-    fn change_logs(&mut self) -> Result<Wait, Fault> {
+    /// Switches to the next WAL, if there is one. All batches for the current WAL must be written.
+    fn switch_wal(&mut self) -> Result<Wait, Fault> {
         if self.shared.lock().next.is_none() {
             return Ok(Wait::Work);
         }
         self.sync()?;
-        if self.wal.has_chore_out() {
-            // What comes of it belongs to this log.
-            return Ok(Wait::Chore);
+        if self.wal.has_outstanding_job() {
+            // The job's result belongs to the current WAL.
+            return Ok(Wait::FileJob);
         }
         let mut state = self.shared.lock();
-        let next = state.next.take().expect("nobody else takes it");
+        let next = state.next.take().expect("only this thread takes the next WAL");
         state.queue = next.queue;
         state.release = Index(0);
         drop(state);
@@ -142,16 +143,16 @@ impl Owner {
         Ok(Wait::Nothing)
     }
 
-    /// Everything that was written is synced, and the log is told that nothing follows.
-    fn end(&mut self) -> Result<Wait, Fault> {
+    /// Syncs the WAL and writes the clean-shutdown marker.
+    fn shut_down(&mut self) -> Result<Wait, Fault> {
         self.sync()?;
         self.wal.end()?;
-        Ok(Wait::Ended)
+        Ok(Wait::Stopped)
     }
 
-    /// Makes everything durable that was written, and tells; if that was told already, nothing.
+    /// Syncs and reports the written frames, unless they are already reported as durable.
     fn sync(&mut self) -> Result<(), Fault> {
-        if self.waits {
+        if self.has_unsynced {
             self.shared.busy_since.store(self.shared.now_nanos(), Ordering::Relaxed);
             let sync = self.wal.sync()?;
             self.shared.busy_since.store(0, Ordering::Relaxed);
@@ -160,8 +161,8 @@ impl Owner {
         Ok(())
     }
 
-    /// Looks after everything but the queue: releases, and the files to come.
-    fn tend(&mut self) -> Result<(), Fault> {
+    /// Handles releases and file jobs.
+    fn maintain_files(&mut self) -> Result<(), Fault> {
         let mut state = self.shared.lock();
         state.changed = false;
         let (release, done) = (state.release, state.done.take());
@@ -170,34 +171,34 @@ impl Owner {
         if let Some(done) = done {
             self.wal.finish_chore(done)?;
         }
-        if let Some(chore) = self.wal.next_chore() {
-            self.chores.send(chore).expect("the helper ends after us");
+        if let Some(job) = self.wal.next_chore() {
+            self.jobs.send(job).expect("the file job thread outlives the WAL thread");
         }
         self.shared.reserve_bytes.store(self.wal.reserve_bytes(), Ordering::Relaxed);
         Ok(())
     }
 
     /// Writes the next frame.
-    fn write(&mut self, mut taken: Taken) -> Result<Wait, Fault> {
-        let queue = &taken.queue;
-        let entries = &queue.entries[taken.written..];
+    fn write(&mut self, mut in_flight: InFlight) -> Result<Wait, Fault> {
+        let queue = &in_flight.queue;
+        let entries = &queue.entries[in_flight.written..];
         if self.shared.busy_since.load(Ordering::Relaxed) == 0 {
             self.shared.busy_since.store(self.shared.now_nanos(), Ordering::Relaxed);
         }
         let now = &entries[..frame_entries(entries)];
         if self.wal.awaits_chore(queue.hard_state, now) {
-            self.taken = Some(taken);
-            return Ok(Wait::Chore);
+            self.in_flight = Some(in_flight);
+            return Ok(Wait::FileJob);
         }
         let Some(appended) = self.append(queue, now)? else {
-            self.taken = Some(taken);
-            return self.wait_for_room();
+            self.in_flight = Some(in_flight);
+            return self.wait_for_disk_space();
         };
-        taken.written += now.len();
-        let all = taken.written == taken.queue.entries.len();
+        in_flight.written += now.len();
+        let all = in_flight.written == in_flight.queue.entries.len();
         if all {
-            self.done = taken.queue.ticket;
-            self.shared.queued_bytes.fetch_sub(taken.queue.bytes, Ordering::Relaxed);
+            self.done = in_flight.queue.sequence;
+            self.shared.queued_bytes.fetch_sub(in_flight.queue.bytes, Ordering::Relaxed);
         }
         self.shared.written_bytes.fetch_add(appended.bytes, Ordering::Relaxed);
         self.unsynced_bytes += appended.bytes;
@@ -206,18 +207,18 @@ impl Owner {
         } else {
             self.written()
         }
-        // The report is out: what is left of a segment's birth delays nobody's acknowledgement.
+        // Seal after reporting, so that the seal's sync does not delay this acknowledgement.
         self.wal.seal()?;
         if !all {
-            self.taken = Some(taken);
-        } else if taken.sync {
+            self.in_flight = Some(in_flight);
+        } else if in_flight.sync {
             self.sync()?;
         }
         Ok(Wait::Nothing)
     }
 
     fn synced(&mut self, appended: Appended) {
-        (self.stalled, self.waits) = (false, false);
+        (self.stalled, self.has_unsynced) = (false, false);
         self.shared.last_sync.store(nanos(appended.sync), Ordering::Relaxed);
         self.shared.unsynced_since.store(0, Ordering::Relaxed);
         self.shared.synced_to.store(self.wal.last().index.0, Ordering::Relaxed);
@@ -229,11 +230,11 @@ impl Owner {
         (self.report)(Report::Synced(synced));
     }
 
-    /// A frame is written that waits for a sync.
+    /// Reports a frame that is written but not yet synced.
     fn written(&mut self) {
-        (self.stalled, self.waits) = (false, true);
+        (self.stalled, self.has_unsynced) = (false, true);
         let since = &self.shared.unsynced_since;
-        // Only this thread writes it.
+        // No race: only this thread stores the value.
         if since.load(Ordering::Relaxed) == 0 {
             since.store(self.shared.now_nanos(), Ordering::Relaxed);
         }
@@ -256,59 +257,61 @@ impl Owner {
         }
     }
 
-    /// The disk is full: whoever waits for a sync may be the one who makes room. If we are to close, what it does not take is dropped.
-    fn wait_for_room(&mut self) -> Result<Wait, Fault> {
+    /// Handles a full disk. Syncs first, because the checkpoint that would free space may be
+    /// waiting for that sync. Drops the remaining batches if the writer is closing.
+    fn wait_for_disk_space(&mut self) -> Result<Wait, Fault> {
         self.sync()?;
         if !self.stalled {
             self.stalled = true;
             (self.report)(Report::Stalled);
         }
-        if self.shared.lock().closing { self.end() } else { Ok(Wait::Room) }
+        if self.shared.lock().closing { self.shut_down() } else { Ok(Wait::DiskSpace) }
     }
 }
 
-/// The threads' work of a [`super::Writer::stepped`], in steps.
+/// Runs the work of a [`super::Writer::stepped`] one step at a time, in place of its threads.
 pub struct Stepped {
-    owner: Owner,
-    chores: Receiver<Chore>,
-    /// After its end, by a fault or as asked, a thread would be gone.
-    has_ended: bool,
+    worker: Worker,
+    jobs: Receiver<Chore>,
+    /// Whether the writer has stopped, after a fault or on request.
+    stopped: bool,
 }
 
 impl Stepped {
-    pub(super) fn new(owner: Owner, chores: Receiver<Chore>) -> Stepped {
-        Stepped { owner, chores, has_ended: false }
+    pub(super) fn new(worker: Worker, jobs: Receiver<Chore>) -> Stepped {
+        Stepped { worker, jobs, stopped: false }
     }
 
-    /// Writes one frame, or does what else there is to do. A full disk is left as it is until the next step.
+    /// Writes one frame, or handles other pending requests. If the disk is full, the next step
+    /// retries.
     pub fn step(&mut self) {
-        self.has_ended = self.has_ended || self.owner.step() == Wait::Ended;
+        self.stopped = self.stopped || self.worker.step() == Wait::Stopped;
     }
 
-    /// Prepares or recycles a file, if that is to be done.
+    /// Runs the pending file job, if there is one.
     pub fn do_chore(&mut self) {
-        if let Ok(chore) = self.chores.try_recv() {
-            self.owner.shared.give_back(chore.run());
+        if let Ok(job) = self.jobs.try_recv() {
+            self.worker.shared.deliver_job_result(job.run());
         }
     }
 
-    /// Whether a step has something to do, but for the next try to find room on a full disk.
+    /// Whether a step has work to do. A write that is stalled by a full disk counts as work.
     pub fn has_work(&self) -> bool {
-        let state = self.owner.shared.lock();
-        !self.has_ended && (self.owner.taken.is_some() || state.changed || state.wants_work(self.owner.done))
+        let state = self.worker.shared.lock();
+        !self.stopped && (self.worker.in_flight.is_some() || state.changed || state.wants_work(self.worker.done))
     }
 
-    /// Writes and syncs what is queued, and ends. What a full disk does not take is dropped.
+    /// Writes and syncs the queue, and stops. Batches that do not fit on a full disk are dropped.
     pub fn finish(&mut self) {
-        self.owner.shared.lock().closing = true;
-        while !self.has_ended {
+        self.worker.shared.lock().closing = true;
+        while !self.stopped {
             self.step();
             self.do_chore();
         }
     }
 }
 
-/// How many entries the next frame takes: all, or until the cap is reached.
+/// The number of entries for the next frame: all of them, or enough to reach [`FRAME_BYTES`].
 fn frame_entries(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     for (at, (before, entry)) in record::pairs(entries).enumerate() {
