@@ -1,12 +1,17 @@
-//! A walk through LMDB's trees that trusts no page before it has looked at it.
+//! The page verifier: walks LMDB's B+trees with plain reads and validates each page before
+//! following it.
 //!
-//! LMDB 0.9 follows whatever its pages say: a flipped bit in a branch page, in a node's length or in the list of free pages makes
-//! it read beyond the map, die of an assertion, or hand out a page in use and write over it. So before it may touch a file, we go
-//! through it with plain reads, which report an unreadable sector as an error and not as a signal: page numbers, kinds, bounds
-//! and order of nodes, and whether every page is used once. A start reads all rows anyway, so it costs no reading from the disk.
+//! LMDB 0.9 trusts its pages. A flipped bit in a branch page, a node length or the free list can
+//! make it read beyond the map, abort on an assertion, or overwrite a page in use. The verifier
+//! therefore runs before LMDB opens the file. It checks page numbers and types, the bounds and
+//! order of nodes, and that no page is used twice. Plain reads report an unreadable sector as an
+//! error instead of a signal. Startup reads all rows anyway, so verification adds no disk reads.
 //!
-//! What it does not see: a page whose every byte is as LMDB left it, but some commits ago (a write that the disk lost and
-//! acknowledged), if that page holds as many rows within the same bounds as the right one.
+//! The verifier cannot detect a stale page (a write that the disk acknowledged and lost) that holds
+//! the same number of rows within the same key bounds.
+//!
+//! It depends on LMDB 0.9's private page layout, as decoded by `meta.rs` and `page.rs`, and on the
+//! format of the free list.
 
 use std::fs::File;
 use std::io;
@@ -20,21 +25,22 @@ use crate::error::Fault;
 
 const WORD: usize = size_of::<usize>();
 
-/// Called with each row's key and value as the tree holds them.
-pub(super) type Each<'e> = &'e mut dyn FnMut(&[u8], &[u8]) -> Result<(), Fault>;
+/// A visitor that receives each entry's raw key and value, including table prefix and checksum.
+pub(super) type Visitor<'e> = &'e mut dyn FnMut(&[u8], &[u8]) -> Result<(), Fault>;
 
-/// Looks at every branch page and at the free list, and at those leaves that hold keys below `rows`.
-pub(super) fn check_frame(path: &Path, rows: &[u8]) -> Result<(), Fault> {
+/// Verifies all branch pages, the free list, and the leaves that can hold keys below `rows`.
+pub(super) fn check_structure(path: &Path, rows: &[u8]) -> Result<(), Fault> {
     Walk::open(path)?.run(Some(rows), &mut |_, _| Ok(()))
 }
 
-/// Looks at everything, and hands out what it finds, in key order.
-pub(super) fn check_all(path: &Path, each: Each<'_>) -> Result<(), Fault> {
+/// Verifies the whole file, and passes every entry to `each` in key order.
+pub(super) fn check_all(path: &Path, each: Visitor<'_>) -> Result<(), Fault> {
     Walk::open(path)?.run(None, each)
 }
 
-/// Like [`check_all`] for the commit that `meta` describes, but calls `on_gap` in place of each corrupt part and continues.
-pub(super) fn check_readable(path: &Path, meta: Meta, each: Each<'_>, on_gap: &dyn Fn()) -> Result<(), Fault> {
+/// Like [`check_all`] for the commit that `meta` describes, but calls `on_gap` in place of each
+/// corrupt part and continues.
+pub(super) fn check_readable(path: &Path, meta: Meta, each: Visitor<'_>, on_gap: &dyn Fn()) -> Result<(), Fault> {
     let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
     let mut walk = Walk { on_gap: Some(on_gap), ..Walk::new(path, file, meta)? };
     walk.tree(Tree { record: meta.main, found: Record::default(), order: Order::Bytes, until: None, each })
@@ -48,22 +54,23 @@ struct Walk<'p> {
     file: File,
     meta: Meta,
     seen: Seen,
-    /// The last value that lay on overflow pages.
+    /// Buffer for a value on overflow pages.
     value: Vec<u8>,
     nodes: Vec<(usize, usize)>,
-    /// A page of each level, kept from one to the next.
+    /// Reusable page buffers, one per tree level.
     pages: Vec<Vec<u8>>,
 }
 
-/// A bit for each page of the file.
+/// A bitmap of the pages visited so far.
 struct Seen {
     bits: Vec<u64>,
     pages: u64,
 }
 
 impl Seen {
-    /// Enters a page. False if it is no page of the file, or was entered before.
-    fn enter(&mut self, page: u64) -> bool {
+    /// Marks a page as visited. Returns false if it is a meta page, lies outside the file, or was
+    /// already marked.
+    fn insert(&mut self, page: u64) -> bool {
         if !(2..self.pages).contains(&page) {
             return false;
         }
@@ -79,26 +86,26 @@ impl Seen {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Order {
     Bytes,
-    /// Of one word each.
+    /// Native-endian integers of one word each.
     Integers,
 }
 
-/// One tree while it is walked.
+/// The state of the walk over one tree.
 struct Tree<'t, 'e> {
     record: Record,
     found: Record,
     order: Order,
-    /// Leaves that begin here or later are left to another walk.
+    /// Leaves whose lower bound is at or above this key are counted but not read.
     until: Option<&'t [u8]>,
-    each: Each<'e>,
+    each: Visitor<'e>,
 }
 
 impl Tree<'_, '_> {
-    fn takes(&self, key: &[u8]) -> bool {
+    fn is_valid_key(&self, key: &[u8]) -> bool {
         self.order == Order::Bytes || key.len() == WORD
     }
 
-    /// Of keys that the tree takes.
+    /// Compares two keys, which must be valid for this tree.
     fn is_before(&self, a: &[u8], b: &[u8]) -> bool {
         match self.order {
             Order::Bytes => a < b,
@@ -107,7 +114,7 @@ impl Tree<'_, '_> {
     }
 }
 
-/// Where a subtree's keys have to lie: from the first on, and before the second.
+/// The key range of a subtree: inclusive lower bound and exclusive upper bound.
 type Bounds<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl<'p> Walk<'p> {
@@ -143,7 +150,7 @@ impl<'p> Walk<'p> {
         Ok(())
     }
 
-    fn run(&mut self, until: Option<&[u8]>, each: Each<'_>) -> Result<(), Fault> {
+    fn run(&mut self, until: Option<&[u8]>, each: Visitor<'_>) -> Result<(), Fault> {
         let main = self.meta.main;
         self.tree(Tree { record: main, found: Record::default(), order: Order::Bytes, until, each })?;
         let mut lists: Vec<Box<[u8]>> = Vec::new();
@@ -167,15 +174,15 @@ impl<'p> Walk<'p> {
             (found.entries, found.overflow_pages) = (tree.record.entries, tree.record.overflow_pages);
         }
         if found != tree.record && !self.has_gaps {
-            return Err(self.damaged(self.meta.page, "the tree is not of the size that the meta page says: rows are missing"));
+            return Err(self.corrupt(self.meta.page, "the tree's size does not match the meta page: rows are missing"));
         }
         Ok(())
     }
 
     /// `height` is the number of levels below the page.
     fn subtree(&mut self, tree: &mut Tree<'_, '_>, number: u64, height: u16, bounds: Bounds<'_>) -> Result<(), Fault> {
-        if !self.seen.enter(number) {
-            return Err(self.damaged(number, "the page is used twice, or lies outside of the file"));
+        if !self.seen.insert(number) {
+            return Err(self.corrupt(number, "the page is used twice, or lies outside the file"));
         }
         let kind = if height == 0 { Kind::Leaf } else { Kind::Branch };
         match kind {
@@ -191,7 +198,7 @@ impl<'p> Walk<'p> {
         let mut nodes = std::mem::take(&mut self.nodes);
         let page = Page::check(&bytes, number, kind, &mut nodes);
         self.nodes = nodes;
-        let page = page.map_err(|what| self.damaged(number, what))?;
+        let page = page.map_err(|what| self.corrupt(number, what))?;
         match kind {
             Kind::Leaf => self.leaf(tree, number, &page, bounds)?,
             Kind::Branch => self.branch(tree, number, &page, height, bounds)?,
@@ -208,12 +215,13 @@ impl<'p> Walk<'p> {
         height: u16,
         (low, high): Bounds<'_>,
     ) -> Result<(), Fault> {
-        // LMDB never looks at the first node's key: whatever is less than the second belongs below the first.
+        // LMDB ignores the first node's key: all keys below the second node's belong to the first
+        // child.
         let mut from = low;
         for at in 0..page.len() {
             let to = if at + 1 < page.len() { Some(page.key(at + 1)) } else { high };
-            if to.is_some_and(|to| !tree.takes(to) || from.is_some_and(|from| !tree.is_before(from, to))) {
-                return Err(self.damaged(number, "the branch page's keys are out of order"));
+            if to.is_some_and(|to| !tree.is_valid_key(to) || from.is_some_and(|from| !tree.is_before(from, to))) {
+                return Err(self.corrupt(number, "the branch page's keys are out of order"));
             }
             self.subtree(tree, page.child(at), height - 1, (from, to)).or_else(|fault| self.skip(fault))?;
             from = to;
@@ -225,18 +233,18 @@ impl<'p> Walk<'p> {
         let mut last = None;
         for at in 0..page.len() {
             let key = page.key(at);
-            let follows = tree.takes(key)
+            let follows = tree.is_valid_key(key)
                 && match last {
                     Some(last) => tree.is_before(last, key),
                     None => low.is_none_or(|low| !tree.is_before(key, low)),
                 };
             if !follows || high.is_some_and(|high| !tree.is_before(key, high)) {
-                return Err(self.damaged(number, "the leaf page's keys are out of order"));
+                return Err(self.corrupt(number, "the leaf page's keys are out of order"));
             }
             last = Some(key);
             tree.found.entries += 1;
             match page.value(at) {
-                Value::Here(value) => (tree.each)(key, value)?,
+                Value::Inline(value) => (tree.each)(key, value)?,
                 Value::Overflow { page, bytes } => match self.overflow(page, bytes) {
                     Ok(pages) => {
                         tree.found.overflow_pages += pages;
@@ -249,7 +257,8 @@ impl<'p> Walk<'p> {
         Ok(())
     }
 
-    /// Reads a value of so many bytes from its overflow pages, and returns their number.
+    /// Reads a value of `bytes` bytes from the overflow pages that start at page `number`. Returns
+    /// how many pages it occupies.
     fn overflow(&mut self, number: u64, bytes: u64) -> Result<u64, Fault> {
         let mut header = [0; PAGE_HEADER];
         let begins = (2..self.seen.pages).contains(&number);
@@ -258,11 +267,11 @@ impl<'p> Walk<'p> {
         }
         let pages = overflow_pages(&header, number).filter(|_| begins).unwrap_or(0);
         if (PAGE_HEADER as u64 + bytes).div_ceil(self.meta.page_bytes) > pages {
-            return Err(self.damaged(number, "not the overflow pages that belong here"));
+            return Err(self.corrupt(number, "expected the overflow pages of a value"));
         }
         for page in number..number + pages {
-            if !self.seen.enter(page) {
-                return Err(self.damaged(page, "the page is used twice, or lies outside of the file"));
+            if !self.seen.insert(page) {
+                return Err(self.corrupt(page, "the page is used twice, or lies outside the file"));
             }
         }
         let mut value = std::mem::take(&mut self.value);
@@ -272,7 +281,8 @@ impl<'p> Walk<'p> {
         Ok(pages)
     }
 
-    /// Each list begins with its length, then come page numbers, the largest first.
+    /// Verifies the free lists. Each is a length followed by page numbers in descending order
+    /// (LMDB's `MDB_IDL`).
     fn free_pages(&mut self, lists: &[Box<[u8]>]) -> Result<(), Fault> {
         let mut beyond = 0;
         for list in lists {
@@ -280,25 +290,25 @@ impl<'p> Walk<'p> {
             let mut last = u64::MAX;
             for _ in 0..words.next().unwrap_or(0) {
                 let Some(page) = words.next().filter(|page| *page < last) else {
-                    return Err(self.free_damaged("it is out of order"));
+                    return Err(self.corrupt_free_list("it is out of order"));
                 };
                 last = page;
                 if (self.seen.pages..=self.meta.last_page).contains(&page) {
                     beyond += 1;
-                } else if !self.seen.enter(page) {
-                    return Err(self.free_damaged(&format!("page {page} is in use or listed twice")));
+                } else if !self.seen.insert(page) {
+                    return Err(self.corrupt_free_list(&format!("page {page} is in use or listed twice")));
                 }
             }
         }
-        // The file may end before pages that were never written, but those are all free.
+        // The file may end before pages that were never written, but all of those must be free.
         if beyond != self.meta.last_page + 1 - self.seen.pages {
-            return Err(self.damaged(self.seen.pages, "the file ends before its last page"));
+            return Err(self.corrupt(self.seen.pages, "the file ends before its last page"));
         }
         Ok(())
     }
 
-    fn free_damaged(&self, what: &str) -> Fault {
-        self.damaged(self.meta.free.root.min(self.meta.last_page), &format!("the list of free pages is wrong: {what}"))
+    fn corrupt_free_list(&self, what: &str) -> Fault {
+        self.corrupt(self.meta.free.root.min(self.meta.last_page), &format!("the free list is invalid: {what}"))
     }
 
     fn read(&self, number: u64, bytes: &mut [u8]) -> Result<(), Fault> {
@@ -312,7 +322,7 @@ impl<'p> Walk<'p> {
         })
     }
 
-    fn damaged(&self, page: u64, what: &str) -> Fault {
+    fn corrupt(&self, page: u64, what: &str) -> Fault {
         Fault::damaged(self.path.to_owned(), page.saturating_mul(self.meta.page_bytes), what, REMEDY)
     }
 }

@@ -1,5 +1,7 @@
-//! LMDB's meta pages (mdb.c of 0.9: `MDB_page`, `MDB_meta`, `MDB_db`), read by ourselves before LMDB is let in: it maps the file
-//! and trusts them. Native byte order and word size.
+//! Parses and validates LMDB's two meta pages before LMDB, which trusts them, maps the file.
+//!
+//! The offsets mirror `MDB_page`, `MDB_meta` and `MDB_db` in LMDB 0.9's `mdb.c`, in native byte
+//! order and word size. They are not public API; `VERSION` rejects other layouts.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -10,19 +12,20 @@ use super::REMEDY;
 use crate::error::Fault;
 
 const WORD: usize = size_of::<usize>();
-/// A page begins with its number, two bytes of no meaning here, two of flags, and four that depend on its kind.
+/// Size of a page header: the page number, two bytes of padding, two of flags, and four that depend
+/// on the page type.
 pub(super) const PAGE_HEADER: usize = WORD + 8;
 const FLAGS: usize = WORD + 2;
 const IS_META: u16 = 0x08;
 
 const MAGIC: u32 = 0xBEEF_C0DE;
 const MAGIC_AT: usize = PAGE_HEADER;
-/// Where a build for the other word size has it.
+/// Offset of the magic in a file written with the other word size.
 const OTHER_MAGIC_AT: usize = if WORD == 8 { 12 } else { 16 };
 const VERSION: u32 = 1;
 const VERSION_AT: usize = MAGIC_AT + 4;
-/// Behind magic, version, address and map size stand the records of two trees: the free pages and the rows. The first one's pad
-/// is the page size.
+/// Offset of the free list's tree record, after magic, version, address and map size. Its padding
+/// field holds the page size. The main tree's record follows.
 const FREE_AT: usize = MAGIC_AT + 8 + 2 * WORD;
 const RECORD: usize = 8 + 5 * WORD;
 const MAIN_AT: usize = FREE_AT + RECORD;
@@ -30,28 +33,28 @@ const LAST_PAGE_AT: usize = MAIN_AT + RECORD;
 const TXN_AT: usize = LAST_PAGE_AT + WORD;
 const END: usize = TXN_AT + WORD;
 
-/// How a tree's keys are compared, whether it has several values for each, and whether the map has a fixed address.
+/// The flag bits that select key order, duplicate values and a fixed map address.
 const TREE_FLAGS: u16 = 0xff;
 const INTEGER_KEYS: u16 = 0x08;
 /// LMDB's own limits.
 const PAGE_BYTES_MIN: u64 = 256;
 const PAGE_BYTES_MAX: u64 = 0x8000;
 const DEPTH_MAX: u16 = 32;
-/// A file longer than this is none of ours.
+/// Largest file size that Bramble can have written.
 const FILE_BYTES_MAX: u64 = 1 << 46;
 
-/// What tells etcd's database (bbolt) behind its page header of sixteen bytes.
+/// Offset of the magic in etcd's database format (bbolt), after its page header.
 const BBOLT_MAGIC_AT: usize = 16;
 const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
-/// What the last commit says of the file.
+/// A meta page, which describes one commit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Meta {
-    /// Which of the two pages says it.
+    /// The meta page's number: 0 or 1.
     pub page: u64,
     pub page_bytes: u64,
-    /// Number of the last page that was ever used. The file may end before it: LMDB does not write pages at the end that a
-    /// transaction took and gave back.
+    /// Number of the last page ever allocated. The file may end before it, because LMDB does not
+    /// write trailing pages that a transaction allocated and freed.
     pub last_page: u64,
     pub txn: u64,
     /// The tree of free pages.
@@ -60,11 +63,11 @@ pub(super) struct Meta {
     pub main: Record,
 }
 
-/// What a meta page says of a tree.
+/// A tree's root and statistics (`MDB_db`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub flags: u16,
-    /// Levels of pages; 0 of an empty tree.
+    /// Number of levels, or 0 for an empty tree.
     pub depth: u16,
     pub branch_pages: u64,
     pub leaf_pages: u64,
@@ -77,18 +80,20 @@ impl Meta {
     /// The newer of the two meta pages.
     ///
     /// # Errors
-    /// A fault if one of them is not what LMDB can have written.
+    /// Fails if either page is invalid, or if the file is etcd's or was written with another word
+    /// size.
     pub fn newest(path: &Path, file: &File) -> Result<Meta, Fault> {
         let first = Meta::read(path, file, 0, 0)?;
         let second = Meta::read(path, file, 1, first.page_bytes)?;
         let newest = if first.txn < second.txn { second } else { first };
-        // Commits take turns: the even ones write page 0, the odd ones page 1. An empty file has two of number 0.
-        let in_turn = newest.txn % 2 == newest.page;
-        if second.page_bytes != first.page_bytes || !in_turn {
-            return Err(newest.damaged(path, "the meta pages are not of two commits in turn"));
+        // Even transactions write page 0, and odd ones page 1. In a new file both pages have
+        // transaction 0.
+        let alternates = newest.txn % 2 == newest.page;
+        if second.page_bytes != first.page_bytes || !alternates {
+            return Err(newest.corrupt(path, "the meta pages do not describe two alternating commits"));
         }
-        if let Some(what) = newest.nonsense() {
-            return Err(newest.damaged(path, what));
+        if let Some(what) = newest.defect() {
+            return Err(newest.corrupt(path, what));
         }
         Ok(newest)
     }
@@ -98,19 +103,19 @@ impl Meta {
         let mut sizes = (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|bits| 1 << bits);
         let second = sizes.find_map(|size| Meta::read(path, file, 1, size).ok().filter(|meta| meta.page_bytes == size));
         let both = Meta::read(path, file, 0, 0).into_iter().chain(second);
-        let mut metas: Vec<Meta> = both.filter(|meta| meta.nonsense().is_none()).collect();
+        let mut metas: Vec<Meta> = both.filter(|meta| meta.defect().is_none()).collect();
         metas.sort_by_key(|meta| std::cmp::Reverse(meta.txn));
         metas
     }
 
     fn read(path: &Path, file: &File, page: u64, page_bytes: u64) -> Result<Meta, Fault> {
-        let damaged = |at: u64, what: &str| Fault::damaged(path.to_owned(), at, what, REMEDY);
+        let corrupt = |at: u64, what: &str| Fault::damaged(path.to_owned(), at, what, REMEDY);
         let mut bytes = [0; END];
         match file.read_exact_at(&mut bytes, page * page_bytes) {
             Ok(()) => {}
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
                 let len = file.metadata().map_or(0, |meta| meta.len());
-                return Err(damaged(len, "the file ends inside its first pages"));
+                return Err(corrupt(len, "the file ends inside its first pages"));
             }
             Err(e) => return Err(Fault::unreadable(path, &e)),
         }
@@ -121,22 +126,22 @@ impl Meta {
             )));
         }
         if u32_at(&bytes, MAGIC_AT) != MAGIC && u32_at(&bytes, OTHER_MAGIC_AT) == MAGIC {
-            let (ours, other) = if WORD == 8 { (64, 32) } else { (32, 64) };
+            let (bits, other) = if WORD == 8 { (64, 32) } else { (32, 64) };
             return Err(Fault::new(format!(
-                "{} was written by a {other}-bit bramble, and this one has {ours} bits. It is left as it is: run \
-                 `bramble snapshot save --data-dir` with that one, and `bramble snapshot restore` with this one",
+                "{} was written by a {other}-bit bramble, but this is a {bits}-bit build. The file is unchanged. Run \
+                 `bramble snapshot save --data-dir` with the old build, and `bramble snapshot restore` with this one",
                 path.display()
             )));
         }
         if u32_at(&bytes, MAGIC_AT) != MAGIC || u16_at(&bytes, FLAGS) != IS_META || word_at(&bytes, 0) != page {
-            return Err(damaged(page * page_bytes, "not the meta page of an LMDB file"));
+            return Err(corrupt(page * page_bytes, "not the meta page of an LMDB file"));
         }
         if u32_at(&bytes, VERSION_AT) != VERSION {
-            return Err(damaged(page * page_bytes, "the meta page is of another version of LMDB"));
+            return Err(corrupt(page * page_bytes, "the meta page is from another version of LMDB"));
         }
         let page_bytes = u64::from(u32_at(&bytes, FREE_AT));
         if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes) {
-            return Err(damaged(page * page_bytes, "the meta page names an impossible page size"));
+            return Err(corrupt(page * page_bytes, "the meta page has an invalid page size"));
         }
         Ok(Meta {
             page,
@@ -153,18 +158,19 @@ impl Meta {
         self.last_page.saturating_add(1).saturating_mul(self.page_bytes)
     }
 
-    /// What cannot be, if anything.
-    fn nonsense(&self) -> Option<&'static str> {
+    /// Describes the first impossible field, if there is one.
+    fn defect(&self) -> Option<&'static str> {
         if self.mapped_bytes() > FILE_BYTES_MAX {
-            return Some("the meta page names an impossible length");
+            return Some("the meta page has an invalid file length");
         }
         let possible = |tree: &Record| tree.depth <= DEPTH_MAX && (tree.depth == 0) == (tree.root == usize::MAX as u64);
-        // Free pages are kept by transaction number, as integers; rows by bytes. In the first, flags of the environment stand too.
-        let ours = self.free.flags & TREE_FLAGS == INTEGER_KEYS && self.main.flags == 0;
-        (!ours || !possible(&self.free) || !possible(&self.main)).then_some("the meta page describes no tree of ours")
+        // The free list has integer keys (transaction ids), and its flags also hold the
+        // environment's. The main tree has byte keys.
+        let flags_match = self.free.flags & TREE_FLAGS == INTEGER_KEYS && self.main.flags == 0;
+        (!flags_match || !possible(&self.free) || !possible(&self.main)).then_some("the meta page has an invalid tree record")
     }
 
-    fn damaged(&self, path: &Path, what: &str) -> Fault {
+    fn corrupt(&self, path: &Path, what: &str) -> Fault {
         Fault::damaged(path.to_owned(), self.page * self.page_bytes, what, REMEDY)
     }
 }
@@ -184,9 +190,11 @@ impl Record {
     }
 }
 
-/// LMDB maps the file and trusts its meta pages' idea of its length, so a file cut short would kill us with SIGBUS at the first
-/// read behind its end. A shorter file is legal too, so it is extended to what the newer meta page says: what was never written is
-/// never read, and what was cut off is read as zeros, which is refused with a message.
+/// Extends the file to the length that its newest meta page implies.
+///
+/// LMDB trusts that length, so reading past the end of a shorter file would raise SIGBUS. A shorter
+/// file can be valid: pages that were never written are never read. Pages that were truncated read
+/// as zeros, which is reported as corruption.
 pub(super) fn extend_to_mapped_length(path: &Path) -> Result<(), Fault> {
     let file = OpenOptions::new().read(true).write(true).open(path).map_err(|e| Fault::io("open", path, &e))?;
     let needed = Meta::newest(path, &file)?.mapped_bytes();

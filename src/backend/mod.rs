@@ -1,22 +1,36 @@
-//! The checkpoint: one LMDB file, written rarely and in whole transactions. The only room that names the LMDB binding.
+//! The checkpoint: one LMDB file, written rarely and in large transactions. No other module uses
+//! heed, the LMDB binding.
 //!
-//! In: batches of puts and deletes from one writer at a time. Out: short-lived [`Reader`]s, each a frozen view.
-//! Always: a batch is there whole or not at all; a row read back is the row written, or a [`crate::error::Fault`] says it is damaged.
+//! One [`Writer`] at a time commits a batch of puts and deletes. Short-lived [`Reader`]s each see
+//! one committed batch. Batches are atomic, and a read returns either the row that was written or a
+//! [`crate::error::Fault`] that reports corruption.
 //!
-//! All tables share LMDB's unnamed tree, told apart by the first byte of the key: one root to rewrite per commit. Every value
-//! carries a CRC-32C of its key and bytes, because LMDB 0.9 itself would hand out a damaged page without a word.
+//! All tables share LMDB's unnamed database and differ in the first byte of the key, so a commit
+//! rewrites only one root. Every value carries a CRC-32C of its key and contents, because LMDB 0.9
+//! has no checksums.
+//!
+//! # Dependence on LMDB's page layout
+//!
+//! `meta.rs`, `page.rs` and `check.rs` parse the file without LMDB, to verify it and to load or
+//! salvage its rows. They mirror private structures of LMDB 0.9's `mdb.c` (`MDB_page`, `MDB_node`,
+//! `MDB_meta`, `MDB_db` and the free list; `MDB_DATA_VERSION` 1), in native byte order and word
+//! size. `parts.rs` mirrors the rules by which LMDB fills a leaf, but only space efficiency depends
+//! on that.
+//!
+//! None of this is LMDB's public API. Compare these files with `mdb.c` whenever a heed upgrade
+//! changes the bundled LMDB. A file with another data version is rejected.
 
 mod check;
 mod env;
-mod guard;
 mod meta;
-mod pace;
 mod page;
 mod parts;
 mod salvage;
+mod sigbus;
 mod table;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use crate::error::CORRUPTION_REMEDY as REMEDY;
 

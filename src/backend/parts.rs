@@ -1,120 +1,127 @@
-//! Rows in parts. LMDB keeps a row within one page, or from two kilobytes on in pages of its own: three rows of 1.1 KB take four, and
-//! one of 2.1 KB does too. So a row that is appended and would leave much of a page empty is cut where the page ends.
+//! Splits rows into parts to fill LMDB's pages.
 //!
-//! A part's key is the row's and the part's number, from 0 on. Its value begins with the number of the row's bytes from there on, so
-//! that a reader knows the length of the whole from the first, and what is missing from each.
+//! LMDB stores a value within one leaf or, from about 2 KB, on its own overflow pages. Three rows
+//! of 1.1 KB therefore occupy a 4 KB page, and so does one row of 2.1 KB. An appended row that
+//! would leave much of a page empty is split at the page's end instead.
+//!
+//! A part's key is the row's key plus the part number, starting at 0. Its value starts with the
+//! number of the row's bytes that remain, including its own. A reader thus learns the row's length
+//! from the first part, and detects a missing one.
 
 use super::meta::PAGE_HEADER;
 use super::page::NODE_HEADER;
 use super::table::{CRC_BYTES, Table};
 
-/// A revision's key in the tree. Others are never cut.
+/// Length of a revision's key in the tree. Only entries with such keys are split.
 const ROW_KEY: usize = 1 + 12;
-const LEFT_BYTES: usize = 4;
-/// What a part has beside the row's bytes, within its node.
-const OWN_BYTES: usize = CRC_BYTES + LEFT_BYTES;
-/// Less than this is left empty: a part takes forty bytes of its own, and a reader a search.
-const WORTH_A_PART: usize = 128;
+const PREFIX_BYTES: usize = 4;
+/// Overhead in a part's value: the checksum and the remaining length.
+const PART_OVERHEAD: usize = CRC_BYTES + PREFIX_BYTES;
+/// Smallest free space in bytes that is worth a part, which costs 40 bytes of overhead and one more
+/// lookup.
+const MIN_PART_BYTES: usize = 128;
 
-/// Whether what is not there by this key in the tree may be there in parts.
-pub(super) fn may_be_cut(tree_key: &[u8]) -> bool {
+/// Whether the entry with this key may be stored in parts.
+pub(super) fn may_be_split(tree_key: &[u8]) -> bool {
     tree_key.len() == ROW_KEY && tree_key[0] == Table::Row as u8
 }
 
-/// What a part's value begins with, if so many of the row's bytes are in it and in the parts behind it.
-pub(super) fn left(bytes: usize) -> [u8; LEFT_BYTES] {
+/// Encodes a part's prefix: the number of the row's bytes in this part and all later ones.
+pub(super) fn encode_remaining(bytes: usize) -> [u8; PREFIX_BYTES] {
     u32::try_from(bytes).expect("a row is far shorter than 4 GiB").to_be_bytes()
 }
 
-/// The tree's last leaf, where rows are appended, and how LMDB fills it (mdb.c of 0.9: `mdb_leaf_size`, `me_nodemax`).
-pub(super) struct Tail {
+/// Tracks the free space in the tree's last leaf, by LMDB 0.9's rules (mdb.c: `mdb_leaf_size`,
+/// `me_nodemax`).
+pub(super) struct LastLeaf {
     page_bytes: usize,
     leaves: usize,
-    /// Bytes that it has room for; 0 as long as nobody knows. Were it wrong, a page would stay emptier than it could be.
-    room: usize,
+    /// Free bytes in the leaf, or 0 while that is unknown. A wrong value only wastes space.
+    free: usize,
 }
 
-impl Tail {
-    /// Of a tree with so many leaves.
-    pub fn new(page_bytes: usize, leaves: usize) -> Tail {
-        Tail { page_bytes, leaves, room: 0 }
+impl LastLeaf {
+    /// Starts tracking a tree that has `leaves` leaf pages.
+    pub fn new(page_bytes: usize, leaves: usize) -> LastLeaf {
+        LastLeaf { page_bytes, leaves, free: 0 }
     }
 
-    /// The longest node that does not get pages of its own. Two fill a page.
+    /// The largest node that needs no overflow pages. Two such nodes fill a leaf.
     fn longest_node(&self) -> usize {
         (self.page_bytes - PAGE_HEADER) / 2 / 2 * 2 - 2
     }
 
-    /// What a node takes of its leaf.
-    fn taken(&self, key: usize, value: usize) -> usize {
+    /// Bytes that a node with these key and value lengths occupies in its leaf.
+    fn node_bytes(&self, key: usize, value: usize) -> usize {
         let whole = NODE_HEADER + key + value;
         let here = if whole > self.longest_node() { NODE_HEADER + key + size_of::<usize>() } else { whole };
         (here + 2).next_multiple_of(2)
     }
 
-    /// A node was appended, and the tree has so many leaves now.
+    /// Records an appended node. `leaves` is the tree's leaf count afterwards.
     pub fn appended(&mut self, key: usize, value: usize, leaves: usize) {
         if leaves > self.leaves {
-            (self.leaves, self.room) = (leaves, self.page_bytes - PAGE_HEADER);
+            (self.leaves, self.free) = (leaves, self.page_bytes - PAGE_HEADER);
         }
-        self.room = self.room.saturating_sub(self.taken(key, value));
+        self.free = self.free.saturating_sub(self.node_bytes(key, value));
     }
 
-    /// Whether a row of so many bytes had better go into one node.
-    pub fn takes_whole(&self, row: usize) -> bool {
+    /// Whether a row of `row` bytes should be stored unsplit.
+    pub fn keeps_whole(&self, row: usize) -> bool {
         if NODE_HEADER + ROW_KEY + CRC_BYTES + row > self.longest_node() {
-            return self.takes(row) == row;
+            return self.next_part_len(row) == row;
         }
-        self.taken(ROW_KEY, CRC_BYTES + row) <= self.room || self.room_for_a_part() < WORTH_A_PART
+        self.node_bytes(ROW_KEY, CRC_BYTES + row) <= self.free || self.part_capacity() < MIN_PART_BYTES
     }
 
-    /// How many of a row's `left` bytes the next part had better hold.
-    pub fn takes(&self, left: usize) -> usize {
-        // Pages of its own, if it fills them nearly.
-        let pages = (PAGE_HEADER + OWN_BYTES + left + WORTH_A_PART) / self.page_bytes;
+    /// How many of a row's `left` remaining bytes the next part should hold.
+    pub fn next_part_len(&self, left: usize) -> usize {
+        // Use overflow pages if the part nearly fills them.
+        let pages = (PAGE_HEADER + PART_OVERHEAD + left + MIN_PART_BYTES) / self.page_bytes;
         if pages > 0 {
-            return left.min(pages * self.page_bytes - PAGE_HEADER - OWN_BYTES);
+            return left.min(pages * self.page_bytes - PAGE_HEADER - PART_OVERHEAD);
         }
-        let longest = self.longest_node() - NODE_HEADER - (ROW_KEY + 1) - OWN_BYTES;
-        let room = self.room_for_a_part();
-        left.min(longest).min(if room < WORTH_A_PART { longest } else { room })
+        let longest = self.longest_node() - NODE_HEADER - (ROW_KEY + 1) - PART_OVERHEAD;
+        let free = self.part_capacity();
+        left.min(longest).min(if free < MIN_PART_BYTES { longest } else { free })
     }
 
-    /// Bytes of a row that the leaf has room for.
-    fn room_for_a_part(&self) -> usize {
-        self.room.saturating_sub(self.taken(ROW_KEY + 1, OWN_BYTES))
+    /// Bytes of row data that fit in the leaf as one part.
+    fn part_capacity(&self) -> usize {
+        self.free.saturating_sub(self.node_bytes(ROW_KEY + 1, PART_OVERHEAD))
     }
 }
 
-/// A part is missing, or is not the one that belongs there.
+/// The error for a missing or misplaced part.
 #[derive(Debug)]
 pub(super) struct Missing;
 
-/// Key and bytes of a row, or of another entry of the tree.
+/// The key and value of a complete row or other entry.
 type Whole<'r> = (&'r [u8], &'r [u8]);
 
-/// Puts parts together again.
+/// Reassembles split rows.
 #[derive(Default)]
 pub(super) struct Joiner {
     key: Vec<u8>,
     row: Vec<u8>,
-    /// Bytes still to come.
+    /// Bytes missing from the current row.
     left: usize,
 }
 
 impl Joiner {
-    /// Takes the next entry of the tree, its value unsealed, and gives the row that ends with it: itself, unless it is a part.
+    /// Accepts the tree's next entry, with its checksum removed. Returns the entry itself, the row
+    /// that this part completes, or `None` if more parts must follow.
     pub fn take<'r>(&'r mut self, key: &'r [u8], value: &'r [u8]) -> Result<Option<Whole<'r>>, Missing> {
-        if !key.split_last().is_some_and(|(_, row)| may_be_cut(row)) {
+        if !key.split_last().is_some_and(|(_, row)| may_be_split(row)) {
             return self.end().map(|()| Some((key, value)));
         }
         Ok(self.add(key, value)?.then_some((&self.key, &self.row)))
     }
 
-    /// Takes the next part. True if it was the last: [`Joiner::row`] is whole.
+    /// Accepts the next part. Returns true if it completes [`Joiner::row`].
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<bool, Missing> {
         let (number, row) = key.split_last().ok_or(Missing)?;
-        let (left, bytes) = value.split_first_chunk::<LEFT_BYTES>().ok_or(Missing)?;
+        let (left, bytes) = value.split_first_chunk::<PREFIX_BYTES>().ok_or(Missing)?;
         let left = u32::from_be_bytes(*left) as usize;
         if *number == 0 && self.left == 0 {
             self.key.clear();
@@ -130,20 +137,20 @@ impl Joiner {
         Ok(self.left == 0)
     }
 
-    /// The last row that was in parts.
+    /// The most recently reassembled row.
     pub fn row(&self) -> &[u8] {
         &self.row
     }
 
-    /// After the last entry: whether nothing is missing.
+    /// Checks that no row is left incomplete.
     pub fn end(&self) -> Result<(), Missing> {
         if self.left == 0 { Ok(()) } else { Err(Missing) }
     }
 }
 
-/// The length of the whole, from the first part's value.
+/// The row's total length, read from the value of its first part.
 pub(super) fn whole_len(first: &[u8]) -> Option<usize> {
-    first.first_chunk::<LEFT_BYTES>().map(|left| u32::from_be_bytes(*left) as usize)
+    first.first_chunk::<PREFIX_BYTES>().map(|left| u32::from_be_bytes(*left) as usize)
 }
 
 #[cfg(test)]
@@ -159,52 +166,53 @@ mod tests {
         key
     }
 
-    /// What rows of a length take of leaves and pages of their own, if each goes where `Tail` says; and how many parts they are in.
+    /// Simulates appending `rows` rows of `len` bytes. Returns the number of pages and the number
+    /// of nodes.
     fn pages(len: usize, rows: usize) -> (usize, usize) {
-        let (mut tail, mut leaves, mut room, mut own, mut parts) = (Tail::new(PAGE, 0), 0, 0, 0, 0);
-        let mut append = |tail: &mut Tail, key: usize, value: usize| {
-            let taken = tail.taken(key, value);
-            if taken > room {
-                (leaves, room) = (leaves + 1, PAGE - PAGE_HEADER);
+        let (mut last_leaf, mut leaves, mut free, mut overflow, mut parts) = (LastLeaf::new(PAGE, 0), 0, 0, 0, 0);
+        let mut append = |last_leaf: &mut LastLeaf, key: usize, value: usize| {
+            let node_bytes = last_leaf.node_bytes(key, value);
+            if node_bytes > free {
+                (leaves, free) = (leaves + 1, PAGE - PAGE_HEADER);
             }
-            room -= taken;
-            if NODE_HEADER + key + value > tail.longest_node() {
-                own += (PAGE_HEADER + value).div_ceil(PAGE);
+            free -= node_bytes;
+            if NODE_HEADER + key + value > last_leaf.longest_node() {
+                overflow += (PAGE_HEADER + value).div_ceil(PAGE);
             }
             parts += 1;
-            tail.appended(key, value, leaves);
+            last_leaf.appended(key, value, leaves);
         };
         for _ in 0..rows {
-            if tail.takes_whole(len) {
-                append(&mut tail, ROW_KEY, CRC_BYTES + len);
+            if last_leaf.keeps_whole(len) {
+                append(&mut last_leaf, ROW_KEY, CRC_BYTES + len);
                 continue;
             }
             let mut left = len;
             while left > 0 {
-                let part = tail.takes(left);
-                append(&mut tail, ROW_KEY + 1, OWN_BYTES + part);
+                let part = last_leaf.next_part_len(left);
+                append(&mut last_leaf, ROW_KEY + 1, PART_OVERHEAD + part);
                 left -= part;
             }
         }
-        (leaves + own, parts)
+        (leaves + overflow, parts)
     }
 
     #[test]
-    fn pages_are_filled_whatever_the_length_of_rows() {
+    fn pages_are_filled_at_any_row_length() {
         for len in (1..PAGE).step_by(7).chain([4 * PAGE, 10_000, 100_000, 1_500_000]) {
             let (pages, parts) = pages(len, 300);
-            // A part's own bytes, and what it is not worth to fill.
-            let most = 300 * (len + 32) + parts.saturating_sub(300) * 40 + pages * (PAGE_HEADER + WORTH_A_PART + 40);
+            // Allow for each part's overhead, and for gaps too small to fill.
+            let most = 300 * (len + 32) + parts.saturating_sub(300) * 40 + pages * (PAGE_HEADER + MIN_PART_BYTES + 40);
             assert!((pages - 1) * PAGE <= most, "rows of {len} bytes, {parts} parts: {pages} pages, {} allowed", most / PAGE);
             assert!(parts <= 4 * 300, "rows of {len} bytes are in {parts} parts");
         }
     }
 
     #[test]
-    fn rows_are_whole_again_and_a_missing_part_is_noticed() {
+    fn parts_rejoin_and_gaps_are_detected() {
         let row: Vec<u8> = (0..100).collect();
         let part = |number: u8, from: usize, to: usize| {
-            let (mut key, mut value) = (key(7), left(100 - from).to_vec());
+            let (mut key, mut value) = (key(7), encode_remaining(100 - from).to_vec());
             key.push(number);
             value.extend_from_slice(&row[from..to]);
             (key, value)
@@ -213,14 +221,14 @@ mod tests {
         let join = |missing: usize| {
             let mut joiner = Joiner::default();
             let mut rows = Vec::new();
-            let others = [(key(6), b"before".to_vec()), (key(8), b"behind".to_vec())];
+            let others = [(key(6), b"before".to_vec()), (key(8), b"after".to_vec())];
             let entries = others[..1].iter().chain(&parts).chain(&others[1..]).enumerate().filter(|(n, _)| *n != missing);
             for (_, (key, value)) in entries {
                 rows.extend(joiner.take(key, value)?.map(|(key, value)| (key.to_vec(), value.to_vec())));
             }
             joiner.end().map(|()| rows)
         };
-        assert_eq!(join(9).unwrap(), [(key(6), b"before".to_vec()), (key(7), row.clone()), (key(8), b"behind".to_vec())]);
+        assert_eq!(join(9).unwrap(), [(key(6), b"before".to_vec()), (key(7), row.clone()), (key(8), b"after".to_vec())]);
         for missing in 1..=3 {
             assert!(join(missing).is_err(), "without part {missing}");
         }

@@ -7,16 +7,17 @@ use std::path::Path;
 use super::check::check_readable;
 use super::meta::Meta;
 use super::parts::Joiner;
-use super::table::{Table, unseal};
+use super::table::{Table, verify_checksum};
 use crate::error::Fault;
 
-/// One committed version of a checkpoint file. LMDB keeps the last two, which share their unchanged pages.
+/// One committed version of a checkpoint file. LMDB keeps the last two, which share their unchanged
+/// pages.
 pub(crate) struct Commit<'a> {
     path: &'a Path,
     meta: Meta,
 }
 
-/// What [`Commit::scan`] finds.
+/// An item that [`Commit::scan`] yields.
 pub(crate) enum Salvaged<'a> {
     /// A row with a valid checksum: table, key and value.
     Row(Table, &'a [u8], &'a [u8]),
@@ -37,13 +38,14 @@ impl Commit<'_> {
     /// Any error of `visit`, or corruption that cannot be narrowed to a gap, such as an unreadable root page.
     pub fn scan(&self, visit: &mut dyn FnMut(Salvaged<'_>) -> Result<(), Fault>) -> Result<(), Fault> {
         let (in_gap, mut joiner) = (Cell::new(false), Joiner::default());
-        let mut each = |key: &[u8], sealed: &[u8]| {
+        let mut each = |key: &[u8], stored: &[u8]| {
             let table = key.first().copied().and_then(Table::from_prefix);
-            let Some((table, value)) = table.zip(unseal(key, sealed)) else {
+            let Some((table, value)) = table.zip(verify_checksum(key, stored)) else {
                 in_gap.set(true);
                 return Ok(());
             };
-            // If the previous row lacks its last part, the second attempt starts a new row with this entry.
+            // If the previous row lacks its last part, the second attempt starts a new row with
+            // this entry.
             for _ in 0..2 {
                 if let Ok(row) = joiner.take(key, value) {
                     let Some((key, value)) = row else { return Ok(()) };

@@ -1,20 +1,23 @@
-//! The tables of the checkpoint and the form of their keys and values.
+//! The checkpoint's tables, and the encoding of their keys and values.
 
 use crc32c::{crc32c, crc32c_append};
 
-/// A table. The byte begins each of its keys; `Row` sorts last, so that new revisions are appended at the end of the tree.
+/// A table in the checkpoint. The discriminant is the first byte of its keys. `Row` sorts last, so
+/// that new revisions are appended at the end of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Table {
-    /// Active alarms: a running number to an encoded `AlarmMember`.
+    /// Active alarms. The key is a 4-byte big-endian counter, and the value an encoded
+    /// `AlarmMember`.
     Alarm = b'a',
-    /// Members and removed members of the cluster.
+    /// Cluster members, by member id. The value is an encoded `Member`, or empty for a removed
+    /// member.
     Member = b'c',
-    /// Leases: id to TTL and remaining TTL.
+    /// Leases, by lease id. The value is the granted and the remaining TTL.
     Lease = b'l',
-    /// Format version, identity, applied index and the like, by name.
+    /// Metadata by name, such as the format version, the member's identity and the applied index.
     Meta = b'm',
-    /// Revisions: key of [`crate`]'s revision to row.
+    /// The MVCC store, by main and sub revision. The value is an encoded `mvccpb.KeyValue`.
     Row = b'~',
 }
 
@@ -31,29 +34,30 @@ impl Table {
 /// Bytes of the checksum in front of each value.
 pub(super) const CRC_BYTES: usize = 4;
 
-/// The key as the tree holds it.
+/// Writes the LMDB key, which is the table prefix followed by `key`, to `buf`.
 pub(super) fn tree_key(table: Table, key: &[u8], buf: &mut Vec<u8>) {
     buf.clear();
     buf.push(table as u8);
     buf.extend_from_slice(key);
 }
 
-/// The value as the tree holds it.
-pub(super) fn seal(tree_key: &[u8], value: &[u8], buf: &mut Vec<u8>) {
-    seal_part(tree_key, &[], value, buf);
+/// Writes the LMDB value to `buf`: a little-endian CRC-32C of the key and `value`, followed by
+/// `value`.
+pub(super) fn add_checksum(tree_key: &[u8], value: &[u8], buf: &mut Vec<u8>) {
+    add_checksum_to_part(tree_key, &[], value, buf);
 }
 
-/// The value `head` and `rest` as the tree holds it.
-pub(super) fn seal_part(tree_key: &[u8], head: &[u8], rest: &[u8], buf: &mut Vec<u8>) {
+/// Like [`add_checksum`], for a value that consists of `head` followed by `rest`.
+pub(super) fn add_checksum_to_part(tree_key: &[u8], head: &[u8], rest: &[u8], buf: &mut Vec<u8>) {
     buf.clear();
     buf.extend_from_slice(&crc32c_append(checksum(tree_key, head), rest).to_le_bytes());
     buf.extend_from_slice(head);
     buf.extend_from_slice(rest);
 }
 
-/// The value that was sealed; none if it or its key has changed since.
-pub(super) fn unseal<'a>(tree_key: &[u8], sealed: &'a [u8]) -> Option<&'a [u8]> {
-    let (crc, value) = sealed.split_first_chunk::<CRC_BYTES>()?;
+/// Verifies and strips the checksum. Returns `None` if the key or the value is corrupt.
+pub(super) fn verify_checksum<'a>(tree_key: &[u8], stored: &'a [u8]) -> Option<&'a [u8]> {
+    let (crc, value) = stored.split_first_chunk::<CRC_BYTES>()?;
     (u32::from_le_bytes(*crc) == checksum(tree_key, value)).then_some(value)
 }
 
@@ -66,16 +70,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sealed_value_opens_only_unchanged_and_under_its_own_key() {
-        let mut sealed = Vec::new();
-        seal(b"~key", b"value", &mut sealed);
-        assert_eq!(unseal(b"~key", &sealed), Some(&b"value"[..]));
-        assert_eq!(unseal(b"~kez", &sealed), None);
-        for bit in 0..sealed.len() * 8 {
-            let mut damaged = sealed.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(unseal(b"~key", &damaged), None, "bit {bit}");
+    fn checksum_covers_key_and_value() {
+        let mut stored = Vec::new();
+        add_checksum(b"~key", b"value", &mut stored);
+        assert_eq!(verify_checksum(b"~key", &stored), Some(&b"value"[..]));
+        assert_eq!(verify_checksum(b"~kez", &stored), None);
+        for bit in 0..stored.len() * 8 {
+            let mut corrupt = stored.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(verify_checksum(b"~key", &corrupt), None, "bit {bit}");
         }
-        assert_eq!(unseal(b"~key", &sealed[..3]), None);
+        assert_eq!(verify_checksum(b"~key", &stored[..3]), None);
     }
 }

@@ -5,24 +5,28 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use heed::{CommitOrAbort, EnvFlags, EnvOpenOptions};
 
-use super::{Backend, Generation, MAP_UNIT, Options, WriteError, fault, has_content, remove_leftovers};
-use crate::backend::check::check_frame;
-use crate::backend::{Table, guard};
+use super::error::fault;
+use super::files::remove_temporary_files;
+use super::open::has_content;
+use super::{Backend, Generation, MAP_UNIT, Options, WriteError};
+use crate::backend::check::check_structure;
+use crate::backend::{Table, sigbus};
 use crate::error::Fault;
 
 impl Backend {
-    /// Opens the file without changing anything in its directory, so this works on a read-only file system. Returns `None` if the
-    /// file is missing or blank. The caller holds the data directory's lock.
+    /// Opens the file without changing anything in its directory, so this works on a read-only file
+    /// system. Returns `None` if the file is missing or blank. The caller holds the data
+    /// directory's lock.
     pub(crate) fn open_read_only(path: &Path) -> Result<Option<Backend>, Fault> {
         if !has_content(path)? {
             return Ok(None);
         }
-        check_frame(path, &[Table::Row as u8])?;
+        check_structure(path, &[Table::Row as u8])?;
         let mut builder = EnvOpenOptions::new().read_txn_without_tls();
         // LMDB raises the map size to that of the committed pages.
         builder.map_size(MAP_UNIT as usize);
-        // SAFETY: NO_LOCK is sound without a concurrent writer. READ_ONLY rules one out in this process, and the data directory's
-        // lock does in others.
+        // SAFETY: NO_LOCK is sound without a concurrent writer. READ_ONLY rules one out in this
+        // process, and the data directory's lock does in others.
         unsafe { builder.flags(EnvFlags::NO_SUB_DIR | EnvFlags::READ_ONLY | EnvFlags::NO_LOCK) };
         // SAFETY: the same lock keeps the file unchanged while it is mapped.
         let env = unsafe { builder.open(path) }.map_err(|error| fault(path, "open", &error))?;
@@ -34,20 +38,21 @@ impl Backend {
             Ok(tree.unwrap_commit())
         });
         let generation = generation.map_err(|error: heed::Error| fault(path, "open", &error))?;
-        guard::watch(path);
+        sigbus::register(path);
         Ok(Some(Backend {
             path: path.to_owned(),
-            birthplace: Mutex::new(None),
+            staging_path: Mutex::new(None),
             options: Options { map_bytes: MAP_UNIT, no_fsync: false },
             current: RwLock::new(Some(Arc::new(generation))),
             writer: Mutex::new(()),
-            named: true.into(),
+            dir_synced: true.into(),
         }))
     }
 
-    /// Like [`Backend::beside`], but first removes the files of an interrupted attempt, whose names would be used again.
+    /// Like [`Backend::create_staged`], but first removes the files of an interrupted attempt,
+    /// whose names would be used again.
     pub(crate) fn create_replacement(path: &Path, options: Options) -> Result<Backend, Fault> {
-        remove_leftovers(path)?;
+        remove_temporary_files(path)?;
         Backend::beside(path, options).map_err(WriteError::into_fault)
     }
 }

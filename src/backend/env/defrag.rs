@@ -1,0 +1,105 @@
+//! Defragmentation: rewrites the checkpoint file without its free pages.
+
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::thread;
+use std::time::Instant;
+
+use heed::CompactionOption;
+
+use super::Backend;
+use super::error::is_resource_denied;
+use super::files::{remove_if_exists, sync_parent, unique_sibling};
+use crate::backend::{sigbus, throttle};
+use crate::error::{Fault, is_no_space};
+use crate::host::free_bytes;
+use crate::metrics;
+
+/// Disk space in bytes that defragmentation must leave free.
+const MIN_FREE_BYTES: u64 = 1 << 20;
+
+impl Backend {
+    /// Rewrites the file without its free pages. Writes wait throughout; reads wait only while the
+    /// files are swapped.
+    ///
+    /// While `has_other_writers` returns true, the rewrite uses at most half of the disk's time.
+    ///
+    /// # Errors
+    /// The inner error means that disk space, permissions or a process limit prevented the rewrite;
+    /// the old file stays in use. A fault means that the old file is corrupt, the disk failed, or
+    /// the swap failed.
+    pub fn defragment(&self, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
+        let _write_lock = self.writer.lock().expect("a writer panicked");
+        if self.staging_path.lock().expect("a writer panicked").is_some() {
+            // A staged file was just written, and its final path still belongs to another file.
+            return Ok(Ok(()));
+        }
+        let _inflight = metrics::DEFRAGS_INFLIGHT.hold();
+        let started = Instant::now();
+        let copy = unique_sibling(&self.path, "compact");
+        if let failed @ (Ok(Err(_)) | Err(_)) = self.copy_to(&copy, has_other_writers) {
+            // Free the partial file's space. Best effort: the next startup also removes it.
+            let _ = fs::remove_file(&copy);
+            return failed;
+        }
+        let old = fs::OpenOptions::new().write(true).open(&self.path);
+        self.swap_in(&copy)?;
+        // Keep the old file open across the rename. Otherwise the rename would free all its blocks
+        // at once and stall other I/O.
+        if let Err(error) = old.and_then(|old| throttle::truncate_gradually(&old, has_other_writers)) {
+            log::debug!(error:% = error; "cannot truncate the old checkpoint file gradually");
+        }
+        metrics::DEFRAG.observe(started.elapsed());
+        Ok(Ok(()))
+    }
+
+    /// Writes and syncs a compacted copy. Checks the free space first, because filling the disk
+    /// would affect other processes too.
+    fn copy_to(&self, copy: &Path, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
+        let needed = self.size()?.in_use + MIN_FREE_BYTES;
+        if free_bytes(&self.path).is_ok_and(|free| free < needed) {
+            let why = format!("not enough free disk space: the defragmented file needs {needed} bytes");
+            return Ok(Err(io::Error::new(io::ErrorKind::StorageFull, why)));
+        }
+        let generation = self.generation()?;
+        let env = generation.borrow_owner();
+        let copied = thread::scope(|scope| {
+            remove_if_exists(copy)?;
+            let mut file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(copy)?;
+            // LMDB copies as fast as it can. The pipe applies backpressure.
+            let (pages, sink) = io::pipe()?;
+            let into = move || env.copy_to_file(&mut fs::File::from(OwnedFd::from(sink)), CompactionOption::Enabled);
+            let copier = thread::Builder::new().name("copy".into()).spawn_scoped(scope, into)?;
+            // Report a write error from this side: LMDB would only see a broken pipe.
+            throttle::write(pages, &mut file, has_other_writers)?;
+            copier.join().expect("panics abort the process")?;
+            Ok(file.sync_all()?)
+        });
+        match copied {
+            Ok(()) => Ok(Ok(())),
+            Err(heed::Error::Io(error)) if is_no_space(&error) || is_resource_denied(&error) => Ok(Err(error)),
+            // Any other I/O error is fatal. It concerns the new file, because the old one is read
+            // through its map.
+            Err(heed::Error::Io(error)) => Err(Fault::io("write", copy, &error)),
+            Err(error) => Err(self.fault("copy", &error)),
+        }
+    }
+
+    /// Replaces the file with `copy`, blocking readers while it reopens. On failure, the path holds
+    /// one of the two files, with the same rows.
+    pub(super) fn swap_in(&self, copy: &Path) -> Result<(), Fault> {
+        let path = &self.path;
+        // LMDB would create an empty file if `copy` were missing.
+        self.reopen(copy, || fs::metadata(copy).map(drop).map_err(|e| Fault::io("open", copy, &e)))?;
+        // The file is opened under its unique name and renamed afterwards. heed refuses to open one
+        // path twice, and a reader may still hold the file that was at the final path before a
+        // snapshot replaced it.
+        fs::rename(copy, path).map_err(|e| Fault::io("rename onto", path, &e))?;
+        sync_parent(path)?;
+        sigbus::register(path);
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! Builds a new checkpoint file next to the current one, and installs it atomically. Snapshot
+//! installation and restore use this.
+
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, RwLock};
+
+use super::files::{lock_path, remove_if_exists, sync_parent, unique_sibling};
+use super::{Backend, Generation, Options, WriteError};
+use crate::backend::sigbus;
+use crate::error::Fault;
+
+impl Backend {
+    /// Creates an empty, staged file that can later replace the one at `path`, which stays in use
+    /// until then. Writes to it are not durable before [`Backend::sync`].
+    ///
+    /// # Errors
+    /// Returns a fault if the file cannot be created.
+    pub fn beside(path: &Path, options: Options) -> Result<Backend, WriteError> {
+        let staging_path = unique_sibling(path, "new");
+        let generation = Generation::open(&staging_path, Options { no_fsync: true, ..options }).map_err(WriteError::Fault)?;
+        Ok(Backend {
+            path: path.to_owned(),
+            staging_path: Mutex::new(Some(staging_path)),
+            options,
+            current: RwLock::new(Some(Arc::new(generation))),
+            writer: Mutex::new(()),
+            dir_synced: AtomicBool::new(true),
+        })
+    }
+
+    /// Closes a completed staged file, syncs it, and reopens it with its final options.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn sync(&self) -> Result<(), Fault> {
+        let current_path = self.current_path();
+        self.reopen(&current_path, || {
+            if self.options.no_fsync {
+                return Ok(());
+            }
+            fs::File::open(&current_path).and_then(|file| file.sync_all()).map_err(|e| Fault::io("sync", &current_path, &e))
+        })
+    }
+
+    /// Atomically renames a staged file to its final path. Readers of the replaced file are
+    /// unaffected.
+    ///
+    /// # Errors
+    /// Fails on an I/O error. The path then holds one of the two files, intact.
+    pub fn take_place(&self) -> Result<(), Fault> {
+        let Some(staging_path) = self.staging_path.lock().expect("a writer panicked").take() else { return Ok(()) };
+        fs::rename(&staging_path, &self.path).map_err(|e| Fault::io("rename onto", &self.path, &e))?;
+        if !self.options.no_fsync {
+            sync_parent(&self.path)?;
+        }
+        sigbus::register(&self.path);
+        Ok(())
+    }
+}
+
+impl Drop for Backend {
+    /// Removes a staged file that was never installed.
+    fn drop(&mut self) {
+        let Some(staging_path) = self.staging_path.get_mut().ok().and_then(Option::take) else { return };
+        for file in [&staging_path, &lock_path(&staging_path)] {
+            if let Err(error) = remove_if_exists(file) {
+                log::debug!(path:% = file.display(), error:% = error; "cannot remove a staged file; the next startup will");
+            }
+        }
+    }
+}
