@@ -1,4 +1,5 @@
-//! What clients know: everything that was acknowledged, everything that was asked for and not answered, everything that was seen.
+//! The clients' observations: acknowledged writes, requests with an unknown outcome, reads and
+//! watch events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -6,76 +7,79 @@ use std::time::{Duration, Instant};
 use super::relaxed::Relaxed;
 use super::rows::{Effect, Event, Row, Rows};
 
-/// A writing request: a put, a deletion or a transaction.
+/// A write request: a put, a delete or a transaction.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// A transaction's comparison: the key was last modified at this revision; 0 if it is not there.
-    pub guard: Option<(String, i64)>,
-    /// What it does if the comparison holds, or if there is none.
+    /// A transaction's comparison: a key and its expected mod revision, which is 0 for a missing
+    /// key.
+    pub condition: Option<(String, i64)>,
+    /// The operations to run if the comparison holds, or if there is none.
     pub success: Vec<Effect>,
-    /// What it does otherwise.
+    /// The operations to run otherwise.
     pub failure: Vec<Effect>,
 }
 
 impl Write {
     /// Whether the comparison holds.
     pub fn holds(&self, rows: &Rows) -> bool {
-        self.guard.as_ref().is_none_or(|(key, modified)| rows.get(key).map_or(0, |row| row.modified) == *modified)
+        self.condition.as_ref().is_none_or(|(key, modified)| rows.get(key).map_or(0, |row| row.modified) == *modified)
     }
 
-    /// What it does.
+    /// The operations of one branch.
     pub fn branch(&self, succeeded: bool) -> &[Effect] {
         if succeeded { &self.success } else { &self.failure }
     }
 }
 
-/// A writing request with its answer.
+/// A write request with its response.
 #[derive(Clone, Debug)]
 pub struct Acknowledged {
-    /// What was asked.
+    /// The request.
     pub write: Write,
     /// The header's revision.
     pub revision: i64,
     /// Which branch was taken.
     pub succeeded: bool,
-    /// Keys deleted, of each deletion in the branch.
+    /// The number of keys deleted by each delete in the branch.
     pub deleted: Vec<i64>,
 }
 
 impl Acknowledged {
-    /// What it has done.
+    /// The operations of the branch that ran.
     pub fn effects(&self) -> &[Effect] {
         self.write.branch(self.succeeded)
     }
 
-    /// Whether that made a revision.
+    /// Whether the request created a revision.
     pub fn wrote(&self) -> bool {
         self.deleted.iter().any(|count| *count > 0) || self.effects().iter().any(|effect| matches!(effect, Effect::Put { .. }))
     }
 }
 
-/// A request whose outcome nobody knows.
+/// A request whose outcome is unknown.
 #[derive(Clone, Debug)]
-pub enum Open {
-    /// A put, a deletion or a transaction, and the revision that its client had seen: its own is a later one.
+pub enum Pending {
+    /// A write, and the last revision that its client had seen. If applied, the write has a later
+    /// one.
     Write(Write, i64),
-    /// A lease's id and seconds to live.
+    /// A lease grant: id and TTL in seconds.
     Grant(i64, i64),
-    /// A lease's id.
+    /// A revoke of the lease with this id.
     Revoke(i64),
-    /// A revision.
+    /// A compaction at this revision.
     Compaction(i64),
-    /// To raise it or to lift it.
+    /// An alarm activation or deactivation.
     Alarm,
-    /// Changes nothing that clients see.
+    /// A defragmentation, which has no visible effect.
     Defragmentation,
 }
 
-/// What became known of a lease.
+/// An observation about a lease.
 #[derive(Clone, Copy, Debug)]
-pub enum LeaseNews {
-    /// Asked for at this time, it has so long to live from then at least.
-    Alive { id: i64, ttl: i64, asked: Instant },
+pub enum LeaseEvent {
+    /// A grant or renewal sent at `sent` succeeded, so the lease lives at least `ttl` seconds from
+    /// then.
+    Alive { id: i64, ttl: i64, sent: Instant },
     /// It was revoked, or a request found it gone.
     Gone { id: i64 },
 }
@@ -87,28 +91,28 @@ pub struct Read {
     pub revision: i64,
     /// The key.
     pub key: String,
-    /// What was there.
+    /// The key's row, if it existed.
     pub row: Option<Row>,
 }
 
-/// An answer of HashKV.
+/// A HashKV response.
 #[derive(Clone, Copy, Debug)]
 pub struct Hash {
-    /// The revision it is of.
+    /// The revision that was hashed.
     pub revision: i64,
-    /// The compaction it begins at.
+    /// The compacted revision at the time.
     pub compacted: i64,
     /// The hash.
     pub hash: u32,
 }
 
-/// What one client learned in one life of the server.
+/// One client's observations during one run of the server.
 #[derive(Debug, Default)]
-#[allow(missing_docs)] // as in the types
-pub struct Log {
+#[allow(missing_docs)] // the fields mirror those of `Ledger`
+pub struct Observations {
     pub acknowledged: Vec<Acknowledged>,
-    pub open: Vec<Open>,
-    pub leases: Vec<LeaseNews>,
+    pub pending: Vec<Pending>,
+    pub leases: Vec<LeaseEvent>,
     pub compacted: i64,
     pub alarm: Option<bool>,
     pub watched: BTreeMap<i64, Vec<Event>>,
@@ -119,28 +123,28 @@ pub struct Log {
     pub index: u64,
 }
 
-/// A lease that may be there.
+/// A lease that may exist.
 #[derive(Clone, Copy, Debug)]
 pub struct Lease {
-    /// Seconds granted.
+    /// The granted TTL in seconds.
     pub ttl: i64,
-    /// It has to be there before this.
+    /// The lease must exist until this time.
     pub until: Option<Instant>,
-    /// It is not known whether it was granted, or whether it was revoked.
-    pub open: bool,
+    /// Whether the outcome of its grant or revoke is unknown.
+    pub pending: bool,
 }
 
-/// So many seconds are a lease that does not expire during a test.
+/// A TTL in seconds that outlasts any test.
 pub const LONG_TTL: i64 = 9_000;
 
 impl Lease {
-    /// Whether it may end by itself during a test.
-    pub fn mortal(&self) -> bool {
+    /// Whether the lease may expire during a test.
+    pub fn can_expire(&self) -> bool {
         self.ttl < LONG_TTL
     }
 }
 
-/// What all clients know, since the beginning.
+/// All clients' observations since the start of the campaign.
 #[derive(Default)]
 pub struct Ledger {
     /// The revision up to which everything has been verified.
@@ -148,46 +152,46 @@ pub struct Ledger {
     /// The last compaction that was verified.
     pub compacted: i64,
     /// The last compaction that was acknowledged.
-    pub promised: i64,
-    /// Rows at that revision.
+    pub acknowledged_compaction: i64,
+    /// The rows at revision `compacted`.
     pub base: Rows,
-    /// What each revision since then has done.
+    /// The events of each revision after `compacted`.
     pub history: BTreeMap<i64, Vec<Event>>,
-    /// Leases that may be there.
+    /// Leases that may exist.
     pub leases: BTreeMap<i64, Lease>,
-    /// Leases that were there and must not come back.
+    /// Leases that were revoked or expired, and must not reappear.
     pub gone: BTreeSet<i64>,
-    /// Whether the alarm is raised; none if that is open.
+    /// Whether the alarm is active, or `None` if that is unknown.
     pub alarm: Option<bool>,
     /// Writes not verified yet, by revision.
     pub acknowledged: BTreeMap<i64, Acknowledged>,
-    /// Writes that found nothing to do.
-    pub idle: Vec<Acknowledged>,
-    /// Requests without an answer.
-    pub open: Vec<Open>,
+    /// Acknowledged writes that changed nothing.
+    pub no_ops: Vec<Acknowledged>,
+    /// Requests with an unknown outcome.
+    pub pending: Vec<Pending>,
     /// Reads not verified yet.
     pub reads: Vec<Read>,
     /// Hashes not verified yet.
     pub hashes: Vec<Hash>,
-    /// The highest revision, term and index that anybody was told.
+    /// The highest revision, term and index in any response.
     pub seen: (i64, u64, u64),
-    /// What the server may lose with the power.
+    /// The server's relaxed durability settings, which determine what a power cut may lose.
     pub relaxed: Relaxed,
-    /// What the verifications have seen, for the report.
+    /// Verification counts, for the report.
     pub tally: Tally,
 }
 
-/// How much was verified.
+/// Counts of the items that were verified.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(missing_docs)]
 pub struct Tally {
     pub kills: u64,
     pub acknowledged: u64,
     pub revisions: u64,
-    pub open: u64,
-    pub open_came: u64,
-    pub open_defragmentations: u64,
-    pub open_compactions: u64,
+    pub pending: u64,
+    pub pending_applied: u64,
+    pub pending_defragmentations: u64,
+    pub pending_compactions: u64,
     pub compactions: u64,
     pub reads: u64,
     pub hashes: u64,
@@ -199,74 +203,75 @@ pub struct Tally {
 }
 
 impl Ledger {
-    /// A store that nobody has written to.
+    /// The ledger of an empty store.
     pub fn new() -> Ledger {
         Ledger { verified: 1, alarm: Some(false), ..Ledger::default() }
     }
 
-    /// Takes over what the clients have learned in one life.
-    pub fn add(&mut self, logs: Vec<Log>) {
-        // Of a lease that one client was granted another may have left the revocation open.
-        for news in logs.iter().flat_map(|log| &log.leases) {
-            self.hear(*news);
+    /// Merges the clients' observations from one run of the server.
+    pub fn add(&mut self, logs: Vec<Observations>) {
+        // Record leases first: one client's pending revoke may refer to another client's grant.
+        for event in logs.iter().flat_map(|log| &log.leases) {
+            self.record_lease(*event);
         }
         for log in logs {
             self.add_one(log);
         }
     }
 
-    fn add_one(&mut self, log: Log) {
-        let Log { acknowledged, open, leases: _, compacted, alarm, watched, reads, hashes, revision, term, index } = log;
+    fn add_one(&mut self, log: Observations) {
+        let Observations { acknowledged, pending, leases: _, compacted, alarm, watched, reads, hashes, revision, term, index } =
+            log;
         for write in acknowledged {
             self.tally.acknowledged += 1;
             if !write.wrote() {
-                self.idle.push(write);
+                self.no_ops.push(write);
             } else if let Some(other) = self.acknowledged.insert(write.revision, write) {
-                panic!("two requests were told the same revision, {}: {other:?}", other.revision);
+                panic!("two writes were acknowledged with the same revision, {}: {other:?}", other.revision);
             }
         }
         for (revision, events) in watched {
             let before = self.history.insert(revision, events);
             assert!(before.is_none(), "revision {revision} was known already, and was watched again as new");
         }
-        for request in &open {
-            self.leave_open(request);
+        for request in &pending {
+            self.record_pending(request);
         }
-        if !open.iter().any(|request| matches!(request, Open::Alarm)) {
+        if !pending.iter().any(|request| matches!(request, Pending::Alarm)) {
             self.alarm = alarm.or(self.alarm);
         }
-        self.tally.open += open.len() as u64;
-        self.open.extend(open);
-        self.promised = self.promised.max(compacted);
+        self.tally.pending += pending.len() as u64;
+        self.pending.extend(pending);
+        self.acknowledged_compaction = self.acknowledged_compaction.max(compacted);
         self.reads.extend(reads);
         self.hashes.extend(hashes);
         let (seen_revision, seen_term, seen_index) = self.seen;
         self.seen = (seen_revision.max(revision), seen_term.max(term), seen_index.max(index));
     }
 
-    fn hear(&mut self, news: LeaseNews) {
-        match news {
-            LeaseNews::Alive { id, ttl, asked } => {
-                let until = u64::try_from(ttl).ok().map(|ttl| asked + Duration::from_secs(ttl));
-                let lease = self.leases.entry(id).or_insert(Lease { ttl, until, open: false });
+    fn record_lease(&mut self, event: LeaseEvent) {
+        match event {
+            LeaseEvent::Alive { id, ttl, sent } => {
+                let until = u64::try_from(ttl).ok().map(|ttl| sent + Duration::from_secs(ttl));
+                let lease = self.leases.entry(id).or_insert(Lease { ttl, until, pending: false });
                 lease.until = lease.until.max(until);
             }
-            LeaseNews::Gone { id } => drop(self.gone.insert(id)),
+            LeaseEvent::Gone { id } => drop(self.gone.insert(id)),
         }
     }
 
-    fn leave_open(&mut self, request: &Open) {
+    fn record_pending(&mut self, request: &Pending) {
         match request {
-            Open::Grant(id, ttl) => drop(self.leases.insert(*id, Lease { ttl: *ttl, until: None, open: true })),
-            Open::Revoke(id) => {
+            Pending::Grant(id, ttl) => drop(self.leases.insert(*id, Lease { ttl: *ttl, until: None, pending: true })),
+            Pending::Revoke(id) => {
                 if let Some(lease) = self.leases.get_mut(id) {
-                    lease.open = true;
+                    lease.pending = true;
                 }
             }
-            Open::Alarm => self.alarm = None,
-            Open::Compaction(_) => self.tally.open_compactions += 1,
-            Open::Defragmentation => self.tally.open_defragmentations += 1,
-            Open::Write(..) => {}
+            Pending::Alarm => self.alarm = None,
+            Pending::Compaction(_) => self.tally.pending_compactions += 1,
+            Pending::Defragmentation => self.tally.pending_defragmentations += 1,
+            Pending::Write(..) => {}
         }
     }
 }

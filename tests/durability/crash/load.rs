@@ -1,6 +1,8 @@
-//! The load: several clients at once that write, lease, compact, defragment, raise alarms, read and watch, until the server is gone.
+//! The load: concurrent clients that write, use leases, compact, defragment, raise alarms, read and
+//! watch until the server stops.
 //!
-//! The seed replays what they ask for; how their requests interleave, and where a kill falls among them, is chance.
+//! The seed determines the requests. Their interleaving and the moment of a kill are not
+//! deterministic.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -14,7 +16,7 @@ use bramble::pb::etcdserverpb::{
 };
 use bytes::Bytes;
 
-use super::ledger::{Acknowledged, Hash, LONG_TTL, LeaseNews, Log, Open, Read, Write};
+use super::ledger::{Acknowledged, Hash, LONG_TTL, LeaseEvent, Observations, Pending, Read, Write};
 use super::rows::{Effect, Row, Value};
 use super::verify::gather;
 use crate::support::grpc::Stream;
@@ -22,35 +24,35 @@ use crate::support::random::Random;
 use crate::support::requests::{IntoOp, KEEP_ALIVE, Revision, WATCH, bytes, cmp, everything, grant, key, txn};
 use crate::support::{Client, Code, Status};
 
-const SHELVES: u64 = 8;
-const BOOKS: u64 = 8;
-/// Leases that live at a time.
+const PREFIXES: u64 = 8;
+const KEYS_PER_PREFIX: u64 = 8;
+/// Maximum number of live leases.
 const LEASES: usize = 12;
-/// Reads kept for the verification, of each life.
+/// Number of reads sampled for verification in each run of the server.
 const READS: usize = 300;
 
-/// What kind of load.
+/// Parameters of the load.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Clients that write.
+    /// Number of writing clients.
     pub writers: usize,
-    /// The longest value in bytes; etcd takes a little less than 1.5 MiB in a request.
+    /// The longest value in bytes. etcd limits a whole request to 1.5 MiB.
     pub longest_value: usize,
 }
 
-/// What the clients of one life share.
+/// State shared by the clients during one run of the server.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Requests that wrote and were acknowledged.
+    /// Number of acknowledged writes.
     pub acknowledged: AtomicU64,
     /// Everything up to this revision has been watched.
     watched: AtomicI64,
-    /// Leases to attach to, with the seconds they were granted.
+    /// The leases that puts can attach to: id and TTL in seconds.
     leases: Mutex<Vec<(i64, i64)>>,
 }
 
 impl Progress {
-    /// Of a life that begins at a revision, with these leases.
+    /// The state for a run that starts at `revision` with these leases.
     pub fn new(revision: i64, leases: Vec<(i64, i64)>) -> Progress {
         Progress { watched: AtomicI64::new(revision), leases: Mutex::new(leases), ..Progress::default() }
     }
@@ -65,29 +67,29 @@ impl Progress {
     }
 }
 
-/// How a request ended that was not acknowledged.
-enum Ended {
-    /// Refused: it has done nothing and never will.
-    Refused(Status),
-    /// Nobody knows. A server that is only slow is asked for more.
-    Open { gone: bool },
+/// The outcome of a request that was not acknowledged.
+enum Failure {
+    /// The request was rejected, and has no effect.
+    Rejected(Status),
+    /// The outcome is unknown. The client continues unless the server is `gone`.
+    Pending { gone: bool },
 }
 
-impl Ended {
-    fn of(status: Status) -> Ended {
-        let refusals = [
+impl Failure {
+    fn of(status: Status) -> Failure {
+        let rejections = [
             "etcdserver: mvcc: database space exceeded",
             "etcdserver: requested lease not found",
             "etcdserver: mvcc: required revision has been compacted",
             "etcdserver: too many requests",
         ];
-        let known = refusals.contains(&status.message.as_str());
-        assert!(known || unknown_outcome(&status), "an answer that has no place here: {status:?}");
-        if known { Ended::Refused(status) } else { Ended::Open { gone: is_gone(&status) } }
+        let known = rejections.contains(&status.message.as_str());
+        assert!(known || unknown_outcome(&status), "unexpected status: {status:?}");
+        if known { Failure::Rejected(status) } else { Failure::Pending { gone: is_gone(&status) } }
     }
 }
 
-/// Whether the connection has ended, and the server with it.
+/// Whether the connection has closed, which means that the server has stopped.
 fn is_gone(status: &Status) -> bool {
     status.message.starts_with("transport: ")
 }
@@ -103,21 +105,21 @@ pub struct Writer<'a> {
     load: Load,
     progress: &'a Progress,
     renewals: Option<Stream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>>,
-    /// A key of ours and its revision, for comparisons.
+    /// The key and revision of this client's last put, for comparisons.
     last: Option<(String, i64)>,
-    log: Log,
+    log: Observations,
 }
 
 impl<'a> Writer<'a> {
     /// A client that has not written yet.
     pub fn new(client: Client, random: Random, load: Load, progress: &'a Progress) -> Writer<'a> {
-        Writer { client, random, load, progress, renewals: None, last: None, log: Log::default() }
+        Writer { client, random, load, progress, renewals: None, last: None, log: Observations::default() }
     }
 
-    /// Writes until the server is gone, and tells what came of it.
-    pub fn run(mut self) -> Log {
+    /// Writes until the server stops, and returns the observations.
+    pub fn run(mut self) -> Observations {
         loop {
-            let goes_on = match self.random.below(20) {
+            let running = match self.random.below(20) {
                 0 => self.grant(),
                 1 => self.revoke(),
                 2 => self.renew(),
@@ -135,14 +137,14 @@ impl<'a> Writer<'a> {
                     self.write(vec![put])
                 }
             };
-            if !goes_on {
+            if !running {
                 return self.log;
             }
         }
     }
 
-    fn book(&mut self) -> (u64, u64) {
-        (self.random.below(SHELVES), self.random.below(BOOKS))
+    fn random_key(&mut self) -> (u64, u64) {
+        (self.random.below(PREFIXES), self.random.below(KEYS_PER_PREFIX))
     }
 
     fn value(&mut self) -> Value {
@@ -154,40 +156,40 @@ impl<'a> Writer<'a> {
             _ => longest,
         };
         let stamp = self.random.next();
-        // Some exactly as long as may be.
+        // Some values have exactly the maximum length.
         let bytes = if up_to == longest && self.random.below(4) == 0 { longest } else { self.random.below(up_to.min(longest)) };
         Value::new(stamp, bytes as usize)
     }
 
-    /// A put of this key, or of any.
+    /// A put of `key`, or of a random key.
     fn put(&mut self, key: Option<(u64, u64)>) -> Effect {
-        let (shelf, book) = key.unwrap_or_else(|| self.book());
+        let (prefix, suffix) = key.unwrap_or_else(|| self.random_key());
         let leased = self.random.below(5) == 0;
         let lease = leased.then(|| self.progress.lease(&mut self.random)).flatten().map_or(0, |(id, _)| id);
-        Effect::Put { key: format!("k{shelf}/{book}"), value: self.value(), lease }
+        Effect::Put { key: format!("k{prefix}/{suffix}"), value: self.value(), lease }
     }
 
     fn delete_one(&mut self) -> Effect {
-        let (shelf, book) = self.book();
-        Effect::Delete { from: format!("k{shelf}/{book}"), to: None }
+        let (prefix, suffix) = self.random_key();
+        Effect::Delete { from: format!("k{prefix}/{suffix}"), to: None }
     }
 
-    fn delete_range(&mut self, shelf: Option<u64>) -> Effect {
-        let (any, from) = self.book();
-        let shelf = shelf.unwrap_or(any);
+    fn delete_range(&mut self, prefix: Option<u64>) -> Effect {
+        let (any, from) = self.random_key();
+        let prefix = prefix.unwrap_or(any);
         let to = from + 1 + self.random.below(3);
-        Effect::Delete { from: format!("k{shelf}/{from}"), to: Some(format!("k{shelf}/{to}")) }
+        Effect::Delete { from: format!("k{prefix}/{from}"), to: Some(format!("k{prefix}/{to}")) }
     }
 
-    /// Several puts, and perhaps a deletion, at once. etcd refuses to touch a key twice.
+    /// Several puts and perhaps a delete, on distinct keys because etcd rejects duplicates.
     fn effects(&mut self) -> Vec<Effect> {
-        let (shelf, first) = self.book();
+        let (prefix, first) = self.random_key();
         let count = 2 + self.random.below(3);
-        let mut effects: Vec<Effect> = (0..count).map(|n| self.put(Some((shelf, (first + n) % BOOKS)))).collect();
+        let mut effects: Vec<Effect> = (0..count).map(|n| self.put(Some((prefix, (first + n) % KEYS_PER_PREFIX)))).collect();
         if self.random.below(2) == 0 {
-            effects.push(self.delete_range(Some((shelf + 1) % SHELVES)));
+            effects.push(self.delete_range(Some((prefix + 1) % PREFIXES)));
         }
-        // A transaction is a request too, and has its limit.
+        // The request size limit applies to the transaction as a whole.
         let mut left = self.load.longest_value;
         for effect in &mut effects {
             if let Effect::Put { value, .. } = effect {
@@ -200,25 +202,25 @@ impl<'a> Writer<'a> {
     }
 
     fn transaction(&mut self) -> bool {
-        let guard = match self.random.below(4) {
+        let condition = match self.random.below(4) {
             0 => self.last.clone(),
             1 => {
-                let (shelf, book) = self.book();
-                Some((format!("k{shelf}/{book}"), 0))
+                let (prefix, suffix) = self.random_key();
+                Some((format!("k{prefix}/{suffix}"), 0))
             }
             _ => None,
         };
         let success = self.effects();
-        let failure = if guard.is_some() { vec![self.delete_one()] } else { Vec::new() };
-        self.ask(Write { guard, success, failure })
+        let failure = if condition.is_some() { vec![self.delete_one()] } else { Vec::new() };
+        self.execute(Write { condition, success, failure })
     }
 
     fn write(&mut self, success: Vec<Effect>) -> bool {
-        self.ask(Write { guard: None, success, failure: Vec::new() })
+        self.execute(Write { condition: None, success, failure: Vec::new() })
     }
 
-    /// False if the server is gone.
-    fn ask(&mut self, write: Write) -> bool {
+    /// Sends a write and records its outcome. Returns false if the server is gone.
+    fn execute(&mut self, write: Write) -> bool {
         match send(&self.client, &write) {
             Ok((revision, succeeded, deleted)) => {
                 self.log.revision = self.log.revision.max(revision);
@@ -230,22 +232,22 @@ impl<'a> Writer<'a> {
                 self.progress.acknowledged.fetch_add(1, Ordering::Relaxed);
                 true
             }
-            Err(status) => match Ended::of(status) {
-                Ended::Refused(status) => {
+            Err(status) => match Failure::of(status) {
+                Failure::Rejected(status) => {
                     if status.code == Code::NotFound {
                         self.lease_not_found(&write);
                     }
                     true
                 }
-                Ended::Open { gone } => {
-                    self.log.open.push(Open::Write(write, self.log.revision));
+                Failure::Pending { gone } => {
+                    self.log.pending.push(Pending::Write(write, self.log.revision));
                     !gone
                 }
             },
         }
     }
 
-    /// Of a request that names one lease, it is known which was not found.
+    /// Records a lease as gone if it is the only one that the rejected request names.
     fn lease_not_found(&mut self, write: &Write) {
         let leases: Vec<i64> = write
             .success
@@ -257,7 +259,7 @@ impl<'a> Writer<'a> {
             .collect();
         if let [id] = leases[..] {
             self.progress.forget(id);
-            self.log.leases.push(LeaseNews::Gone { id });
+            self.log.leases.push(LeaseEvent::Gone { id });
         }
     }
 
@@ -267,18 +269,18 @@ impl<'a> Writer<'a> {
         }
         let id = (self.random.next() >> 1) as i64;
         let ttl = if self.random.below(2) == 0 { LONG_TTL } else { 2 + self.random.below(3) as i64 };
-        let asked = Instant::now();
+        let sent = Instant::now();
         match self.client.try_call(&grant(ttl, id)) {
-            Ok(reply) => {
-                assert_eq!((reply.id, reply.ttl), (id, ttl), "the lease that was granted");
-                self.log.leases.push(LeaseNews::Alive { id, ttl, asked });
+            Ok(response) => {
+                assert_eq!((response.id, response.ttl), (id, ttl), "the lease that was granted");
+                self.log.leases.push(LeaseEvent::Alive { id, ttl, sent });
                 self.progress.leases.lock().unwrap().push((id, ttl));
                 true
             }
-            Err(status) => match Ended::of(status) {
-                Ended::Refused(_) => true,
-                Ended::Open { gone } => {
-                    self.log.open.push(Open::Grant(id, ttl));
+            Err(status) => match Failure::of(status) {
+                Failure::Rejected(_) => true,
+                Failure::Pending { gone } => {
+                    self.log.pending.push(Pending::Grant(id, ttl));
                     !gone
                 }
             },
@@ -289,11 +291,11 @@ impl<'a> Writer<'a> {
         let Some((id, _)) = self.progress.lease(&mut self.random) else { return true };
         self.progress.forget(id);
         match self.client.try_call(&LeaseRevokeRequest { id }) {
-            Ok(_) => self.log.leases.push(LeaseNews::Gone { id }),
-            Err(status) => match Ended::of(status) {
-                Ended::Refused(_) => self.log.leases.push(LeaseNews::Gone { id }),
-                Ended::Open { gone } => {
-                    self.log.open.push(Open::Revoke(id));
+            Ok(_) => self.log.leases.push(LeaseEvent::Gone { id }),
+            Err(status) => match Failure::of(status) {
+                Failure::Rejected(_) => self.log.leases.push(LeaseEvent::Gone { id }),
+                Failure::Pending { gone } => {
+                    self.log.pending.push(Pending::Revoke(id));
                     return !gone;
                 }
             },
@@ -307,18 +309,18 @@ impl<'a> Writer<'a> {
             self.renewals = self.client.try_open(KEEP_ALIVE, &[]).ok();
         }
         let Some(stream) = &mut self.renewals else { return false };
-        let asked = Instant::now();
+        let sent = Instant::now();
         if stream.try_send(&LeaseKeepAliveRequest { id }).is_err() {
             return false;
         }
         match stream.try_recv() {
-            Ok(reply) if reply.ttl == 0 => {
+            Ok(response) if response.ttl == 0 => {
                 self.progress.forget(id);
-                self.log.leases.push(LeaseNews::Gone { id });
+                self.log.leases.push(LeaseEvent::Gone { id });
             }
-            Ok(reply) => {
-                assert_eq!((reply.id, reply.ttl), (id, ttl), "the lease that was renewed");
-                self.log.leases.push(LeaseNews::Alive { id, ttl, asked });
+            Ok(response) => {
+                assert_eq!((response.id, response.ttl), (id, ttl), "the lease that was renewed");
+                self.log.leases.push(LeaseEvent::Alive { id, ttl, sent });
             }
             Err(status) => {
                 self.renewals = None;
@@ -329,19 +331,20 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Sends it in the shortest form that says it. Its revision, the branch taken, and how many keys each deletion found.
+/// Sends a write as a put, a delete or a transaction. Returns its revision, whether the comparison
+/// held, and each delete's count.
 fn send(client: &Client, write: &Write) -> Result<(i64, bool, Vec<i64>), Status> {
-    if let (None, [one]) = (&write.guard, &write.success[..]) {
+    if let (None, [one]) = (&write.condition, &write.success[..]) {
         return match one {
-            Effect::Put { .. } => client.try_call(&put_request(one)).map(|reply| (reply.revision(), true, Vec::new())),
+            Effect::Put { .. } => client.try_call(&put_request(one)).map(|response| (response.revision(), true, Vec::new())),
             Effect::Delete { from, to } => {
                 let request = delete_request(from, to.as_deref());
-                client.try_call(&request).map(|reply| (reply.revision(), true, vec![reply.deleted]))
+                client.try_call(&request).map(|response| (response.revision(), true, vec![response.deleted]))
             }
         };
     }
-    let guard = write
-        .guard
+    let condition = write
+        .condition
         .iter()
         .map(|(key, modified)| cmp(key, compare::CompareResult::Equal, compare::TargetUnion::ModRevision(*modified)));
     let ops = |effects: &[Effect]| -> Vec<RequestOp> {
@@ -351,16 +354,16 @@ fn send(client: &Client, write: &Write) -> Result<(i64, bool, Vec<i64>), Status>
         };
         effects.iter().map(op).collect()
     };
-    let reply = client.try_call(&txn(guard.collect(), ops(&write.success), ops(&write.failure)))?;
-    let deleted = reply.responses.iter().filter_map(|response| match &response.response {
-        Some(response_op::Response::ResponseDeleteRange(reply)) => Some(reply.deleted),
+    let response = client.try_call(&txn(condition.collect(), ops(&write.success), ops(&write.failure)))?;
+    let deleted = response.responses.iter().filter_map(|response| match &response.response {
+        Some(response_op::Response::ResponseDeleteRange(response)) => Some(response.deleted),
         _ => None,
     });
-    Ok((reply.revision(), reply.succeeded, deleted.collect()))
+    Ok((response.revision(), response.succeeded, deleted.collect()))
 }
 
 fn put_request(effect: &Effect) -> PutRequest {
-    let Effect::Put { key, value, lease } = effect else { unreachable!("the caller has looked") };
+    let Effect::Put { key, value, lease } = effect else { unreachable!("the caller passes only puts") };
     PutRequest { key: bytes(key), value: Bytes::from(value.bytes()), lease: *lease, ..Default::default() }
 }
 
@@ -369,8 +372,8 @@ fn delete_request(from: &str, to: Option<&str>) -> DeleteRangeRequest {
 }
 
 /// Watches everything from `from` on until the server is gone.
-pub fn watch(client: &Client, from: i64, progress: &Progress) -> Log {
-    let mut log = Log::default();
+pub fn watch(client: &Client, from: i64, progress: &Progress) -> Observations {
+    let mut log = Observations::default();
     let mut history = BTreeMap::new();
     let all = everything();
     let create = WatchCreateRequest { key: all.key, range_end: all.range_end, start_revision: from, ..Default::default() };
@@ -379,9 +382,9 @@ pub fn watch(client: &Client, from: i64, progress: &Progress) -> Log {
     if stream.try_send(&create).is_err() {
         return log;
     }
-    while let Ok(reply) = stream.try_recv() {
-        assert!(!reply.canceled, "{reply:?}");
-        gather(&reply.events, &mut history);
+    while let Ok(response) = stream.try_recv() {
+        assert!(!response.canceled, "{response:?}");
+        gather(&response.events, &mut history);
         if let Some((last, _)) = history.last_key_value() {
             progress.watched.store(*last, Ordering::Relaxed);
             log.revision = *last;
@@ -392,50 +395,52 @@ pub fn watch(client: &Client, from: i64, progress: &Progress) -> Log {
 }
 
 /// Reads keys until the server is gone.
-pub fn read(client: &Client, random: &mut Random) -> Log {
-    let mut log = Log::default();
+pub fn read(client: &Client, random: &mut Random) -> Observations {
+    let mut log = Observations::default();
     for count in 1.. {
-        let name = format!("k{}/{}", random.below(SHELVES), random.below(BOOKS));
-        let reply = match client.try_call(&key(&name)) {
-            Ok(reply) => reply,
+        let name = format!("k{}/{}", random.below(PREFIXES), random.below(KEYS_PER_PREFIX));
+        let response = match client.try_call(&key(&name)) {
+            Ok(response) => response,
             Err(status) if is_gone(&status) => return log,
             Err(_) => continue,
         };
-        assert!(reply.revision() >= log.revision, "the revision went back from {} to {}", log.revision, reply.revision());
-        log.revision = reply.revision();
-        let read = Read { revision: log.revision, row: reply.kvs.first().map(Row::read), key: name };
+        assert!(response.revision() >= log.revision, "the revision went back from {} to {}", log.revision, response.revision());
+        log.revision = response.revision();
+        let read = Read { revision: log.revision, row: response.kvs.first().map(Row::read), key: name };
         if log.reads.len() < READS {
             log.reads.push(read);
         } else {
-            // As likely to stay as every other.
+            // Reservoir sampling: every read is equally likely to be kept.
             let at = random.below(count) as usize;
-            if let Some(place) = log.reads.get_mut(at) {
-                *place = read;
+            if let Some(slot) = log.reads.get_mut(at) {
+                *slot = read;
             }
         }
     }
     log
 }
 
-/// Compacts, defragments, raises and lifts the alarm, and asks for hashes and the status, until the server is gone.
-pub fn maintain(client: &Client, random: &mut Random, compacted: i64, progress: &Progress) -> Log {
-    let mut log = Log { compacted, ..Log::default() };
+/// Compacts, defragments, toggles the alarm, and requests hashes and status until the server is
+/// gone.
+pub fn maintain(client: &Client, random: &mut Random, compacted: i64, progress: &Progress) -> Observations {
+    let mut log = Observations { compacted, ..Observations::default() };
     loop {
-        let goes_on = match random.below(16) {
+        let running = match random.below(16) {
             0..2 => compact(client, random, progress, &mut log),
             2 => defragment(client, &mut log),
             3 => alarm(client, true, &mut log) && alarm(client, false, &mut log),
             4..8 => hash(client, &mut log),
             _ => status(client, &mut log),
         };
-        if !goes_on {
+        if !running {
             return log;
         }
     }
 }
 
-/// Compacts at some revision that has been watched, so that all that is compacted is known. False if the server is gone.
-pub fn compact(client: &Client, random: &mut Random, progress: &Progress, log: &mut Log) -> bool {
+/// Compacts at a revision that the watcher has seen, so that the ledger knows all compacted
+/// history. Returns false if the server is gone.
+pub fn compact(client: &Client, random: &mut Random, progress: &Progress, log: &mut Observations) -> bool {
     let watched = progress.watched.load(Ordering::Relaxed);
     let revision = watched - random.below(40) as i64;
     if revision <= log.compacted.max(1) {
@@ -443,10 +448,10 @@ pub fn compact(client: &Client, random: &mut Random, progress: &Progress, log: &
     }
     match client.try_call(&CompactionRequest { revision, physical: random.below(2) == 0 }) {
         Ok(_) => log.compacted = revision,
-        Err(status) => match Ended::of(status) {
-            Ended::Refused(_) => {}
-            Ended::Open { gone } => {
-                log.open.push(Open::Compaction(revision));
+        Err(status) => match Failure::of(status) {
+            Failure::Rejected(_) => {}
+            Failure::Pending { gone } => {
+                log.pending.push(Pending::Compaction(revision));
                 return !gone;
             }
         },
@@ -454,43 +459,43 @@ pub fn compact(client: &Client, random: &mut Random, progress: &Progress, log: &
     true
 }
 
-/// False if the server is gone.
-pub fn defragment(client: &Client, log: &mut Log) -> bool {
+/// Defragments. Returns false if the server is gone.
+pub fn defragment(client: &Client, log: &mut Observations) -> bool {
     let Err(status) = client.try_call(&DefragmentRequest {}) else { return true };
-    log.open.push(Open::Defragmentation);
+    log.pending.push(Pending::Defragmentation);
     !is_gone(&status)
 }
 
-fn alarm(client: &Client, raise: bool, log: &mut Log) -> bool {
+fn alarm(client: &Client, raise: bool, log: &mut Observations) -> bool {
     let action = if raise { alarm_request::AlarmAction::Activate } else { alarm_request::AlarmAction::Deactivate };
     let request = AlarmRequest { action: action as i32, alarm: AlarmType::Nospace as i32, ..Default::default() };
     match client.try_call(&request) {
         Ok(_) => log.alarm = Some(raise),
         Err(status) => {
-            log.open.push(Open::Alarm);
+            log.pending.push(Pending::Alarm);
             return !is_gone(&status);
         }
     }
     true
 }
 
-fn hash(client: &Client, log: &mut Log) -> bool {
+fn hash(client: &Client, log: &mut Observations) -> bool {
     match client.try_call(&HashKvRequest { revision: 0 }) {
-        Ok(reply) => {
-            log.hashes.push(Hash { revision: reply.hash_revision, compacted: reply.compact_revision, hash: reply.hash });
+        Ok(response) => {
+            log.hashes.push(Hash { revision: response.hash_revision, compacted: response.compact_revision, hash: response.hash });
             true
         }
         Err(status) => !is_gone(&status),
     }
 }
 
-fn status(client: &Client, log: &mut Log) -> bool {
-    let reply = match client.try_call(&StatusRequest {}) {
-        Ok(reply) => reply,
+fn status(client: &Client, log: &mut Observations) -> bool {
+    let response = match client.try_call(&StatusRequest {}) {
+        Ok(response) => response,
         Err(status) => return !is_gone(&status),
     };
-    log.revision = log.revision.max(reply.revision());
-    log.term = log.term.max(reply.raft_term);
-    log.index = log.index.max(reply.raft_index);
+    log.revision = log.revision.max(response.revision());
+    log.term = log.term.max(response.raft_term);
+    log.index = log.index.max(response.raft_index);
     true
 }

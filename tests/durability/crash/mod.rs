@@ -1,7 +1,9 @@
-//! kill -9 at any moment: what was acknowledged is there afterwards, at its revision, and nothing is half done or taken back.
+//! Kills the server with SIGKILL at random moments. Every acknowledged write must survive at its
+//! revision, and no request may be partly applied or rolled back.
 //!
-//! [`load`] is what the clients ask for, [`ledger`] what they know of the outcome, and [`verify`] compares that with the store after
-//! the restart. `make crash SEED= N=` plays many kills. The seed replays the requests; the moment of a kill is chance.
+//! [`load`] generates the requests, [`ledger`] records their outcomes, and [`verify`] compares that
+//! record with the store after a restart. The soak test reads `SEED` and the number of kills `N`
+//! from the environment. The seed determines the requests, but not the exact moment of a kill.
 
 pub mod campaign;
 pub mod ledger;
@@ -20,26 +22,26 @@ use crate::support::random::Random;
 use crate::support::requests::{Revision, everything, grant, put_leased};
 use crate::support::wait::{until, until_within};
 use campaign::Campaign;
-use ledger::Log;
+use ledger::Observations;
 use load::{Load, Progress};
 use relaxed::Relaxed;
 
-/// All of a request, the key included, may take 1.5 MiB.
+/// A whole request, including its key, is limited to 1.5 MiB.
 const LOAD: Load = Load { writers: 5, longest_value: 1_572_864 - 512 };
 
-/// Hundreds of writes, on a disk that may be slow.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Time allowed for hundreds of writes on a slow disk.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// When a kill comes. Pauses here choose a moment; nothing waits for them to be long enough.
+/// When to kill the server. The sleeps only vary the moment; no assertion depends on their length.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
-    /// After so many acknowledged writes.
+    /// After this many acknowledged writes.
     Writes(u64),
-    /// After so many microseconds, be the server ready for clients or not.
+    /// After this many microseconds, whether or not the server is ready.
     Time(u64),
-    /// So many microseconds after a defragmentation was asked for.
+    /// This many microseconds after a defragmentation request.
     Defragmentation(u64),
-    /// So many microseconds after a compaction was asked for.
+    /// This many microseconds after a compaction request.
     Compaction(u64),
 }
 
@@ -54,27 +56,28 @@ impl Moment {
         }
     }
 
-    /// Waits for it, and kills. Requests of its own go to the log.
-    fn kill(self, server: &mut Server, random: &mut Random, progress: &Progress) -> Log {
+    /// Waits for the moment and kills the server. Returns the outcome of any request that it sent
+    /// itself.
+    fn kill(self, server: &mut Server, random: &mut Random, progress: &Progress) -> Observations {
         let pause = |micros| std::thread::sleep(Duration::from_micros(micros));
         let client = server.client();
         match self {
             Moment::Writes(count) => {
-                until_within("the load", PATIENCE, Duration::from_millis(3), || {
+                until_within("the load", LOAD_TIMEOUT, Duration::from_millis(3), || {
                     (progress.acknowledged.load(Ordering::Relaxed) >= count).then_some(())
                 });
                 server.kill();
-                Log::default()
+                Observations::default()
             }
             Moment::Time(micros) => {
                 pause(micros);
                 server.kill();
-                Log::default()
+                Observations::default()
             }
             Moment::Defragmentation(micros) | Moment::Compaction(micros) => std::thread::scope(|scope| {
                 until("some load", || (progress.acknowledged.load(Ordering::Relaxed) >= 60).then_some(()));
-                let asking = scope.spawn(|| {
-                    let mut log = Log::default();
+                let requester = scope.spawn(|| {
+                    let mut log = Observations::default();
                     match self {
                         Moment::Compaction(_) => drop(load::compact(&client, random, progress, &mut log)),
                         _ => drop(load::defragment(&client, &mut log)),
@@ -83,23 +86,24 @@ impl Moment {
                 });
                 pause(micros);
                 server.kill();
-                asking.join().unwrap()
+                requester.join().unwrap()
             }),
         }
     }
 }
 
-/// Kills `count` times under load, and in between at rest and while it starts; verifies after each restart.
+/// Kills the server `count` times under load, and sometimes while idle or starting. Verifies after
+/// each restart.
 fn kills(count: u64, random: &mut Random, relaxed: Relaxed) {
-    // A checkpoint every ten writes, so that most kills meet one.
+    // Checkpoint every ten writes, so that most kills interrupt one.
     let server = Server::builder().flag("--snapshot-count=1").flag("--heartbeat-interval=20").flag("--election-timeout=200");
     let server = relaxed.flags().into_iter().fold(server, |server, flag| server.flag(flag));
     let mut campaign = Campaign::new(server.start(), random.fork());
     campaign.ledger.relaxed = relaxed;
     for _ in 0..count {
         let moment = Moment::random(random);
-        campaign.live(LOAD, |server, random, progress| moment.kill(server, random, progress));
-        // Now and then once more and again, while it is still starting.
+        campaign.run_load(LOAD, |server, random, progress| moment.kill(server, random, progress));
+        // Sometimes kill it again during startup.
         for _ in 0..random.below(6).saturating_sub(3) {
             campaign.server.spawn();
             std::thread::sleep(Duration::from_micros(random.below(60_000)));
@@ -111,27 +115,27 @@ fn kills(count: u64, random: &mut Random, relaxed: Relaxed) {
             campaign.kill_idle();
         }
         if random.below(10) == 0 {
-            campaign.outlive_leases();
+            campaign.await_lease_expiry();
         }
     }
-    campaign.outlive_leases();
-    campaign.tell();
+    campaign.await_lease_expiry();
+    campaign.print_report();
 }
 
 #[test]
-fn what_was_acknowledged_survives_kill_9() {
+fn acknowledged_writes_survive_sigkill() {
     kills(6, &mut Random::from_seed(4), Relaxed::default());
 }
 
-/// What waits for a sync is with the kernel, and only the power can take it from there.
+/// Unsynced writes are in the page cache, so only a power cut can lose them.
 #[test]
-fn what_was_acknowledged_of_a_relaxed_class_survives_kill_9() {
+fn relaxed_writes_survive_sigkill() {
     kills(4, &mut Random::from_seed(5), Relaxed::of(&["k0/", "k1/", "k2/", "k3/", "k4/", "k5/"]));
 }
 
 #[test]
-#[ignore = "hundreds of kills; make crash"]
-fn what_was_acknowledged_survives_many_kills() {
+#[ignore = "hundreds of kills"]
+fn soak_acknowledged_writes_survive_sigkill() {
     let count = std::env::var("N").map_or(500, |count| count.parse().expect("N is a number"));
     let mut random = Random::from_env();
     kills(count, &mut random, Relaxed::default());
@@ -139,7 +143,7 @@ fn what_was_acknowledged_survives_many_kills() {
 }
 
 #[test]
-fn a_lease_keeps_its_keys_over_many_crashes() {
+fn lease_keeps_its_keys_across_crashes() {
     let mut server = Server::start();
     server.client().call(&grant(9_000, 7));
     for i in 0..5 {

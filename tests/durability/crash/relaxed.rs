@@ -1,5 +1,5 @@
-//! What a server with a relaxed class may lose with the power: the last revisions, if all that was acknowledged or seen of them is of
-//! the class. They are not given out again.
+//! The losses that relaxed durability permits. A power cut may lose the last revisions if every
+//! acknowledged or observed change in them is to a relaxed key. Lost revisions are never reused.
 
 use std::collections::BTreeSet;
 
@@ -10,40 +10,41 @@ use super::rows::Effect;
 use super::verify::Found;
 use crate::support::Client;
 
-/// The class of a server, and what is known of the revisions that it has skipped.
+/// A server's relaxed prefixes, and the revisions that it is known to have skipped.
 #[derive(Debug, Default)]
 pub struct Relaxed {
-    /// What the class's keys begin with.
+    /// The key prefixes with relaxed durability.
     pub prefixes: Vec<String>,
-    /// The power has gone since the last verification.
+    /// Whether the power has failed since the last verification.
     pub power_failed: bool,
-    /// Revisions that were never given out, or lost: first and last.
+    /// Inclusive ranges of revisions that were skipped or lost.
     gaps: Vec<(i64, i64)>,
 }
 
 impl Relaxed {
-    /// A class of the keys that begin so.
+    /// Relaxed durability for the keys with these prefixes.
     pub fn of(prefixes: &[&str]) -> Relaxed {
         Relaxed { prefixes: prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(), ..Relaxed::default() }
     }
 
-    /// The flags of a server with this class; none without.
+    /// The server flags for these settings. Empty if there are no prefixes.
     pub fn flags(&self) -> Vec<String> {
         if self.prefixes.is_empty() {
             return Vec::new();
         }
-        // Verifications end with a notice of progress where the last revisions are missing.
+        // If the last revisions were skipped, only a progress notification ends the verifier's
+        // watch.
         let progress = "--watch-progress-notify-interval=100ms".to_owned();
         vec![format!("--relaxed-prefixes={}", self.prefixes.join(",")), "--relaxed-leases".to_owned(), progress]
     }
 
-    fn holds(&self, key: &str) -> bool {
+    fn is_relaxed(&self, key: &str) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
     fn may_lose(&self, write: &Write) -> bool {
         write.success.iter().chain(&write.failure).all(|effect| match effect {
-            Effect::Put { key, .. } => self.holds(key),
+            Effect::Put { key, .. } => self.is_relaxed(key),
             Effect::Delete { from, to } => {
                 let prefix = self.prefixes.iter().find(|prefix| from.starts_with(*prefix));
                 prefix.is_some_and(|prefix| to.as_ref().is_none_or(|to| to.starts_with(prefix)))
@@ -58,20 +59,20 @@ impl Relaxed {
         }
     }
 
-    /// The revision that comes next if this one was skipped.
+    /// The first revision at or after `revision` that was not skipped.
     pub fn after_gap(&self, revision: i64) -> i64 {
         self.gaps.iter().find(|(first, last)| (*first..=*last).contains(&revision)).map_or(revision, |(_, last)| last + 1)
     }
 
-    /// The last revision that is no later and was not skipped.
+    /// The last revision at or before `revision` that was not skipped.
     pub fn before_gap(&self, revision: i64) -> i64 {
         self.gaps.iter().find(|(first, last)| (*first..=*last).contains(&revision)).map_or(revision, |(first, _)| first - 1)
     }
 }
 
 impl Ledger {
-    /// Lets go of what a power cut may have taken, and of nothing else.
-    pub(super) fn let_go(&mut self, client: &Client, found: &Found) {
+    /// Removes the lost revisions from the ledger, and asserts that each loss is permitted.
+    pub(super) fn discard_lost(&mut self, client: &Client, found: &Found) {
         if self.relaxed.prefixes.is_empty() {
             return;
         }
@@ -79,10 +80,10 @@ impl Ledger {
         let kept = (known..).take_while(|revision| *revision == known || found.history.contains_key(revision)).last();
         let kept = kept.expect("what is verified is kept");
         let failed = self.relaxed.power_failed;
-        let told = self.seen.0;
+        let seen = self.seen.0;
         let mut next = kept + 1;
         for revision in found.history.range(next..).map(|(revision, _)| *revision).chain([found.revision + 1]) {
-            assert!(next == revision || revision > told, "revision {revision} was seen, and {next} before it is lost");
+            assert!(next == revision || revision > seen, "revision {revision} was seen, and {next} before it is lost");
             if next < revision {
                 self.relaxed.skip(next, revision - 1);
             }
@@ -93,21 +94,22 @@ impl Ledger {
             self.tally.lost += 1;
         }
         for (revision, events) in self.history.split_off(&(kept + 1)) {
-            let may = failed && events.iter().all(|event| self.relaxed.holds(&event.key));
-            assert!(may, "revision {revision} was seen, and is lost: {events:?}");
+            let permitted = failed && events.iter().all(|event| self.relaxed.is_relaxed(&event.key));
+            assert!(permitted, "revision {revision} was seen, and is lost: {events:?}");
         }
-        for idle in self.idle.extract_if(.., |idle| idle.revision > kept && idle.revision <= told) {
-            assert!(failed && self.relaxed.may_lose(&idle.write), "answered by what is lost: {idle:?}");
+        for no_op in self.no_ops.extract_if(.., |no_op| no_op.revision > kept && no_op.revision <= seen) {
+            assert!(failed && self.relaxed.may_lose(&no_op.write), "a no-op write observed a lost revision: {no_op:?}");
         }
-        self.hashes.retain(|hash| hash.revision <= kept || hash.revision > told);
-        // A key of another kind is as it was when the last of its kind was written.
-        self.reads.retain(|read| !(failed && read.revision > kept && self.relaxed.holds(&read.key)));
+        self.hashes.retain(|hash| hash.revision <= kept || hash.revision > seen);
+        // A strict key still has the value that it had at the last surviving revision.
+        self.reads.retain(|read| !(failed && read.revision > kept && self.relaxed.is_relaxed(&read.key)));
         self.reads.iter_mut().filter(|read| read.revision > kept).for_each(|read| read.revision = kept);
         if failed {
             self.tally.cuts += 1;
             let listed: BTreeSet<i64> = client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
-            // Grants and ends may be lost as well. Those whose keys are of another kind are looked at with their keys.
-            self.leases.values_mut().for_each(|lease| lease.open = true);
+            // Grants and revokes may be lost too. A lease with strict keys is checked through those
+            // keys.
+            self.leases.values_mut().for_each(|lease| lease.pending = true);
             self.gone.retain(|id| !(listed.contains(id) && self.leases.contains_key(id)));
         }
     }

@@ -1,10 +1,11 @@
-//! The store as its clients may expect it: what an operation does to the rows, revision by revision.
+//! A model of the store: the effect of each operation on the rows, revision by revision.
 
 use std::collections::BTreeMap;
 
 use bramble::pb::mvccpb::{self, KeyValue};
 
-/// A value by what made it: a stamp that no other write has, and a length. Its bytes follow from the two.
+/// A value, identified by a stamp that is unique to its write, and a length. Its bytes are derived
+/// from both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Value {
     stamp: u64,
@@ -12,12 +13,12 @@ pub struct Value {
 }
 
 impl Value {
-    /// A value of so many bytes; shorter ones than a stamp are empty.
+    /// A value of `bytes` bytes. A length below the stamp's 8 bytes yields the empty value.
     pub fn new(stamp: u64, bytes: usize) -> Value {
         if bytes < 8 { Value { stamp: 0, bytes: 0 } } else { Value { stamp, bytes } }
     }
 
-    /// Its bytes: no sector of it looks like another.
+    /// The value's bytes. No two of its sectors are equal.
     pub fn bytes(self) -> Vec<u8> {
         (0..self.bytes.div_ceil(8) as u64).flat_map(|word| self.word(word)).take(self.bytes).collect()
     }
@@ -26,15 +27,15 @@ impl Value {
         (self.stamp ^ at.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_le_bytes()
     }
 
-    /// The value with these bytes.
+    /// Identifies a value by its bytes.
     ///
     /// # Panics
-    /// If no value has them: something wrote over it.
+    /// If the bytes are corrupt.
     pub fn read(bytes: &[u8]) -> Value {
         let stamp = bytes.first_chunk().map_or(0, |stamp| u64::from_le_bytes(*stamp));
         let value = Value::new(stamp, bytes.len());
         for (at, chunk) in bytes.chunks(8).enumerate() {
-            assert_eq!(*chunk, value.word(at as u64)[..chunk.len()], "a value of {} bytes is damaged at {}", bytes.len(), at * 8);
+            assert_eq!(*chunk, value.word(at as u64)[..chunk.len()], "a value of {} bytes is corrupt at {}", bytes.len(), at * 8);
         }
         value
     }
@@ -42,7 +43,7 @@ impl Value {
 
 /// A key's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // etcd's words
+#[allow(missing_docs)] // the fields of `KeyValue`
 pub struct Row {
     pub value: Value,
     pub create: i64,
@@ -52,24 +53,24 @@ pub struct Row {
 }
 
 impl Row {
-    /// The row that was read.
+    /// Converts a `KeyValue` from a response.
     pub fn read(kv: &KeyValue) -> Row {
         let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
         Row { value: Value::read(&kv.value), create: create_revision, modified: mod_revision, version, lease }
     }
 }
 
-/// What a revision did to one key: its new row, or none.
+/// The change of one key in one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The key.
     pub key: String,
-    /// None: deleted.
+    /// The new row, or `None` if the key was deleted.
     pub row: Option<Row>,
 }
 
 impl Event {
-    /// The event that was watched.
+    /// Converts a watch event.
     pub fn read(event: &mvccpb::Event) -> Event {
         let kv = event.kv.as_ref().expect("an event has a key");
         let deleted = event.r#type == mvccpb::event::EventType::Delete as i32;
@@ -82,9 +83,9 @@ pub fn text(key: &[u8]) -> String {
     String::from_utf8(key.to_vec()).expect("our keys are text")
 }
 
-/// What an operation asks for.
+/// One operation of a write request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // etcd's words
+#[allow(missing_docs)] // the fields of etcd's requests
 pub enum Effect {
     Put {
         key: String,
@@ -113,7 +114,7 @@ impl Rows {
         self.0.iter()
     }
 
-    /// Keys of `[from, to)`, or `from` alone if it is there.
+    /// The existing keys in `[from, to)`, or only `from` if there is no `to`.
     pub fn within(&self, from: &str, to: Option<&str>) -> Vec<String> {
         let inside = |key: &&String| to.map_or(*key == from, |to| key.as_str() >= from && key.as_str() < to);
         self.0.keys().filter(inside).cloned().collect()
@@ -124,7 +125,7 @@ impl Rows {
         self.0.iter().filter(|(_, row)| row.lease == lease).map(|(key, _)| key.clone()).collect()
     }
 
-    /// What these effects come to at `revision`, in one transaction.
+    /// The events that these operations produce as one transaction at `revision`.
     pub fn events(&self, effects: &[Effect], revision: i64) -> Vec<Event> {
         let mut events = Vec::new();
         for effect in effects {
@@ -142,12 +143,12 @@ impl Rows {
         events
     }
 
-    /// What the end of a lease comes to.
-    pub fn end_of_lease(&self, lease: i64) -> Vec<Event> {
+    /// The events that revoking a lease produces.
+    pub fn revoke_events(&self, lease: i64) -> Vec<Event> {
         self.attached(lease).into_iter().map(|key| Event { key, row: None }).collect()
     }
 
-    /// Goes on by one revision.
+    /// Applies the events of one revision.
     pub fn apply(&mut self, events: &[Event]) {
         for event in events {
             match event.row {

@@ -1,25 +1,25 @@
-//! A file's bytes: as every process sees them, and as the disk has them.
+//! The contents of a simulated file: as processes see them, and as the disk holds them.
 
 use crate::support::random::Random;
 
-/// The unit that a disk writes as a whole.
+/// The unit in bytes that the disk writes atomically.
 pub const SECTOR: usize = 512;
 
-/// What a power cut does to writes that no sync has covered.
+/// Which unsynced writes a power cut loses.
 #[derive(Clone, Copy, Debug)]
 pub enum Loss {
-    /// All of them had made it.
+    /// All writes survive.
     Nothing,
-    /// None had.
+    /// All writes are lost.
     Everything,
-    /// Those up to some moment had.
+    /// The writes after some moment are lost.
     Tail,
-    /// Of each sector, any of the versions written since the last sync.
+    /// Each sector keeps any of its versions since the last sync.
     Scattered,
 }
 
 impl Loss {
-    /// Any.
+    /// Picks a kind of loss at random.
     pub fn random(random: &mut Random) -> Loss {
         match random.below(8) {
             0 => Loss::Nothing,
@@ -33,13 +33,13 @@ impl Loss {
 /// A file's bytes.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
-    live: Image,
+    visible: Image,
     durable: Image,
-    /// Changes that no sync has covered, in order.
+    /// Unsynced changes, in order.
     pending: Vec<Change>,
 }
 
-/// Whole sectors, the last one filled up with zeros.
+/// File contents in whole sectors. The last sector is padded with zeros.
 #[derive(Clone, Debug, Default)]
 struct Image {
     sectors: Vec<u8>,
@@ -48,7 +48,7 @@ struct Image {
 
 #[derive(Clone, Debug)]
 enum Change {
-    /// Whole sectors as they were after the write, and who wrote.
+    /// The affected sectors after a write, and the file handle that wrote them.
     Write {
         at: usize,
         sectors: Vec<u8>,
@@ -73,7 +73,7 @@ impl Image {
         }
     }
 
-    /// Puts whole sectors. They may lie behind the end: the length is another matter.
+    /// Stores whole sectors, even beyond the end of the file. Does not change the length.
     fn put(&mut self, at: usize, sectors: &[u8]) {
         let end = at + sectors.len();
         if self.sectors.len() < end {
@@ -84,42 +84,42 @@ impl Image {
 }
 
 impl Content {
-    /// The length that is seen.
+    /// The visible length in bytes.
     pub fn len(&self) -> usize {
-        self.live.len
+        self.visible.len
     }
 
-    /// The bytes that are seen, as many as there are.
+    /// Reads up to `count` visible bytes.
     pub fn read(&self, at: usize, count: usize) -> &[u8] {
-        let at = at.min(self.live.len);
-        &self.live.sectors[at..self.live.len.min(at + count)]
+        let at = at.min(self.visible.len);
+        &self.visible.sectors[at..self.visible.len.min(at + count)]
     }
 
-    /// Writes through an open file.
+    /// Writes `data` through the file handle `handle`.
     pub fn write(&mut self, at: usize, data: &[u8], handle: u64) {
         let end = at + data.len();
-        if end > self.live.len {
+        if end > self.visible.len {
             self.set_len(end);
         }
-        self.live.sectors[at..end].copy_from_slice(data);
+        self.visible.sectors[at..end].copy_from_slice(data);
         let (first, last) = (at / SECTOR * SECTOR, end.next_multiple_of(SECTOR));
-        self.pending.push(Change::Write { at: first, sectors: self.live.sectors[first..last].to_vec(), handle });
+        self.pending.push(Change::Write { at: first, sectors: self.visible.sectors[first..last].to_vec(), handle });
     }
 
-    /// Cuts or extends.
+    /// Truncates or extends the file.
     pub fn set_len(&mut self, len: usize) {
-        self.live.set_len(len);
+        self.visible.set_len(len);
         self.pending.push(Change::Length(len));
     }
 
-    /// Makes all that was written durable.
+    /// Makes all changes durable.
     pub fn sync(&mut self) {
         for change in self.pending.drain(..) {
             self.durable.apply(&change);
         }
     }
 
-    /// Makes durable what was written through one open file, and what lengths that needed; nothing else.
+    /// Makes only the writes of handle `by` durable, along with all length changes.
     pub fn sync_handle(&mut self, by: u64) {
         for change in &self.pending {
             match change {
@@ -130,24 +130,27 @@ impl Content {
         self.pending.retain(|change| matches!(change, Change::Write { handle, .. } if *handle != by));
     }
 
-    /// A sync that failed: some of it is on the disk, the rest never will be. It is still seen, and counts as clean.
+    /// Simulates a failed sync. Some sectors reach the disk; the rest stay visible and are marked
+    /// clean, but never will.
     pub fn fail_sync(&mut self, random: &mut Random) {
         self.keep_some(Loss::Scattered, random, &[]);
     }
 
-    /// The kernel forgets what it holds in memory and calls clean: from now on the disk is what is seen.
-    pub fn forget_clean(&mut self) {
+    /// Simulates the eviction of clean pages: reads now see the disk's contents plus the dirty
+    /// pages.
+    pub fn evict_clean(&mut self) {
         let mut seen = self.durable.clone();
         for change in &self.pending {
             seen.apply(change);
         }
-        self.live = seen;
+        self.visible = seen;
     }
 
-    /// A power cut. `junk` is what blocks that were given to the file and not written may hold.
+    /// Simulates a power cut. Newly allocated sectors that were not written may hold bytes from
+    /// `junk`.
     pub fn cut(&mut self, loss: Loss, random: &mut Random, junk: &[u8]) {
         self.keep_some(loss, random, junk);
-        self.live = self.durable.clone();
+        self.visible = self.durable.clone();
     }
 
     fn keep_some(&mut self, loss: Loss, random: &mut Random, junk: &[u8]) {
@@ -157,7 +160,7 @@ impl Content {
             match (loss, change) {
                 (Loss::Everything, _) => {}
                 (Loss::Tail, _) if at > kept => {}
-                // The write that was under way.
+                // This write was in progress.
                 (Loss::Tail, Change::Write { at: from, sectors, .. }) if at == kept => {
                     self.scatter(*from, sectors, random, junk);
                 }
@@ -170,7 +173,8 @@ impl Content {
         self.durable.set_len(len);
     }
 
-    /// Some sectors of a write make it. One that is new to the file and did not make it may hold anything.
+    /// Keeps a random subset of a write's sectors. A lost sector that is new to the file may hold
+    /// junk.
     fn scatter(&mut self, at: usize, sectors: &[u8], random: &mut Random, junk: &[u8]) {
         let old = self.durable.sectors.len();
         for (n, sector) in sectors.chunks(SECTOR).enumerate() {
@@ -186,8 +190,8 @@ impl Content {
         }
     }
 
-    /// All bytes that are seen.
+    /// All visible bytes.
     pub fn bytes(&self) -> &[u8] {
-        &self.live.sectors[..self.live.len]
+        &self.visible.sectors[..self.visible.len]
     }
 }

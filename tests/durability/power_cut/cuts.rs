@@ -1,17 +1,17 @@
-//! The power goes: under load, during starts, and during the very first start.
+//! Power cuts under load, during restarts, and during the first startup.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use super::{Disk, KINDS, LOAD, Mounted, Operation, Plan, Trouble, WRITES, begin, begin_relaxed, count, mounted, server_on};
+use super::{Disk, Fault, KINDS, LOAD, Mounted, Operation, Plan, WRITES, count, mounted, server_on, setup, setup_relaxed};
 use crate::durability::crash::campaign::Campaign;
-use crate::durability::crash::ledger::{Ledger, Log};
+use crate::durability::crash::ledger::{Ledger, Observations};
 use crate::support::Server;
 use crate::support::random::Random;
 use crate::support::requests::{Revision, everything, key, put};
 use crate::support::wait::until;
 
-/// Some operation that changes the disk.
+/// Plans a power cut during a random mutating operation.
 fn cut(random: &mut Random) -> Plan {
     let (operation, many) = match random.below(8) {
         0..3 => (Some(Operation::Sync), 80),
@@ -23,115 +23,117 @@ fn cut(random: &mut Random) -> Plan {
         0 => None,
         _ => Some(KINDS[random.below(KINDS.len() as u64) as usize]),
     };
-    // Early ones more often: some kinds of file are rarely touched.
+    // Favour early operations, because some kinds of file are rarely touched.
     let many = if random.below(2) == 0 { many } else { 4 };
-    Plan { trouble: Trouble::PowerCut, operation, kind, after: random.below(many) }
+    Plan { fault: Fault::PowerCut, operation, kind, after: random.below(many) }
 }
 
-/// The load until the power goes, or until enough was written. Now and then the server is told to leave in good order first, and may
-/// lose its power meanwhile.
+/// Runs the load until the power fails or enough was written. Sometimes starts a clean shutdown and
+/// cuts the power during it instead.
 fn until_cut(campaign: &mut Campaign, disk: &Disk, plan: Plan) {
-    campaign.live(LOAD, |server, random, progress| {
-        let in_order = random.below(8) == 0;
-        let enough = if in_order { 40 } else { WRITES };
-        if !in_order {
+    campaign.run_load(LOAD, |server, random, progress| {
+        let clean_shutdown = random.below(8) == 0;
+        let enough = if clean_shutdown { 40 } else { WRITES };
+        if !clean_shutdown {
             disk.plan(plan);
         }
         until("the cut or enough load", || {
             let enough = progress.acknowledged.load(Ordering::Relaxed) >= enough;
-            (enough || disk.has_happened()).then_some(())
+            (enough || disk.was_injected()).then_some(())
         });
-        if in_order {
-            disk.plan(Plan { trouble: Trouble::PowerCut, operation: None, kind: None, after: random.below(12) });
+        if clean_shutdown {
+            disk.plan(Plan { fault: Fault::PowerCut, operation: None, kind: None, after: random.below(12) });
             server.terminate();
         } else {
             server.kill();
         }
-        Log::default()
+        Observations::default()
     });
 }
 
-/// A start until the power goes, or until it has succeeded. Then the server is gone.
+/// Starts the server, waits until it is ready or the power fails, and kills it.
 fn start(server: &mut Server, disk: &Disk) {
     server.spawn();
-    until("the start or the cut", || (disk.has_happened() || server.has_ended() || server.answers()).then_some(()));
-    assert!(disk.has_happened() || !server.has_ended(), "the server refuses to start after a power cut");
+    until("the start or the cut", || (disk.was_injected() || server.has_ended() || server.answers()).then_some(()));
+    assert!(disk.was_injected() || !server.has_ended(), "the server refuses to start after a power cut");
     server.kill();
 }
 
-/// Begins a campaign.
-type Begin = fn(&mut Random) -> Option<(Disk, Mounted, Campaign)>;
+/// A function that sets up a campaign.
+type Setup = fn(&mut Random) -> Option<(Disk, Mounted, Campaign)>;
 
-fn power_cuts(count: u64, random: &mut Random, begin: Begin) {
-    let Some((disk, mut mounted, mut campaign)) = begin(random) else { return };
-    let mut met = BTreeMap::<String, u64>::new();
+fn power_cuts(count: u64, random: &mut Random, setup: Setup) {
+    let Some((disk, mut mounted, mut campaign)) = setup(random) else { return };
+    let mut interrupted = BTreeMap::<String, u64>::new();
     let mut cuts = 0;
     while cuts < count {
         until_cut(&mut campaign, &disk, cut(random));
         loop {
-            let met_with = disk.call_off();
-            // Killed between operations it may also start on what the kernel has in memory, and lose its power then.
-            if met_with.is_some() || random.below(3) > 0 {
-                let what = met_with.map_or("between operations".to_owned(), |(what, kind)| format!("{what:?} {kind:?}"));
-                *met.entry(what).or_default() += 1;
+            let hit = disk.cancel_plan();
+            // After a kill between operations, sometimes restart from the page cache and cut the
+            // power later.
+            if hit.is_some() || random.below(3) > 0 {
+                let what = hit.map_or("between operations".to_owned(), |(what, kind)| format!("{what:?} {kind:?}"));
+                *interrupted.entry(what).or_default() += 1;
                 cuts += 1;
-                mounted.again(Disk::lose_power);
+                mounted.remount(Disk::lose_power);
                 campaign.ledger.relaxed.power_failed = true;
             }
             if random.below(3) > 0 {
                 break;
             }
-            // Once more, while it is starting.
-            disk.plan(Plan { trouble: Trouble::PowerCut, operation: None, kind: None, after: random.below(16) });
+            // Cut the power again during startup.
+            disk.plan(Plan { fault: Fault::PowerCut, operation: None, kind: None, after: random.below(16) });
             start(&mut campaign.server, &disk);
         }
         campaign.restart();
     }
-    println!("{cuts} power cuts, during: {met:#?}");
-    campaign.tell();
+    println!("{cuts} power cuts, during: {interrupted:#?}");
+    campaign.print_report();
 }
 
 #[test]
-fn what_was_acknowledged_survives_power_cuts() {
-    power_cuts(14, &mut Random::from_seed(4), begin);
+fn system_acknowledged_writes_survive_power_cuts() {
+    power_cuts(14, &mut Random::from_seed(4), setup);
 }
 
 #[test]
-fn power_cuts_take_the_end_of_a_relaxed_class_and_nothing_else() {
-    power_cuts(14, &mut Random::from_seed(5), begin_relaxed);
+fn system_power_cuts_lose_only_relaxed_suffix() {
+    power_cuts(14, &mut Random::from_seed(5), setup_relaxed);
 }
 
 #[test]
-#[ignore = "hundreds of power cuts; make power-cut"]
-fn what_was_acknowledged_survives_many_power_cuts() {
-    power_cuts(count(300), &mut Random::from_env(), begin);
+#[ignore = "hundreds of power cuts; needs FUSE"]
+fn soak_acknowledged_writes_survive_power_cuts() {
+    power_cuts(count(300), &mut Random::from_env(), setup);
 }
 
 #[test]
-#[ignore = "hundreds of power cuts; make power-cut"]
-fn many_power_cuts_take_the_end_of_a_relaxed_class_and_nothing_else() {
-    power_cuts(count(300), &mut Random::from_env(), begin_relaxed);
+#[ignore = "hundreds of power cuts; needs FUSE"]
+fn soak_power_cuts_lose_only_relaxed_suffix() {
+    power_cuts(count(300), &mut Random::from_env(), setup_relaxed);
 }
 
-/// Cuts the very first start at this operation, and again what comes after that, until one start succeeds. False if the start has no
-/// such operation.
+/// Cuts the power at the given operation of the first startup, and again during the second. Checks
+/// that the third works. Returns false if the first startup has no such operation.
 fn first_start(operation: Operation, after: u64, random: &mut Random) -> bool {
     let Some((disk, mut mounted)) = mounted(random.next()) else { return false };
     let mut server = server_on(&mounted);
-    disk.plan(Plan { trouble: Trouble::PowerCut, operation: Some(operation), kind: None, after });
+    disk.plan(Plan { fault: Fault::PowerCut, operation: Some(operation), kind: None, after });
     start(&mut server, &disk);
-    let was_cut = disk.call_off().is_some();
-    mounted.again(Disk::lose_power);
-    disk.plan(Plan { trouble: Trouble::PowerCut, operation: Some(operation), kind: None, after: random.below(20) });
+    let was_cut = disk.cancel_plan().is_some();
+    mounted.remount(Disk::lose_power);
+    disk.plan(Plan { fault: Fault::PowerCut, operation: Some(operation), kind: None, after: random.below(20) });
     start(&mut server, &disk);
-    disk.call_off();
-    mounted.again(Disk::lose_power);
+    disk.cancel_plan();
+    mounted.remount(Disk::lose_power);
     server.restart();
     Ledger::new().verify(&server.client(), random);
-    // The first acknowledgement counts as every later one, with all the names on the way to it still new.
+    // The first write must be as durable as any other, although all directories on its path are
+    // new.
     let revision = server.client().call(&put("first", "")).revision();
     server.kill();
-    mounted.again(Disk::lose_power);
+    mounted.remount(Disk::lose_power);
     server.restart();
     let found = server.client().call(&key("first"));
     assert_eq!(found.kvs.first().map(|kv| kv.mod_revision), Some(revision), "the first write is lost");
@@ -139,7 +141,7 @@ fn first_start(operation: Operation, after: u64, random: &mut Random) -> bool {
 }
 
 #[test]
-fn a_first_start_that_is_cut_short_needs_no_help() {
+fn system_first_startup_survives_power_cut() {
     let mut random = Random::from_seed(1);
     for after in (0..16).step_by(3) {
         first_start(Operation::Name, after, &mut random);
@@ -148,8 +150,8 @@ fn a_first_start_that_is_cut_short_needs_no_help() {
 }
 
 #[test]
-#[ignore = "every operation of a start; make power-cut"]
-fn a_first_start_may_be_cut_short_anywhere() {
+#[ignore = "cuts at every operation of the first startup; needs FUSE"]
+fn soak_first_startup_survives_power_cut() {
     let mut random = Random::from_env();
     for (operation, step) in [(Operation::Name, 1), (Operation::Sync, 1), (Operation::Write, 40), (Operation::Truncate, 1)] {
         let cut = (0..).step_by(step).take_while(|after| first_start(operation, *after, &mut random)).count();
@@ -157,16 +159,17 @@ fn a_first_start_may_be_cut_short_anywhere() {
     }
 }
 
-/// The log lets go of what the first checkpoint holds, so from then on that must not be lost with its name.
+/// The WAL releases the entries in the first checkpoint, so the checkpoint's directory entry must
+/// be durable by then.
 #[test]
-fn the_first_checkpoint_keeps_its_name() {
+fn system_first_checkpoint_name_is_durable() {
     let mut random = Random::from_seed(6);
     for _ in 0..3 {
-        let Some((_disk, mut mounted, mut campaign)) = begin(&mut random) else { return };
+        let Some((_disk, mut mounted, mut campaign)) = setup(&mut random) else { return };
         let puts: Vec<_> = (0..40).map(|n| put(format!("{n:02}"), vec![n; 400_000])).collect();
         assert!(campaign.server.client().call_all(&puts, 2).iter().all(Result::is_ok));
         campaign.server.kill();
-        mounted.again(Disk::lose_power);
+        mounted.remount(Disk::lose_power);
         campaign.server.restart();
         let found = campaign.server.client().call(&everything());
         assert_eq!(found.count, 40);

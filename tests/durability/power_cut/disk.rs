@@ -1,7 +1,8 @@
-//! A disk that keeps what was synced, and of the rest what a seed says.
+//! A simulated disk that keeps all synced data, and a seeded random part of the rest.
 //!
-//! What makes a file's bytes durable is a sync of that file; what makes its name durable is a sync of its directory; nothing else
-//! does either. A name and its file are lost or kept independently, so there may be empty files, files of zeros, and old contents.
+//! Only a sync of a file makes its contents durable, and only a sync of its directory makes its
+//! name durable. The two survive independently, so a power cut can leave empty files, zeroed files
+//! and stale contents.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -11,15 +12,15 @@ use super::content::{Content, Loss};
 use super::wear::Wear;
 use crate::support::random::Random;
 
-/// A file, directory or link by number.
+/// The inode number of a file, directory or symlink.
 pub type Node = u64;
-/// A name in a directory.
+/// A directory entry: the directory and a name in it.
 pub type Name = (Node, String);
 
-/// The directory that everything is in.
+/// The root directory.
 pub const ROOT: Node = 1;
 
-/// What kind of file it is, by its name now.
+/// The role of a file, derived from its current name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum Kind {
@@ -27,7 +28,7 @@ pub enum Kind {
     Spare,
     UnfinishedSpare,
     Checkpoint,
-    CheckpointCopy,
+    TemporaryCheckpoint,
     Directory,
     Other,
 }
@@ -39,13 +40,13 @@ impl Kind {
             "spare" => Kind::Spare,
             "tmp" => Kind::UnfinishedSpare,
             "db" => Kind::Checkpoint,
-            "new" | "compact" => Kind::CheckpointCopy,
+            "new" | "compact" => Kind::TemporaryCheckpoint,
             _ => Kind::Other,
         }
     }
 }
 
-/// What the disk is asked for.
+/// A type of disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Operation {
@@ -57,53 +58,54 @@ pub enum Operation {
     Name,
 }
 
-/// What goes wrong.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
-    /// The power goes during this operation, and with it everything after.
+pub enum Fault {
+    /// The power fails during this operation, and all later operations fail.
     PowerCut,
-    /// An error; of a sync, what it should have made durable is lost and counts as clean.
+    /// The operation fails with `EIO`. A failed sync marks its pages clean, although some are not
+    /// written.
     Fails,
-    /// This and so many more writes find the disk full.
+    /// This operation, and this many further writes, fail with `ENOSPC`.
     NoSpace(u64),
 }
 
-/// When it goes wrong: with the operation that comes after `after` others of those that are meant.
+/// A planned fault. It hits the first matching operation after `after` others.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// What.
-    pub trouble: Trouble,
-    /// These only; none: all that change something.
+    /// The fault to inject.
+    pub fault: Fault,
+    /// The operation to match. `None` matches all mutating operations.
     pub operation: Option<Operation>,
-    /// Of such files only.
+    /// The kind of file to match. `None` matches all files.
     pub kind: Option<Kind>,
-    /// After so many of them.
+    /// Number of matching operations to let pass first.
     pub after: u64,
 }
 
 impl Plan {
-    fn means(&self, operation: Operation, kind: Kind) -> bool {
+    fn matches(&self, operation: Operation, kind: Kind) -> bool {
         let of_operation = self.operation.map_or(operation != Operation::Read, |only| only == operation);
         of_operation && self.kind.is_none_or(|only| only == kind)
     }
 }
 
-/// Why an operation did not happen.
+/// Why an operation failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Refusal {
+pub enum DiskError {
     Io,
     NoSpace,
     NotFound,
     Exists,
     NotEmpty,
-    NotOfThisKind,
+    WrongType,
 }
 
-/// What stands under a number.
+/// The contents of an inode.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
-pub enum Thing {
+pub enum Inode {
     File(Content),
     Directory,
     Link(PathBuf),
@@ -122,7 +124,7 @@ impl Change {
             Change::Add(name, node) => drop(names.insert(name.clone(), *node)),
             Change::Remove(name) => drop(names.remove(name)),
             Change::Move(from, to, node) => {
-                // The old name may be another's by now, if the changes between were lost.
+                // The old name may belong to another file if the changes in between were lost.
                 if names.get(from) == Some(node) {
                     names.remove(from);
                 }
@@ -139,137 +141,139 @@ impl Change {
     }
 }
 
-/// Everything on the disk, and what happens to it.
+/// The disk's contents and its planned fault.
 pub struct State {
     random: Random,
-    things: HashMap<Node, Thing>,
+    inodes: HashMap<Node, Inode>,
     kinds: HashMap<Node, Kind>,
-    live: BTreeMap<Name, Node>,
+    visible: BTreeMap<Name, Node>,
     durable: BTreeMap<Name, Node>,
-    /// Changes of names that no sync has covered, in order.
+    /// Unsynced directory changes, in order.
     pending: Vec<Change>,
     next_node: Node,
     plan: Option<Plan>,
-    happened: Option<(Operation, Kind)>,
-    dark: bool,
+    injected: Option<(Operation, Kind)>,
+    powered_off: bool,
     full_for: u64,
-    /// What it was asked for.
+    /// Counts of writes and syncs.
     pub wear: Wear,
 }
 
-/// A handle on a disk.
+/// A shared handle to a simulated disk.
 #[derive(Clone)]
 pub struct Disk(Arc<Mutex<State>>);
 
 impl Disk {
-    /// An empty one. The seed decides what is lost.
+    /// Creates an empty disk. The seed decides what a power cut loses.
     pub fn new(seed: u64) -> Disk {
         let state = State {
             random: Random::from_seed(seed),
-            things: HashMap::from([(ROOT, Thing::Directory)]),
+            inodes: HashMap::from([(ROOT, Inode::Directory)]),
             kinds: HashMap::from([(ROOT, Kind::Directory)]),
-            live: BTreeMap::new(),
+            visible: BTreeMap::new(),
             durable: BTreeMap::new(),
             pending: Vec::new(),
             next_node: ROOT + 1,
             plan: None,
-            happened: None,
-            dark: false,
+            injected: None,
+            powered_off: false,
             full_for: 0,
             wear: Wear::default(),
         };
         Disk(Arc::new(Mutex::new(state)))
     }
 
-    /// Everything on it.
+    /// Locks the disk's state.
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("an operation on the disk panicked")
     }
 
-    /// Something will go wrong.
+    /// Plans a fault, replacing any earlier plan.
     pub fn plan(&self, plan: Plan) {
         let mut state = self.state();
         state.plan = Some(plan);
-        state.happened = None;
+        state.injected = None;
     }
 
-    /// Nothing will go wrong any more. What did: the operation and the kind of file, if it came to that.
-    pub fn call_off(&self) -> Option<(Operation, Kind)> {
+    /// Cancels the plan. If the fault was already injected, returns the operation and the kind of
+    /// file that it hit.
+    pub fn cancel_plan(&self) -> Option<(Operation, Kind)> {
         let mut state = self.state();
         state.plan = None;
         state.full_for = 0;
-        state.happened.take()
+        state.injected.take()
     }
 
-    /// Whether what was planned has happened.
-    pub fn has_happened(&self) -> bool {
-        self.state().happened.is_some()
+    /// Whether the planned fault was injected.
+    pub fn was_injected(&self) -> bool {
+        self.state().injected.is_some()
     }
 
-    /// Whether writes still find it full.
+    /// Whether writes still fail with `ENOSPC`.
     pub fn is_full(&self) -> bool {
         self.state().full_for > 0
     }
 
-    /// The power is off, and comes back: only the disk's own state is left. Nobody may have the file system mounted.
+    /// Simulates a power cycle. The file system must be unmounted.
     pub fn lose_power(&self) {
         self.state().lose_power();
     }
 
-    /// The kernel gives its clean pages to others. Nobody may have the file system mounted.
-    pub fn forget_clean_pages(&self) {
+    /// Simulates the eviction of clean pages from the page cache. The file system must be
+    /// unmounted.
+    pub fn evict_clean_pages(&self) {
         let mut state = self.state();
-        for thing in state.things.values_mut() {
-            if let Thing::File(content) = thing {
-                content.forget_clean();
+        for inode in state.inodes.values_mut() {
+            if let Inode::File(content) = inode {
+                content.evict_clean();
             }
         }
     }
 }
 
 impl State {
-    /// Called before each operation: what becomes of it.
-    fn begin(&mut self, operation: Operation, node: Node) -> Result<bool, Refusal> {
-        if self.dark {
-            return Err(Refusal::Io);
+    /// Applies the plan to an operation. `Ok(true)` means that the power fails during it.
+    fn begin_operation(&mut self, operation: Operation, node: Node) -> Result<bool, DiskError> {
+        if self.powered_off {
+            return Err(DiskError::Io);
         }
         let kind = self.kind(node);
         if self.full_for > 0 && operation == Operation::Write {
             self.full_for -= 1;
-            return Err(Refusal::NoSpace);
+            return Err(DiskError::NoSpace);
         }
         let Some(plan) = &mut self.plan else { return Ok(false) };
-        if !plan.means(operation, kind) {
+        if !plan.matches(operation, kind) {
             return Ok(false);
         }
         if plan.after > 0 {
             plan.after -= 1;
             return Ok(false);
         }
-        let trouble = plan.trouble;
+        let fault = plan.fault;
         self.plan = None;
-        self.happened = Some((operation, kind));
-        match trouble {
-            Trouble::PowerCut => self.dark = true,
-            Trouble::NoSpace(more) => {
+        self.injected = Some((operation, kind));
+        match fault {
+            Fault::PowerCut => self.powered_off = true,
+            Fault::NoSpace(more) => {
                 self.full_for = more;
-                return Err(Refusal::NoSpace);
+                return Err(DiskError::NoSpace);
             }
-            Trouble::Fails if operation == Operation::Sync => self.fail_sync(node),
-            Trouble::Fails => {}
+            Fault::Fails if operation == Operation::Sync => self.fail_sync(node),
+            Fault::Fails => {}
         }
-        if trouble == Trouble::Fails { Err(Refusal::Io) } else { Ok(true) }
+        if fault == Fault::Fails { Err(DiskError::Io) } else { Ok(true) }
     }
 
-    /// What the kernel hears of an operation that was under way when the power went.
-    fn end<T>(&self, answer: T) -> Result<T, Refusal> {
-        if self.dark { Err(Refusal::Io) } else { Ok(answer) }
+    /// Returns the operation's result, or `EIO` if the power failed during it.
+    fn end_operation<T>(&self, result: T) -> Result<T, DiskError> {
+        if self.powered_off { Err(DiskError::Io) } else { Ok(result) }
     }
 
     fn fail_sync(&mut self, node: Node) {
         let mut random = self.random.fork();
-        // Names stay in the journal until it can be written, or the power goes.
-        if let Some(Thing::File(content)) = self.things.get_mut(&node) {
+        // Directory changes stay pending in the journal until a later sync or a power cut.
+        if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
             content.fail_sync(&mut random);
         }
     }
@@ -278,12 +282,12 @@ impl State {
         let mut random = self.random.fork();
         self.lose_names(&mut random);
         let junk = self.junk();
-        for thing in self.things.values_mut() {
-            if let Thing::File(content) = thing {
+        for inode in self.inodes.values_mut() {
+            if let Inode::File(content) = inode {
                 content.cut(Loss::random(&mut random), &mut random, &junk);
             }
         }
-        self.dark = false;
+        self.powered_off = false;
         self.full_for = 0;
         self.plan = None;
     }
@@ -296,7 +300,7 @@ impl State {
             let survives = match loss {
                 Loss::Nothing => true,
                 Loss::Everything => false,
-                // A journal in order.
+                // A journal that commits in order.
                 Loss::Tail => at < kept,
                 Loss::Scattered => random.below(2) == 0,
             };
@@ -312,21 +316,21 @@ impl State {
                 break;
             }
         }
-        self.live = self.durable.clone();
-        let named: Vec<Node> = self.live.values().copied().chain([ROOT]).collect();
-        self.things.retain(|node, _| named.contains(node));
-        self.kinds = self.live.iter().map(|((_, name), node)| (*node, Kind::of(name))).collect();
-        for (node, thing) in &self.things {
-            if matches!(thing, Thing::Directory) {
+        self.visible = self.durable.clone();
+        let named: Vec<Node> = self.visible.values().copied().chain([ROOT]).collect();
+        self.inodes.retain(|node, _| named.contains(node));
+        self.kinds = self.visible.iter().map(|((_, name), node)| (*node, Kind::of(name))).collect();
+        for (node, inode) in &self.inodes {
+            if matches!(inode, Inode::Directory) {
                 self.kinds.insert(*node, Kind::Directory);
             }
         }
     }
 
-    /// What blocks may hold that belonged to another file.
+    /// Stale bytes from another file, for sectors that were allocated but not written.
     fn junk(&self) -> Vec<u8> {
-        let files = self.things.values().filter_map(|thing| match thing {
-            Thing::File(content) => Some(content.bytes()),
+        let files = self.inodes.values().filter_map(|inode| match inode {
+            Inode::File(content) => Some(content.bytes()),
             _ => None,
         });
         files.max_by_key(|bytes| bytes.len()).map(|bytes| bytes[..bytes.len().min(1 << 20)].to_vec()).unwrap_or_default()
@@ -336,57 +340,57 @@ impl State {
         self.kinds.get(&node).copied().unwrap_or(Kind::Other)
     }
 
-    /// What stands under a number.
-    pub fn thing(&self, node: Node) -> Result<&Thing, Refusal> {
-        self.things.get(&node).ok_or(Refusal::NotFound)
+    /// Looks up an inode.
+    pub fn inode(&self, node: Node) -> Result<&Inode, DiskError> {
+        self.inodes.get(&node).ok_or(DiskError::NotFound)
     }
 
-    fn content(&mut self, node: Node) -> Result<&mut Content, Refusal> {
-        match self.things.get_mut(&node) {
-            Some(Thing::File(content)) => Ok(content),
-            Some(_) => Err(Refusal::NotOfThisKind),
-            None => Err(Refusal::NotFound),
+    fn content(&mut self, node: Node) -> Result<&mut Content, DiskError> {
+        match self.inodes.get_mut(&node) {
+            Some(Inode::File(content)) => Ok(content),
+            Some(_) => Err(DiskError::WrongType),
+            None => Err(DiskError::NotFound),
         }
     }
 
-    /// What a name stands for.
-    pub fn look_up(&self, name: &Name) -> Result<Node, Refusal> {
-        self.live.get(name).copied().ok_or(Refusal::NotFound)
+    /// Resolves a directory entry.
+    pub fn look_up(&self, name: &Name) -> Result<Node, DiskError> {
+        self.visible.get(name).copied().ok_or(DiskError::NotFound)
     }
 
-    /// Names and numbers in a directory.
+    /// Lists a directory's names and inode numbers.
     pub fn list(&self, dir: Node) -> Vec<(String, Node)> {
-        let range = self.live.range((dir, String::new())..(dir + 1, String::new()));
+        let range = self.visible.range((dir, String::new())..(dir + 1, String::new()));
         range.map(|((_, name), node)| (name.clone(), *node)).collect()
     }
 
-    /// Bytes of a file, as many as there are.
-    pub fn read(&mut self, node: Node, at: usize, count: usize) -> Result<Vec<u8>, Refusal> {
-        self.begin(Operation::Read, node)?;
+    /// Reads up to `count` bytes of a file.
+    pub fn read(&mut self, node: Node, at: usize, count: usize) -> Result<Vec<u8>, DiskError> {
+        self.begin_operation(Operation::Read, node)?;
         let bytes = self.content(node)?.read(at, count).to_vec();
-        self.end(bytes)
+        self.end_operation(bytes)
     }
 
-    /// Writes through an open file.
-    pub fn write(&mut self, node: Node, at: usize, data: &[u8], handle: u64) -> Result<(), Refusal> {
-        self.begin(Operation::Write, node)?;
+    /// Writes to a file through the file handle `handle`.
+    pub fn write(&mut self, node: Node, at: usize, data: &[u8], handle: u64) -> Result<(), DiskError> {
+        self.begin_operation(Operation::Write, node)?;
         self.wear.write(self.kind(node), data.len());
         self.content(node)?.write(at, data, handle);
-        self.end(())
+        self.end_operation(())
     }
 
-    /// Cuts or extends a file.
-    pub fn set_len(&mut self, node: Node, len: usize) -> Result<(), Refusal> {
-        self.begin(Operation::Truncate, node)?;
+    /// Truncates or extends a file.
+    pub fn set_len(&mut self, node: Node, len: usize) -> Result<(), DiskError> {
+        self.begin_operation(Operation::Truncate, node)?;
         self.content(node)?.set_len(len);
-        self.end(())
+        self.end_operation(())
     }
 
-    /// Makes a file durable; `only` what was written through one open file, where that was opened to sync each write.
-    pub fn sync(&mut self, node: Node, only: Option<u64>) -> Result<(), Refusal> {
-        // Power that goes during a sync leaves any part of it.
-        if self.begin(Operation::Sync, node)? {
-            return self.end(());
+    /// Syncs a file. With `only`, syncs just the writes of that `O_DSYNC` handle.
+    pub fn sync(&mut self, node: Node, only: Option<u64>) -> Result<(), DiskError> {
+        // A power cut during the sync may keep any part of the data.
+        if self.begin_operation(Operation::Sync, node)? {
+            return self.end_operation(());
         }
         self.wear.sync(self.kind(node));
         let content = self.content(node)?;
@@ -398,9 +402,9 @@ impl State {
     }
 
     /// Makes a directory's names durable.
-    pub fn sync_dir(&mut self, dir: Node) -> Result<(), Refusal> {
-        if self.begin(Operation::Sync, dir)? {
-            return self.end(());
+    pub fn sync_dir(&mut self, dir: Node) -> Result<(), DiskError> {
+        if self.begin_operation(Operation::Sync, dir)? {
+            return self.end_operation(());
         }
         self.wear.sync(Kind::Directory);
         for change in self.pending.extract_if(.., |change| change.is_in(dir)) {
@@ -409,41 +413,41 @@ impl State {
         Ok(())
     }
 
-    fn change(&mut self, change: Change) -> Result<(), Refusal> {
-        change.apply(&mut self.live);
+    fn change(&mut self, change: Change) -> Result<(), DiskError> {
+        change.apply(&mut self.visible);
         self.pending.push(change);
-        self.end(())
+        self.end_operation(())
     }
 
-    /// Makes a file, directory or link.
-    pub fn create(&mut self, name: Name, thing: Thing) -> Result<Node, Refusal> {
-        if self.live.contains_key(&name) {
-            return Err(Refusal::Exists);
+    /// Creates a file, directory or symlink.
+    pub fn create(&mut self, name: Name, inode: Inode) -> Result<Node, DiskError> {
+        if self.visible.contains_key(&name) {
+            return Err(DiskError::Exists);
         }
-        self.begin(Operation::Name, name.0)?;
+        self.begin_operation(Operation::Name, name.0)?;
         let node = self.next_node;
         self.next_node += 1;
-        let kind = if matches!(thing, Thing::Directory) { Kind::Directory } else { Kind::of(&name.1) };
+        let kind = if matches!(inode, Inode::Directory) { Kind::Directory } else { Kind::of(&name.1) };
         self.kinds.insert(node, kind);
-        self.things.insert(node, thing);
+        self.inodes.insert(node, inode);
         self.change(Change::Add(name, node))?;
         Ok(node)
     }
 
-    /// Removes a name. Who has the file open keeps it.
-    pub fn remove(&mut self, name: Name) -> Result<(), Refusal> {
+    /// Removes a directory entry. Open handles to the file stay valid.
+    pub fn remove(&mut self, name: Name) -> Result<(), DiskError> {
         let node = self.look_up(&name)?;
-        if matches!(self.thing(node)?, Thing::Directory) && !self.list(node).is_empty() {
-            return Err(Refusal::NotEmpty);
+        if matches!(self.inode(node)?, Inode::Directory) && !self.list(node).is_empty() {
+            return Err(DiskError::NotEmpty);
         }
-        self.begin(Operation::Name, name.0)?;
+        self.begin_operation(Operation::Name, name.0)?;
         self.change(Change::Remove(name))
     }
 
-    /// Renames, and replaces what had the name.
-    pub fn rename(&mut self, from: Name, to: Name) -> Result<(), Refusal> {
+    /// Renames a file, replacing any existing target.
+    pub fn rename(&mut self, from: Name, to: Name) -> Result<(), DiskError> {
         let node = self.look_up(&from)?;
-        self.begin(Operation::Name, from.0)?;
+        self.begin_operation(Operation::Name, from.0)?;
         if self.kind(node) != Kind::Directory {
             self.kinds.insert(node, Kind::of(&to.1));
         }

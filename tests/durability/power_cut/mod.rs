@@ -1,18 +1,20 @@
-//! Power cuts under load, and disks that fail.
+//! Power cuts under load, and disk errors.
 //!
-//! The server runs on a file system of our own ([`mount`], over FUSE), on a [`disk`] that keeps what was synced. When the power goes,
-//! a seed decides sector by sector and name by name what else had made it. Then the server has to start at once, by itself, and
-//! [`crate::durability::crash::verify`] looks for everything that was acknowledged. So the WAL, LMDB's own writes, the births of segments, of the
-//! checkpoint and of its copies are all covered.
+//! The server runs on a FUSE file system ([`mount`]) backed by a simulated [`disk`]. At a power
+//! cut, a seed decides which unsynced sectors and directory entries survive. The server must then
+//! restart without repair, and [`crate::durability::crash::verify`] checks every acknowledged
+//! write. This covers the WAL, LMDB's own writes, and the creation of segments, checkpoints and
+//! defragmented files.
 //!
-//! `make power-cut SEED= N=` plays many. The seed decides what is asked for, when something goes wrong (with which write, sync or
-//! rename of which kind of file) and what the disk keeps; which request is under way then is chance.
+//! The soak tests read `SEED` and the number of faults `N` from the environment. The seed
+//! determines the requests, the operation that fails and the data that survives, but not which
+//! request is in flight at that moment.
 
 mod content;
 mod cuts;
 mod disk;
+mod io_errors;
 mod mount;
-mod troubles;
 mod wear;
 
 use crate::durability::crash::campaign::Campaign;
@@ -20,25 +22,25 @@ use crate::durability::crash::load::Load;
 use crate::durability::crash::relaxed::Relaxed;
 use crate::support::Server;
 use crate::support::random::Random;
-use disk::{Disk, Kind, Operation, Plan, Trouble};
+use disk::{Disk, Fault, Kind, Operation, Plan};
 use mount::Mounted;
 
-/// Small enough that a life is short, large enough that segments are born.
+/// Values are small enough for short runs, and large enough to cause segment rotation.
 const LOAD: Load = Load { writers: 4, longest_value: 600_000 };
-/// A life ends after so many writes, if nothing has happened until then.
+/// A run ends after this many writes if no fault was injected.
 const WRITES: u64 = 250;
 
-/// Files that trouble is meant for.
+/// The kinds of file that faults can target.
 const KINDS: [Kind; 6] =
-    [Kind::Segment, Kind::Spare, Kind::UnfinishedSpare, Kind::Checkpoint, Kind::CheckpointCopy, Kind::Directory];
+    [Kind::Segment, Kind::Spare, Kind::UnfinishedSpare, Kind::Checkpoint, Kind::TemporaryCheckpoint, Kind::Directory];
 
-/// A disk and its mount; says so where none can be mounted.
+/// Creates and mounts a disk. Reports a skip and returns `None` if FUSE is unavailable.
 fn mounted(seed: u64) -> Option<(Disk, Mounted)> {
     let disk = Disk::new(seed);
     match Mounted::new(disk.clone()) {
         Ok(mounted) => Some((disk, mounted)),
         Err(why) => {
-            crate::support::skipped(&format!("this test needs a file system of its own, and FUSE cannot be mounted here: {why}"));
+            crate::support::skipped(&format!("cannot mount a FUSE file system: {why}"));
             None
         }
     }
@@ -50,8 +52,8 @@ fn server_on(mounted: &Mounted) -> Server {
     server.flag("--heartbeat-interval=20").flag("--election-timeout=200").prepare()
 }
 
-/// A new server with a relaxed class on a new disk.
-fn begin_relaxed(random: &mut Random) -> Option<(Disk, Mounted, Campaign)> {
+/// Starts a server with relaxed durability on a new disk.
+fn setup_relaxed(random: &mut Random) -> Option<(Disk, Mounted, Campaign)> {
     let (disk, mounted) = mounted(random.next())?;
     let mut server = server_on(&mounted);
     let relaxed = Relaxed::of(&["k0/", "k1/", "k2/", "k3/", "k4/", "k5/"]);
@@ -62,8 +64,8 @@ fn begin_relaxed(random: &mut Random) -> Option<(Disk, Mounted, Campaign)> {
     Some((disk, mounted, campaign))
 }
 
-/// A new server on a new disk.
-fn begin(random: &mut Random) -> Option<(Disk, Mounted, Campaign)> {
+/// Starts a server on a new disk.
+fn setup(random: &mut Random) -> Option<(Disk, Mounted, Campaign)> {
     let (disk, mounted) = mounted(random.next())?;
     let mut server = server_on(&mounted);
     server.restart();
@@ -71,7 +73,7 @@ fn begin(random: &mut Random) -> Option<(Disk, Mounted, Campaign)> {
     Some((disk, mounted, campaign))
 }
 
-/// `N` of the environment.
-fn count(unless_said: u64) -> u64 {
-    std::env::var("N").map_or(unless_said, |count| count.parse().expect("N is a number"))
+/// The environment variable `N`, or `default`.
+fn count(default: u64) -> u64 {
+    std::env::var("N").map_or(default, |count| count.parse().expect("N is a number"))
 }

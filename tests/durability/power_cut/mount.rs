@@ -1,4 +1,5 @@
-//! The disk as a mounted file system, over FUSE. The kernel writes through to it, and each mount begins with an empty page cache.
+//! Mounts the simulated disk with FUSE. The kernel writes through to it, and each mount starts with
+//! an empty page cache.
 
 use std::ffi::OsStr;
 use std::io;
@@ -15,15 +16,16 @@ use fuser::{
 use tempfile::TempDir;
 
 use super::content::Content;
-use super::disk::{Disk, Name, Node, Refusal, State, Thing};
+use super::disk::{Disk, DiskError, Inode, Name, Node, State};
 use crate::support::wait::until;
 
-/// Names and lengths change through the kernel alone, so it may remember them.
-const REMEMBERED: Duration = Duration::from_secs(3600);
-/// The flag of a file whose every write is to be synced.
+/// How long the kernel may cache entries and attributes. They change only through the kernel.
+const CACHE_TTL: Duration = Duration::from_secs(3600);
+/// The open flag for synchronous writes.
 const DSYNC: i32 = rustix::fs::OFlags::DSYNC.bits() as i32;
 
-/// A disk, mounted. Declare it before the server that lives on it: what is declared first is dropped last.
+/// A mounted disk. Declare it before the server that uses it, so that it is dropped after the
+/// server.
 pub struct Mounted {
     disk: Disk,
     session: Option<BackgroundSession>,
@@ -31,41 +33,41 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// Mounts it somewhere.
+    /// Mounts the disk on a temporary directory.
     ///
     /// # Errors
-    /// Where that is not allowed.
+    /// Fails if FUSE is missing or mounting is not permitted.
     pub fn new(disk: Disk) -> io::Result<Mounted> {
         let dir = tempfile::Builder::new().prefix("bramble-power-").tempdir()?;
         let session = mount(&disk, dir.path())?;
         Ok(Mounted { disk, session: Some(session), dir })
     }
 
-    /// A directory on it.
+    /// The path of a data directory on the disk.
     pub fn path(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// Takes it away from everybody, does `between`, and mounts it again. No process may have a file open.
-    pub fn again(&mut self, between: impl FnOnce(&Disk)) {
+    /// Unmounts the disk, runs `between`, and mounts it again. No process may have a file open.
+    pub fn remount(&mut self, between: impl FnOnce(&Disk)) {
         self.unmount();
         between(&self.disk);
-        self.session = Some(mount(&self.disk, self.dir.path()).expect("it was allowed before"));
+        self.session = Some(mount(&self.disk, self.dir.path()).expect("the first mount succeeded"));
     }
 
     fn unmount(&mut self) {
         let Some(session) = self.session.take() else { return };
         let path = self.dir.path();
-        // A process that was killed lets go of its files a little after it was waited for.
-        until("the file system to be left", || Command::new("umount").arg(path).output().ok().filter(|run| run.status.success()));
-        session.join().expect("the file system ends in order");
+        // A killed process may release its files shortly after it has been reaped.
+        until("the unmount", || Command::new("umount").arg(path).output().ok().filter(|run| run.status.success()));
+        session.join().expect("the FUSE session ends cleanly");
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
         if self.session.take().is_some() {
-            // Whoever still has files open may keep them until it ends.
+            // Unmount lazily, because a process may still have files open.
             let _ = Command::new("umount").arg("-l").arg(self.dir.path()).output();
         }
     }
@@ -77,21 +79,21 @@ fn mount(disk: &Disk, path: &Path) -> io::Result<BackgroundSession> {
     fuser::spawn_mount(Adapter { disk: disk.clone(), handles: AtomicU64::new(0) }, path, &config)
 }
 
-/// FUSE's words for the disk's.
+/// Translates FUSE requests into disk operations.
 struct Adapter {
     disk: Disk,
     handles: AtomicU64,
 }
 
-impl From<Refusal> for Errno {
-    fn from(refusal: Refusal) -> Errno {
-        match refusal {
-            Refusal::Io => Errno::EIO,
-            Refusal::NoSpace => Errno::ENOSPC,
-            Refusal::NotFound => Errno::ENOENT,
-            Refusal::Exists => Errno::EEXIST,
-            Refusal::NotEmpty => Errno::ENOTEMPTY,
-            Refusal::NotOfThisKind => Errno::EINVAL,
+impl From<DiskError> for Errno {
+    fn from(error: DiskError) -> Errno {
+        match error {
+            DiskError::Io => Errno::EIO,
+            DiskError::NoSpace => Errno::ENOSPC,
+            DiskError::NotFound => Errno::ENOENT,
+            DiskError::Exists => Errno::EEXIST,
+            DiskError::NotEmpty => Errno::ENOTEMPTY,
+            DiskError::WrongType => Errno::EINVAL,
         }
     }
 }
@@ -100,11 +102,11 @@ fn name(dir: INodeNo, name: &OsStr) -> Name {
     (dir.0, name.to_string_lossy().into_owned())
 }
 
-fn attributes(state: &State, node: Node) -> Result<FileAttr, Refusal> {
-    let (kind, size, perm) = match state.thing(node)? {
-        Thing::File(content) => (FileType::RegularFile, content.len() as u64, 0o600),
-        Thing::Directory => (FileType::Directory, 0, 0o700),
-        Thing::Link(target) => (FileType::Symlink, target.as_os_str().len() as u64, 0o777),
+fn attributes(state: &State, node: Node) -> Result<FileAttr, DiskError> {
+    let (kind, size, perm) = match state.inode(node)? {
+        Inode::File(content) => (FileType::RegularFile, content.len() as u64, 0o600),
+        Inode::Directory => (FileType::Directory, 0, 0o700),
+        Inode::Link(target) => (FileType::Symlink, target.as_os_str().len() as u64, 0o777),
     };
     let time = SystemTime::UNIX_EPOCH;
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
@@ -128,54 +130,54 @@ fn attributes(state: &State, node: Node) -> Result<FileAttr, Refusal> {
 }
 
 impl Adapter {
-    /// A new open file. What is synced with each write shows in its number.
+    /// Allocates a file handle. Its lowest bit records `O_DSYNC`.
     fn handle(&self, flags: i32) -> FileHandle {
         let number = self.handles.fetch_add(1, Ordering::Relaxed);
         FileHandle(number << 1 | u64::from(flags & DSYNC != 0))
     }
 
-    fn make(&self, name: Name, thing: Thing) -> Result<FileAttr, Refusal> {
+    fn make(&self, name: Name, inode: Inode) -> Result<FileAttr, DiskError> {
         let mut state = self.disk.state();
-        let node = state.create(name, thing)?;
+        let node = state.create(name, inode)?;
         attributes(&state, node)
     }
 }
 
-fn tell(reply: ReplyEmpty, outcome: Result<(), Refusal>) {
+fn reply_empty(reply: ReplyEmpty, outcome: Result<(), DiskError>) {
     match outcome {
         Ok(()) => reply.ok(),
-        Err(refusal) => reply.error(refusal.into()),
+        Err(error) => reply.error(error.into()),
     }
 }
 
-fn tell_entry(reply: ReplyEntry, outcome: Result<FileAttr, Refusal>) {
+fn reply_entry(reply: ReplyEntry, outcome: Result<FileAttr, DiskError>) {
     match outcome {
-        Ok(attributes) => reply.entry(&REMEMBERED, &attributes, Generation(0)),
-        Err(refusal) => reply.error(refusal.into()),
+        Ok(attributes) => reply.entry(&CACHE_TTL, &attributes, Generation(0)),
+        Err(error) => reply.error(error.into()),
     }
 }
 
-fn tell_attributes(reply: ReplyAttr, outcome: Result<FileAttr, Refusal>) {
+fn reply_attributes(reply: ReplyAttr, outcome: Result<FileAttr, DiskError>) {
     match outcome {
-        Ok(attributes) => reply.attr(&REMEMBERED, &attributes),
-        Err(refusal) => reply.error(refusal.into()),
+        Ok(attributes) => reply.attr(&CACHE_TTL, &attributes),
+        Err(error) => reply.error(error.into()),
     }
 }
 
 impl Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // The most that the kernel sends at once; it cuts it down to what it likes.
+        // The kernel lowers this to its own limit.
         let _ = config.set_max_write(1 << 20);
         Ok(())
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, entry: &OsStr, reply: ReplyEntry) {
         let state = self.disk.state();
-        tell_entry(reply, state.look_up(&name(parent, entry)).and_then(|node| attributes(&state, node)));
+        reply_entry(reply, state.look_up(&name(parent, entry)).and_then(|node| attributes(&state, node)));
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        tell_attributes(reply, attributes(&self.disk.state(), ino.0));
+        reply_attributes(reply, attributes(&self.disk.state(), ino.0));
     }
 
     fn setattr(
@@ -198,40 +200,40 @@ impl Filesystem for Adapter {
     ) {
         let mut state = self.disk.state();
         let cut = size.map_or(Ok(()), |size| state.set_len(ino.0, size as usize));
-        tell_attributes(reply, cut.and_then(|()| attributes(&state, ino.0)));
+        reply_attributes(reply, cut.and_then(|()| attributes(&state, ino.0)));
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        match self.disk.state().thing(ino.0) {
-            Ok(Thing::Link(target)) => reply.data(target.as_os_str().as_encoded_bytes()),
+        match self.disk.state().inode(ino.0) {
+            Ok(Inode::Link(target)) => reply.data(target.as_os_str().as_encoded_bytes()),
             Ok(_) => reply.error(Errno::EINVAL),
-            Err(refusal) => reply.error(refusal.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, entry: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
-        tell_entry(reply, self.make(name(parent, entry), Thing::Directory));
+        reply_entry(reply, self.make(name(parent, entry), Inode::Directory));
     }
 
     fn symlink(&self, _: &Request, parent: INodeNo, entry: &OsStr, target: &Path, reply: ReplyEntry) {
-        tell_entry(reply, self.make(name(parent, entry), Thing::Link(target.to_owned())));
+        reply_entry(reply, self.make(name(parent, entry), Inode::Link(target.to_owned())));
     }
 
     fn create(&self, _: &Request, parent: INodeNo, entry: &OsStr, _: u32, _: u32, flags: i32, reply: ReplyCreate) {
-        match self.make(name(parent, entry), Thing::File(Content::default())) {
+        match self.make(name(parent, entry), Inode::File(Content::default())) {
             Ok(attributes) => {
-                reply.created(&REMEMBERED, &attributes, Generation(0), self.handle(flags), FopenFlags::FOPEN_KEEP_CACHE);
+                reply.created(&CACHE_TTL, &attributes, Generation(0), self.handle(flags), FopenFlags::FOPEN_KEEP_CACHE);
             }
-            Err(refusal) => reply.error(refusal.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, entry: &OsStr, reply: ReplyEmpty) {
-        tell(reply, self.disk.state().remove(name(parent, entry)));
+        reply_empty(reply, self.disk.state().remove(name(parent, entry)));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, entry: &OsStr, reply: ReplyEmpty) {
-        tell(reply, self.disk.state().remove(name(parent, entry)));
+        reply_empty(reply, self.disk.state().remove(name(parent, entry)));
     }
 
     fn rename(
@@ -247,7 +249,7 @@ impl Filesystem for Adapter {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        tell(reply, self.disk.state().rename(name(parent, entry), name(new_parent, new_entry)));
+        reply_empty(reply, self.disk.state().rename(name(parent, entry), name(new_parent, new_entry)));
     }
 
     fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -267,7 +269,7 @@ impl Filesystem for Adapter {
     ) {
         match self.disk.state().read(ino.0, offset as usize, size as usize) {
             Ok(bytes) => reply.data(&bytes),
-            Err(refusal) => reply.error(refusal.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
@@ -285,18 +287,19 @@ impl Filesystem for Adapter {
     ) {
         match self.disk.state().write(ino.0, offset as usize, data, handle.0) {
             Ok(()) => reply.written(data.len() as u32),
-            Err(refusal) => reply.error(refusal.into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
-    /// The kernel sends this by itself after each write to a file that was opened so. On a disk only that write is made durable.
+    /// The kernel also sends this after each write to an `O_DSYNC` file. A real disk makes only
+    /// that write durable.
     fn fsync(&self, _: &Request, ino: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
         let only = (handle.0 & 1 == 1).then_some(handle.0);
-        tell(reply, self.disk.state().sync(ino.0, only));
+        reply_empty(reply, self.disk.state().sync(ino.0, only));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        tell(reply, self.disk.state().sync_dir(ino.0));
+        reply_empty(reply, self.disk.state().sync_dir(ino.0));
     }
 
     fn readdir(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {

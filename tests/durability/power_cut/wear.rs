@@ -1,4 +1,4 @@
-//! What a load costs the disk, exactly: writes, their bytes, and syncs, by kind of file.
+//! Counts the exact writes, bytes and syncs that a load causes, by kind of file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::support::requests::put;
 #[derive(Clone, Debug, Default)]
 pub struct Wear(BTreeMap<Kind, Counts>);
 
-/// Of one kind.
+/// The counts for one kind of file.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(missing_docs)]
 pub struct Counts {
@@ -24,19 +24,19 @@ pub struct Counts {
 }
 
 impl Wear {
-    /// One write.
+    /// Counts one write.
     pub fn write(&mut self, kind: Kind, bytes: usize) {
         let counts = self.0.entry(kind).or_default();
         counts.writes += 1;
         counts.bytes += bytes as u64;
     }
 
-    /// One sync.
+    /// Counts one sync.
     pub fn sync(&mut self, kind: Kind) {
         self.0.entry(kind).or_default().syncs += 1;
     }
 
-    /// Of one kind.
+    /// The counts for `kind`.
     pub fn of(&self, kind: Kind) -> Counts {
         self.0.get(&kind).copied().unwrap_or_default()
     }
@@ -55,15 +55,15 @@ impl fmt::Display for Wear {
     }
 }
 
-/// Puts of 1000 bytes, so many of them at a time.
-fn wear_of_puts(at_once: usize) -> Option<Wear> {
+/// Measures 1000 puts of 1000 bytes, with `concurrency` of them in flight.
+fn wear_of_puts(concurrency: usize) -> Option<Wear> {
     let (disk, mounted) = mounted(1)?;
     let server = Server::builder().data_dir(mounted.path()).start();
     disk.state().wear = Wear::default();
     let puts: Vec<_> = (0..1000).map(|n| put(format!("key/{n:04}"), vec![b'x'; 1000])).collect();
-    assert!(server.client().call_all(&puts, at_once).iter().all(Result::is_ok));
+    assert!(server.client().call_all(&puts, concurrency).iter().all(Result::is_ok));
     let puts = disk.state().wear.clone();
-    println!("1000 puts of 1000 bytes, {at_once} at a time:\n{puts}");
+    println!("1000 puts of 1000 bytes, {concurrency} at a time:\n{puts}");
     disk.state().wear = Wear::default();
     server.client().call(&DefragmentRequest {});
     println!("and their checkpoint, with a defragmentation:\n{}", disk.state().wear);
@@ -71,17 +71,18 @@ fn wear_of_puts(at_once: usize) -> Option<Wear> {
 }
 
 #[test]
-fn a_put_costs_the_disk_one_sync_and_one_frame() {
+fn system_put_costs_one_sync_and_one_frame() {
     let Some(wear) = wear_of_puts(1) else { return };
     let log = wear.of(Kind::Segment);
-    // A frame: 24 bytes, 21 for the entry, some 30 for the request, the key and the value, filled up to three sectors.
+    // Each frame has a 24-byte header, a 21-byte record, about 30 bytes of request, the key and the
+    // value, padded to three sectors.
     assert_eq!(log.syncs, 1000, "{wear}");
     assert_eq!(log.bytes, 1000 * 3 * 512, "{wear}");
     assert_eq!(wear.of(Kind::Checkpoint).bytes, 0, "{wear}");
 }
 
 #[test]
-fn puts_at_the_same_time_share_syncs() {
+fn system_concurrent_puts_share_syncs() {
     let Some(wear) = wear_of_puts(64) else { return };
     let log = wear.of(Kind::Segment);
     assert!(log.syncs < 700, "{wear}");

@@ -1,5 +1,7 @@
-//! What the real process asks of the kernel, in its order. A library before the C library (`record.c`) writes down each sync, rename
-//! and removal, so the binary is the one that cargo has built, which is linked dynamically.
+//! Checks the order of the real server's syncs, renames and removals.
+//!
+//! An `LD_PRELOAD` library (`record.c`) records the calls, so these tests use the dynamically
+//! linked binary that cargo builds.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,7 +12,7 @@ use crate::support::requests::put;
 use crate::support::wait::until;
 use crate::support::{Client, Server};
 
-/// One line of the record.
+/// One recorded system call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Sync(PathBuf),
@@ -32,7 +34,8 @@ impl Recorded {
         let mut compile = std::process::Command::new("cc");
         compile.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
         assert!(compile.status().unwrap().success());
-        // The test starts servers with an empty environment.
+        // The harness starts servers with an empty environment, so a wrapper script sets the
+        // variables.
         let script = format!(
             "#!/bin/sh\nLD_PRELOAD={} SYNCS={} exec {} \"$@\"\n",
             library.display(),
@@ -73,19 +76,19 @@ fn put_mebibyte(client: &Client, n: usize) {
 }
 
 #[test]
-fn an_answer_leaves_after_the_sync_of_its_write() {
+fn response_follows_wal_sync() {
     let recorded = Recorded::start();
     let client = recorded.server.client();
     let syncs = || recorded.steps().iter().filter(|step| matches!(step, Step::Sync(path) if is_segment(path))).count();
     for n in 0..20 {
         let before = syncs();
         client.call(&put("key", n.to_string()));
-        assert!(syncs() > before, "put {n} was answered without a sync of the log");
+        assert!(syncs() > before, "put {n} was acknowledged without a WAL sync");
     }
 }
 
 #[test]
-fn what_gets_a_name_is_synced_before_and_its_name_after() {
+fn file_is_synced_before_rename_and_directory_after() {
     let recorded = Recorded::start();
     let client = recorded.server.client();
     for n in 0..6 {
@@ -97,9 +100,9 @@ fn what_gets_a_name_is_synced_before_and_its_name_after() {
     for (at, step) in steps.iter().enumerate() {
         let Step::Rename(from, to) = step else { continue };
         if is_segment(from) {
-            continue; // a segment that becomes a spare: what it holds does not matter
+            continue; // a segment recycled into a spare: its contents are irrelevant
         }
-        assert!(steps[..at].contains(&Step::Sync(from.clone())), "{} got its name unsynced: {steps:?}", to.display());
+        assert!(steps[..at].contains(&Step::Sync(from.clone())), "{} was renamed before it was synced: {steps:?}", to.display());
         if is_segment(to) || to.ends_with("db") {
             let dir = to.parent().unwrap().to_owned();
             assert!(steps[at..].contains(&Step::Sync(dir)), "the name of {} was never synced: {steps:?}", to.display());
@@ -112,38 +115,38 @@ fn what_gets_a_name_is_synced_before_and_its_name_after() {
 }
 
 #[test]
-fn the_log_is_let_go_of_after_the_checkpoint_is_synced() {
+fn wal_is_released_after_checkpoint_sync() {
     let recorded = Recorded::start();
     let client = recorded.server.client();
-    let begun = recorded.steps().len();
+    let start = recorded.steps().len();
     let is_gone = |step: &Step| matches!(step, Step::Rename(path, _) | Step::Remove(path) if is_segment(path));
     let mut written = 0;
-    until("the log is let go of", || {
+    until("a WAL segment to be released", || {
         put_mebibyte(&client, written);
         written += 1;
-        recorded.steps()[begun..].iter().any(is_gone).then_some(())
+        recorded.steps()[start..].iter().any(is_gone).then_some(())
     });
     let steps = recorded.steps();
-    let gone = begun + steps[begun..].iter().position(is_gone).unwrap();
-    let before = &steps[begun..gone];
+    let gone = start + steps[start..].iter().position(is_gone).unwrap();
+    let before = &steps[start..gone];
     let (db, snap) = (recorded.snap().join("db"), recorded.snap());
     assert!(before.contains(&Step::Sync(db)), "after {written} MiB without a checkpoint on disk: {before:?}");
     assert!(before.contains(&Step::Sync(snap)), "after {written} MiB, and the checkpoint's name is not on disk: {before:?}");
 }
 
-/// A process that was killed may have left a checkpoint that only the page cache has.
+/// A killed process may have left its checkpoint in the page cache only.
 #[test]
-fn a_start_makes_its_checkpoint_durable_before_it_touches_the_log() {
+fn startup_syncs_checkpoint_before_wal() {
     let mut recorded = Recorded::start();
     put_mebibyte(&recorded.server.client(), 0);
     recorded.server.terminate();
-    let begun = recorded.steps().len();
+    let start = recorded.steps().len();
     recorded.server.restart();
-    let steps = &recorded.steps()[begun..];
-    let of_the_log = |step: &Step| match step {
+    let steps = &recorded.steps()[start..];
+    let touches_wal = |step: &Step| match step {
         Step::Sync(path) | Step::Rename(path, _) | Step::Remove(path) => is_segment(path),
     };
-    let touched = steps.iter().position(of_the_log).expect("a start syncs what it found of the log");
+    let touched = steps.iter().position(touches_wal).expect("startup syncs the WAL");
     for wanted in [recorded.snap().join("db"), recorded.snap()] {
         assert!(steps[..touched].contains(&Step::Sync(wanted.clone())), "{} is not synced first: {steps:?}", wanted.display());
     }

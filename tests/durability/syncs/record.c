@@ -1,4 +1,4 @@
-/* Stands before the C library and writes down what reaches the disk: one line per sync, rename and removal that has succeeded, in the
+/* An LD_PRELOAD library that records each successful sync, rename and removal as one line in the
  * file that SYNCS names. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -33,7 +33,7 @@ int fdatasync(int fd) {
     return record_sync(fd, next(fd));
 }
 
-/* What goes to a file that was opened for synchronous writes is written and synced. */
+/* A write to a file opened with O_DSYNC counts as a sync. */
 ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t at) {
     ssize_t (*next)(int, const void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pwrite64");
     ssize_t written = next(fd, bytes, length, at);
