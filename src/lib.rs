@@ -27,6 +27,7 @@ pub mod client;
 pub mod config;
 pub mod ctl;
 pub mod error;
+pub mod grpc;
 pub mod host;
 pub mod http2;
 pub mod json;

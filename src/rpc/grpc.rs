@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::allowance::Allowance;
 use super::call::PIECE;
-use super::metadata;
+use crate::grpc::metadata;
 use super::status::{Code, Status};
 use crate::http2::Head;
 use crate::net::BoxFuture;
@@ -134,7 +134,7 @@ impl Call {
     /// The first value of a binary metadata key, which ends in `-bin`.
     pub fn binary(&self, key: &str) -> Option<Result<Vec<u8>, Status>> {
         let value = self.head.get(key)?;
-        Some(metadata::decode_base64(value).ok_or_else(|| {
+        Some(metadata::decode_binary(value).ok_or_else(|| {
             Status::new(Code::Internal, format!("malformed binary metadata in header {key:?}: illegal base64 data"))
         }))
     }

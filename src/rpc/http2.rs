@@ -22,7 +22,7 @@ use super::front::{Budget, DOUBLED, Link, PROMISED, no_room, plain_text};
 use super::grpc::{Call, Gone, Route};
 use super::http::{Body, Endpoints};
 use super::keepalive::{Keepalive, PingPolicy, TOO_MANY_PINGS};
-use super::metadata::parse_timeout;
+use crate::grpc::metadata::parse_timeout;
 use super::sender::Sender;
 use super::status::{Code, Status};
 use super::stop::{Guest, Phase};

@@ -37,7 +37,6 @@ mod kv;
 mod lease;
 pub mod listen;
 mod maintenance;
-mod metadata;
 mod methods;
 mod outlet;
 mod sender;

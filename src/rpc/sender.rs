@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::frame::Segment;
 use super::grpc::Gone;
-use super::metadata::percent_encode;
+use crate::grpc::metadata::percent_encode;
 use super::status::{Code, Status};
 use super::streams::Answer;
 

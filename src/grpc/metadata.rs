@@ -1,12 +1,19 @@
-//! The small codes of gRPC over HTTP/2 (PROTOCOL-HTTP2.md of the gRPC project): timeouts, percent-encoded messages, and the base64
-//! of binary metadata.
+//! Call metadata and the encodings of gRPC's own headers (`PROTOCOL-HTTP2.md` in the gRPC project).
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use http::HeaderValue;
+use base64::Engine as _;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 
-/// Reads the value of `grpc-timeout`: at most eight digits and a unit. The error is gRPC's text for it.
+/// Read access to the metadata of a call, whichever transport carried it.
+#[allow(dead_code)]
+pub trait Metadata: Sync {
+    /// Returns the first value of `key`, which must be in lower case.
+    fn get(&self, key: &str) -> Option<&[u8]>;
+}
+
+/// Parses the value of `grpc-timeout`: at most eight digits and a unit. Errors have grpc-go's text.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     if text.len() < 2 {
         return Err(format!("transport: timeout string is too short: {text:?}"));
@@ -24,61 +31,37 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
         "n" => Duration::from_nanos,
         _ => return Err(format!("transport: timeout unit is not recognized: {text:?}")),
     };
-    // `parse` alone would also take a sign.
+    // `parse` alone would also accept a sign.
     match digits.parse::<u64>() {
         Ok(number) if digits.bytes().all(|digit| digit.is_ascii_digit()) => Ok(unit(number)),
         _ => Err(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")),
     }
 }
 
-/// So many bytes of a message are sent. A longer one quotes its client, and would take more on its way back than the call counted for.
-const LONGEST_MESSAGE: usize = 512;
+/// Longest status message that is sent, in bytes. A longer one quotes client input, and would use
+/// more memory than the call reserved.
+const MAX_MESSAGE_BYTES: usize = 512;
 
-/// The value of `grpc-message`: printable ASCII as it is, `%` and all else as `%XX`.
-pub fn percent_encode(message: &str) -> HeaderValue {
-    let message = &message[..message.floor_char_boundary(LONGEST_MESSAGE)];
+/// Encodes the value of `grpc-message`: `%` and every byte outside printable ASCII become `%XX`.
+/// Long messages are truncated.
+pub fn percent_encode(message: &str) -> String {
+    let message = &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)];
     let mut encoded = String::with_capacity(message.len());
     for byte in message.bytes() {
         match byte {
             b' '..=b'~' if byte != b'%' => encoded.push(byte as char),
-            _ => write!(encoded, "%{byte:02X}").expect("a String takes all"),
+            _ => write!(encoded, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
-    HeaderValue::try_from(encoded).expect("only printable ASCII was left")
+    encoded
 }
 
-/// Decodes standard base64, padded or not, as binary metadata comes in both ways.
-pub fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
-    let padding = text.iter().rev().take_while(|byte| **byte == b'=').count();
-    if padding > 2 || (padding > 0 && !text.len().is_multiple_of(4)) {
-        return None;
-    }
-    let text = &text[..text.len() - padding];
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    for group in text.chunks(4) {
-        let mut bits = 0u32;
-        for symbol in group {
-            bits = bits << 6 | sextet(*symbol)?;
-        }
-        match group.len() {
-            4 => bytes.extend_from_slice(&bits.to_be_bytes()[1..]),
-            3 => bytes.extend_from_slice(&(bits << 6).to_be_bytes()[1..3]),
-            2 => bytes.push((bits >> 4) as u8),
-            _ => return None,
-        }
-    }
-    Some(bytes)
-}
-
-fn sextet(symbol: u8) -> Option<u32> {
-    Some(u32::from(match symbol {
-        b'A'..=b'Z' => symbol - b'A',
-        b'a'..=b'z' => symbol - b'a' + 26,
-        b'0'..=b'9' => symbol - b'0' + 52,
-        b'+' => 62,
-        b'/' => 63,
-        _ => return None,
-    }))
+/// Decodes the value of a binary (`-bin`) key: standard base64, fully padded or not padded at all.
+pub fn decode_binary(value: &[u8]) -> Option<Vec<u8>> {
+    use base64::engine::DecodePaddingMode::{RequireCanonical, RequireNone};
+    let padding = if value.len().is_multiple_of(4) { RequireCanonical } else { RequireNone };
+    let config = GeneralPurposeConfig::new().with_decode_padding_mode(padding).with_decode_allow_trailing_bits(true);
+    GeneralPurpose::new(&base64::alphabet::STANDARD, config).decode(value).ok()
 }
 
 #[cfg(test)]
@@ -86,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_in_all_units() {
+    fn timeouts_parse_in_all_units() {
         for (text, time) in [
             ("2H", Duration::from_secs(7200)),
             ("3M", Duration::from_secs(180)),
@@ -101,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_timeouts_get_grpcs_words() {
+    fn malformed_timeouts_use_grpc_texts() {
         for (text, why) in [
             ("", "transport: timeout string is too short: \"\""),
             ("S", "transport: timeout string is too short: \"S\""),
@@ -116,19 +99,19 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_percent_encoded_where_a_header_cannot_hold_them() {
+    fn messages_are_percent_encoded() {
         assert_eq!(percent_encode("etcdserver: key is not provided"), "etcdserver: key is not provided");
         assert_eq!(percent_encode("100%\nä"), "100%25%0A%C3%A4");
     }
 
     #[test]
-    fn a_long_message_is_cut_between_two_letters() {
-        let message = percent_encode(&format!("x{}", "ä".repeat(LONGEST_MESSAGE)));
-        assert_eq!(message, format!("x{}", "%C3%A4".repeat(LONGEST_MESSAGE / 2 - 1)));
+    fn long_message_is_truncated_at_a_char_boundary() {
+        let message = percent_encode(&format!("x{}", "ä".repeat(MAX_MESSAGE_BYTES)));
+        assert_eq!(message, format!("x{}", "%C3%A4".repeat(MAX_MESSAGE_BYTES / 2 - 1)));
     }
 
     #[test]
-    fn base64_is_read_with_and_without_padding() {
+    fn binary_values_decode_with_and_without_padding() {
         for (text, bytes) in [
             ("", &b""[..]),
             ("Zg==", b"f"),
@@ -138,10 +121,10 @@ mod tests {
             ("Zm9v", b"foo"),
             ("+/+/", &[251, 255, 191]),
         ] {
-            assert_eq!(decode_base64(text.as_bytes()).as_deref(), Some(bytes));
+            assert_eq!(decode_binary(text.as_bytes()).as_deref(), Some(bytes));
         }
         for text in ["Z", "Zg=", "Zm9v=", "Zm9v====", "Z*==", "Zm=v", "===="] {
-            assert_eq!(decode_base64(text.as_bytes()), None, "{text}");
+            assert_eq!(decode_binary(text.as_bytes()), None, "{text}");
         }
     }
 }
