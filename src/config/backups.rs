@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Notice;
 use super::check::path;
-use super::table::LowArgs;
+use super::table::RawArgs;
 use super::value::{Nanos, show_duration};
 
 // The defaults are those of k3s's scheduled snapshots.
@@ -26,16 +26,16 @@ pub struct Backups {
 
 impl Backups {
     /// Validates the flags without touching the directory, whose mount may hang.
-    pub(super) fn from_flags(low: &LowArgs, notices: &mut Vec<Notice>) -> Result<Option<Backups>, String> {
-        let interval = low.backup_interval.unwrap_or(DEFAULT_INTERVAL);
+    pub(super) fn from_flags(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Backups>, String> {
+        let interval = raw.backup_interval.unwrap_or(DEFAULT_INTERVAL);
         if interval.span() < Duration::from_secs(1) {
             return Err(format!("--backup-interval must be at least 1s (set to {})", show_duration(interval)));
         }
-        let retention = low.backup_retention.unwrap_or(DEFAULT_RETENTION);
+        let retention = raw.backup_retention.unwrap_or(DEFAULT_RETENTION);
         if retention == 0 {
             return Err("--backup-retention must be at least 1 (set to 0)".to_owned());
         }
-        let dir = path(&low.backup_dir);
+        let dir = path(&raw.backup_dir);
         if dir.is_none() && (interval != DEFAULT_INTERVAL || retention != DEFAULT_RETENTION) {
             notices.push(Notice::warn("no backups are taken: --backup-interval and --backup-retention need --backup-dir"));
         }

@@ -1,5 +1,5 @@
-//! `--initial-cluster`: read at each start, but held against this member's own name and URLs only when a new member is made, since etcd
-//! ignores it once there is data.
+//! `--initial-cluster`. It is parsed at every startup, but checked against this member's name and
+//! URLs only at bootstrap, because etcd ignores it once the member has data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use super::url::Url;
 use super::value::quote;
 use crate::error::Fault;
 
-/// Reads `n1=url,n1=url,n2=url`: members in name order, each with its URLs sorted.
+/// Parses `n1=url,n1=url,n2=url` into members sorted by name, each with its URLs sorted.
 pub fn members(text: &str) -> Result<Vec<(String, Vec<String>)>, String> {
     let mut members: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -20,8 +20,11 @@ pub fn members(text: &str) -> Result<Vec<(String, Vec<String>)>, String> {
 }
 
 impl Config {
-    /// To be asked before a data directory is made: does `--initial-cluster` know this member, under the URLs it advertises? Host names
-    /// are resolved with `resolve` if the texts differ, `localhost` and 127.0.0.1 being the same.
+    /// Checks that `--initial-cluster` lists this member with its advertised URLs. Call it before
+    /// creating a data directory.
+    ///
+    /// URLs that differ as strings are compared by the addresses from `resolve`. `localhost` equals
+    /// 127.0.0.1.
     pub fn verify_bootstrap(&self, resolve: impl Fn(&str) -> Result<Vec<String>, String>) -> Result<(), Fault> {
         let local = self.initial_cluster.iter().find(|(name, _)| *name == self.name).map(|(_, urls)| urls);
         let Some(local) = local else {
@@ -66,10 +69,11 @@ impl Config {
     }
 }
 
-/// Whether two sorted lists of URLs lead to the same places. `resolve` tells the addresses of a `host:port`, sorted.
+/// Checks that two sorted URL lists refer to the same endpoints. `resolve` returns the sorted
+/// addresses of a `host:port`.
 ///
 /// # Errors
-/// Why they do not, as far as is known.
+/// Describes the first difference, or the failed lookup.
 pub fn same_urls(
     ours: &[String],
     theirs: &[String],

@@ -1,9 +1,11 @@
-//! `ETCD_*` variables: `ETCD_SNAPSHOT_COUNT` for `--snapshot-count`. A flag and its variable may not both be set, since nobody could
-//! tell which was meant; a variable that is empty counts as not set.
+//! Reads `ETCD_*` variables, such as `ETCD_SNAPSHOT_COUNT` for `--snapshot-count`.
+//!
+//! As in etcd, setting both a flag and its variable is an error. Otherwise an empty variable counts
+//! as unset.
 
 use super::Notice;
 use super::flags::{Setting, setting};
-use super::table::{Named, named, variable};
+use super::table::{Lookup, lookup, variable};
 use super::value::quote;
 
 /// The environment: names and values.
@@ -11,20 +13,20 @@ pub type Env = [(String, String)];
 
 /// Why the environment cannot be used.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Trouble {
-    /// This variable is set, and so is its flag.
+pub enum EnvError {
+    /// This variable and its flag are both set.
     Conflict(String),
-    /// A value is malformed; etcd's text.
+    /// A value is malformed. Holds etcd's error text.
     Value(String),
 }
 
-/// The value of one variable; none if it is empty.
+/// The value of a variable, or `None` if it is unset or empty.
 pub fn get<'a>(env: &'a Env, name: &str) -> Option<&'a str> {
     env.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
 }
 
-/// Adds what the environment sets to what the flags have set.
-pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -> Result<(), Trouble> {
+/// Appends the settings from the environment to those from the command line.
+pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -> Result<(), EnvError> {
     let from_flags: Vec<&str> = settings.iter().map(|setting| setting.flag.name).collect();
     let mut malformed = None;
     let mut sorted: Vec<&(String, String)> = env.iter().filter(|(key, _)| key.starts_with("ETCD_")).collect();
@@ -35,7 +37,7 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
             notices.push(notice.with("key", key).with("value", value));
             continue;
         }
-        // etcd asks for it on boards such as these; every architecture is supported here.
+        // etcd requires this variable on 32-bit ARM. Bramble does not need it.
         if key == "ETCD_UNSUPPORTED_ARCH" {
             continue;
         }
@@ -43,10 +45,10 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
             notices.push(unrecognized(key, value));
             continue;
         };
-        if let Named::Flag(flag) | Named::Old(flag) = found
+        if let Lookup::Flag(flag) | Lookup::Deprecated(flag) = found
             && from_flags.contains(&flag.name)
         {
-            return Err(Trouble::Conflict(key.clone()));
+            return Err(EnvError::Conflict(key.clone()));
         }
         if value.is_empty() {
             notices.push(unrecognized(key, value));
@@ -55,27 +57,27 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
         match setting(found, &name, value, notices) {
             Ok(Some(setting)) => {
                 let notice = Notice::info("recognized and used environment variable");
-                notices.push(notice.with("variable-name", key).with("variable-value", shown(key, value)));
+                notices.push(notice.with("variable-name", key).with("variable-value", redact(key, value)));
                 settings.push(setting);
             }
             Ok(None) => {}
             Err(why) => malformed = Some(format!("invalid value {} for {key}: {why}", quote(value))),
         }
     }
-    malformed.map_or(Ok(()), |text| Err(Trouble::Value(text)))
+    malformed.map_or(Ok(()), |text| Err(EnvError::Value(text)))
 }
 
 fn unrecognized(key: &str, value: &str) -> Notice {
-    Notice::warn("unrecognized environment variable").with("environment-variable", &format!("{key}={}", shown(key, value)))
+    Notice::warn("unrecognized environment variable").with("environment-variable", &format!("{key}={}", redact(key, value)))
 }
 
-/// Containers are given passwords in variables like these; a log is no place for them.
-fn shown<'a>(key: &str, value: &'a str) -> &'a str {
+/// Redacts passwords and secrets, which containers often receive in variables.
+fn redact<'a>(key: &str, value: &'a str) -> &'a str {
     if key.contains("PASSWORD") || key.contains("SECRET") { "***" } else { value }
 }
 
-/// The flag of a variable, and the name it is meant by.
-fn flag_of(key: &str) -> Option<(String, Named)> {
+/// The flag name that corresponds to a variable, and its lookup result.
+fn flag_of(key: &str) -> Option<(String, Lookup)> {
     let name = key.strip_prefix("ETCD_")?.to_ascii_lowercase().replace('_', "-");
-    named(&name).filter(|_| variable(&name) == key).map(|found| (name, found))
+    lookup(&name).filter(|_| variable(&name) == key).map(|found| (name, found))
 }

@@ -1,9 +1,9 @@
-//! `--config-file`: YAML whose keys are the flags' names, with blocks for TLS, socket options and discovery, as kubeadm's, k3s's and
-//! etcd's own sample write it.
+//! `--config-file`: YAML whose keys are the flag names, with nested blocks for TLS, socket options
+//! and discovery, as in the files of kubeadm, k3s and etcd's sample.
 //!
-//! In: a path. Out: [`Setting`]s, as from a command line. Unknown keys are ignored, as etcd does, but each is noted; what is wrong
-//! names file and line. Booleans must be booleans and numbers numbers; a duration is an integer of nanoseconds (etcd takes nothing
-//! else), or a text such as `5s`.
+//! A file yields the same [`Setting`]s as a command line. Unknown keys are ignored, as in etcd, but
+//! with a warning. Errors name the file and line. Booleans and numbers must have their YAML type. A
+//! duration is integer nanoseconds (the only form that etcd accepts) or a string such as `5s`.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -11,14 +11,14 @@ use std::path::Path;
 
 use super::Notice;
 use super::flags::{Setting, setting};
-use super::table::{Named, named};
+use super::table::{Lookup, lookup};
 use super::value::Form;
 use super::yaml::{self, Entry, Node};
 
-/// No configuration is larger. A wrong path should not fill the memory.
-const MOST_BYTES: u64 = 1 << 20;
+/// Maximum file size, so that a wrong path cannot exhaust memory.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Blocks: their name, and what stands before the names of the flags in them.
+/// The nested blocks, each with the prefix that turns its keys into flag names.
 const BLOCKS: [(&str, &str); 4] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
@@ -26,7 +26,7 @@ const BLOCKS: [(&str, &str); 4] = [
     ("discovery-config", "discovery-"),
 ];
 
-/// Keys in blocks that are not the flag's name without its prefix: the key below its block, and the flag.
+/// Keys in blocks that do not follow the prefix rule, each with its flag.
 const KEYS: [(&str, &str); 22] = [
     ("client-transport-security.allowed-cn", "client-cert-allowed-cn"),
     ("client-transport-security.allowed-cns", "client-cert-allowed-cn"),
@@ -52,26 +52,27 @@ const KEYS: [(&str, &str); 22] = [
     ("discovery-config.keepalive-timeout", "discovery-keepalive-timeout"),
 ];
 
-/// Flags that are only read inside their block: etcd does not know them at the top of a file.
-const IN_BLOCKS_ONLY: [&str; 4] = ["config-file", "version", "socket-reuse-port", "socket-reuse-address"];
+/// Flags that etcd does not recognize at the top level of a file.
+const NOT_AT_TOP_LEVEL: [&str; 4] = ["config-file", "version", "socket-reuse-port", "socket-reuse-address"];
 
-/// Reads the file. The error says where and what.
+/// Reads and parses the file. An error names the path and, where known, the line.
 pub fn read(path: &str, notices: &mut Vec<Notice>) -> Result<Vec<Setting>, String> {
-    let text = text_of(Path::new(path)).map_err(|(doing, error)| format!("{doing} {path}: {}", in_gos_words(&error)))?;
+    let text =
+        read_text(Path::new(path)).map_err(|(operation, error)| format!("{operation} {path}: {}", go_error_text(&error)))?;
     parse(path, &text, notices)
 }
 
-fn text_of(path: &Path) -> Result<String, (&'static str, io::Error)> {
+fn read_text(path: &Path) -> Result<String, (&'static str, io::Error)> {
     let file = File::open(path).map_err(|e| ("open", e))?;
     let mut text = String::new();
-    let read = file.take(MOST_BYTES + 1).read_to_string(&mut text).map_err(|e| ("read", e))?;
-    if read as u64 > MOST_BYTES {
-        return Err(("read", io::Error::other("the file is larger than 1 MiB, so it is no configuration")));
+    let read = file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(|e| ("read", e))?;
+    if read as u64 > MAX_FILE_BYTES {
+        return Err(("read", io::Error::other("the file is larger than 1 MiB, the limit for a configuration file")));
     }
     Ok(text)
 }
 
-fn in_gos_words(error: &io::Error) -> String {
+fn go_error_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".into(),
         io::ErrorKind::PermissionDenied => "permission denied".into(),
@@ -80,7 +81,7 @@ fn in_gos_words(error: &io::Error) -> String {
     }
 }
 
-/// Reads the text of a file; `path` is for messages.
+/// Parses the contents of a file. `path` is used only in error messages.
 pub fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result<Vec<Setting>, String> {
     let document =
         yaml::parse(text).map_err(|(line, why)| format!("{path}:{}: not valid YAML: {}", line.max(1), why.replace('\n', " ")))?;
@@ -106,7 +107,7 @@ impl Settings<'_> {
 
     fn entries(&mut self, block: &str, entries: &[Entry]) -> Result<(), String> {
         for Entry { key, line, value } in entries {
-            // Go's decoder takes keys in any case.
+            // Go's decoder matches keys case-insensitively.
             let key = format!("{block}{}", key.to_ascii_lowercase());
             let is_block = key == "discovery-config.client" || BLOCKS.iter().any(|(block, _)| *block == key);
             match value {
@@ -125,15 +126,15 @@ impl Settings<'_> {
             return Ok(());
         };
         let form = match found {
-            Named::Flag(flag) | Named::Old(flag) => flag.form,
-            Named::Gone { .. } => Form::Text,
+            Lookup::Flag(flag) | Lookup::Deprecated(flag) => flag.form,
+            Lookup::Removed { .. } => Form::Text,
         };
         let value = match found {
-            Named::Gone { .. } => String::new(),
+            Lookup::Removed { .. } => String::new(),
             _ => text_as(form, node).map_err(|expected| self.error(line, &format!("{key}: expected {expected}")))?,
         };
-        // Go leaves a field as it is if the file gives it empty.
-        if value.is_empty() && !matches!(found, Named::Gone { .. }) && name != "auto-compaction-mode" {
+        // In Go, an empty value leaves the field's default in place.
+        if value.is_empty() && !matches!(found, Lookup::Removed { .. }) && name != "auto-compaction-mode" {
             return Ok(());
         }
         let setting = setting(found, &name, &value, self.notices).map_err(|why| self.error(line, &format!("{key}: {why}")))?;
@@ -142,19 +143,20 @@ impl Settings<'_> {
     }
 }
 
-/// The flag of a key, blocks included, and the name it is meant by.
-fn flag_of(key: &str) -> Option<(String, Named)> {
+/// The flag name that corresponds to a dotted key, and its lookup result.
+fn flag_of(key: &str) -> Option<(String, Lookup)> {
     let name = match (KEYS.iter().find(|(full, _)| *full == key), key.split_once('.')) {
         (Some((_, flag)), _) => (*flag).to_owned(),
         (None, Some((block, key))) => format!("{}{key}", BLOCKS.iter().find(|(name, _)| *name == block)?.1),
-        (None, None) if IN_BLOCKS_ONLY.contains(&key) || secured_in_a_block(key) => return None,
+        (None, None) if NOT_AT_TOP_LEVEL.contains(&key) || is_tls_key(key) => return None,
         (None, None) => key.to_owned(),
     };
-    named(&name).map(|found| (name, found))
+    lookup(&name).map(|found| (name, found))
 }
 
-/// What etcd reads from `client-transport-security` and `peer-transport-security` alone.
-fn secured_in_a_block(key: &str) -> bool {
+/// Whether etcd reads this key only inside `client-transport-security` or
+/// `peer-transport-security`.
+fn is_tls_key(key: &str) -> bool {
     let key = key.strip_prefix("peer-").unwrap_or(key);
     const SECURITY: [&str; 11] = [
         "auto-tls",
@@ -172,7 +174,7 @@ fn secured_in_a_block(key: &str) -> bool {
     SECURITY.contains(&key)
 }
 
-/// A node as the text a flag would be given, or what was expected.
+/// Converts a node to a flag value. The error describes the expected type.
 fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
     match (form, node) {
         (Form::Bool, Node::Bool(on)) => Ok(on.to_string()),
@@ -184,20 +186,20 @@ fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
         (Form::Duration, Node::Text(text)) => Ok(text.clone()),
         (Form::Duration, _) => Err("an integer of nanoseconds or a duration such as 5s"),
         (Form::Text | Form::List, Node::Text(text)) => Ok(text.clone()),
-        (Form::Text, _) => Err("a text; put it in quotes"),
+        (Form::Text, _) => Err("a string; put it in quotes"),
         (Form::List, Node::List(items)) => items
             .iter()
             .map(|item| match item {
                 Node::Text(text) if !text.contains(',') => Ok(text.as_str()),
-                _ => Err("a list of texts without commas"),
+                _ => Err("a list of strings without commas"),
             })
             .collect::<Result<Vec<_>, _>>()
             .map(|items| items.join(",")),
-        (Form::List, _) => Err("a list of texts"),
+        (Form::List, _) => Err("a list of strings"),
     }
 }
 
-/// The booleans of YAML 1.1, which etcd's reader still knows.
+/// Parses the YAML 1.1 booleans, which etcd's parser still accepts.
 fn yaml_bool(word: &str) -> Option<String> {
     match word {
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some("true".into()),

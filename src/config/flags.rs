@@ -1,62 +1,62 @@
-//! The command line in all of Go's spellings, rewritten into what `argh` takes.
+//! Parses the command line with Go's flag syntax, and normalizes it for `argh`.
 //!
-//! In: arguments. Out: [`Setting`]s, each a flag and a well-formed value, and from them [`LowArgs`]: what was set, still without
-//! defaults. Go writes `-x v`, `--x v`, `-x=v`, `--x=v`, for a boolean `--x` or `--x=false`, and ends flags with `--`; a repeated flag
-//! counts as given last. `argh` knows none of that but `--x v`.
+//! Go accepts `-x v`, `--x v`, `-x=v` and `--x=v`; for booleans `--x` and `--x=false`. `--` ends
+//! the flags, and the last of a repeated flag wins. `argh` accepts only `--x v`. Arguments
+//! therefore become [`Setting`]s first, and `argh` turns those into [`RawArgs`].
 
 use argh::FromArgs;
 
 use super::Notice;
-use super::table::{FLAGS, Flag, LowArgs, Named, named};
+use super::table::{FLAGS, Flag, Lookup, RawArgs, lookup};
 use super::value::{Form, quote};
 
 /// A flag, and a value that `flag.check` accepts.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    /// Which.
+    /// The flag's definition.
     pub flag: &'static Flag,
-    /// Its value.
+    /// The unparsed value.
     pub value: String,
 }
 
-/// What a command line says.
+/// A parsed command line.
 #[derive(Debug)]
 pub enum CommandLine {
-    /// `-h` or `--help`, with nothing wrong before it.
+    /// `-h` or `--help`, with no error before it.
     Help,
-    /// Flags, and what follows them.
+    /// Flags, possibly followed by a positional argument.
     Flags {
         /// In the order given.
         settings: Vec<Setting>,
-        /// About old and ignored flags.
+        /// Warnings about deprecated and removed flags.
         notices: Vec<Notice>,
-        /// The first argument that is no flag. Go stops at it.
-        junk: Option<String>,
+        /// The first argument that is not a flag. Go stops parsing there.
+        positional: Option<String>,
     },
 }
 
-/// Reads a command line without the program's name. The error is Go's.
+/// Parses the arguments after the program name. Errors have Go's texts.
 pub fn read(args: &[String]) -> Result<CommandLine, String> {
     let (mut settings, mut notices) = (Vec::new(), Vec::new());
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         let Some(body) = flag_body(arg)? else {
-            let junk = if arg == "--" { rest.next() } else { Some(arg) };
-            return Ok(CommandLine::Flags { settings, notices, junk: junk.cloned() });
+            let positional = if arg == "--" { rest.next() } else { Some(arg) };
+            return Ok(CommandLine::Flags { settings, notices, positional: positional.cloned() });
         };
         let (name, inline) = match body.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (body, None),
         };
-        let Some(found) = named(name) else {
+        let Some(found) = lookup(name) else {
             if name == "help" || name == "h" {
                 return Ok(CommandLine::Help);
             }
             return Err(format!("flag provided but not defined: -{name}"));
         };
         let boolean = match found {
-            Named::Flag(flag) | Named::Old(flag) => flag.form == Form::Bool,
-            Named::Gone { takes_value } => !takes_value,
+            Lookup::Flag(flag) | Lookup::Deprecated(flag) => flag.form == Form::Bool,
+            Lookup::Removed { takes_value } => !takes_value,
         };
         let value = match inline {
             Some(value) => value,
@@ -71,10 +71,10 @@ pub fn read(args: &[String]) -> Result<CommandLine, String> {
             settings.push(setting);
         }
     }
-    Ok(CommandLine::Flags { settings, notices, junk: None })
+    Ok(CommandLine::Flags { settings, notices, positional: None })
 }
 
-/// The name, and `=value` if it is there; none if the argument is no flag.
+/// Strips the dashes from `arg`, leaving `name` or `name=value`. `None` if it is not a flag.
 fn flag_body(arg: &str) -> Result<Option<&str>, String> {
     if arg.len() < 2 || !arg.starts_with('-') || arg == "--" {
         return Ok(None);
@@ -86,25 +86,26 @@ fn flag_body(arg: &str) -> Result<Option<&str>, String> {
     Ok(Some(body))
 }
 
-/// Checks one value; nothing if the flag is ignored. Old names are noted.
-pub fn setting(found: Named, name: &str, value: &str, notices: &mut Vec<Notice>) -> Result<Option<Setting>, String> {
+/// Validates one value. Returns `None` for a removed flag, and adds a notice for a removed or
+/// deprecated name.
+pub fn setting(found: Lookup, name: &str, value: &str, notices: &mut Vec<Notice>) -> Result<Option<Setting>, String> {
     let flag = match found {
-        Named::Gone { .. } => {
+        Lookup::Removed { .. } => {
             notices.push(Notice::warn("flag is no longer supported - ignoring").with("flag-name", name));
             return Ok(None);
         }
-        Named::Old(flag) => {
+        Lookup::Deprecated(flag) => {
             notices.push(Notice::warn("flag has a new name").with("flag-name", name).with("new-name", flag.name));
             flag
         }
-        Named::Flag(flag) => flag,
+        Lookup::Flag(flag) => flag,
     };
     (flag.check)(value)?;
     Ok(Some(Setting { flag, value: value.to_owned() }))
 }
 
-/// What the settings amount to: of a repeated flag the last.
-pub fn low_args(settings: &[Setting]) -> Result<LowArgs, String> {
+/// Collects the settings into typed values. The last of a repeated flag wins.
+pub fn raw_args(settings: &[Setting]) -> Result<RawArgs, String> {
     let mut args = Vec::with_capacity(2 * settings.len());
     let long: Vec<(String, &str)> = FLAGS
         .iter()
@@ -115,15 +116,15 @@ pub fn low_args(settings: &[Setting]) -> Result<LowArgs, String> {
         args.push(name.as_str());
         args.push(value);
     }
-    LowArgs::from_args(&["etcd"], &args).map_err(|exit| exit.output.trim_end().to_owned())
+    RawArgs::from_args(&["etcd"], &args).map_err(|exit| exit.output.trim_end().to_owned())
 }
 
-/// One notice for each flag that was set and changes nothing here.
-pub fn inert(settings: &[Setting]) -> Vec<Notice> {
+/// Returns one notice for each flag that is set but has no effect.
+pub fn no_effect(settings: &[Setting]) -> Vec<Notice> {
     FLAGS
         .iter()
         .filter(|flag| settings.iter().any(|setting| setting.flag.name == flag.name))
-        .filter_map(|flag| flag.inert.map(|why| (flag, why)))
-        .map(|(flag, why)| Notice::info("flag has no effect here").with("flag-name", flag.name).with("reason", why))
+        .filter_map(|flag| flag.no_effect.map(|why| (flag, why)))
+        .map(|(flag, why)| Notice::info("flag has no effect in Bramble").with("flag-name", flag.name).with("reason", why))
         .collect()
 }

@@ -1,25 +1,42 @@
-//! `--help`, made from the table of flags, so that it lists what there is.
+//! The usage text, and `--help` generated from the flag table.
 
 use std::fmt::Write as _;
 
 use super::table::FLAGS;
 
-/// What to print on a wrong command line.
+/// Column at which flag descriptions are wrapped.
+const WIDTH: usize = 100;
+const INDENT: &str = "    ";
+
+/// The usage summary, printed with `--help` and after a command line that cannot be parsed.
 pub fn usage(program: &str) -> String {
     format!(
-        "Usage:\n\n  {program} [flags]\n    Serve etcd's v3 API.\n\n  {program} --version\n    Show the version.\n\n  \
-         {program} -h | --help\n    List all flags.\n\n  {program} help\n    List the commands that ask a server.\n\n  {program} --config-file=FILE\n    Read a YAML file; all other flags and \
-         environment variables are then ignored.\n\nEach flag has a variable: ETCD_DATA_DIR for --data-dir.\n"
+        "\
+Usage:
+
+  {program} [flags]
+    Start a server for etcd's v3 API. Without flags it is a one-member cluster that listens on
+    http://localhost:2379 and stores its data in ./default.etcd.
+
+  {program} --config-file=FILE
+    Start a server from a YAML file, ignoring all other flags and environment variables.
+
+  {program} help
+    List the client and maintenance commands, such as put, get, member and snapshot.
+
+  {program} -h | --help
+    List the server's flags with their defaults.
+
+  {program} --version
+    Print the version.
+
+Each flag can be set by an environment variable instead, such as ETCD_DATA_DIR for --data-dir.
+Setting both is an error.
+"
     )
 }
 
-/// The derive macro of the parser wants its texts to begin small.
-fn sentence(text: &str) -> String {
-    let mut chars = text.chars();
-    chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
-}
-
-/// All flags, with defaults.
+/// Lists all flags by group, with their defaults and descriptions.
 pub fn help() -> String {
     let mut text = String::new();
     let mut group = "";
@@ -28,10 +45,29 @@ pub fn help() -> String {
             group = flag.group;
             _ = write!(text, "\n{group}:\n");
         }
-        _ = write!(text, "  --{} '{}'\n    {}\n", flag.name, flag.default, sentence(flag.help));
-        if let Some(why) = flag.inert {
-            _ = writeln!(text, "    Accepted without effect: {why}.");
+        _ = writeln!(text, "  --{} '{}'", flag.name, flag.default);
+        push_wrapped(&mut text, &capitalize(flag.help));
+        if let Some(reason) = flag.no_effect {
+            push_wrapped(&mut text, &format!("Accepted without effect: {reason}."));
         }
     }
     text
+}
+
+/// Descriptions in the table start in lower case, because argh's derive macro requires it.
+fn capitalize(text: &str) -> String {
+    let mut chars = text.chars();
+    chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
+}
+
+/// Appends `paragraph` as indented lines of at most [`WIDTH`] columns.
+fn push_wrapped(text: &mut String, paragraph: &str) {
+    let mut line = String::new();
+    for word in paragraph.split(' ') {
+        if INDENT.len() + line.len() + word.len() > WIDTH {
+            _ = writeln!(text, "{INDENT}{}", std::mem::take(&mut line).trim_end());
+        }
+        _ = write!(line, "{word} ");
+    }
+    _ = writeln!(text, "{INDENT}{}", line.trim_end());
 }

@@ -1,8 +1,9 @@
-//! Flags, environment and file become one checked [`Config`], once. Below this room nobody checks again or reads the environment.
+//! Turns flags, environment variables and the configuration file into one validated [`Config`].
+//! Other modules neither validate it again nor read the environment.
 //!
-//! In: arguments and variables. Out: a [`Command`] or a [`Refusal`]. On the way: `flags.rs`, `env.rs` and `file.rs` each yield settings,
-//! a flag and a well-formed value; `argh` makes `LowArgs` of them, what was set; `check.rs` adds the defaults, checks values
-//! against each other, and makes the [`Config`]. Always: whatever the input, an answer and no panic.
+//! `flags.rs`, `env.rs` and `file.rs` each produce settings: a flag with a well-formed value.
+//! `argh` collects them into typed values. `check.rs` applies the defaults and validates the values
+//! against each other. No input causes a panic.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -33,20 +34,21 @@ pub use env::Env;
 pub use help::{help, usage};
 pub use url::{Scheme, Url};
 
-/// The etcd whose API and flags these are. Clients such as kube-apiserver decide by it what they may use.
+/// The etcd version whose API and flags Bramble implements. Clients such as kube-apiserver choose
+/// features by it.
 pub const ETCD_VERSION: &str = "3.7.3";
 
-/// Whose manners the program has: by the name it is started under.
+/// The name under which the binary runs. It selects the log format and the `--version` output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
-    /// `etcd`: its logs and its `--version`.
+    /// `etcd`: JSON logs and etcd's `--version`.
     Etcd,
     /// Any other name.
     Bramble,
 }
 
 impl Program {
-    /// By the path the program was started with.
+    /// Derives the program from `argv[0]`.
     pub fn named(path: &str) -> Program {
         match path.rsplit('/').next() {
             Some("etcd") => Program::Etcd,
@@ -54,7 +56,7 @@ impl Program {
         }
     }
 
-    /// How logs are written unless told otherwise.
+    /// The log settings that apply without flags.
     pub fn default_log(self) -> Log {
         Log { json: self == Program::Etcd, level: LevelFilter::Info, outputs: vec!["stderr".into()] }
     }
@@ -71,36 +73,37 @@ pub enum Command {
     Version,
 }
 
-/// Why the program does not start.
+/// A configuration error that prevents startup.
 #[derive(Debug)]
 pub struct Refusal {
     /// The reason.
     pub cause: Cause,
-    /// How to log it: as asked for, if that much could be read.
+    /// The log settings for reporting it: the configured ones if they were parsed, else the
+    /// defaults.
     pub log: Log,
-    /// What to log before it.
+    /// Notices to log before the error.
     pub notices: Vec<Notice>,
 }
 
-/// What is wrong, and so the exit code.
+/// The kind of a configuration error, which determines the exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The command line cannot be read; Go's text. Print it and the usage, exit with 2.
+    /// The command line cannot be parsed. Print this text (Go's) and the usage, and exit with 2.
     Usage(String),
     /// A value or a combination of values cannot be used. Exit with 1.
     Flags(String),
-    /// This variable is set, and so is its flag. Exit with 1.
+    /// This environment variable and its flag are both set. Exit with 1.
     Conflict(String),
 }
 
-/// Something to say once in the log when the server starts.
+/// A message about the configuration, logged at startup once the logger is installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// How loud.
+    /// The log level.
     pub level: Level,
-    /// What.
+    /// The log message.
     pub message: String,
-    /// About what.
+    /// Log fields, as keys and values.
     pub fields: Vec<(&'static str, String)>,
 }
 
@@ -119,18 +122,21 @@ impl Notice {
     }
 }
 
-/// Reads arguments (without the program's name) and environment.
+/// Parses and validates the arguments (without the program name) and the environment.
 pub fn read(program: Program, args: &[String], env: &Env) -> Result<Command, Box<Refusal>> {
     Reader { program, default_host, memory: memory::available }.read(args, env)
 }
 
-/// The address of the interface that leads out, which etcd advertises where a default would be unreachable. Sends nothing.
+/// The address of the default route's interface, which etcd advertises when listening on 0.0.0.0.
+/// Connecting a UDP socket sends no packet.
 fn default_host() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?; // TEST-NET-1, RFC 5737
     socket.local_addr().ok().map(|addr| addr.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
 }
 
+/// Reads the configuration. The functions that query the host are fields so that tests can replace
+/// them.
 struct Reader {
     program: Program,
     default_host: fn() -> Option<IpAddr>,
@@ -145,15 +151,15 @@ impl Reader {
         let command_line = flags::read(args).map_err(|text| refuse(Cause::Usage(text), &default_log, &[]))?;
         let (mut settings, mut notices) = match command_line {
             flags::CommandLine::Help => return Ok(Command::Help),
-            flags::CommandLine::Flags { junk: Some(junk), .. } => {
-                let text = format!("{} is not a valid flag", value::quote(&junk));
+            flags::CommandLine::Flags { positional: Some(positional), .. } => {
+                let text = format!("{} is not a valid flag", value::quote(&positional));
                 return Err(refuse(Cause::Flags(text), &default_log, &[]));
             }
-            flags::CommandLine::Flags { settings, notices, junk: None } => (settings, notices),
+            flags::CommandLine::Flags { settings, notices, positional: None } => (settings, notices),
         };
-        let low =
-            |settings: &[flags::Setting]| flags::low_args(settings).map_err(|text| refuse(Cause::Flags(text), &default_log, &[]));
-        let typed = low(&settings)?;
+        let raw =
+            |settings: &[flags::Setting]| flags::raw_args(settings).map_err(|text| refuse(Cause::Flags(text), &default_log, &[]));
+        let typed = raw(&settings)?;
         if typed.version == Some(true) {
             return Ok(Command::Version);
         }
@@ -166,20 +172,20 @@ impl Reader {
             let loaded = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
             notices.insert(0, Notice::info(loaded).with("path", path));
         } else {
-            env::read(env, &mut settings, &mut notices).map_err(|trouble| {
-                let cause = match trouble {
-                    env::Trouble::Conflict(variable) => Cause::Conflict(variable),
-                    env::Trouble::Value(text) => Cause::Flags(text),
+            env::read(env, &mut settings, &mut notices).map_err(|error| {
+                let cause = match error {
+                    env::EnvError::Conflict(variable) => Cause::Conflict(variable),
+                    env::EnvError::Value(text) => Cause::Flags(text),
                 };
                 refuse(cause, &default_log, &notices)
             })?;
         }
-        notices.extend(flags::inert(&settings));
-        let low = low(&settings)?;
+        notices.extend(flags::no_effect(&settings));
+        let raw = raw(&settings)?;
         let log =
-            check::log(&low, self.program, &mut notices).map_err(|text| refuse(Cause::Flags(text), &default_log, &notices))?;
+            check::log(&raw, self.program, &mut notices).map_err(|text| refuse(Cause::Flags(text), &default_log, &notices))?;
         let context = check::Context { from_file: file.is_some(), default_host: self.default_host, memory: self.memory };
-        match check::config(low, log.clone(), &context, &mut notices) {
+        match check::config(raw, log.clone(), &context, &mut notices) {
             Ok(mut config) => {
                 config.notices = notices;
                 Ok(Command::Serve(Box::new(config)))
@@ -189,14 +195,14 @@ impl Reader {
     }
 }
 
-/// All that a running server may be told. Every value is checked.
+/// The validated configuration of a server.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// `--name`
     pub name: String,
     /// `--data-dir`
     pub data_dir: PathBuf,
-    /// `--wal-dir`; none: `member/wal` in the data directory.
+    /// `--wal-dir`. `None` means `member/wal` in the data directory.
     pub wal_dir: Option<PathBuf>,
     /// `--listen-client-urls`: gRPC, and HTTP too unless `listen_client_http_urls` is set.
     pub listen_client_urls: Vec<ListenUrl>,
@@ -226,17 +232,20 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// `--election-timeout`
     pub election_timeout: Duration,
-    /// The shortest lease, whole seconds: a lease must outlive an election. etcd takes one and a half election timeouts, 2 s with its own
-    /// defaults of 100 and 1000 ms. Here these are longer unless flags say otherwise, but clients that ask for a lease of 2 s
-    /// rely on getting it; so etcd's defaults stand in here for whichever of the two flags is not set.
+    /// The minimum lease TTL, in whole seconds. A lease must outlive an election, so etcd uses 1.5
+    /// election timeouts: 2 s with its defaults of 100 and 1000 ms.
+    ///
+    /// Bramble's default timeouts are longer, but clients rely on getting a 2 s lease. The
+    /// calculation therefore uses etcd's default for whichever of the two flags is unset.
     pub min_lease_ttl: Duration,
-    /// `--snapshot-count`: entries between checkpoints at the most.
+    /// `--snapshot-count`: the maximum number of entries between checkpoints.
     pub snapshot_count: u64,
     /// `--snapshot-catchup-entries`
     pub snapshot_catchup_entries: u64,
-    /// `--quota-backend-bytes`; none: no quota (a negative value). 0 has become the default.
+    /// `--quota-backend-bytes`, with 0 replaced by the default. `None` (a negative flag) disables
+    /// the quota.
     pub quota_backend_bytes: Option<u64>,
-    /// `--memory-limit`: bytes; none: no limit.
+    /// `--memory-limit`, in bytes. `None` means unlimited.
     pub memory_limit: Option<u64>,
     /// `--max-txn-ops`
     pub max_txn_ops: usize,
@@ -244,11 +253,12 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// `--max-concurrent-streams`
     pub max_concurrent_streams: u32,
-    /// `--grpc-keepalive-min-time`: a client that pings more often is sent away.
+    /// `--grpc-keepalive-min-time`: a client that pings more often is disconnected.
     pub keepalive_min_time: Duration,
-    /// `--grpc-keepalive-interval`: idle time after which the server pings a client; zero: never.
+    /// `--grpc-keepalive-interval`: idle time after which the server pings a client. Zero disables
+    /// pings.
     pub keepalive_interval: Duration,
-    /// `--grpc-keepalive-timeout`: how long it waits for the answer; zero: for ever.
+    /// `--grpc-keepalive-timeout`: how long the server waits for a ping's ack. Zero waits forever.
     pub keepalive_timeout: Duration,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`
     pub auto_compaction: AutoCompaction,
@@ -278,38 +288,38 @@ pub struct Config {
     pub extensive_metrics: bool,
     /// `--initial-corrupt-check` in any of its spellings, the feature gate included.
     pub initial_corrupt_check: bool,
-    /// `--corrupt-check-time`; zero: never.
+    /// `--corrupt-check-time`. Zero disables the check.
     pub corrupt_check_time: Duration,
-    /// `--compact-hash-check-time`, if the feature gate `CompactHashCheck` is on; else zero: never.
+    /// `--compact-hash-check-time`, or zero (disabled) without the `CompactHashCheck` feature gate.
     pub compact_hash_check_time: Duration,
     /// `--unsafe-no-fsync`
     pub unsafe_no_fsync: bool,
     /// `--max-learners`
     pub max_learners: usize,
-    /// `--relaxed-prefixes` and what belongs to it; none: every write is synced before it is acknowledged.
+    /// Relaxed durability. With `None`, every write is synced before it is acknowledged.
     pub relaxed: Option<Relaxed>,
     /// Scheduled backups; `None` without `--backup-dir`.
     pub backups: Option<Backups>,
     /// How and where to log.
     pub log: Log,
-    /// What to say once in the log: ignored flags, adjusted values.
+    /// Messages to log at startup, such as ignored flags and adjusted values.
     pub notices: Vec<Notice>,
 }
 
 impl Config {
-    /// How long a request may take before its client is told that its outcome is unknown: five seconds and two elections, as
-    /// in etcd.
+    /// How long a request may take before it fails with a timeout, its outcome unknown: five
+    /// seconds plus two election timeouts, as in etcd.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + self.election_timeout * 2
     }
 }
 
-/// Where to listen.
+/// A URL to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenUrl {
-    /// https or unixs.
+    /// Whether the scheme is `https` or `unixs`.
     pub tls: bool,
-    /// The socket.
+    /// The address to bind.
     pub addr: ListenAddr,
     /// The URL as given, for messages.
     pub url: String,
@@ -324,26 +334,26 @@ pub enum ListenAddr {
     Unix(PathBuf),
 }
 
-/// A `--cert-file` family.
+/// The TLS settings for either client or peer connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The server's chain, PEM.
+    /// The server's certificate chain, PEM.
     pub cert_file: Option<PathBuf>,
-    /// Its key, PEM.
+    /// The private key of `cert_file`, PEM.
     pub key_file: Option<PathBuf>,
-    /// The chain used as a client; none: the server's.
+    /// The certificate chain for outbound connections. `None` means `cert_file`.
     pub client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key of `client_cert_file`, PEM.
     pub client_key_file: Option<PathBuf>,
-    /// Authorities that client certificates must come from, PEM.
+    /// The CAs that must have signed the remote side's certificate, PEM.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Refuse clients without a certificate of `trusted_ca_file`. Set whenever that file is, as in etcd.
+    /// Whether clients must present a certificate. As in etcd, `trusted_ca_file` implies it.
     pub client_cert_auth: bool,
-    /// Revoked client certificates, PEM or DER.
+    /// The revocation list for client certificates, PEM or DER.
     pub crl_file: Option<PathBuf>,
-    /// Make a self-signed certificate below the data directory.
+    /// Whether to generate a self-signed certificate in the data directory.
     pub auto_tls: bool,
-    /// Validity of such a certificate, in years.
+    /// Validity of a generated certificate, in years.
     pub self_signed_validity_years: u32,
     /// Client certificates must carry one of these names (SAN). Empty: any.
     pub allowed_hostnames: Vec<String>,
@@ -351,7 +361,8 @@ pub struct Tls {
     pub allowed_cns: Vec<String>,
     /// Do not check a peer's SAN against its address.
     pub skip_client_san_verification: bool,
-    /// `--cipher-suites` in Go's names, all of them offered here. Empty: the library's choice. TLS 1.3 suites cannot be chosen, as in Go.
+    /// `--cipher-suites` by Go's names, without unsupported ones. Empty means rustls's defaults. As
+    /// in Go, TLS 1.3 suites are not configurable.
     pub cipher_suites: Vec<String>,
     /// `--tls-min-version`
     pub min_version: TlsVersion,
@@ -359,7 +370,7 @@ pub struct Tls {
     pub max_version: TlsVersion,
 }
 
-/// The versions that are served.
+/// A supported TLS version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
     /// TLS 1.2
@@ -369,34 +380,35 @@ pub enum TlsVersion {
     Tls13,
 }
 
-/// What is compacted without being asked for.
+/// The policy for automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Nothing.
+    /// No automatic compaction.
     Off,
-    /// What is older than this.
+    /// Compact revisions older than this.
     Periodic(Duration),
-    /// All but so many latest revisions.
+    /// Keep this many recent revisions.
     Revision(i64),
 }
 
-/// Writes that may be acknowledged before they are synced.
+/// Relaxed durability: which writes may be acknowledged before they are synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relaxed {
-    /// `--relaxed-prefixes`: those to keys that begin with one of these. Not empty, and none of them is.
+    /// `--relaxed-prefixes`: the key prefixes. Neither the list nor any prefix is empty.
     pub prefixes: Vec<String>,
-    /// `--relaxed-leases`: and grants of leases, and the ends of those that hold no other keys.
+    /// `--relaxed-leases`: also lease grants, and revocations of leases that hold only relaxed
+    /// keys.
     pub leases: bool,
-    /// `--relaxed-interval`: they are synced at the latest after so long. Not zero.
+    /// `--relaxed-interval`: the maximum delay of the sync. Never zero.
     pub interval: Duration,
 }
 
 /// `--logger`, `--log-level`, `--log-format`, `--log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
-    /// One JSON object per line, as etcd; otherwise lines for people.
+    /// Whether to write one JSON object per line, as etcd does, instead of console lines.
     pub json: bool,
-    /// The least level that is written.
+    /// The minimum level to log.
     pub level: log::LevelFilter,
     /// `stderr`, `stdout` or files.
     pub outputs: Vec<String>,

@@ -1,13 +1,13 @@
-//! The TLS flags. Files are opened by whoever serves, again for each handshake; here it is only checked that the flags fit together.
+//! Validates the TLS flags against each other. The files are opened later, by `net::tls`.
 
 use super::check::{AllUrls, path};
-use super::table::LowArgs;
+use super::table::RawArgs;
 use super::url::Url;
 use super::value::{List, quote};
 use super::{Notice, Tls, TlsVersion};
 
-/// The suites that are offered, in Go's names.
-const OFFERED: [&str; 6] = [
+/// The supported TLS 1.2 cipher suites, by Go's names.
+const SUPPORTED_SUITES: [&str; 6] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
@@ -16,8 +16,8 @@ const OFFERED: [&str; 6] = [
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
 ];
 
-/// Names that Go knows besides: of TLS 1.3, where there is no choice, and of suites too weak to be offered.
-const KNOWN: [&str; 19] = [
+/// Other names that Go accepts: TLS 1.3 suites, which are not configurable, and weak suites.
+const IGNORED_SUITES: [&str; 19] = [
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
     "TLS_CHACHA20_POLY1305_SHA256",
@@ -39,15 +39,15 @@ const KNOWN: [&str; 19] = [
     "TLS_RSA_WITH_RC4_128_SHA",
 ];
 
-/// The lowest and the highest version.
-pub fn versions(low: &LowArgs) -> Result<(TlsVersion, TlsVersion), String> {
-    let (min_text, max_text) = (low.tls_min_version.as_deref().unwrap_or("TLS1.2"), low.tls_max_version.as_deref().unwrap_or(""));
+/// The minimum and maximum TLS version.
+pub fn versions(raw: &RawArgs) -> Result<(TlsVersion, TlsVersion), String> {
+    let (min_text, max_text) = (raw.tls_min_version.as_deref().unwrap_or("TLS1.2"), raw.tls_max_version.as_deref().unwrap_or(""));
     let min = version(min_text)?.unwrap_or(TlsVersion::Tls12);
     let max = version(max_text)?.unwrap_or(TlsVersion::Tls13);
     if min > max {
         return Err(format!("min version ({min_text}) is greater than max version ({max_text})"));
     }
-    if min == TlsVersion::Tls13 && !suites(low).is_empty() {
+    if min == TlsVersion::Tls13 && !suites(raw).is_empty() {
         return Err("cipher suites cannot be configured when only TLS1.3 is enabled".into());
     }
     Ok((min, max))
@@ -62,39 +62,41 @@ fn version(text: &str) -> Result<Option<TlsVersion>, String> {
     }
 }
 
-fn suites(low: &LowArgs) -> &[String] {
-    low.cipher_suites.as_ref().map_or(&[], |List(suites)| suites)
+fn suites(raw: &RawArgs) -> &[String] {
+    raw.cipher_suites.as_ref().map_or(&[], |List(suites)| suites)
 }
 
-/// The suites to offer.
-fn cipher_suites(low: &LowArgs, notices: &mut Vec<Notice>) -> Result<Vec<String>, String> {
-    let mut offered = Vec::new();
-    for given in suites(low) {
+/// The supported suites among `--cipher-suites`. Each unsupported one adds a warning.
+fn cipher_suites(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Vec<String>, String> {
+    let mut supported = Vec::new();
+    for given in suites(raw) {
         let name = match given.as_str() {
             "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305" | "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305" => format!("{given}_SHA256"),
             _ => given.clone(),
         };
-        if OFFERED.contains(&name.as_str()) {
-            offered.push(name);
-        } else if KNOWN.contains(&name.as_str()) {
-            notices.push(Notice::warn("TLS cipher suite is not offered here").with("cipher-suite", &name));
+        if SUPPORTED_SUITES.contains(&name.as_str()) {
+            supported.push(name);
+        } else if IGNORED_SUITES.contains(&name.as_str()) {
+            notices.push(
+                Notice::warn("ignoring TLS cipher suite that is unsupported or not configurable").with("cipher-suite", &name),
+            );
         } else {
             return Err(format!("unexpected TLS cipher suite {}", quote(given)));
         }
     }
-    if offered.is_empty() && !suites(low).is_empty() {
-        return Err(format!("--cipher-suites names none that is offered here; there are {}", OFFERED.join(", ")));
+    if supported.is_empty() && !suites(raw).is_empty() {
+        return Err(format!("--cipher-suites lists no supported suite; choose from {}", SUPPORTED_SUITES.join(", ")));
     }
-    Ok(offered)
+    Ok(supported)
 }
 
-/// TLS for clients and for members.
-pub fn both(low: &LowArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec<Notice>) -> Result<(Tls, Tls), String> {
+/// Builds the TLS settings for client and for peer connections, in that order.
+pub fn both(raw: &RawArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec<Notice>) -> Result<(Tls, Tls), String> {
     let names = |list: &Option<List>| list.clone().unwrap_or_default().0;
-    let years = low.self_signed_cert_validity.filter(|years| *years > 0).unwrap_or(1);
+    let years = raw.self_signed_cert_validity.filter(|years| *years > 0).unwrap_or(1);
     let years = u32::try_from(years).ok().filter(|years| *years <= 1000);
     let years = years.ok_or("--self-signed-cert-validity must be at most 1000 years")?;
-    let cipher_suites = cipher_suites(low, notices)?;
+    let cipher_suites = cipher_suites(raw, notices)?;
     let common = Tls {
         self_signed_validity_years: years,
         cipher_suites,
@@ -103,50 +105,52 @@ pub fn both(low: &LowArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec
         ..Tls::default()
     };
     let client = Tls {
-        cert_file: path(&low.cert_file),
-        key_file: path(&low.key_file),
-        client_cert_file: path(&low.client_cert_file),
-        client_key_file: path(&low.client_key_file),
-        trusted_ca_file: path(&low.trusted_ca_file),
-        client_cert_auth: low.client_cert_auth.unwrap_or(false),
-        crl_file: path(&low.client_crl_file),
-        auto_tls: low.auto_tls.unwrap_or(false),
-        allowed_hostnames: names(&low.client_cert_allowed_hostname),
-        allowed_cns: names(&low.client_cert_allowed_cn),
+        cert_file: path(&raw.cert_file),
+        key_file: path(&raw.key_file),
+        client_cert_file: path(&raw.client_cert_file),
+        client_key_file: path(&raw.client_key_file),
+        trusted_ca_file: path(&raw.trusted_ca_file),
+        client_cert_auth: raw.client_cert_auth.unwrap_or(false),
+        crl_file: path(&raw.client_crl_file),
+        auto_tls: raw.auto_tls.unwrap_or(false),
+        allowed_hostnames: names(&raw.client_cert_allowed_hostname),
+        allowed_cns: names(&raw.client_cert_allowed_cn),
         ..common.clone()
     };
     let peer = Tls {
-        cert_file: path(&low.peer_cert_file),
-        key_file: path(&low.peer_key_file),
-        client_cert_file: path(&low.peer_client_cert_file),
-        client_key_file: path(&low.peer_client_key_file),
-        trusted_ca_file: path(&low.peer_trusted_ca_file),
-        client_cert_auth: low.peer_client_cert_auth.unwrap_or(false),
-        crl_file: path(&low.peer_crl_file),
-        auto_tls: low.peer_auto_tls.unwrap_or(false),
-        allowed_hostnames: names(&low.peer_cert_allowed_hostname),
-        allowed_cns: names(&low.peer_cert_allowed_cn),
-        skip_client_san_verification: low.peer_skip_client_san_verification.unwrap_or(false),
+        cert_file: path(&raw.peer_cert_file),
+        key_file: path(&raw.peer_key_file),
+        client_cert_file: path(&raw.peer_client_cert_file),
+        client_key_file: path(&raw.peer_client_key_file),
+        trusted_ca_file: path(&raw.peer_trusted_ca_file),
+        client_cert_auth: raw.peer_client_cert_auth.unwrap_or(false),
+        crl_file: path(&raw.peer_crl_file),
+        auto_tls: raw.peer_auto_tls.unwrap_or(false),
+        allowed_hostnames: names(&raw.peer_cert_allowed_hostname),
+        allowed_cns: names(&raw.peer_cert_allowed_cn),
+        skip_client_san_verification: raw.peer_skip_client_san_verification.unwrap_or(false),
         ..common
     };
-    Ok((settle(client, "client", notices), settle(peer, "peer", notices)))
+    Ok((apply_implied_settings(client, "client", notices), apply_implied_settings(peer, "peer", notices)))
 }
 
-/// What follows from the flags without a word: files that are given beat `--auto-tls`, and authorities make certificates compulsory.
-fn settle(mut tls: Tls, whose: &str, notices: &mut Vec<Notice>) -> Tls {
+/// Applies etcd's implicit rules: certificate files override auto TLS, and a trusted CA file makes
+/// client certificates mandatory. `side` is "client" or "peer".
+fn apply_implied_settings(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -> Tls {
     if tls.auto_tls && has_files(&tls) {
-        notices.push(Notice::warn(&format!("ignoring {whose} auto TLS since certs given")));
+        notices.push(Notice::warn(&format!("ignoring {side} auto TLS since certs given")));
         tls.auto_tls = false;
     }
-    let prefix = if whose == "peer" { "peer" } else { "client" };
+    let (prefix, ca_flag) = if side == "peer" { ("peer", "--peer-trusted-ca-file") } else { ("client", "--trusted-ca-file") };
     let flags = [
         ("crl-file", tls.crl_file.is_some()),
         ("cert-allowed-hostname", !tls.allowed_hostnames.is_empty()),
         ("cert-allowed-cn", !tls.allowed_cns.is_empty()),
     ];
-    // As in etcd; but whoever gives such a flag takes the door for shut.
+    // etcd ignores these flags silently, but an operator who sets one expects access to be
+    // restricted.
     for (flag, _) in flags.iter().filter(|(_, given)| *given && tls.trusted_ca_file.is_none()) {
-        let text = format!("--{prefix}-{flag} has no effect: certificates are not asked for without authorities to trust");
+        let text = format!("--{prefix}-{flag} has no effect: client certificates are not requested without {ca_flag}");
         notices.push(Notice::warn(&text));
     }
     tls.client_cert_auth |= tls.trusted_ca_file.is_some();
@@ -157,32 +161,32 @@ fn has_files(tls: &Tls) -> bool {
     tls.cert_file.is_some() || tls.key_file.is_some()
 }
 
-/// There is a certificate, or will be.
-fn presented(tls: &Tls) -> bool {
+/// Whether a certificate is configured or will be generated.
+fn has_certificate(tls: &Tls) -> bool {
     has_files(tls) || tls.auto_tls
 }
 
 /// Checks the flags against the URLs they are for, in etcd's order.
-pub fn check_urls(low: &LowArgs, client: &Tls, peer: &Tls, urls: &AllUrls, notices: &mut Vec<Notice>) -> Result<(), String> {
+pub fn check_urls(raw: &RawArgs, client: &Tls, peer: &Tls, urls: &AllUrls, notices: &mut Vec<Notice>) -> Result<(), String> {
     let client_urls: Vec<&Url> = urls.listen_client.iter().chain(&urls.listen_client_http).collect();
     let peer_urls: Vec<&Url> = urls.listen_peer.iter().collect();
-    ignored(&client_urls, client, low.client_cert_auth == Some(true), ("client-url", "http or unix", ""), notices);
-    ignored(&peer_urls, peer, low.peer_client_cert_auth == Some(true), ("peer-url", "HTTP", "peer-"), notices);
+    warn_ignored_flags(&client_urls, client, raw.client_cert_auth == Some(true), ("client-url", "http or unix", ""), notices);
+    warn_ignored_flags(&peer_urls, peer, raw.peer_client_cert_auth == Some(true), ("peer-url", "HTTP", "peer-"), notices);
     if let Some(url) = peer_urls.iter().find(|url| url.scheme.tls()) {
-        if !presented(peer) {
+        if !has_certificate(peer) {
             return Err(format!("cannot listen on TLS for {}: KeyFile and CertFile are not presented", url.host));
         }
         check_files(peer, "peer-")?;
     }
     if let Some(url) = client_urls.iter().find(|url| url.scheme.tls()) {
-        if !presented(client) {
+        if !has_certificate(client) {
             let text = "TLS key/cert (--cert-file, --key-file) must be provided for client url";
             return Err(format!("{text} {} with HTTPS scheme", url.text));
         }
         check_files(client, "")?;
     }
     if urls.listen_metrics.iter().any(|url| url.scheme.tls()) {
-        if !presented(client) {
+        if !has_certificate(client) {
             return Err("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url".into());
         }
         check_files(client, "")?;
@@ -190,8 +194,14 @@ pub fn check_urls(low: &LowArgs, client: &Tls, peer: &Tls, urls: &AllUrls, notic
     Ok(())
 }
 
-/// Notes that flags do nothing for a URL without TLS.
-fn ignored(urls: &[&Url], tls: &Tls, auth: bool, (key, plain, prefix): (&'static str, &str, &str), notices: &mut Vec<Notice>) {
+/// Warns about TLS flags that have no effect on a plaintext URL.
+fn warn_ignored_flags(
+    urls: &[&Url],
+    tls: &Tls,
+    auth: bool,
+    (key, plain, prefix): (&'static str, &str, &str),
+    notices: &mut Vec<Notice>,
+) {
     for url in urls.iter().filter(|url| !url.scheme.tls()) {
         if has_files(tls) {
             let text = format!("scheme is {plain} while key and cert files are present; ignoring key and cert files");
@@ -220,7 +230,7 @@ fn check_files(tls: &Tls, prefix: &str) -> Result<(), String> {
         return Err(format!("AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns}, hostnames={hosts})"));
     }
     if tls.client_cert_auth && tls.trusted_ca_file.is_none() && !tls.auto_tls {
-        return Err(format!("--{prefix}client-cert-auth needs --{prefix}trusted-ca-file: there is nobody to trust without it"));
+        return Err(format!("--{prefix}client-cert-auth needs --{prefix}trusted-ca-file to verify certificates"));
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! URLs as etcd takes them: http, https, unix and unixs, with a port and without a path. The error texts are Go's `net/url` and etcd's.
+//! Parses URLs as etcd does: `http` and `https` with a port and no path, `unix` and `unixs`. The
+//! error texts are those of Go's `net/url` and of etcd.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -6,20 +7,20 @@ use std::path::PathBuf;
 use super::value::{Form, Value, quote};
 use super::{ListenAddr, ListenUrl};
 
-/// One URL.
+/// A parsed listen or advertise URL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
-    /// The whole, as given but for white space around it and the case of the scheme. It is what Go's `String` makes of it.
+    /// The whole URL, trimmed and with the scheme in lower case, as Go's `URL.String` prints it.
     pub text: String,
-    /// What it speaks.
+    /// The scheme.
     pub scheme: Scheme,
-    /// Host and port; of a unix socket the first part of its path.
+    /// `host:port`, or the first component of a Unix socket's path.
     pub host: String,
-    /// Of a unix socket the rest of its path; otherwise empty.
+    /// The rest of a Unix socket's path. Empty for TCP.
     pub path: String,
 }
 
-/// What a URL speaks.
+/// A URL scheme, which selects the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
     /// TCP
@@ -33,19 +34,19 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// Over TLS.
+    /// Whether the scheme uses TLS.
     pub fn tls(self) -> bool {
         matches!(self, Scheme::Https | Scheme::Unixs)
     }
 
-    /// A unix socket.
+    /// Whether the scheme uses a Unix socket.
     pub fn unix(self) -> bool {
         matches!(self, Scheme::Unix | Scheme::Unixs)
     }
 }
 
 impl Url {
-    /// One URL, or the reason against it.
+    /// Parses one URL.
     pub fn parse(given: &str) -> Result<Url, String> {
         let given = given.trim();
         let fail = |why: &str| format!("parse {}: {why}", quote(given));
@@ -88,7 +89,7 @@ impl Url {
         Ok(url)
     }
 
-    /// Comma-separated URLs, in the order etcd keeps them: sorted.
+    /// Parses comma-separated URLs and sorts them, as etcd does.
     pub fn list(text: &str) -> Result<Vec<Url>, String> {
         let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<_>, _>>()?;
         urls.sort_by(|a, b| a.text.cmp(&b.text));
@@ -105,7 +106,7 @@ impl Url {
         split_host_port(&self.host).map_or("", |(_, port)| port)
     }
 
-    /// Where to listen. Names cannot be bound, but for `localhost`.
+    /// Converts the URL to an address to bind. Fails for host names other than `localhost`.
     pub fn listen(&self) -> Result<ListenUrl, String> {
         let addr = if self.scheme.unix() {
             let path = format!("{}{}", self.host, self.path);
@@ -128,12 +129,12 @@ impl Url {
 
     fn bind_port(&self) -> Result<u16, String> {
         match self.port() {
-            "" => Ok(0), // any, as in Go
+            "" => Ok(0), // any free port, as in Go
             port => port.parse().map_err(|_| format!("invalid port {} in URL for binding ({})", quote(port), self.text)),
         }
     }
 
-    /// A URL for others must say where.
+    /// Checks that an advertise URL has a host.
     pub fn check_host(&self) -> Result<(), String> {
         if !self.scheme.unix() && self.hostname().is_empty() {
             return Err(format!("unexpected empty host ({})", self.text));
@@ -142,7 +143,8 @@ impl Url {
     }
 }
 
-/// A flag's URLs, each once, sorted. Empty: the flag was given empty, which leaves the default in place.
+/// A flag's URLs, sorted and deduplicated. An empty flag yields an empty list, which selects the
+/// default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Urls(pub Vec<Url>);
 
@@ -187,7 +189,7 @@ fn split_scheme(text: &str) -> Result<(&str, &str), &'static str> {
 
 fn check_authority(authority: &str) -> Result<(), String> {
     if authority.contains('@') {
-        return Err("a URL with a user name cannot be served".into());
+        return Err("user information in a URL is not supported".into());
     }
     if authority.rfind('[').is_some_and(|at| at > 0) {
         return Err("invalid IP-literal".into());
@@ -216,7 +218,7 @@ fn check_authority(authority: &str) -> Result<(), String> {
     }
 }
 
-/// Whether this may stand between a URL's brackets: an address, with or without a zone (RFC 6874).
+/// Whether `text` is an IPv6 address, with or without a zone (RFC 6874).
 fn is_ipv6(text: &str) -> bool {
     let zoned = text.split_once("%25").filter(|(_, zone)| !zone.is_empty());
     zoned.map_or(text, |(address, _)| address).parse::<Ipv6Addr>().is_ok()
@@ -236,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn good_urls_keep_their_text_and_their_parts() {
+    fn valid_urls_are_parsed() {
         let url = Url::parse(" HTTP://127.0.0.1:2379 ").unwrap();
         assert_eq!((url.text.as_str(), url.hostname(), url.port()), ("http://127.0.0.1:2379", "127.0.0.1", "2379"));
         let six = Url::parse("https://[::1]:2380").unwrap();
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_urls_are_refused_in_etcds_words() {
+    fn invalid_urls_get_etcd_errors() {
         let cases = [
             ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
             ("", "URL scheme must be http, https, unix, or unixs: "),
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_sorted_and_a_flag_names_each_url_once() {
+    fn url_lists_are_sorted_and_deduplicated() {
         let Urls(urls) = Urls::parse("http://b:2, http://a:1,http://b:2").unwrap();
         assert_eq!(urls.iter().map(|u| u.text.as_str()).collect::<Vec<_>>(), ["http://a:1", "http://b:2"]);
         assert_eq!(Urls::parse("").unwrap(), Urls::default());

@@ -1,30 +1,30 @@
-//! Reads single values the way Go's `flag`, `strconv` and `time` packages do, with their error texts: whoever moves here from etcd
-//! sees the same answer to the same typing error. In: text. Out: a value, or the part of the message that follows the last colon.
+//! Parses flag values as Go's `flag`, `strconv` and `time` packages do, so that a typo gets the
+//! same error as in etcd. An error is the part of Go's message after the flag's name.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// How a value looks in a configuration file.
+/// The YAML type of a flag's value in a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// `true` or `false`; on a command line the flag alone means `true`.
     Bool,
     /// An integer.
     Number,
-    /// An integer of nanoseconds, or text such as `5s`.
+    /// Integer nanoseconds, or a string such as `5s`.
     Duration,
-    /// Text.
+    /// A string.
     Text,
-    /// A list of texts, or one text with commas.
+    /// A list of strings, or one comma-separated string.
     List,
 }
 
 /// A type that a flag may have.
 pub trait Value: Sized {
-    /// How it looks in a configuration file.
+    /// The YAML type in a configuration file.
     const FORM: Form;
-    /// Reads it, or says why not in Go's words.
+    /// Parses a value. The error has Go's text.
     fn parse(text: &str) -> Result<Self, String>;
 }
 
@@ -49,7 +49,7 @@ impl Value for bool {
 impl Value for u64 {
     const FORM: Form = Form::Number;
     fn parse(text: &str) -> Result<u64, String> {
-        unsigned(text).map_err(NotANumber::of_flag)
+        unsigned(text).map_err(IntError::flag_message)
     }
 }
 
@@ -61,20 +61,20 @@ impl Value for i64 {
             Some(b'+') => (false, &text[1..]),
             _ => (false, text),
         };
-        let magnitude = i128::from(unsigned(digits).map_err(NotANumber::of_flag)?);
-        i64::try_from(if negative { -magnitude } else { magnitude }).map_err(|_| NotANumber::OutOfRange.of_flag())
+        let magnitude = i128::from(unsigned(digits).map_err(IntError::flag_message)?);
+        i64::try_from(if negative { -magnitude } else { magnitude }).map_err(|_| IntError::OutOfRange.flag_message())
     }
 }
 
 impl Value for u32 {
     const FORM: Form = Form::Number;
     fn parse(text: &str) -> Result<u32, String> {
-        let number = unsigned(text).and_then(|n| u32::try_from(n).map_err(|_| NotANumber::OutOfRange));
-        number.map_err(|e| format!("strconv.ParseUint: parsing {}: {}", quote(text), e.of_strconv()))
+        let number = unsigned(text).and_then(|n| u32::try_from(n).map_err(|_| IntError::OutOfRange));
+        number.map_err(|e| format!("strconv.ParseUint: parsing {}: {}", quote(text), e.strconv_message()))
     }
 }
 
-/// Comma-separated, in the order given; empty parts left out.
+/// A comma-separated list in the order given, without empty items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct List(pub Vec<String>);
 
@@ -85,7 +85,7 @@ impl Value for List {
     }
 }
 
-/// Comma-separated, sorted, each once.
+/// A comma-separated list, sorted and deduplicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Set(pub Vec<String>);
 
@@ -149,7 +149,8 @@ impl Value for V2Deprecation {
     }
 }
 
-/// `--proxy` of etcd 3.5 and before. Only `off` can be had: silently starting a member instead of a proxy would be wrong.
+/// `--proxy` of etcd 3.5 and earlier. Only `off` is accepted: silently starting a member instead of
+/// a proxy would be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxyOff;
 
@@ -176,19 +177,20 @@ const GATES: [(&str, bool, bool); 9] = [
     ("TxnModeWriteWithSharedBuffer", true, false),
 ];
 
-/// `--feature-gates`: what was set, by name.
+/// `--feature-gates`: the gates that were set explicitly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gates(BTreeMap<String, bool>);
 
 impl Gates {
-    /// Whether a gate is open: as set, or as its whole class was set, or by default.
+    /// Whether a gate is enabled: by its own setting, else by `AllAlpha` or `AllBeta`, else by
+    /// default. Panics if `name` is not one of etcd's gates.
     pub fn enabled(&self, name: &str) -> bool {
-        let (_, default, alpha) = GATES.iter().find(|gate| gate.0 == name).copied().expect("a gate of the table");
+        let (_, default, alpha) = GATES.iter().find(|gate| gate.0 == name).copied().expect("the gate is listed in GATES");
         let class = if alpha { "AllAlpha" } else { "AllBeta" };
         self.0.get(name).or_else(|| self.0.get(class)).copied().unwrap_or(default)
     }
 
-    /// The gates set to something else than their default, for a notice.
+    /// The gates whose value differs from their default.
     pub fn changed(&self) -> impl Iterator<Item = &str> {
         GATES.iter().filter(|(name, default, _)| self.enabled(name) != *default).map(|gate| gate.0)
     }
@@ -215,12 +217,13 @@ impl Value for Gates {
     }
 }
 
-/// A span of time as Go holds it: signed nanoseconds.
+/// Go's `time.Duration`: signed nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Nanos(pub i64);
 
 impl Nanos {
-    /// The span; nothing if it is negative, which etcd treats as never wherever it does not refuse it.
+    /// Converts to a [`Duration`]. A negative value becomes zero, because etcd treats it as
+    /// "disabled" wherever it accepts one.
     pub fn span(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }
@@ -313,7 +316,7 @@ pub fn show_duration(nanos: Nanos) -> String {
     format!("{sign}{text}")
 }
 
-/// A number of bytes for people, as etcd's tables have it: `16 kB`, `2.1 GB`.
+/// Formats a size as etcdctl's tables do: `16 kB`, `2.1 GB`.
 pub fn show_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let bytes = bytes as f64;
@@ -323,31 +326,31 @@ pub fn show_bytes(bytes: u64) -> String {
     format!("{number:.digits$} {}", UNITS[power])
 }
 
-/// Why a text is no integer.
+/// Why a string is not a valid integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NotANumber {
+enum IntError {
     Syntax,
     OutOfRange,
 }
 
-impl NotANumber {
-    fn of_flag(self) -> String {
+impl IntError {
+    fn flag_message(self) -> String {
         match self {
-            NotANumber::Syntax => "parse error".into(),
-            NotANumber::OutOfRange => "value out of range".into(),
+            IntError::Syntax => "parse error".into(),
+            IntError::OutOfRange => "value out of range".into(),
         }
     }
 
-    fn of_strconv(self) -> &'static str {
+    fn strconv_message(self) -> &'static str {
         match self {
-            NotANumber::Syntax => "invalid syntax",
-            NotANumber::OutOfRange => "value out of range",
+            IntError::Syntax => "invalid syntax",
+            IntError::OutOfRange => "value out of range",
         }
     }
 }
 
 /// An unsigned Go integer literal: decimal, `0x`, `0o`, `0b`, a leading `0` for octal, `_` between digits.
-fn unsigned(text: &str) -> Result<u64, NotANumber> {
+fn unsigned(text: &str) -> Result<u64, IntError> {
     let lower = text.to_ascii_lowercase();
     let (base, digits) = match lower.as_bytes() {
         [b'0', b'x', _, ..] => (16, &lower[2..]),
@@ -357,13 +360,13 @@ fn unsigned(text: &str) -> Result<u64, NotANumber> {
         _ => (10, lower.as_str()),
     };
     if digits.ends_with('_') || digits.contains("__") || (base == 10 && digits.starts_with('_')) {
-        return Err(NotANumber::Syntax);
+        return Err(IntError::Syntax);
     }
     let digits: String = digits.chars().filter(|c| *c != '_').collect();
     if digits.is_empty() || !digits.chars().all(|c| c.is_digit(base)) {
-        return Err(NotANumber::Syntax);
+        return Err(IntError::Syntax);
     }
-    u64::from_str_radix(&digits, base).map_err(|_| NotANumber::OutOfRange)
+    u64::from_str_radix(&digits, base).map_err(|_| IntError::OutOfRange)
 }
 
 /// A Go string literal, as `%q` prints it.
@@ -371,7 +374,7 @@ pub fn quote(text: &str) -> String {
     quote_bytes(text.as_bytes())
 }
 
-/// The same of bytes that need not be text.
+/// Like [`quote`], for bytes that need not be UTF-8.
 pub fn quote_bytes(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
@@ -409,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_parse_as_in_go() {
         let cases = [
             ("0", 0),
             ("5s", 5_000_000_000),
@@ -430,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_duration_is_said_in_gos_words() {
+    fn invalid_durations_get_go_errors() {
         let cases = [
             ("", "time: invalid duration \"\""),
             ("-", "time: invalid duration \"-\""),
@@ -449,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_print_as_gos() {
+    fn durations_print_as_in_go() {
         let cases = [
             (0, "0s"),
             (1, "1ns"),
@@ -467,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_are_gos_literals() {
+    fn integers_parse_as_in_go() {
         let good = [("0", 0), ("10000", 10000), ("0x10", 16), ("0X1F", 31), ("0b11", 3), ("0o17", 15), ("017", 15)];
         for (text, value) in good {
             assert_eq!(u64::parse(text), Ok(value), "{text}");
@@ -486,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn booleans_are_gos() {
+    fn booleans_parse_as_in_go() {
         for text in ["1", "t", "T", "true", "TRUE", "True"] {
             assert_eq!(bool::parse(text), Ok(true));
         }
@@ -499,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn gates_open_by_name_or_by_class() {
+    fn gates_are_set_by_name_or_class() {
         let gates = Gates::parse("InitialCorruptCheck=true, LeaseCheckpoint = f").unwrap();
         assert!(gates.enabled("InitialCorruptCheck") && !gates.enabled("LeaseCheckpoint") && gates.enabled("FastLeaseKeepAlive"));
         let all = Gates::parse("AllAlpha=true,LeaseCheckpoint=false,AllBeta=false").unwrap();
@@ -510,13 +513,13 @@ mod tests {
     }
 
     #[test]
-    fn quotes_are_gos() {
+    fn quoting_matches_go() {
         assert_eq!(quote("a\"\\\n\t\x01é\u{85}\u{a0}"), r#""a\"\\\n\t\x01é\u0085\u00a0""#);
         assert_eq!(quote_bytes(b"k8s\0\xff\xc3a"), r#""k8s\x00\xff\xc3a""#);
     }
 
     #[test]
-    fn sizes_are_short() {
+    fn sizes_use_si_units() {
         let cases = [
             (0, "0 B"),
             (9, "9 B"),

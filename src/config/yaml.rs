@@ -1,42 +1,44 @@
-//! YAML as a tree, for [`file`](super::file). In: a text. Out: a [`Node`] that knows its lines, or what is wrong and in which line.
+//! Parses YAML into a tree of [`Node`]s with line numbers, for [`file`](super::file).
 //!
-//! A plain scalar is what etcd's reader takes it for, but that the booleans of YAML 1.1 (`yes`, `off`) stay texts. Always: no text takes
-//! more memory than some hundred times its length and a few megabytes, whatever its anchors say.
+//! Plain scalars get the same types as in etcd's parser, except that YAML 1.1 booleans (`yes`,
+//! `off`) stay strings. Memory use is at most a few hundred times the input's length plus a few
+//! megabytes, regardless of aliases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Parser, ScalarStyle, StrInput};
 
-/// Nodes and bytes of text that aliases and anchors may copy. Without a limit, a few lines of aliases to aliases fill any memory.
-const MOST_COPIED: usize = 100_000;
+/// Limit on the nodes and string bytes that anchors and aliases may copy. Without it, a few lines
+/// of nested aliases exhaust memory (the "billion laughs" attack).
+const MAX_ALIAS_EXPANSION: usize = 100_000;
 
-/// Any YAML.
+/// A YAML value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Node {
     Null,
     Bool(bool),
     Integer(i128),
-    /// A number that is no integer.
+    /// A number that is not an integer. No flag needs its value.
     Float,
     Text(String),
     List(Vec<Node>),
     Map(Vec<Entry>),
 }
 
-/// What a map holds, in the order of the text; of keys that repeat, the last.
+/// An entry of a map. Entries keep the document's order, and the last of a repeated key wins.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     pub key: String,
-    /// Where the value begins, the first being 1.
+    /// The line on which the value starts, counted from 1.
     pub line: usize,
     pub value: Node,
 }
 
-/// A line, and what is wrong there.
-pub type Wrong = (usize, String);
+/// A line number and an error message.
+pub type ParseError = (usize, String);
 
-/// Reads a text of one document, which may be empty.
-pub fn parse(text: &str) -> Result<Node, Wrong> {
+/// Parses a single document, which may be empty.
+pub fn parse(text: &str) -> Result<Node, ParseError> {
     let mut reader = Reader { events: Parser::new_from_str(text), anchors: BTreeMap::new(), copied: 0 };
     let mut document = None;
     loop {
@@ -47,7 +49,7 @@ pub fn parse(text: &str) -> Result<Node, Wrong> {
                 node if document.is_none() => document = Some(node),
                 // Templates leave a `---` at the end.
                 Node::Null => {}
-                _ => return Err((line, "a second document begins".into())),
+                _ => return Err((line, "the file has more than one document".into())),
             },
         }
     }
@@ -55,13 +57,13 @@ pub fn parse(text: &str) -> Result<Node, Wrong> {
 
 struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
-    /// What aliases may name.
+    /// The anchored nodes, by anchor id.
     anchors: BTreeMap<usize, Node>,
     copied: usize,
 }
 
 impl<'a> Reader<'a> {
-    fn next(&mut self) -> Result<(Event<'a>, usize), Wrong> {
+    fn next(&mut self) -> Result<(Event<'a>, usize), ParseError> {
         match self.events.next_event() {
             Some(Ok((event, at))) => Ok((event, at.start.line())),
             Some(Err(error)) => Err((error.marker().line(), error.info())),
@@ -69,8 +71,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The node that begins with this event. The parser limits how deep nodes are nested.
-    fn node(&mut self, event: Event<'a>, line: usize) -> Result<Node, Wrong> {
+    /// Parses the node that starts with `event`. The parser's nesting limit bounds the recursion.
+    fn node(&mut self, event: Event<'a>, line: usize) -> Result<Node, ParseError> {
         let (node, anchor) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_plain = match tag {
@@ -82,22 +84,22 @@ impl<'a> Reader<'a> {
             Event::SequenceStart(_, anchor, _) => (Node::List(self.items()?), anchor),
             Event::MappingStart(_, anchor, _) => (Node::Map(self.entries()?), anchor),
             Event::Alias(anchor) => {
-                let node = self.anchors.remove(&anchor).ok_or((line, "an alias to what it is in".to_owned()))?;
+                let node = self.anchors.remove(&anchor).ok_or((line, "recursive alias".to_owned()))?;
                 (node, anchor)
             }
-            other => return Err((line, format!("{other:?} where a value should be"))),
+            other => return Err((line, format!("expected a value, found {other:?}"))),
         };
         if anchor != 0 {
             self.copied += node.size();
-            if self.copied > MOST_COPIED {
-                return Err((line, "too much is repeated by aliases".into()));
+            if self.copied > MAX_ALIAS_EXPANSION {
+                return Err((line, "aliases expand to too much data".into()));
             }
             self.anchors.insert(anchor, node.clone());
         }
         Ok(node)
     }
 
-    fn items(&mut self) -> Result<Vec<Node>, Wrong> {
+    fn items(&mut self) -> Result<Vec<Node>, ParseError> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
@@ -107,8 +109,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What `<<` merges comes first, so that the map's own entries have the last word.
-    fn entries(&mut self) -> Result<Vec<Entry>, Wrong> {
+    /// Parses a map. Entries merged with `<<` come first, so that the map's own entries override
+    /// them.
+    fn entries(&mut self) -> Result<Vec<Entry>, ParseError> {
         let (mut merged, mut own) = (Vec::new(), Vec::new());
         loop {
             let key = match self.next()? {
@@ -117,7 +120,7 @@ impl<'a> Reader<'a> {
                     Node::Text(key) => key,
                     Node::Integer(n) => n.to_string(),
                     Node::Bool(on) => on.to_string(),
-                    _ => return Err((line, "a key must be a text".into())),
+                    _ => return Err((line, "a key must be a string".into())),
                 },
             };
             let (event, line) = self.next()?;
@@ -134,7 +137,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The entries of a map, or of a list of maps, the first of which has the last word.
+/// The entries that `<<` merges from a map or a list of maps. Earlier maps override later ones.
 fn to_merge(node: Node) -> Option<Vec<Entry>> {
     match node {
         Node::Map(entries) => Some(entries),
@@ -144,7 +147,7 @@ fn to_merge(node: Node) -> Option<Vec<Entry>> {
 }
 
 impl Node {
-    /// How many nodes and bytes of text it is.
+    /// The number of nodes plus the bytes of all strings in this subtree.
     fn size(&self) -> usize {
         match self {
             Node::List(items) => items.iter().map(Node::size).sum::<usize>() + 1,
@@ -155,7 +158,7 @@ impl Node {
     }
 }
 
-/// What a text without quotes means.
+/// Resolves the type of an unquoted scalar.
 fn plain(text: &str) -> Node {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => Node::Null,
@@ -169,7 +172,7 @@ fn plain(text: &str) -> Node {
     }
 }
 
-/// Integers as Go writes them, and floats.
+/// Parses a Go integer literal or a float.
 fn number(text: &str) -> Option<Node> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     if !digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
@@ -187,7 +190,7 @@ fn number(text: &str) -> Option<Node> {
     {
         return Some(Node::Integer(if text.starts_with('-') { -n } else { n }));
     }
-    // 1e4 is an integer to etcd's reader. Beyond 2^53 a float is none for certain.
+    // etcd's parser accepts 1e4 as an integer. Above 2^53, a float is no longer exact.
     let x: f64 = text.parse().ok()?;
     let is_integer = x.fract() == 0.0 && x.abs() < 9_007_199_254_740_992.0;
     Some(if is_integer { Node::Integer(x as i128) } else { Node::Float })

@@ -1,0 +1,120 @@
+//! Random input never causes a panic. Set `SEED` to replay a run.
+
+use super::*;
+use crate::config::table::FLAGS;
+
+/// A pseudorandom generator (xorshift64*, Vigna 2016).
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, n: usize) -> usize {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        (self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33) as usize % n
+    }
+
+    fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
+        from[self.below(from.len())]
+    }
+}
+
+fn seed() -> u64 {
+    let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| {
+        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+        since.as_nanos() as u64
+    });
+    println!("replay with SEED={seed}");
+    seed | 1
+}
+
+const FRAGMENTS: [&str; 40] = [
+    "",
+    "-",
+    "--",
+    "=",
+    ":",
+    ",",
+    " ",
+    "\n",
+    "\t",
+    "\"",
+    "'",
+    "\\",
+    "é",
+    "\u{0}",
+    "\u{7f}",
+    "0",
+    "-1",
+    "1h",
+    "5s",
+    "99999999999999999999",
+    "0x",
+    "true",
+    "false",
+    "http://",
+    "https://",
+    "unix://",
+    "127.0.0.1:1",
+    "[::1]:2",
+    "[",
+    "]",
+    "{",
+    "}",
+    "localhost:65536",
+    "/",
+    "#",
+    "&a",
+    "*a",
+    "|",
+    "!!binary",
+    "a=http://b:1",
+];
+
+#[test]
+fn random_flags_and_variables_never_panic() {
+    let mut random = Random(seed());
+    for _ in 0..20_000 {
+        let word = |random: &mut Random| (0..random.below(4)).map(|_| random.pick(&FRAGMENTS)).collect::<String>();
+        let flag = |random: &mut Random| FLAGS[random.below(FLAGS.len())].name;
+        let mut args = Vec::new();
+        for _ in 0..random.below(5) {
+            match random.below(4) {
+                0 => args.push(word(&mut random)),
+                1 => args.push(format!("--{}", flag(&mut random))),
+                _ => args.push(format!("-{}={}", flag(&mut random), word(&mut random))),
+            }
+        }
+        let args: Vec<&str> = args.iter().map(String::as_str).filter(|arg| !arg.contains("config-file")).collect();
+        let (key, value) = (table::variable(flag(&mut random)), word(&mut random));
+        let env = [(key.as_str(), value.as_str())].map(|(k, v)| if k == "ETCD_CONFIG_FILE" { ("ETCD_X", v) } else { (k, v) });
+        if let Err(refusal) = read_as(Program::Etcd, &args, &env) {
+            let (Cause::Usage(text) | Cause::Flags(text) | Cause::Conflict(text)) = refusal.cause;
+            assert!(!text.is_empty(), "{args:?} {env:?}");
+        }
+    }
+}
+
+#[test]
+fn random_files_never_panic() {
+    let mut random = Random(seed());
+    for _ in 0..10_000 {
+        let mut text = String::new();
+        for _ in 0..random.below(12) {
+            match random.below(5) {
+                0 => text.push_str(FLAGS[random.below(FLAGS.len())].name),
+                1 => text.push_str(random.pick(&[
+                    "client-transport-security:\n  ",
+                    "socket-options:",
+                    "discovery-config:\n client:\n  ",
+                ])),
+                2 => text.push_str(random.pick(&["\n", ": ", "\n  ", "\n- "])),
+                _ => text.push_str(random.pick(&FRAGMENTS)),
+            }
+        }
+        let mut notices = Vec::new();
+        if let Ok(settings) = file::parse("FILE", &text, &mut notices) {
+            assert!(flags::raw_args(&settings).is_ok(), "{text}");
+        }
+    }
+}
