@@ -1,14 +1,13 @@
-//! Connections, for whoever serves or makes them: clients' (`rpc`) and members' (`transport`).
+//! Byte streams for client connections (`rpc`) and peer connections (`transport`), independent of
+//! the protocol spoken over them.
 //!
 //! ```text
-//! stream.rs    one type for TCP, unix, TLS and a simulator's pipes
-//! poller.rs    threads that wait for their own sockets
-//! timers.rs    time, as a seam
-//! reach.rs     from a host's name to its addresses, and to a connection
-//! tls/         handshakes of both sides, certificate files
+//! stream.rs    one stream type for TCP, Unix sockets, TLS and simulated pipes
+//! poller.rs    a per-thread epoll reactor for accepted sockets
+//! timers.rs    the timer trait, and many deadlines on one timer
+//! reach.rs     name resolution and outbound connections
+//! tls/         TLS handshakes for both sides, and certificate files
 //! ```
-//!
-//! Always: nothing here knows what is spoken over a connection.
 
 use std::pin::Pin;
 

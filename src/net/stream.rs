@@ -1,9 +1,10 @@
-//! One type for what connections run over: TCP, unix sockets, TLS over either, a simulator's pipes. And [`Socket`], the same with what
-//! makes an HTTP/2 connection cheap:
+//! [`Stream`] is the one type for all transports: TCP, Unix sockets, TLS over either, and simulated
+//! pipes. [`Socket`] wraps it to make an HTTP/2 connection cheap:
 //!
-//! * it reads through a scratch buffer of the thread, so that an idle connection has none;
-//! * a read that found nothing is not tried again until the socket says that there is more;
-//! * a turn reads no more than [`TURN`], so that one client cannot keep a thread to itself.
+//! - It reads through a thread-local buffer, so an idle connection holds no read buffer.
+//! - After a read that would block, it does not read again until the stream signals readiness.
+//! - It reads at most 64 KiB per turn of the connection's task, so one client cannot monopolize a
+//!   thread.
 
 use std::cell::RefCell;
 use std::io;
@@ -16,12 +17,12 @@ use bytes::{Buf, Bytes};
 use futures_lite::{AsyncRead, AsyncWrite};
 use futures_util::task::AtomicWaker;
 
-/// Bytes read in one turn.
-const TURN: usize = 64 * 1024;
-const SCRATCH: usize = 32 * 1024;
+/// Maximum bytes read in one turn of a connection's task.
+const MAX_READ_PER_TURN: usize = 64 * 1024;
+const SCRATCH_SIZE: usize = 32 * 1024;
 
 thread_local! {
-    static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH].into());
+    static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH_SIZE].into());
 }
 
 /// Anything a connection can run over.
@@ -29,22 +30,23 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// A connection's bytes.
+/// A type-erased byte stream that can push bytes back.
 pub struct Stream {
     io: Box<dyn Io>,
-    /// Read and put back.
+    /// Bytes that were pushed back, to be read before `io`.
     unread: Bytes,
 }
 
 impl Stream {
-    /// Over this.
+    /// Wraps `io`.
     pub fn new(io: impl Io) -> Stream {
         Stream { io: Box::new(io), unread: Bytes::new() }
     }
 
-    /// Puts bytes back in front of what is to come.
+    /// Pushes bytes back, so that the next read returns them. Panics if earlier ones are still
+    /// unread.
     pub fn unread(&mut self, bytes: Bytes) {
-        assert!(self.unread.is_empty(), "only what was just read can be put back");
+        assert!(self.unread.is_empty(), "bytes that were pushed back earlier are still unread");
         self.unread = bytes;
     }
 }
@@ -82,33 +84,33 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// Reads into the thread's scratch buffer and hands over what came. At most `most` bytes.
+/// Reads at most `max` bytes into the thread-local buffer, and passes them to `take`.
 pub fn poll_read_scratch(
     stream: &mut (impl AsyncRead + Unpin),
     cx: &mut Context<'_>,
-    most: usize,
+    max: usize,
     take: impl FnOnce(&[u8]),
 ) -> Poll<io::Result<usize>> {
     BUFFER.with_borrow_mut(|buffer| {
-        let most = most.min(buffer.len());
-        let count = ready!(Pin::new(stream).poll_read(cx, &mut buffer[..most]))?;
+        let max = max.min(buffer.len());
+        let count = ready!(Pin::new(stream).poll_read(cx, &mut buffer[..max]))?;
         take(&buffer[..count]);
         Poll::Ready(Ok(count))
     })
 }
 
-/// The socket of an HTTP/2 connection, with what makes one cheap.
+/// The stream of an HTTP/2 connection, optimized as the module documentation describes.
 pub struct Socket {
     stream: Stream,
     gate: Arc<Gate>,
     gate_waker: Waker,
     /// Bytes that may still be read in this turn.
     turn_left: usize,
-    /// Bytes read in all.
+    /// Total bytes read.
     received: u64,
 }
 
-/// Whether a read is worth a try.
+/// A waker that records whether the stream has signalled readiness since a read last blocked.
 struct Gate {
     open: AtomicBool,
     task: AtomicWaker,
@@ -126,31 +128,31 @@ impl Wake for Gate {
 }
 
 impl Socket {
-    /// Over this stream.
+    /// Wraps `stream`.
     pub fn new(stream: Stream) -> Socket {
         let gate = Arc::new(Gate { open: AtomicBool::new(true), task: AtomicWaker::new() });
         let gate_waker = Waker::from(gate.clone());
-        Socket { stream, gate, gate_waker, turn_left: TURN, received: 0 }
+        Socket { stream, gate, gate_waker, turn_left: MAX_READ_PER_TURN, received: 0 }
     }
 
-    /// The connection's task begins a turn.
+    /// Resets the read limit. The connection's task calls this each time it is polled.
     pub fn begin_turn(&mut self) {
-        self.turn_left = TURN;
+        self.turn_left = MAX_READ_PER_TURN;
     }
 
-    /// Bytes read in all: a sign of life.
+    /// Total bytes read. An increase shows that the remote side is alive.
     pub fn received(&self) -> u64 {
         self.received
     }
 
-    /// Reads once. Ready with nothing: the client sends no more.
+    /// Reads once and passes the bytes to `take`. A count of zero means end of stream.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, take: impl FnOnce(&[u8])) -> Poll<io::Result<usize>> {
         if self.turn_left == 0 {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         self.gate.task.register(cx.waker());
-        // Closed before the try: a wake-up that comes during it opens the gate again.
+        // Close the gate before the read, so that a wakeup during the read reopens it.
         if !self.gate.open.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
         }
@@ -168,13 +170,13 @@ impl Socket {
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
-    /// Says that nothing more comes. What the other side says can still be read.
+    /// Shuts down the write half. The stream can still be read.
     pub fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_close(cx)
     }
 
-    /// Sends what the stream itself has held back. Not while a write waits: async-net keeps one interest in writing per stream, and
-    /// drops it when a flush has nothing to wait for.
+    /// Flushes the stream's own buffer. Do not call it while a write is pending: async-net keeps
+    /// one write interest per stream, and a flush that completes immediately drops it.
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }

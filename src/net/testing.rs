@@ -1,4 +1,4 @@
-//! Streams and a clock for tests: pipes, time that is moved by hand, and an address where nobody is.
+//! Test doubles: in-memory pipes, a manual clock, and an address that never responds.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,23 +14,23 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use super::BoxFuture;
 use super::timers::Timers;
 
-/// Time that a test moves.
+/// Timers that advance only when the test says so.
 #[derive(Clone, Default)]
-pub struct TestTimers(Arc<Mutex<Moments>>);
+pub struct TestTimers(Arc<Mutex<TimerState>>);
 
 #[derive(Default)]
-struct Moments {
+struct TimerState {
     now: Duration,
     sleepers: Vec<(Duration, Waker)>,
 }
 
 impl TestTimers {
     pub fn advance(&self, time: Duration) {
-        let mut moments = self.0.lock().unwrap();
-        moments.now += time;
-        let now = moments.now;
-        let due: Vec<_> = moments.sleepers.extract_if(.., |(at, _)| *at <= now).collect();
-        drop(moments);
+        let mut state = self.0.lock().unwrap();
+        state.now += time;
+        let now = state.now;
+        let due: Vec<_> = state.sleepers.extract_if(.., |(at, _)| *at <= now).collect();
+        drop(state);
         due.into_iter().for_each(|(_, waker)| waker.wake());
     }
 }
@@ -41,20 +41,20 @@ impl Timers for TestTimers {
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<()> {
-        let moments = self.0.clone();
+        let state = self.0.clone();
         let at = self.now().saturating_add(time);
         Box::pin(poll_fn(move |cx| {
-            let mut moments = moments.lock().unwrap();
-            if moments.now >= at {
+            let mut state = state.lock().unwrap();
+            if state.now >= at {
                 return Poll::Ready(());
             }
-            moments.sleepers.push((at, cx.waker().clone()));
+            state.sleepers.push((at, cx.waker().clone()));
             Poll::Pending
         }))
     }
 }
 
-/// An address that swallows packets: its queue is full, and nobody takes anything from it.
+/// An address that drops connection attempts: its backlog is full and never accepted from.
 pub struct Hole {
     pub addr: SocketAddr,
     _full: (TcpListener, TcpStream),
@@ -71,7 +71,7 @@ impl Hole {
 
 /// One direction of a pipe.
 #[derive(Default)]
-struct Lane {
+struct Direction {
     bytes: VecDeque<u8>,
     closed: bool,
     reader: Option<Waker>,
@@ -81,12 +81,12 @@ struct Lane {
 
 /// One end of a pipe that holds 64 KiB each way.
 pub struct Pipe {
-    read: Arc<Mutex<Lane>>,
-    write: Arc<Mutex<Lane>>,
+    read: Arc<Mutex<Direction>>,
+    write: Arc<Mutex<Direction>>,
 }
 
-/// Counts how often the far end of a pipe was written to.
-pub struct Writes(Arc<Mutex<Lane>>);
+/// Counts the write calls on one end of a pipe.
+pub struct Writes(Arc<Mutex<Direction>>);
 
 impl Writes {
     pub fn count(&self) -> usize {
@@ -95,12 +95,12 @@ impl Writes {
 }
 
 pub fn pipe() -> (Pipe, Pipe) {
-    let (a, b) = (Arc::<Mutex<Lane>>::default(), Arc::<Mutex<Lane>>::default());
+    let (a, b) = (Arc::<Mutex<Direction>>::default(), Arc::<Mutex<Direction>>::default());
     (Pipe { read: a.clone(), write: b.clone() }, Pipe { read: b, write: a })
 }
 
 impl Pipe {
-    /// Writes to this end, counted.
+    /// Returns the counter of write calls on this end.
     pub fn writes(&self) -> Writes {
         Writes(self.write.clone())
     }
@@ -108,56 +108,56 @@ impl Pipe {
 
 impl AsyncRead for Pipe {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let mut lane = self.read.lock().unwrap();
-        if lane.bytes.is_empty() && !lane.closed {
-            lane.reader = Some(cx.waker().clone());
+        let mut direction = self.read.lock().unwrap();
+        if direction.bytes.is_empty() && !direction.closed {
+            direction.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let count = lane.bytes.len().min(buffer.len());
-        io::Read::read_exact(&mut lane.bytes, &mut buffer[..count])?;
-        lane.writer.take().into_iter().for_each(Waker::wake);
+        let count = direction.bytes.len().min(buffer.len());
+        io::Read::read_exact(&mut direction.bytes, &mut buffer[..count])?;
+        direction.writer.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(count))
     }
 }
 
 impl AsyncWrite for Pipe {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let mut lane = self.write.lock().unwrap();
-        if lane.closed {
+        let mut direction = self.write.lock().unwrap();
+        if direction.closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let count = (64 * 1024 - lane.bytes.len()).min(bytes.len());
+        let count = (64 * 1024 - direction.bytes.len()).min(bytes.len());
         if count == 0 && !bytes.is_empty() {
-            lane.writer = Some(cx.waker().clone());
+            direction.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        lane.writes += 1;
-        lane.bytes.extend(&bytes[..count]);
-        lane.reader.take().into_iter().for_each(Waker::wake);
+        direction.writes += 1;
+        direction.bytes.extend(&bytes[..count]);
+        direction.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(count))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // As forgetful as async-net: a flush that has nothing to wait for takes back the wish to write.
+        // Like async-net, a flush that completes immediately drops the pending write's waker.
         self.write.lock().unwrap().writer = None;
         Poll::Ready(Ok(()))
     }
 
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut lane = self.write.lock().unwrap();
-        lane.closed = true;
-        lane.reader.take().into_iter().for_each(Waker::wake);
+        let mut direction = self.write.lock().unwrap();
+        direction.closed = true;
+        direction.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(()))
     }
 }
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        for lane in [&self.read, &self.write] {
-            let mut lane = lane.lock().unwrap();
-            lane.closed = true;
-            lane.reader.take().into_iter().for_each(Waker::wake);
-            lane.writer.take().into_iter().for_each(Waker::wake);
+        for direction in [&self.read, &self.write] {
+            let mut direction = direction.lock().unwrap();
+            direction.closed = true;
+            direction.reader.take().into_iter().for_each(Waker::wake);
+            direction.writer.take().into_iter().for_each(Waker::wake);
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Time as the room needs it: now, and to be woken later. A seam, so that a simulator and the tests bring their own.
+//! Timers for connections. They wrap smol's (async-io's) timers, for two reasons:
 //!
-//! [`Alarms`] multiplexes the deadlines of a connection's calls onto one timer: arming a timer of async-io wakes its reactor with
-//! a system call, which once per request would be dear.
+//! - [`Timers`] is a trait, so that tests and the simulator can control time.
+//! - Arming an async-io timer wakes its reactor thread with a system call, which is too expensive
+//!   to do for every request. The deadlines of a connection's calls therefore share one timer.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use super::BoxFuture;
 use crate::host::Clock;
 
-/// Now, and later.
+/// A monotonic clock with timers.
 pub trait Timers: Send + Sync + 'static {
     /// Time since some fixed moment, as [`Clock::now`].
     fn now(&self) -> Duration;
@@ -20,13 +21,13 @@ pub trait Timers: Send + Sync + 'static {
     fn sleep(&self, time: Duration) -> BoxFuture<()>;
 }
 
-/// The machine's timers.
+/// Real time: the host's clock and async-io's timers.
 pub struct SystemTimers {
     clock: Arc<dyn Clock>,
 }
 
 impl SystemTimers {
-    /// Timers beside a clock.
+    /// Creates timers that read the current time from `clock`.
     pub fn new(clock: Arc<dyn Clock>) -> SystemTimers {
         SystemTimers { clock }
     }
@@ -38,7 +39,7 @@ impl Timers for SystemTimers {
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<()> {
-        // `after` of a time beyond the calendar never fires, which is what is meant.
+        // If the deadline overflows `Instant`, the timer never fires, as intended.
         let timer = async_io::Timer::after(time);
         Box::pin(async move {
             timer.await;
@@ -46,38 +47,39 @@ impl Timers for SystemTimers {
     }
 }
 
-/// Runs `work`, but not longer than `limit`. None: the limit came first.
+/// Runs `work` with a timeout. Returns `None` if `limit` elapses first.
 pub async fn within<T>(timers: &dyn Timers, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let late = timers.sleep(limit);
+    let timeout = timers.sleep(limit);
     futures_lite::future::or(async { Some(work.await) }, async {
-        late.await;
+        timeout.await;
         None
     })
     .await
 }
 
-/// Many moments, one timer. Whoever owns it polls [`Alarms::poll`]; calls wait on an [`Alarm`].
+/// A queue of deadlines that share one timer. The owning task must keep calling `poll`.
 pub struct Alarms {
     timers: Arc<dyn Timers>,
     set: Mutex<BTreeMap<(Duration, u64), Waker>>,
 }
 
-/// The one timer that is armed, and the moment it is armed for.
+/// The queue's timer, if it is armed, with the time at which it fires.
 #[derive(Default)]
 pub struct Armed(Option<(Duration, BoxFuture<()>)>);
 
 impl Alarms {
-    /// No alarm yet.
+    /// Creates an empty queue.
     pub fn new(timers: Arc<dyn Timers>) -> Arc<Alarms> {
         Arc::new(Alarms { timers, set: Mutex::new(BTreeMap::new()) })
     }
 
-    /// A future that resolves at `at`. `id` tells it from others of this owner.
+    /// A future that resolves at time `at`. `id` must be unique within this queue.
     pub fn alarm(self: &Arc<Alarms>, at: Duration, id: u64) -> Alarm {
-        Alarm { alarms: self.clone(), key: (at, id), is_set: false }
+        Alarm { alarms: self.clone(), key: (at, id), is_queued: false }
     }
 
-    /// Wakes those whose moment has come, and sees to it that the task of `cx` is woken for the next.
+    /// Wakes the futures whose deadline has passed, and arms the timer to wake `cx` at the next
+    /// one.
     pub fn poll(&self, armed: &mut Armed, cx: &mut Context<'_>) {
         loop {
             let Some(next) = self.next() else { return };
@@ -89,17 +91,17 @@ impl Alarms {
                 return;
             }
             armed.0 = None;
-            self.ring();
+            self.wake_expired();
         }
     }
 
     fn next(&self) -> Option<Duration> {
-        self.set.lock().expect("no panic while it was held").keys().next().map(|(at, _)| *at)
+        self.set.lock().expect("a panic aborts the process").keys().next().map(|(at, _)| *at)
     }
 
-    fn ring(&self) {
+    fn wake_expired(&self) {
         let now = self.timers.now();
-        let mut set = self.set.lock().expect("no panic while it was held");
+        let mut set = self.set.lock().expect("a panic aborts the process");
         let later = set.split_off(&(now, u64::MAX));
         for waker in std::mem::replace(&mut *set, later).into_values() {
             waker.wake();
@@ -107,11 +109,11 @@ impl Alarms {
     }
 }
 
-/// Resolves at its moment. Costs nothing until it is polled.
+/// A future that resolves at its deadline. It enters the queue only when first polled.
 pub struct Alarm {
     alarms: Arc<Alarms>,
     key: (Duration, u64),
-    is_set: bool,
+    is_queued: bool,
 }
 
 impl Future for Alarm {
@@ -121,18 +123,18 @@ impl Future for Alarm {
         if self.key.0 <= self.alarms.timers.now() {
             return Poll::Ready(());
         }
-        let mut set = self.alarms.set.lock().expect("no panic while it was held");
+        let mut set = self.alarms.set.lock().expect("a panic aborts the process");
         set.entry(self.key).and_modify(|waker| waker.clone_from(cx.waker())).or_insert_with(|| cx.waker().clone());
         drop(set);
-        self.is_set = true;
+        self.is_queued = true;
         Poll::Pending
     }
 }
 
 impl Drop for Alarm {
     fn drop(&mut self) {
-        if self.is_set {
-            self.alarms.set.lock().expect("no panic while it was held").remove(&self.key);
+        if self.is_queued {
+            self.alarms.set.lock().expect("a panic aborts the process").remove(&self.key);
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Whether a member's certificate is for the address that the member comes from. etcd's rule: a certificate without names may come
-//! from anywhere; otherwise one of its addresses has to be that one, or one of its host names has to lead there or be what the name server
-//! calls the address, where `*.` stands for any beginning.
+//! Checks that a peer's certificate matches the address from which it connects, by etcd's rules.
+//!
+//! A certificate without subject alternative names (SANs) matches any address. Otherwise an IP SAN
+//! must equal the address, or a DNS SAN must resolve to it or match its reverse lookup, where `*.`
+//! matches any prefix.
 
 use std::ffi::CStr;
 use std::net::{IpAddr, SocketAddr};
@@ -15,56 +17,58 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::net::reach::{in_time, resolve};
 
-/// What a certificate says that it is for.
+/// The subject alternative names of a certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Names {
     addresses: Vec<IpAddr>,
     hosts: Vec<String>,
 }
 
-/// The error is for the log.
+/// Checks `certificate` against the source address `from`. The error is a log message.
 pub async fn check(certificate: &CertificateDer<'_>, from: IpAddr) -> Result<(), String> {
     let names = names(certificate)?;
     if names == Names::default() || names.addresses.contains(&from) {
         return Ok(());
     }
-    // All at once: one that the name server is silent about must not take the time of the others.
+    // Resolve concurrently, so that one unanswered lookup does not delay the others.
     let hosts = names.hosts.iter().map(|host| format!("{host}:0"));
     let mut looked_up: FuturesUnordered<_> = hosts.map(|host| async move { resolve(&host).await }).collect();
     while let Some(found) = looked_up.next().await {
-        // A name that cannot be looked up now leads nowhere.
+        // A failed lookup counts as no match.
         if found.unwrap_or_default().iter().any(|addr| addr.ip().to_canonical() == from) {
             return Ok(());
         }
     }
     if !names.hosts.is_empty()
-        && let Some(name) = in_time(move || name_of(from)).await.flatten()
-        && names.hosts.iter().any(|host| is_called(&name, host))
+        && let Some(name) = in_time(move || reverse_lookup(from)).await.flatten()
+        && names.hosts.iter().any(|host| matches_san(&name, host))
     {
         return Ok(());
     }
     Err(format!(
-        "the member's certificate is for {}, and it comes from {from}: add that address to the certificate's subject alternative \
-         names, or give --peer-skip-client-san-verification",
+        "the peer's certificate is valid for {}, but the peer connects from {from}: add that address to the certificate's \
+         subject alternative names, or set --peer-skip-client-san-verification",
         names.addresses.iter().map(IpAddr::to_string).chain(names.hosts.iter().cloned()).collect::<Vec<_>>().join(", ")
     ))
 }
 
-/// Whether a certificate for `host` is one for who has this name.
-fn is_called(name: &str, host: &str) -> bool {
+/// Whether the DNS SAN `host`, which may be a wildcard, matches `name`.
+fn matches_san(name: &str, host: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     if host.starts_with("*.") { name.ends_with(&host[1..]) } else { name == host }
 }
 
-/// What the name server calls an address. Waits for it.
-fn name_of(addr: IpAddr) -> Option<String> {
-    const LONGEST: usize = 1025; // NI_MAXHOST
-    let mut name = [0_u8; LONGEST];
-    let (to, room) = (name.as_mut_ptr().cast(), LONGEST as libc::socklen_t);
-    // SAFETY: the address is valid as long as the closure runs; `name` has as much room as is said, and no service is asked for.
+/// The reverse DNS name of an address. Blocks.
+fn reverse_lookup(addr: IpAddr) -> Option<String> {
+    const MAX_HOST_LEN: usize = 1025; // NI_MAXHOST
+    let mut name = [0_u8; MAX_HOST_LEN];
+    let (to, capacity) = (name.as_mut_ptr().cast(), MAX_HOST_LEN as libc::socklen_t);
+    // SAFETY: the address is valid while the closure runs, `name` holds `capacity` bytes, and the
+    // service buffer is null with length 0.
     let outcome = unsafe {
-        SocketAddr::new(addr, 0)
-            .with_sockaddr(|addr, length| libc::getnameinfo(addr.cast(), length, to, room, ptr::null_mut(), 0, libc::NI_NAMEREQD))
+        SocketAddr::new(addr, 0).with_sockaddr(|addr, length| {
+            libc::getnameinfo(addr.cast(), length, to, capacity, ptr::null_mut(), 0, libc::NI_NAMEREQD)
+        })
     };
     let name = CStr::from_bytes_until_nul(&name).ok()?;
     (outcome == 0).then(|| name.to_string_lossy().into_owned())
@@ -96,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_begin_as_it_likes_where_the_certificate_has_a_star() {
-        for (name, host, is) in [
+    fn wildcard_matches_any_prefix() {
+        for (name, host, expected) in [
             ("pi1.home.lan", "pi1.home.lan", true),
             ("pi1.home.lan.", "*.home.lan", true),
             ("a.pi1.home.lan", "*.home.lan", true),
@@ -106,12 +110,12 @@ mod tests {
             ("pi2.home.lan", "pi1.home.lan", false),
             ("pi1.home.lan", "*", false),
         ] {
-            assert_eq!(is_called(name, host), is, "{name} by {host}");
+            assert_eq!(matches_san(name, host), expected, "{name} by {host}");
         }
     }
 
     #[test]
-    fn this_machine_has_a_name() {
-        assert!(name_of([127, 0, 0, 1].into()).is_some_and(|name| !name.is_empty()));
+    fn loopback_has_a_reverse_name() {
+        assert!(reverse_lookup([127, 0, 0, 1].into()).is_some_and(|name| !name.is_empty()));
     }
 }

@@ -1,4 +1,4 @@
-//! `--auto-tls`: a self-signed certificate below the data directory, made once and used again until it expires.
+//! `--auto-tls`: a self-signed certificate in the data directory, reused until it expires.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -18,25 +18,28 @@ use crate::host::CERTAINLY_PAST;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// `tls` itself, or with a certificate of our own if it asks for one and names none. `dir` holds it: `<data-dir>/fixtures/client`
-/// for clients, `.../peer` for peers. `hosts` are the names and addresses it is for.
+/// Returns `tls`, with a self-signed certificate filled in if it enables auto TLS and names no
+/// certificate.
+///
+/// The certificate is stored in `dir` (`<data-dir>/fixtures/client` or `.../peer`), and is valid
+/// for the names and addresses in `hosts`.
 pub fn with_auto_certificate(tls: &Tls, dir: &Path, hosts: &[String]) -> Result<Tls, Fault> {
     if !tls.auto_tls {
         return Ok(tls.clone());
     }
     if tls.cert_file.is_some() || tls.key_file.is_some() {
-        log::warn!("--auto-tls is ignored: a certificate is given");
+        log::warn!("ignoring --auto-tls because a certificate is configured");
         return Ok(tls.clone());
     }
     let files = Files { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
     if !files.are_usable() {
-        // No year can be counted from a clock that is not set: the certificate would be over before it is used.
+        // If the wall clock is not set yet, an expiry counted from it would already be in the past.
         let years = (now() >= CERTAINLY_PAST).then_some(tls.self_signed_validity_years.max(1));
         files
             .create(dir, hosts, years)
-            .map_err(|why| Fault::new(format!("cannot make the certificate of --auto-tls in {}: {why}", dir.display())))?;
-        let term = years.map_or("without an end, as the clock is not set".to_owned(), |years| format!("{years} year(s)"));
-        log::warn!("made a self-signed certificate: {}, for {}, {term}", files.cert.display(), hosts.join(", "));
+            .map_err(|why| Fault::new(format!("cannot generate a self-signed certificate in {}: {why}", dir.display())))?;
+        let validity = years.map_or("unlimited, because the clock is not set".to_owned(), |years| format!("{years} year(s)"));
+        log::warn!(path:% = files.cert.display(), hosts:% = hosts.join(","), validity:% = validity; "generated a self-signed certificate");
     }
     Ok(Tls { cert_file: Some(files.cert), key_file: Some(files.key), ..tls.clone() })
 }
@@ -47,7 +50,7 @@ struct Files {
 }
 
 impl Files {
-    /// Whether both are there, read well and have time left.
+    /// Whether both files exist and parse, and the certificate has not expired.
     fn are_usable(&self) -> bool {
         if !self.cert.exists() && !self.key.exists() {
             return false;
@@ -55,11 +58,11 @@ impl Files {
         match self.expiry() {
             Ok(expiry) if expiry > now() => true,
             Ok(_) => {
-                log::warn!("the certificate in {} has expired; a new one is made", self.cert.display());
+                log::warn!(path:% = self.cert.display(); "replacing the expired self-signed certificate");
                 false
             }
             Err(why) => {
-                log::warn!("the certificate of --auto-tls is made anew: {why}");
+                log::warn!(error:% = why; "replacing the unusable self-signed certificate");
                 false
             }
         }
@@ -76,7 +79,7 @@ impl Files {
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
         let certificate = params(hosts, years)?.self_signed(&key).map_err(|error| error.to_string())?;
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| error.to_string())?;
-        // The key first: a certificate without its key would be taken for a damaged pair.
+        // Write the key first: a certificate without its key would look like a corrupt pair.
         replace(&self.key, key.serialize_pem().as_bytes(), 0o600).map_err(|error| error.to_string())?;
         replace(&self.cert, certificate.pem().as_bytes(), 0o644).map_err(|error| error.to_string())
     }
@@ -87,7 +90,7 @@ fn params(hosts: &[String], years: Option<u32>) -> Result<CertificateParams, Str
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, "etcd");
     params.distinguished_name = name;
-    // Clients that are told to trust this file take it for an authority.
+    // Clients that trust this file use it as a CA.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
@@ -96,9 +99,9 @@ fn params(hosts: &[String], years: Option<u32>) -> Result<CertificateParams, Str
         KeyUsagePurpose::CrlSign,
     ];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    // Valid from the beginning of time, for clients whose clock is not set yet.
+    // Valid since 1970, for clients whose clock is not set yet.
     params.not_before = UNIX_EPOCH.into();
-    // Otherwise rcgen's own end, the year 4096.
+    // Without `years`, rcgen's default expiry applies: the year 4096.
     if let Some(years) = years {
         params.not_after = (UNIX_EPOCH + now() + YEAR * years).into();
     }
@@ -109,7 +112,7 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Puts a file in place whole.
+/// Replaces a file atomically.
 fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let new = path.with_extension("new");
     let _ = fs::remove_file(&new);

@@ -1,4 +1,4 @@
-//! Which clients may come: certificates of our authorities, not revoked, and with an allowed name if names are given.
+//! Verifies client certificates: signed by a trusted CA, not revoked, and with an allowed name.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use super::names::{AllowedNames, Trusted};
+use super::names::{AllowedNames, TrustedCertificates};
 
-/// Checks what the library checks, and then our own rules.
+/// rustls's client verification, extended by etcd's rules.
 #[derive(Debug)]
-pub struct ClientRules {
-    /// What the library checks.
+pub struct ClientVerifier {
+    /// rustls's chain verification.
     pub inner: Arc<dyn ClientCertVerifier>,
-    /// Certificates that need no authority.
-    pub trusted: Trusted,
-    /// Serial numbers.
+    /// Certificates that are trusted directly.
+    pub trusted: TrustedCertificates,
+    /// Serial numbers of revoked certificates.
     pub revoked: HashSet<Vec<u8>>,
-    /// Who may come.
+    /// The names of which a client must have one.
     pub names: AllowedNames,
 }
 
-impl ClientCertVerifier for ClientRules {
+impl ClientCertVerifier for ClientVerifier {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -34,7 +34,7 @@ impl ClientCertVerifier for ClientRules {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = match self.inner.verify_client_cert(end_entity, intermediates, now) {
-            Err(_) if self.trusted.hold(end_entity, now) => ClientCertVerified::assertion(),
+            Err(_) if self.trusted.contains_valid(end_entity, now) => ClientCertVerified::assertion(),
             verified => verified?,
         };
         for certificate in std::iter::once(end_entity).chain(intermediates) {
@@ -82,8 +82,8 @@ fn serial(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, Error> {
     Ok(without_leading_zeros(parsed.raw_serial()))
 }
 
-/// The serial numbers on the lists of a file, PEM or DER. As etcd, we look at the numbers alone: whoever may write the file
-/// may turn clients away.
+/// The serial numbers in a CRL file, PEM or DER. As in etcd, the CRL's issuer and signature are not
+/// checked: write access to the file is enough to revoke a certificate.
 pub fn revoked_serials(file: &[u8]) -> Result<HashSet<Vec<u8>>, String> {
     let is_pem = file.trim_ascii_start().starts_with(b"-----BEGIN");
     let lists = if is_pem {
@@ -92,7 +92,7 @@ pub fn revoked_serials(file: &[u8]) -> Result<HashSet<Vec<u8>>, String> {
         vec![CertificateRevocationListDer::from(file)]
     };
     if lists.is_empty() {
-        return Err("it holds other PEM sections only".into());
+        return Err("it has no X509 CRL section".into());
     }
     let mut serials = HashSet::new();
     for list in &lists {
@@ -102,7 +102,7 @@ pub fn revoked_serials(file: &[u8]) -> Result<HashSet<Vec<u8>>, String> {
     Ok(serials)
 }
 
-/// DER puts a zero before numbers whose first bit is set.
+/// DER prefixes a zero byte to integers whose high bit is set.
 fn without_leading_zeros(number: &[u8]) -> Vec<u8> {
     number.iter().copied().skip_while(|byte| *byte == 0).collect()
 }

@@ -1,10 +1,10 @@
-//! TLS of both sides. In: the files of a [`Tls`], a plaintext stream. Out: a stream; of a listener also what its client wants to speak,
-//! and the common name of a verified client.
+//! TLS for inbound and outbound connections, configured by the files of a [`Tls`].
 //!
-//! The files are looked at before each handshake and read again when they changed, so that certificates, keys, authorities and
-//! revocations are renewed without a restart. If the new ones do not make a working whole, the old ones stay in use and
-//! the log says why: renewal writes a certificate and its key one after the other, and between the two no client should be turned
-//! away. What was revoked stays revoked.
+//! The files are checked before each handshake and reloaded if they have changed, so certificates,
+//! keys, CAs and revocation lists can be rotated without a restart. If the new files are invalid or
+//! do not match, the error is logged and the previous configuration, including its revocations,
+//! stays in use. Rotation writes a certificate and its key one after the other, and clients must
+//! not be rejected in between.
 
 mod address;
 mod auto;
@@ -28,32 +28,32 @@ use crate::config::Tls;
 use crate::error::Fault;
 
 pub use auto::with_auto_certificate;
-pub use connector::{TlsConnector, reason as refusal_of_server};
+pub use connector::{TlsConnector, refusal_of_server};
 pub use files::client_config;
 
-/// Makes TLS of the plaintext streams that come in.
+/// Performs the server side of TLS handshakes.
 pub struct TlsAcceptor {
-    files: Renewed<ServerConfig>,
-    /// Whether a client's certificate has to be for the address that it comes from.
+    files: Reloadable<ServerConfig>,
+    /// Whether a client's certificate must match the address from which it connects.
     checks_address: bool,
 }
 
-/// What is made of files, and made anew when they change.
-struct Renewed<C> {
+/// A rustls configuration that is rebuilt when its files change.
+struct Reloadable<C> {
     tls: Tls,
-    make: fn(&Tls) -> Result<Arc<C>, String>,
+    build: fn(&Tls) -> Result<Arc<C>, String>,
     loaded: Mutex<Loaded<C>>,
 }
 
 struct Loaded<C> {
-    /// The files as they were when they were last read, well or not.
-    stamps: Vec<Option<Stamp>>,
+    /// The files' versions at the last load, whether or not it succeeded.
+    file_versions: Vec<Option<FileVersion>>,
     config: Arc<C>,
 }
 
-/// Tells a file from its earlier self.
+/// The metadata by which a change to a file is detected.
 #[derive(PartialEq, Eq)]
-struct Stamp {
+struct FileVersion {
     device: u64,
     inode: u64,
     length: u64,
@@ -61,45 +61,45 @@ struct Stamp {
     changed: (i64, i64),
 }
 
-/// What a connection's client wants to speak.
+/// The application protocol that a client negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// Not said: look at its first bytes.
+    /// None was negotiated. The server detects it from the first bytes.
     Unsaid,
-    /// Said in the TLS handshake (ALPN).
+    /// HTTP/2, negotiated by ALPN.
     Http2,
-    /// Said in the TLS handshake.
+    /// HTTP/1.1, negotiated by ALPN.
     Http1,
 }
 
-/// A stream whose handshake, if it needs one, is done.
+/// An accepted connection after its TLS handshake, if it needs one.
 pub struct Secured {
-    /// Plaintext.
+    /// The decrypted stream.
     pub stream: Stream,
-    /// Whether there is TLS below it.
+    /// Whether the connection uses TLS.
     pub tls: bool,
-    /// What ALPN settled on.
+    /// The protocol negotiated by ALPN.
     pub protocol: Protocol,
     /// The client's verified common name.
     pub common_name: Option<String>,
 }
 
 impl TlsAcceptor {
-    /// Reads the files. The fault names the file and what is wrong with it.
+    /// Loads the TLS files of a client listener. The fault names the file and the problem.
     pub fn new(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
-        Ok(Arc::new(TlsAcceptor { files: Renewed::new(tls, files::server_config)?, checks_address: false }))
+        Ok(Arc::new(TlsAcceptor { files: Reloadable::new(tls, files::server_config)?, checks_address: false }))
     }
 
-    /// The same for members, whose certificates have to be for the address they come from, unless
-    /// `--peer-skip-client-san-verification` is given.
+    /// Like [`TlsAcceptor::new`], for a peer listener. A peer's certificate must also match its
+    /// source address, unless `--peer-skip-client-san-verification` is set.
     pub fn for_members(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
-        let files = Renewed::new(tls, files::server_config)?;
+        let files = Reloadable::new(tls, files::server_config)?;
         Ok(Arc::new(TlsAcceptor { files, checks_address: !tls.skip_client_san_verification }))
     }
 
-    /// Shakes hands with a client at `from`; none: it has no such address.
+    /// Performs the handshake. `from` is the client's IP address, or `None` on a Unix socket.
     pub async fn accept(self: Arc<Self>, stream: Stream, from: Option<IpAddr>) -> io::Result<Secured> {
-        // Files are looked at where blocking is allowed: the disk may be stalled.
+        // Checking the files may block on a stalled disk.
         let acceptor = self.clone();
         let config = smol::unblock(move || acceptor.files.current()).await;
         let stream = futures_rustls::TlsAcceptor::from(config).accept(stream).await?;
@@ -118,80 +118,80 @@ impl TlsAcceptor {
     }
 }
 
-impl<C> Renewed<C> {
-    fn new(tls: &Tls, make: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Renewed<C>, Fault> {
-        let stamps = stamps(tls);
-        let config = make(tls).map_err(Fault::new)?;
-        Ok(Renewed { tls: tls.clone(), make, loaded: Mutex::new(Loaded { stamps, config }) })
+impl<C> Reloadable<C> {
+    fn new(tls: &Tls, build: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Reloadable<C>, Fault> {
+        let file_versions = file_versions(tls);
+        let config = build(tls).map_err(Fault::new)?;
+        Ok(Reloadable { tls: tls.clone(), build, loaded: Mutex::new(Loaded { file_versions, config }) })
     }
 
-    /// What the files as they are make, or as they last were in order.
+    /// Reloads the files if they have changed, and returns the latest valid configuration. Blocks.
     fn current(&self) -> Arc<C> {
-        let mut loaded = self.loaded.lock().expect("no panic while it was held");
-        let stamps = stamps(&self.tls);
-        if stamps != loaded.stamps {
-            match (self.make)(&self.tls) {
+        let mut loaded = self.loaded.lock().expect("a panic aborts the process");
+        let file_versions = file_versions(&self.tls);
+        if file_versions != loaded.file_versions {
+            match (self.build)(&self.tls) {
                 Ok(config) => {
-                    log::info!("TLS files have changed and are used from now on");
+                    log::info!("reloaded TLS files");
                     loaded.config = config;
                 }
-                Err(why) => log::error!("TLS files have changed, but the old ones stay in use: {why}"),
+                Err(why) => log::error!(error:% = why; "cannot reload TLS files; keeping the previous ones"),
             }
-            loaded.stamps = stamps;
+            loaded.file_versions = file_versions;
         }
         loaded.config.clone()
     }
 }
 
-/// Why a handshake has failed, in words for whoever runs the server.
+/// Explains to an operator why a client's handshake failed.
 pub fn reason(error: &io::Error) -> String {
     use CertificateError as Bad;
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) else { return error.to_string() };
     match cause {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the client does not speak TLS".into(),
-        rustls::Error::NoCertificatesPresented => "the client shows no certificate".into(),
-        rustls::Error::AlertReceived(alert) => format!("the client has ended the handshake: {alert:?}"),
+        rustls::Error::NoCertificatesPresented => "the client presented no certificate".into(),
+        rustls::Error::AlertReceived(alert) => format!("the client aborted the handshake: {alert:?}"),
         rustls::Error::InvalidCertificate(Bad::Revoked) => "the client's certificate is revoked".into(),
         rustls::Error::InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature) => {
-            "the client's certificate comes from no authority of --trusted-ca-file".into()
+            "the client's certificate is not signed by a CA in --trusted-ca-file".into()
         }
         rustls::Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => {
-            "the client's certificate has expired, if our clock is right".into()
+            "the client's certificate has expired: renew it, or check this member's clock".into()
         }
         rustls::Error::InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. }) => {
-            "the client's certificate is not valid yet, if our clock is right".into()
+            "the client's certificate is not valid yet: check this member's clock".into()
         }
-        rustls::Error::InvalidCertificate(Bad::Other(why)) => in_words(why),
+        rustls::Error::InvalidCertificate(Bad::Other(why)) => explain_certificate_error(why),
         cause => cause.to_string(),
     }
 }
 
-/// What else can be wrong with a certificate. For some of it the library has no more than the name of a rule.
-fn in_words(why: &OtherError) -> String {
+/// Explains the certificate errors for which rustls reports only the name of a webpki error.
+fn explain_certificate_error(why: &OtherError) -> String {
     let why = why.to_string();
-    let words = match why.as_str() {
+    let explanation = match why.as_str() {
         "UnsupportedCertVersion" => {
-            "the certificate is of X.509 version 1, and only version 3 is taken: sign it anew with a subjectAltName (openssl \
-             x509 -req needs -extfile for that)"
+            "the certificate is X.509 version 1, but version 3 is required: reissue it with a subjectAltName (openssl x509 -req \
+             needs -extfile for that)"
         }
         "CaUsedAsEndEntity" => {
-            "the certificate is an authority's (CA:TRUE), and such a one is taken only if the file of trusted authorities holds \
-             it itself: sign one without CA:TRUE"
+            "the certificate is a CA certificate (CA:TRUE), which is accepted only if it is itself in the trusted CA file: \
+             issue one without CA:TRUE"
         }
         _ => return why,
     };
-    words.to_owned()
+    explanation.to_owned()
 }
 
-fn stamps(tls: &Tls) -> Vec<Option<Stamp>> {
-    let shown_to_servers = [&tls.client_cert_file, &tls.client_key_file];
-    let files = [&tls.cert_file, &tls.key_file, &tls.trusted_ca_file, &tls.crl_file].into_iter().chain(shown_to_servers);
-    files.map(|file| file.as_deref().and_then(stamp)).collect()
+fn file_versions(tls: &Tls) -> Vec<Option<FileVersion>> {
+    let client_files = [&tls.client_cert_file, &tls.client_key_file];
+    let files = [&tls.cert_file, &tls.key_file, &tls.trusted_ca_file, &tls.crl_file].into_iter().chain(client_files);
+    files.map(|file| file.as_deref().and_then(file_version)).collect()
 }
 
-fn stamp(path: &Path) -> Option<Stamp> {
+fn file_version(path: &Path) -> Option<FileVersion> {
     let metadata = fs::metadata(path).ok()?;
-    Some(Stamp {
+    Some(FileVersion {
         device: metadata.dev(),
         inode: metadata.ino(),
         length: metadata.len(),

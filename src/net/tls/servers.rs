@@ -1,4 +1,4 @@
-//! Which servers we trust: those of our authorities, or, with certificates that each made for itself, any.
+//! Verifies server certificates: against trusted CAs, or not at all with auto TLS.
 
 use std::fs;
 use std::path::Path;
@@ -12,37 +12,38 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::names::{AllowedNames, Trusted};
+use super::names::{AllowedNames, TrustedCertificates};
 
-/// Where systems keep the authorities that they trust.
-const SYSTEM_AUTHORITIES: [&str; 4] = [
+/// Locations of the system's CA bundle on common distributions.
+const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/cert.pem",
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
 ];
 
-/// The authorities that the system trusts; none if it has no such file. What cannot be used in it is passed over.
-pub fn system_authorities() -> RootCertStore {
+/// The system's trusted CAs, or none if there is no bundle. Unusable certificates are skipped.
+pub fn system_cas() -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    if let Some(text) = SYSTEM_AUTHORITIES.iter().find_map(|path| fs::read(Path::new(path)).ok()) {
+    if let Some(text) = SYSTEM_CA_BUNDLES.iter().find_map(|path| fs::read(Path::new(path)).ok()) {
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&text).flatten());
     }
     roots
 }
 
-/// Servers of our authorities, or that show a certificate which is trusted itself, under the name by which we look for them.
+/// Accepts a server whose certificate is signed by a trusted CA or is trusted directly, and is
+/// valid for the host that was dialled.
 #[derive(Debug)]
-pub struct ServerRules {
-    /// What the library checks.
+pub struct ServerVerifier {
+    /// rustls's chain verification.
     pub inner: Arc<WebPkiServerVerifier>,
-    /// Certificates that need no authority.
-    pub trusted: Trusted,
-    /// Whom we talk to.
+    /// Certificates that are trusted directly.
+    pub trusted: TrustedCertificates,
+    /// The names of which a server must have one.
     pub names: AllowedNames,
 }
 
-impl ServerCertVerifier for ServerRules {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -52,7 +53,7 @@ impl ServerCertVerifier for ServerRules {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = match self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(_) if self.trusted.hold(end_entity, now) => {
+            Err(_) if self.trusted.contains_valid(end_entity, now) => {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 ServerCertVerified::assertion()
             }
@@ -85,7 +86,8 @@ impl ServerCertVerifier for ServerRules {
     }
 }
 
-/// Takes any certificate, as etcd does with `--peer-auto-tls`: what is said is encrypted, but not who says it is known.
+/// Accepts any certificate, as etcd does with `--peer-auto-tls`: traffic is encrypted, but the
+/// server is not authenticated.
 #[derive(Debug)]
 pub struct TrustAll(pub Arc<CryptoProvider>);
 

@@ -23,7 +23,7 @@ use super::*;
 use crate::config::TlsVersion;
 use crate::net::testing::pipe;
 
-/// An authority that signs what a test needs.
+/// A CA that issues test certificates.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -90,7 +90,7 @@ impl Files {
         self.dir.path().join(name)
     }
 
-    /// Writes as renewal tools do: a new file takes the old one's place.
+    /// Replaces the file by a rename, as rotation tools do.
     fn write(&self, name: &str, text: impl AsRef<[u8]>) {
         fs::write(self.path("new"), text).unwrap();
         fs::rename(self.path("new"), self.path(name)).unwrap();
@@ -116,7 +116,7 @@ impl Files {
     }
 }
 
-/// A client's side.
+/// The TLS settings of a test client.
 pub struct Client<'a> {
     pub pair: Option<&'a Pair>,
     pub versions: Vec<&'static SupportedProtocolVersion>,
@@ -154,14 +154,14 @@ impl Client<'_> {
     }
 }
 
-/// What a handshake came to.
-struct Shaken {
+/// The outcome of a handshake on both sides.
+struct Handshake {
     server: io::Result<Secured>,
-    /// The common name of the server's certificate, if the client is content.
+    /// The common name of the server's certificate, if the handshake succeeded.
     client: io::Result<String>,
 }
 
-fn shake(acceptor: &Arc<TlsAcceptor>, client: Client<'_>) -> Shaken {
+fn handshake(acceptor: &Arc<TlsAcceptor>, client: Client<'_>) -> Handshake {
     let (near, far) = pipe();
     let connect = Connector::from(Arc::new(client.config())).connect("localhost".try_into().unwrap(), near);
     smol::block_on(async {
@@ -169,7 +169,7 @@ fn shake(acceptor: &Arc<TlsAcceptor>, client: Client<'_>) -> Shaken {
         let client = async {
             let mut stream = connect.await?;
             let name = names::common_name(&stream.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
-            // With TLS 1.3 a client hears of a refusal only after its own handshake is done.
+            // With TLS 1.3, a client learns of a rejection only on its first read.
             let mut byte = [0];
             stream.read_exact(&mut byte).await?;
             Ok(name)
@@ -181,52 +181,52 @@ fn shake(acceptor: &Arc<TlsAcceptor>, client: Client<'_>) -> Shaken {
             Ok(secured)
         };
         let (server, client) = futures_lite::future::zip(server, client).await;
-        Shaken { server, client }
+        Handshake { server, client }
     })
 }
 
-fn refusal(shaken: Shaken) -> String {
-    assert!(shaken.client.is_err());
-    shaken.server.err().expect("the server refuses").to_string()
+fn rejection(outcome: Handshake) -> String {
+    assert!(outcome.client.is_err());
+    outcome.server.err().expect("the server refuses").to_string()
 }
 
 #[test]
-fn a_client_of_our_authority_is_let_in_by_its_name() {
+fn trusted_client_is_accepted_with_its_common_name() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.mutual()).unwrap();
     let pair = files.authority.sign("apiserver", 7, &[]);
     for version in [&TLS12, &TLS13] {
-        let shaken = shake(&acceptor, Client { pair: Some(&pair), versions: vec![version], ..Client::default() });
-        assert_eq!(shaken.client.unwrap(), "server");
-        assert_eq!(shaken.server.unwrap().common_name.as_deref(), Some("apiserver"));
+        let outcome = handshake(&acceptor, Client { pair: Some(&pair), versions: vec![version], ..Client::default() });
+        assert_eq!(outcome.client.unwrap(), "server");
+        assert_eq!(outcome.server.unwrap().common_name.as_deref(), Some("apiserver"));
     }
 }
 
 #[test]
-fn clients_without_a_certificate_of_our_authority_are_refused() {
+fn untrusted_clients_are_rejected() {
     let files = Files::new();
     let stranger = Authority::new().sign("apiserver", 7, &[]);
-    // An authority alone asks for certificates, too.
+    // A CA file alone also makes client certificates mandatory.
     for tls in [files.mutual(), Tls { client_cert_auth: false, ..files.mutual() }] {
         let acceptor = TlsAcceptor::new(&tls).unwrap();
         for version in [&TLS12, &TLS13] {
             let versions = || vec![version];
-            refusal(shake(&acceptor, Client { versions: versions(), ..Client::default() }));
-            refusal(shake(&acceptor, Client { versions: versions(), pair: Some(&stranger), ..Client::default() }));
+            rejection(handshake(&acceptor, Client { versions: versions(), ..Client::default() }));
+            rejection(handshake(&acceptor, Client { versions: versions(), pair: Some(&stranger), ..Client::default() }));
         }
     }
 }
 
 #[test]
-fn without_mutual_tls_nobody_has_a_name() {
+fn no_common_name_without_mutual_tls() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.server()).unwrap();
     let pair = files.authority.sign("apiserver", 7, &[]);
-    assert_eq!(shake(&acceptor, Client { pair: Some(&pair), ..Client::default() }).server.unwrap().common_name, None);
+    assert_eq!(handshake(&acceptor, Client { pair: Some(&pair), ..Client::default() }).server.unwrap().common_name, None);
 }
 
 #[test]
-fn alpn_says_what_is_spoken() {
+fn alpn_selects_the_protocol() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.server()).unwrap();
     for (alpn, protocol) in [
@@ -235,18 +235,18 @@ fn alpn_says_what_is_spoken() {
         (&[b"http/1.1"], Protocol::Http1),
         (&[], Protocol::Unsaid),
     ] {
-        assert_eq!(shake(&acceptor, Client { alpn, ..Client::default() }).server.unwrap().protocol, protocol);
+        assert_eq!(handshake(&acceptor, Client { alpn, ..Client::default() }).server.unwrap().protocol, protocol);
     }
 }
 
 #[test]
-fn renewed_files_are_used_from_the_next_handshake_on() {
+fn rotated_files_apply_to_the_next_handshake() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.mutual()).unwrap();
     let old = files.authority.sign("client", 7, &[]);
     let new_authority = Authority::new();
     let new = new_authority.sign("client", 7, &[]);
-    let name = |pair| shake(&acceptor, Client { pair: Some(pair), ..Client::default() }).client.ok();
+    let name = |pair| handshake(&acceptor, Client { pair: Some(pair), ..Client::default() }).client.ok();
     assert_eq!((name(&old).as_deref(), name(&new).as_deref()), (Some("server"), None));
 
     files.write_pair(&files.authority.sign("renewed", 2, &["localhost"]));
@@ -257,12 +257,12 @@ fn renewed_files_are_used_from_the_next_handshake_on() {
 }
 
 #[test]
-fn files_that_do_not_fit_together_leave_the_old_ones_in_use() {
+fn failed_reload_keeps_previous_files() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.server()).unwrap();
-    let name = || shake(&acceptor, Client::default()).client.unwrap();
+    let name = || handshake(&acceptor, Client::default()).client.unwrap();
     let renewed = files.authority.sign("renewed", 2, &["localhost"]);
-    // A renewal that is half done, then one that went wrong, then one that is undone.
+    // The rotation is first half done, then has a malformed key, then no key.
     files.write("cert.pem", &renewed.cert);
     assert_eq!(name(), "server");
     files.write("key.pem", "-----BEGIN PRIVATE KEY-----\n");
@@ -274,30 +274,30 @@ fn files_that_do_not_fit_together_leave_the_old_ones_in_use() {
 }
 
 #[test]
-fn revoked_clients_are_refused_as_soon_as_the_list_says_so() {
+fn revocation_applies_immediately() {
     let files = Files::new();
-    // Its first bit is set: DER puts a zero before it.
+    // Serial 0x80 has its high bit set, so DER prefixes a zero byte.
     let (one, other) = (files.authority.sign("one", 0x80, &[]), files.authority.sign("other", 2, &[]));
     let tls = Tls { crl_file: Some(files.path("crl")), ..files.mutual() };
     files.write("crl", files.authority.revoke(&[]).pem().unwrap());
     let acceptor = TlsAcceptor::new(&tls).unwrap();
-    let shake = |pair| shake(&acceptor, Client { pair: Some(pair), ..Client::default() });
-    assert!(shake(&one).client.is_ok());
+    let handshake = |pair| handshake(&acceptor, Client { pair: Some(pair), ..Client::default() });
+    assert!(handshake(&one).client.is_ok());
 
     files.write("crl", files.authority.revoke(&[0x80, 99]).pem().unwrap());
-    assert!(refusal(shake(&one)).contains("Revoked"));
-    assert!(shake(&other).client.is_ok());
+    assert!(rejection(handshake(&one)).contains("Revoked"));
+    assert!(handshake(&other).client.is_ok());
 
-    // DER is read as well. A list that cannot be read leaves the last one in force.
+    // DER works too. An unreadable list leaves the previous one in force.
     files.write("crl", files.authority.revoke(&[2]).der());
-    assert!(shake(&one).client.is_ok());
-    assert!(refusal(shake(&other)).contains("Revoked"));
+    assert!(handshake(&one).client.is_ok());
+    assert!(rejection(handshake(&other)).contains("Revoked"));
     files.write("crl", "nonsense");
-    assert!(refusal(shake(&other)).contains("Revoked"));
+    assert!(rejection(handshake(&other)).contains("Revoked"));
 }
 
 #[test]
-fn every_handshake_looks_at_the_certificate_anew() {
+fn sessions_are_not_resumed() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.mutual()).unwrap();
     let pair = files.authority.sign("client", 3, &[]);
@@ -324,11 +324,11 @@ fn every_handshake_looks_at_the_certificate_anew() {
 }
 
 #[test]
-fn only_allowed_names_come_in() {
+fn only_allowed_names_are_accepted() {
     let files = Files::new();
     let alice = files.authority.sign("alice", 3, &["alice.example.com", "10.0.0.1"]);
     let bob = files.authority.sign("bob", 4, &["*.example.org"]);
-    for (cns, hostnames, alice_may, bob_may) in [
+    for (cns, hostnames, alice_allowed, bob_allowed) in [
         (&["alice"][..], &[][..], true, false),
         (&["carol", "bob"], &[], false, true),
         (&[], &["alice.example.com"], true, false),
@@ -338,17 +338,17 @@ fn only_allowed_names_come_in() {
         let owned = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
         let tls = Tls { allowed_cns: owned(cns), allowed_hostnames: owned(hostnames), ..files.mutual() };
         let acceptor = TlsAcceptor::new(&tls).unwrap();
-        for (pair, may) in [(&alice, alice_may), (&bob, bob_may)] {
-            let shaken = shake(&acceptor, Client { pair: Some(pair), ..Client::default() });
-            assert_eq!(shaken.server.is_ok(), may, "{cns:?} {hostnames:?}");
+        for (pair, is_allowed) in [(&alice, alice_allowed), (&bob, bob_allowed)] {
+            let outcome = handshake(&acceptor, Client { pair: Some(pair), ..Client::default() });
+            assert_eq!(outcome.server.is_ok(), is_allowed, "{cns:?} {hostnames:?}");
         }
     }
 }
 
 #[test]
-fn only_the_versions_and_suites_that_are_asked_for_are_served() {
+fn versions_and_suites_are_enforced() {
     let files = Files::new();
-    let accepts = |tls: &Tls, client| shake(&TlsAcceptor::new(tls).unwrap(), client).client.is_ok();
+    let accepts = |tls: &Tls, client| handshake(&TlsAcceptor::new(tls).unwrap(), client).client.is_ok();
     let only = |version| Client { versions: vec![version], ..Client::default() };
     let new = Tls { min_version: TlsVersion::Tls13, ..files.server() };
     assert!(!accepts(&new, only(&TLS12)) && accepts(&new, only(&TLS13)));
@@ -363,7 +363,7 @@ fn only_the_versions_and_suites_that_are_asked_for_are_served() {
 }
 
 #[test]
-fn chacha20_goes_before_aes_where_that_is_slow() {
+fn chacha20_is_moved_first() {
     let mut suites = ring::default_provider().cipher_suites;
     files::put_chacha20_first(&mut suites);
     let first: Vec<CipherSuite> = suites.iter().map(|suite| suite.suite()).take(4).collect();
@@ -376,25 +376,25 @@ fn chacha20_goes_before_aes_where_that_is_slow() {
     assert_eq!(first, expected);
 }
 
-/// As `openssl x509 -req` made them before its version 3.2.
+/// Before OpenSSL 3.2, `openssl x509 -req` issued version 1 certificates.
 #[test]
-fn who_has_a_certificate_of_version_1_is_told_what_to_do() {
+fn version_1_certificate_error_gives_a_remedy() {
     let files = Files::new();
     let mut der = CertificateDer::from_pem_slice(files.authority.sign("old", 7, &[]).cert.as_bytes()).unwrap().to_vec();
     let version_3 = [0xa0, 3, 2, 1, 2];
     let at = der.windows(version_3.len()).position(|bytes| bytes == version_3).unwrap();
     der[at + 4] = 0;
-    // What a server says of its client, and who starts with such a file.
+    // Check both errors: for a client's certificate, and for the server's own at startup.
     let refused = rustls::server::ParsedCertificate::try_from(&CertificateDer::from(&der[..])).err().unwrap();
     let text = BASE64_STANDARD.encode(&der);
     files.write("cert.pem", format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"));
-    for told in [reason(&io::Error::other(refused)), TlsAcceptor::new(&files.server()).err().unwrap().to_string()] {
-        assert!(told.contains("version 1") && told.contains("-extfile"), "{told}");
+    for message in [reason(&io::Error::other(refused)), TlsAcceptor::new(&files.server()).err().unwrap().to_string()] {
+        assert!(message.contains("version 1") && message.contains("-extfile"), "{message}");
     }
 }
 
 #[test]
-fn bad_files_are_named_with_what_is_wrong() {
+fn file_errors_name_file_and_cause() {
     let files = Files::new();
     files.write("empty.pem", "");
     files.write("text.pem", "hello");
@@ -408,14 +408,14 @@ fn bad_files_are_named_with_what_is_wrong() {
         (Tls { key_file: path("no.pem"), ..server() }, ["no.pem", "No such file"]),
         (Tls { cert_file: path("empty.pem"), ..server() }, ["empty.pem", "is empty"]),
         (Tls { cert_file: path("text.pem"), ..server() }, ["text.pem", "no PEM certificate"]),
-        (Tls { cert_file: path("cut.pem"), ..server() }, ["cut.pem", "damaged PEM"]),
+        (Tls { cert_file: path("cut.pem"), ..server() }, ["cut.pem", "malformed PEM"]),
         (Tls { key_file: path("cert.pem"), ..server() }, ["cert.pem", "no PEM private key"]),
         (Tls { key_file: path("other-key.pem"), ..server() }, ["other-key.pem", "does not belong to the certificate"]),
         (Tls { cert_file: None, ..server() }, ["no certificate", "--cert-file"]),
         (Tls { client_cert_auth: true, ..server() }, ["--client-cert-auth", "--trusted-ca-file"]),
         (Tls { trusted_ca_file: path("text.pem"), ..server() }, ["text.pem", "no PEM certificate"]),
-        (Tls { crl_file: path("text.pem"), ..files.mutual() }, ["text.pem", "no certificate revocation list"]),
-        (Tls { crl_file: path("ca.pem"), ..files.mutual() }, ["ca.pem", "no certificate revocation list"]),
+        (Tls { crl_file: path("text.pem"), ..files.mutual() }, ["text.pem", "not a certificate revocation list"]),
+        (Tls { crl_file: path("ca.pem"), ..files.mutual() }, ["ca.pem", "not a certificate revocation list"]),
         (Tls { allowed_hostnames: vec!["a b".into()], ..files.mutual() }, ["a b", "neither"]),
         (Tls { cipher_suites: vec!["TLS_RSA_WITH_RC4_128_SHA".into()], ..server() }, ["RC4_128_SHA", "--cipher-suites"]),
         (Tls { min_version: TlsVersion::Tls13, max_version: TlsVersion::Tls12, ..server() }, ["min", "max"]),
@@ -426,10 +426,10 @@ fn bad_files_are_named_with_what_is_wrong() {
 }
 
 #[test]
-fn auto_tls_makes_a_certificate_and_keeps_it() {
+fn auto_tls_generates_and_reuses_a_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let fixtures = dir.path().join("fixtures/client");
-    let asked = Tls {
+    let auto = Tls {
         auto_tls: true,
         self_signed_validity_years: 2,
         min_version: TlsVersion::Tls12,
@@ -437,7 +437,7 @@ fn auto_tls_makes_a_certificate_and_keeps_it() {
         ..Tls::default()
     };
     let hosts = ["127.0.0.1".to_string(), "pi.local".to_string()];
-    let tls = with_auto_certificate(&asked, &fixtures, &hosts).unwrap();
+    let tls = with_auto_certificate(&auto, &fixtures, &hosts).unwrap();
     let read = |name: &str| fs::read_to_string(fixtures.join(name)).unwrap();
     let first = read("cert.pem");
     assert_eq!(fs::metadata(fixtures.join("key.pem")).unwrap().permissions().mode() & 0o777, 0o600);
@@ -449,24 +449,24 @@ fn auto_tls_makes_a_certificate_and_keeps_it() {
         rustls::client::verify_server_name(&parsed, &name).unwrap();
     }
     let acceptor = TlsAcceptor::new(&tls).unwrap();
-    assert!(shake_unnamed(&acceptor));
+    assert!(handshake_unnamed(&acceptor));
 
-    with_auto_certificate(&asked, &fixtures, &hosts).unwrap();
+    with_auto_certificate(&auto, &fixtures, &hosts).unwrap();
     assert_eq!(read("cert.pem"), first);
 
-    // Damage is mended, and what has expired is renewed.
+    // Corrupt files and an expired certificate are both replaced.
     fs::write(fixtures.join("key.pem"), "x").unwrap();
-    with_auto_certificate(&asked, &fixtures, &hosts).unwrap();
+    with_auto_certificate(&auto, &fixtures, &hosts).unwrap();
     let second = read("cert.pem");
     assert_ne!(second, first);
     write_expired(&fixtures);
-    with_auto_certificate(&asked, &fixtures, &hosts).unwrap();
+    with_auto_certificate(&auto, &fixtures, &hosts).unwrap();
     assert_ne!(read("cert.pem"), second);
-    assert!(shake_unnamed(&acceptor));
+    assert!(handshake_unnamed(&acceptor));
 }
 
-/// As [`shake`], for a server certificate without a common name.
-fn shake_unnamed(acceptor: &Arc<TlsAcceptor>) -> bool {
+/// As [`handshake`], for a server certificate without a common name.
+fn handshake_unnamed(acceptor: &Arc<TlsAcceptor>) -> bool {
     let (near, far) = pipe();
     let connect = Connector::from(Arc::new(Client::default().config())).connect("localhost".try_into().unwrap(), near);
     let both = futures_lite::future::zip(acceptor.clone().accept(Stream::new(far), None), connect);
@@ -483,7 +483,7 @@ fn write_expired(dir: &Path) {
 }
 
 #[test]
-fn a_given_certificate_goes_before_auto_tls() {
+fn configured_certificate_overrides_auto_tls() {
     let files = Files::new();
     let tls = Tls { auto_tls: true, ..files.server() };
     let fixtures = files.path("fixtures");
@@ -491,8 +491,9 @@ fn a_given_certificate_goes_before_auto_tls() {
     assert!(!fixtures.exists());
 }
 
-/// A member that opens a connection from `from` to `host`, and the one that takes it: what each of them says against it.
-fn members_shake(acceptor: &Arc<TlsAcceptor>, connector: &Arc<TlsConnector>, host: &str, from: &str) -> (String, String) {
+/// Connects one peer from address `from` to another at `host`. Returns the acceptor's and the
+/// connector's error, each empty on success.
+fn peer_handshake(acceptor: &Arc<TlsAcceptor>, connector: &Arc<TlsConnector>, host: &str, from: &str) -> (String, String) {
     let (near, far) = pipe();
     smol::block_on(async {
         let server = async {
@@ -513,29 +514,29 @@ fn members_shake(acceptor: &Arc<TlsAcceptor>, connector: &Arc<TlsConnector>, hos
 }
 
 #[test]
-fn members_trust_each_other_by_their_authority_and_the_names_in_their_certificates() {
+fn peers_verify_ca_and_host_name() {
     let (files, strangers) = (Files::new(), Files::new());
     let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
-    let shake = |connector: &Arc<TlsConnector>, host: &str| members_shake(&acceptor, connector, host, "127.0.0.1");
-    assert_eq!(shake(&connector, "localhost"), (String::new(), String::new()));
-    assert!(shake(&connector, "10.0.0.9").1.contains("subject alternative name"));
-    assert!(shake(&connector, "a b").1.contains("neither a host name"));
+    let handshake = |connector: &Arc<TlsConnector>, host: &str| peer_handshake(&acceptor, connector, host, "127.0.0.1");
+    assert_eq!(handshake(&connector, "localhost"), (String::new(), String::new()));
+    assert!(handshake(&connector, "10.0.0.9").1.contains("subject alternative name"));
+    assert!(handshake(&connector, "a b").1.contains("neither a host name"));
 
     let stranger = TlsConnector::new(&strangers.mutual()).unwrap();
-    assert!(shake(&stranger, "localhost").1.contains("no authority that we trust"));
-    // One that trusts us, and is not trusted; and one that shows nothing.
+    assert!(handshake(&stranger, "localhost").1.contains("not signed by a trusted CA"));
+    // A peer that trusts the acceptor but is not trusted by it, then one without a certificate.
     let half = Tls { trusted_ca_file: files.mutual().trusted_ca_file, ..strangers.server() };
-    let (server, client) = shake(&TlsConnector::new(&half).unwrap(), "localhost");
-    assert!(server.contains("comes from no authority") && client.contains("refuses our certificate"), "{server}, {client}");
+    let (server, client) = handshake(&TlsConnector::new(&half).unwrap(), "localhost");
+    assert!(server.contains("not signed by a CA") && client.contains("rejected this member's certificate"), "{server}, {client}");
     let nameless = Tls { cert_file: None, key_file: None, ..files.mutual() };
-    let (server, client) = shake(&TlsConnector::new(&nameless).unwrap(), "localhost");
-    assert!(server.contains("shows no certificate") && client.contains("--peer-cert-file"), "{server}, {client}");
+    let (server, client) = handshake(&TlsConnector::new(&nameless).unwrap(), "localhost");
+    assert!(server.contains("presented no certificate") && client.contains("--peer-cert-file"), "{server}, {client}");
 }
 
-/// `openssl req -x509` makes such a certificate: an authority that has signed itself.
+/// `openssl req -x509` issues such a certificate: a self-signed CA.
 #[test]
-fn boards_may_share_one_certificate_that_vouches_for_itself() {
+fn peers_may_share_a_self_signed_certificate() {
     let files = Files::new();
     let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -545,10 +546,10 @@ fn boards_may_share_one_certificate_that_vouches_for_itself() {
     files.write("ca.pem", &shared.cert);
     let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
-    assert_eq!(members_shake(&acceptor, &connector, "localhost", "127.0.0.1"), (String::new(), String::new()));
-    assert!(members_shake(&acceptor, &connector, "10.0.0.9", "127.0.0.1").1.contains("subject alternative name"));
+    assert_eq!(peer_handshake(&acceptor, &connector, "localhost", "127.0.0.1"), (String::new(), String::new()));
+    assert!(peer_handshake(&acceptor, &connector, "10.0.0.9", "127.0.0.1").1.contains("subject alternative name"));
     let strangers = Files::new();
-    let (_, client) = members_shake(&acceptor, &TlsConnector::new(&strangers.mutual()).unwrap(), "localhost", "127.0.0.1");
+    let (_, client) = peer_handshake(&acceptor, &TlsConnector::new(&strangers.mutual()).unwrap(), "localhost", "127.0.0.1");
     assert!(client.contains("CA:TRUE"), "{client}");
 
     params.not_after = date_time_ymd(2001, 1, 1);
@@ -556,50 +557,50 @@ fn boards_may_share_one_certificate_that_vouches_for_itself() {
     files.write("cert.pem", &old);
     files.write("ca.pem", &old);
     let expired = TlsConnector::new(&files.mutual()).unwrap();
-    let (_, client) = members_shake(&TlsAcceptor::for_members(&files.mutual()).unwrap(), &expired, "localhost", "127.0.0.1");
-    assert!(!client.is_empty(), "it is out of date");
+    let (_, client) = peer_handshake(&TlsAcceptor::for_members(&files.mutual()).unwrap(), &expired, "localhost", "127.0.0.1");
+    assert!(!client.is_empty(), "an expired certificate was accepted");
 }
 
 #[test]
-fn members_talk_to_nobody_without_an_allowed_name() {
+fn connector_enforces_allowed_names() {
     let files = Files::new();
     let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
     for (name, is_allowed) in [("server", true), ("other", false)] {
-        let choosy = Tls { allowed_cns: vec![name.to_owned()], ..files.mutual() };
-        let (_, client) = members_shake(&acceptor, &TlsConnector::new(&choosy).unwrap(), "localhost", "127.0.0.1");
+        let restricted = Tls { allowed_cns: vec![name.to_owned()], ..files.mutual() };
+        let (_, client) = peer_handshake(&acceptor, &TlsConnector::new(&restricted).unwrap(), "localhost", "127.0.0.1");
         assert_eq!(client.is_empty(), is_allowed, "{name}: {client}");
-        assert!(is_allowed || client.contains("not an allowed one"), "{client}");
+        assert!(is_allowed || client.contains("no allowed name"), "{client}");
     }
 }
 
 #[test]
-fn a_member_has_to_come_from_an_address_that_its_certificate_is_for() {
+fn peer_address_must_match_its_certificate() {
     let files = Files::new();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
     let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
     let lenient = TlsAcceptor::for_members(&Tls { skip_client_san_verification: true, ..files.mutual() }).unwrap();
-    for (names, from, may) in [
+    for (names, from, is_allowed) in [
         (&["localhost", "10.0.0.1"][..], "10.0.0.1", true),
         (&["localhost", "10.0.0.1"], "10.0.0.2", false),
-        // The name leads there.
+        // localhost resolves to this address.
         (&["localhost", "10.0.0.1"], "127.0.0.1", true),
         (&["localhost"], "10.0.0.1", false),
         (&["localhost", "fe80::7"], "fe80::7", true),
     ] {
         files.write_pair(&files.authority.sign("member", 5, names));
-        let (server, _) = members_shake(&acceptor, &connector, "localhost", from);
-        assert_eq!(server.is_empty(), may, "{names:?} {from}: {server}");
-        assert!(may || server.contains(from) && server.contains("--peer-skip-client-san-verification"), "{server}");
-        assert_eq!(members_shake(&lenient, &connector, "localhost", from).0, "");
+        let (server, _) = peer_handshake(&acceptor, &connector, "localhost", from);
+        assert_eq!(server.is_empty(), is_allowed, "{names:?} {from}: {server}");
+        assert!(is_allowed || server.contains(from) && server.contains("--peer-skip-client-san-verification"), "{server}");
+        assert_eq!(peer_handshake(&lenient, &connector, "localhost", from).0, "");
     }
 }
 
 #[test]
-fn members_with_certificates_of_their_own_making_trust_all() {
+fn auto_tls_peers_trust_any_certificate() {
     let dir = tempfile::tempdir().unwrap();
-    let asked = Tls { auto_tls: true, min_version: TlsVersion::Tls12, max_version: TlsVersion::Tls13, ..Tls::default() };
-    let tls = |name: &str| with_auto_certificate(&asked, &dir.path().join(name), &["127.0.0.1".into()]).unwrap();
+    let auto = Tls { auto_tls: true, min_version: TlsVersion::Tls12, max_version: TlsVersion::Tls13, ..Tls::default() };
+    let tls = |name: &str| with_auto_certificate(&auto, &dir.path().join(name), &["127.0.0.1".into()]).unwrap();
     let acceptor = TlsAcceptor::for_members(&tls("one")).unwrap();
     let connector = TlsConnector::new(&tls("two")).unwrap();
-    assert_eq!(members_shake(&acceptor, &connector, "10.0.0.7", "10.0.0.8"), (String::new(), String::new()));
+    assert_eq!(peer_handshake(&acceptor, &connector, "10.0.0.7", "10.0.0.8"), (String::new(), String::new()));
 }
