@@ -1,5 +1,8 @@
-//! What was written in the last day, hour by hour: how much the flash had to take, and for which keys. It is told of writes when they
-//! are in the checkpoint, by the thread that wrote it, so that no request pays for it; whoever asks tells of those that are not.
+//! Hourly write statistics for the last 24 hours: bytes written to flash, and writes per key
+//! prefix.
+//!
+//! The checkpoint thread counts keys as it checkpoints them, so requests pay nothing. A reader
+//! supplies the keys that are not checkpointed yet.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,61 +12,61 @@ use super::process;
 
 const HOURS: usize = 24;
 const HOUR: Duration = Duration::from_secs(3600);
-/// Beginnings of keys that are counted apart, so that no client can make us hold many.
-const PREFIXES: usize = 64;
-/// Stands for all others.
+/// Maximum number of prefixes counted separately, which bounds the memory that clients can occupy.
+const MAX_PREFIXES: usize = 64;
+/// The pseudo-prefix under which all other keys are counted.
 const OTHERS: &[u8] = b"";
 
-/// The last day.
+/// A sliding 24-hour window of write statistics.
 pub struct Day(Mutex<Option<Hours>>);
 
 #[derive(Clone)]
 struct Hours {
-    begun: Instant,
-    /// Whole hours since then.
+    started: Instant,
+    /// Whole hours since `started`.
     hour: usize,
-    /// What the process had written when it was last looked at, in bytes.
-    seen: u64,
-    /// By the hour, modulo a day.
+    /// The process's total of bytes written, at the last sample.
+    last_total: u64,
+    /// Bytes written, indexed by hour modulo 24.
     bytes: [u64; HOURS],
     writes: BTreeMap<Box<[u8]>, [u32; HOURS]>,
 }
 
-/// What has come of a day, or of what there is of it.
+/// The write statistics of the last 24 hours, or of the time since startup if that is shorter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// The time it is about, a day at the most.
+    /// The period covered, at most 24 hours.
     pub time: Duration,
-    /// Bytes that the process has had written to its disks, hour by hour, the present one last.
+    /// Bytes that the process wrote to disk in each hour. The current hour is last.
     pub bytes: Vec<u64>,
-    /// How often keys were written, by what they begin with: most first. Empty: all other keys.
+    /// Writes per key prefix, most frequent first. The empty prefix stands for all other keys.
     pub writes: Vec<(String, u64)>,
 }
 
 impl Day {
-    /// Not begun.
+    /// Creates a window that starts at its first use.
     pub const fn new() -> Day {
         Day(Mutex::new(None))
     }
 
-    /// Counts from now on.
+    /// Starts the window now, unless it has started already.
     pub fn begin(&self) {
         self.with(Instant::now(), |_| ());
     }
 
-    /// These keys were written.
+    /// Records one write for each key.
     pub fn count<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.with(Instant::now(), |hours| {
-            hours.see(process::written_bytes().unwrap_or(0));
+            hours.record_total(process::written_bytes().unwrap_or(0));
             hours.count(keys);
         });
     }
 
-    /// What has come of it so far, with these keys, which will be counted later.
+    /// Returns the statistics, including the `waiting` keys, which are not recorded yet.
     pub fn written<'k>(&self, waiting: impl Iterator<Item = &'k [u8]>) -> Written {
         let now = Instant::now();
         self.with(now, |hours| {
-            hours.see(process::written_bytes().unwrap_or(0));
+            hours.record_total(process::written_bytes().unwrap_or(0));
             let mut all = hours.clone();
             all.count(waiting);
             all.written(now)
@@ -71,7 +74,7 @@ impl Day {
     }
 
     fn with<T>(&self, now: Instant, act: impl FnOnce(&mut Hours) -> T) -> T {
-        let mut hours = self.0.lock().expect("no panic while it was held");
+        let mut hours = self.0.lock().expect("a panic aborts the process");
         let hours = hours.get_or_insert_with(|| Hours::new(now));
         hours.advance(now);
         act(hours)
@@ -85,16 +88,16 @@ impl Default for Day {
 }
 
 impl Hours {
-    fn new(begun: Instant) -> Hours {
-        Hours { begun, hour: 0, seen: 0, bytes: [0; HOURS], writes: BTreeMap::new() }
+    fn new(started: Instant) -> Hours {
+        Hours { started, hour: 0, last_total: 0, bytes: [0; HOURS], writes: BTreeMap::new() }
     }
 
-    /// Makes room for the hours that have begun since.
+    /// Clears the slots of the hours that have started since the last call.
     fn advance(&mut self, now: Instant) {
-        let hour = (now.saturating_duration_since(self.begun).as_secs() / HOUR.as_secs()) as usize;
-        for begun in (self.hour + 1..=hour).take(HOURS) {
-            self.bytes[begun % HOURS] = 0;
-            self.writes.values_mut().for_each(|counts| counts[begun % HOURS] = 0);
+        let hour = (now.saturating_duration_since(self.started).as_secs() / HOUR.as_secs()) as usize;
+        for started in (self.hour + 1..=hour).take(HOURS) {
+            self.bytes[started % HOURS] = 0;
+            self.writes.values_mut().for_each(|counts| counts[started % HOURS] = 0);
         }
         if hour != self.hour {
             self.writes.retain(|_, counts| counts.iter().any(|count| *count > 0));
@@ -102,13 +105,13 @@ impl Hours {
         self.hour = hour;
     }
 
-    fn see(&mut self, total: u64) {
-        self.bytes[self.hour % HOURS] += total.saturating_sub(self.seen);
-        self.seen = self.seen.max(total);
+    fn record_total(&mut self, total: u64) {
+        self.bytes[self.hour % HOURS] += total.saturating_sub(self.last_total);
+        self.last_total = self.last_total.max(total);
     }
 
     fn count<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
-        // Keys come in runs: one look-up for each.
+        // Consecutive keys often share a prefix, so do one map lookup per group.
         let (mut run, mut length): (&[u8], u32) = (OTHERS, 0);
         for key in keys {
             let prefix = prefix(key);
@@ -125,14 +128,14 @@ impl Hours {
         if count == 0 {
             return;
         }
-        let is_known = self.writes.contains_key(prefix) || self.writes.len() < PREFIXES;
+        let is_known = self.writes.contains_key(prefix) || self.writes.len() < MAX_PREFIXES;
         let prefix = if is_known { prefix } else { OTHERS };
         let counts = self.writes.entry(prefix.into()).or_default();
         counts[self.hour % HOURS] = counts[self.hour % HOURS].saturating_add(count);
     }
 
     fn written(&self, now: Instant) -> Written {
-        let since = now.saturating_duration_since(self.begun);
+        let since = now.saturating_duration_since(self.started);
         let of_hour = since.saturating_sub(HOUR * self.hour as u32);
         let hours = self.hour.min(HOURS - 1);
         let mut writes: Vec<(String, u64)> = self
@@ -151,13 +154,14 @@ impl Hours {
     }
 }
 
-/// A longer prefix is not remembered: clients choose it.
-const LONGEST: usize = 100;
+/// Maximum length of a prefix, in bytes. Clients choose the keys, so it must be bounded.
+const MAX_PREFIX_LEN: usize = 100;
 
-/// The first two parts of a key's path, `/registry/pods/`, or as many as there are. What nobody should find in a list counts for others.
+/// The first two path components of a key, such as `/registry/pods/`, or fewer if it has fewer. A
+/// prefix with control characters is not fit for display and counts as [`OTHERS`].
 fn prefix(key: &[u8]) -> &[u8] {
     let from = usize::from(key.first() == Some(&b'/'));
-    let slashes = key.iter().take(LONGEST).enumerate().skip(from).filter(|(_, byte)| **byte == b'/');
+    let slashes = key.iter().take(MAX_PREFIX_LEN).enumerate().skip(from).filter(|(_, byte)| **byte == b'/');
     let prefix = slashes.take(2).last().map_or(OTHERS, |(at, _)| &key[..=at]);
     if prefix.iter().any(u8::is_ascii_control) { OTHERS } else { prefix }
 }
@@ -167,8 +171,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_belongs_to_its_first_two_parts() {
-        for (key, prefix_is) in [
+    fn prefix_is_first_two_components() {
+        for (key, expected) in [
             ("/registry/pods/default/web", "/registry/pods/"),
             ("/registry/health", "/registry/"),
             ("a/b/c/d", "a/b/"),
@@ -180,19 +184,19 @@ mod tests {
             (&format!("a/{}/", "b".repeat(200)), "a/"),
             (&format!("{}/", "b".repeat(200)), ""),
         ] {
-            assert_eq!(prefix(key.as_bytes()), prefix_is.as_bytes(), "{key}");
+            assert_eq!(prefix(key.as_bytes()), expected.as_bytes(), "{key}");
         }
     }
 
     #[test]
-    fn a_day_forgets_what_is_older() {
-        let begun = Instant::now();
-        let at = |minutes: u64| begun + Duration::from_secs(60 * minutes);
-        let mut hours = Hours::new(begun);
-        hours.see(1000);
+    fn old_hours_are_dropped() {
+        let started = Instant::now();
+        let at = |minutes: u64| started + Duration::from_secs(60 * minutes);
+        let mut hours = Hours::new(started);
+        hours.record_total(1000);
         hours.count([&b"a/1"[..], b"a/2", b"b/1", b"x"].into_iter());
         hours.advance(at(90));
-        hours.see(1500);
+        hours.record_total(1500);
         hours.count([&b"b/1"[..], b"b/1"].into_iter());
         let written = hours.written(at(90));
         assert_eq!((written.time, written.bytes), (Duration::from_secs(5400), vec![1000, 500]));
@@ -207,11 +211,11 @@ mod tests {
     }
 
     #[test]
-    fn no_more_prefixes_are_kept_than_these() {
+    fn prefix_count_is_bounded() {
         let mut hours = Hours::new(Instant::now());
         let keys: Vec<String> = (0..1000).map(|n| format!("{n}/a")).collect();
         hours.count(keys.iter().map(String::as_bytes));
-        assert!(hours.writes.len() <= PREFIXES + 1);
-        assert_eq!(hours.written(hours.begun).writes.iter().map(|(_, count)| count).sum::<u64>(), 1000);
+        assert!(hours.writes.len() <= MAX_PREFIXES + 1);
+        assert_eq!(hours.written(hours.started).writes.iter().map(|(_, count)| count).sum::<u64>(), 1000);
     }
 }

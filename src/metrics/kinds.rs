@@ -1,4 +1,4 @@
-//! Counters, gauges and histograms: atomics that are never ordered against anything else.
+//! Counters, gauges and histograms, built on atomics with relaxed ordering.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -10,22 +10,22 @@ use super::text::go_float;
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Zero.
+    /// Creates a counter at zero.
     pub const fn new() -> Counter {
         Counter(AtomicU64::new(0))
     }
 
-    /// One more.
+    /// Adds 1.
     pub fn inc(&self) {
         self.add(1);
     }
 
-    /// So many more.
+    /// Adds `count`.
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
     }
 
-    /// The number.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
@@ -35,28 +35,28 @@ impl Counter {
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
-/// One that a gauge counts as long as this lives.
+/// Decrements a gauge when dropped.
 #[derive(Debug)]
 pub struct Held(&'static Gauge);
 
 impl Gauge {
-    /// Zero.
+    /// Creates a gauge at zero.
     pub const fn new() -> Gauge {
         Gauge(AtomicU64::new(0))
     }
 
-    /// Replaces the number.
+    /// Sets the value.
     pub fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
     }
 
-    /// One more until what is returned is dropped.
+    /// Increments the gauge until the returned guard is dropped.
     pub fn hold(&'static self) -> Held {
         self.0.fetch_add(1, Relaxed);
         Held(self)
     }
 
-    /// The number.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
@@ -68,10 +68,11 @@ impl Drop for Held {
     }
 }
 
-/// The most buckets that a histogram of etcd's has, the one without an upper bound included.
+/// The largest bucket count among etcd's histograms, including `+Inf`.
 const MAX_BUCKETS: usize = 25;
 
-/// Where a histogram's buckets end, in whole units, and how many units make one of what the name promises (seconds, for most).
+/// A histogram's bucket bounds in the integer unit of its observations, and how many of those make
+/// one exported unit (usually a second).
 #[derive(Clone, Copy, Debug)]
 pub struct Scale {
     bounds: Bounds,
@@ -80,26 +81,27 @@ pub struct Scale {
 
 #[derive(Clone, Copy, Debug)]
 enum Bounds {
-    /// So many bounds, each twice the one before.
+    /// `count` bounds, each twice the previous one.
     Doubling { first: u64, count: usize },
-    /// Any, ascending.
+    /// Explicit bounds, ascending.
     Listed(&'static [u64]),
 }
 
 impl Scale {
-    /// Seconds, observed in nanoseconds: `count` bounds, the first `first_micros`, each twice the one before.
+    /// Observes nanoseconds and exports seconds, with `count` bounds that double from
+    /// `first_micros`.
     pub const fn seconds(first_micros: u64, count: usize) -> Scale {
         assert!(count < MAX_BUCKETS);
         Scale { bounds: Bounds::Doubling { first: first_micros * 1000, count }, units: 1e9 }
     }
 
-    /// Milliseconds, observed in nanoseconds: as [`Scale::seconds`].
+    /// Like [`Scale::seconds`], but exports milliseconds.
     pub const fn millis(first_micros: u64, count: usize) -> Scale {
         assert!(count < MAX_BUCKETS);
         Scale { bounds: Bounds::Doubling { first: first_micros * 1000, count }, units: 1e6 }
     }
 
-    /// Whole numbers: `count` bounds, 1, 2, 4...
+    /// Observes and exports integers, with `count` bounds: 1, 2, 4 and so on.
     pub const fn powers_of_two(count: usize) -> Scale {
         assert!(count < MAX_BUCKETS);
         Scale { bounds: Bounds::Doubling { first: 1, count }, units: 1.0 }
@@ -132,15 +134,15 @@ impl Scale {
         }
     }
 
-    fn bound(&self, place: usize) -> u64 {
+    fn bound(&self, index: usize) -> u64 {
         match self.bounds {
-            Bounds::Doubling { first, .. } => first << place,
-            Bounds::Listed(bounds) => bounds[place],
+            Bounds::Doubling { first, .. } => first << index,
+            Bounds::Listed(bounds) => bounds[index],
         }
     }
 
-    /// The first bucket whose bound is not below `value`; [`Scale::len`] for the one without a bound.
-    fn place(&self, value: u64) -> usize {
+    /// The index of the first bucket whose bound is at least `value`, or [`Scale::len`] for `+Inf`.
+    fn index(&self, value: u64) -> usize {
         match self.bounds {
             Bounds::Doubling { first, count } => {
                 // The least k with value <= first * 2^k.
@@ -153,7 +155,7 @@ impl Scale {
     }
 }
 
-/// How often values fell between bounds, and what they sum up to.
+/// A Prometheus histogram: the number of observations per bucket, and their sum.
 #[derive(Debug)]
 pub struct Histogram {
     scale: Scale,
@@ -161,47 +163,47 @@ pub struct Histogram {
     sum: AtomicU64,
 }
 
-/// A histogram at one moment, as it is told.
+/// A histogram's values at one moment, in the form in which they are exported.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summed {
-    /// Upper bounds as labels have them, `+Inf` last, and how many values are not above.
+    /// Each upper bound as an `le` label, `+Inf` last, with its cumulative count.
     pub buckets: Vec<(String, u64)>,
     /// The sum of all values.
     pub sum: f64,
 }
 
 impl Summed {
-    /// How many values there were.
+    /// The number of observations.
     pub fn count(&self) -> u64 {
         self.buckets.last().map_or(0, |(_, count)| *count)
     }
 }
 
 impl Histogram {
-    /// Nothing observed.
+    /// Creates an empty histogram.
     pub const fn new(scale: Scale) -> Histogram {
         Histogram { scale, buckets: [const { AtomicU64::new(0) }; MAX_BUCKETS], sum: AtomicU64::new(0) }
     }
 
-    /// Some of the same scale, with nothing observed.
+    /// Creates `N` empty histograms with the same scale.
     pub const fn array<const N: usize>(scale: Scale) -> [Histogram; N] {
         let mut histograms = [const { Histogram::new(Scale::powers_of_two(1)) }; N];
-        let mut place = 0;
-        while place < N {
-            histograms[place].scale = scale;
-            place += 1;
+        let mut index = 0;
+        while index < N {
+            histograms[index].scale = scale;
+            index += 1;
         }
         histograms
     }
 
-    /// Adds a time.
+    /// Records a duration.
     pub fn observe(&self, time: Duration) {
         self.observe_units(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Adds a value in the scale's units: nanoseconds for a time.
+    /// Records a value in the scale's observation unit, which is nanoseconds for durations.
     pub fn observe_units(&self, value: u64) {
-        self.buckets[self.scale.place(value)].fetch_add(1, Relaxed);
+        self.buckets[self.scale.index(value)].fetch_add(1, Relaxed);
         self.sum.fetch_add(value, Relaxed);
     }
 
@@ -210,14 +212,15 @@ impl Histogram {
         self.buckets.iter().all(|bucket| bucket.load(Relaxed) == 0)
     }
 
-    /// As it is now. The count is the buckets' own sum, so that the two never differ.
+    /// Reads the current values. The total count is derived from the buckets, so the two always
+    /// agree.
     pub fn summed(&self) -> Summed {
         let mut count = 0;
         let mut buckets = Vec::with_capacity(self.scale.len() + 1);
-        for place in 0..=self.scale.len() {
-            count += self.buckets[place].load(Relaxed);
-            let bound = if place < self.scale.len() {
-                go_float(self.scale.bound(place) as f64 / self.scale.units)
+        for index in 0..=self.scale.len() {
+            count += self.buckets[index].load(Relaxed);
+            let bound = if index < self.scale.len() {
+                go_float(self.scale.bound(index) as f64 / self.scale.units)
             } else {
                 "+Inf".to_owned()
             };
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_belongs_to_its_own_bucket() {
+    fn bounds_are_inclusive() {
         let histogram = Histogram::new(Scale::seconds(1000, 3));
         for micros in [0, 999, 1000] {
             histogram.observe(Duration::from_micros(micros));
@@ -252,21 +255,21 @@ mod tests {
     }
 
     #[test]
-    fn every_value_is_in_the_first_bucket_that_takes_it() {
+    fn values_fall_in_the_first_matching_bucket() {
         let doubling = Scale::seconds(100, 20);
         let default = Scale::default_seconds();
         for scale in [doubling, default] {
-            for place in 0..scale.len() {
-                let bound = scale.bound(place);
-                assert_eq!(scale.place(bound), place);
-                assert_eq!(scale.place(bound + 1), place + 1);
+            for index in 0..scale.len() {
+                let bound = scale.bound(index);
+                assert_eq!(scale.index(bound), index);
+                assert_eq!(scale.index(bound + 1), index + 1);
             }
-            assert_eq!(scale.place(u64::MAX), scale.len());
+            assert_eq!(scale.index(u64::MAX), scale.len());
         }
     }
 
     #[test]
-    fn bounds_are_written_as_etcd_writes_them() {
+    fn bound_labels_match_etcd() {
         let bounds =
             |scale| Histogram::new(scale).summed().buckets.into_iter().map(|(bound, _)| bound).collect::<Vec<_>>().join(" ");
         assert_eq!(
@@ -286,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn count_and_sum_follow_what_was_observed() {
+    fn count_and_sum_track_observations() {
         let histogram = Histogram::new(Scale::millis(1000, 13));
         assert!(histogram.is_empty());
         histogram.observe(Duration::from_micros(1500));
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gauge_counts_what_is_held() {
+    fn gauge_counts_live_guards() {
         static OPEN: Gauge = Gauge::new();
         let first = OPEN.hold();
         let second = OPEN.hold();

@@ -1,22 +1,22 @@
-//! What the process counts, under etcd's names, and how Prometheus reads it.
+//! Prometheus metrics under etcd's names.
 //!
 //! ```text
-//! kinds.rs     counters, gauges, histograms: a few relaxed atomics each, made at compile time
-//! names.rs     all of those that count as things happen
-//! peers.rs     those that each other member has
+//! kinds.rs     counters, gauges and histograms: const-constructed relaxed atomics
+//! names.rs     the process-wide metrics
+//! peers.rs     per-peer metrics
 //! backups.rs   the health of scheduled backups
-//! day.rs       what was written in the last day
-//! text.rs      the exposition format
-//! process.rs   the process as the kernel sees it
+//! day.rs       write statistics for the last 24 hours
+//! text.rs      the text exposition format
+//! process.rs   process metrics from /proc
 //! ```
 //!
-//! In: one-line calls from any room but `raft` and `lease`, which are pure. Out: families of samples, written by whoever
-//! answers `/metrics`; figures that are cheaper to read than to keep are read there. A leaf.
-//! Always: counting never waits, allocates or fails. The counts are the process's own: several servers in one process (a
-//! simulator, the tests) share them.
+//! Any module may record metrics except `raft` and `lease`, which are pure; this module depends on
+//! none. Updating a counter, gauge or histogram never blocks, allocates or fails. Values that are
+//! cheaper to read on demand are collected by the `/metrics` handler instead. Metrics are global,
+//! so several servers in one process (tests, the simulator) share them.
 //!
-//! Names, types, labels and buckets are those of etcd 3.7, on which dashboards and alerts are built. No `go_*` names: nothing
-//! here has a Go runtime to tell of, and constants in their place would mislead.
+//! Names, types, labels and buckets are those of etcd 3.7, so existing dashboards and alerts work.
+//! There are no `go_*` metrics: there is no Go runtime, and constant values would mislead.
 
 mod backups;
 mod day;

@@ -1,4 +1,4 @@
-//! What is counted for each other member, under etcd's names and labels.
+//! Per-peer metrics, under etcd's names and labels.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -6,40 +6,41 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::kinds::{Counter, Gauge, Histogram, Scale};
 use super::text::Text;
 
-/// More members than any cluster has. Those beyond are counted, but not told: whoever may speak to us must not fill our memory.
-const MOST: usize = 64;
+/// Maximum number of peers whose metrics are exported, more than any cluster has. It bounds the
+/// memory that connections with made-up member ids can occupy.
+const MAX_PEERS: usize = 64;
 
-/// The counts of one other member.
+/// The metrics of one peer.
 #[derive(Debug)]
 pub struct PeerCounts {
-    /// Bytes sent to it, without TLS.
+    /// Bytes sent to the peer, excluding TLS overhead.
     pub sent_bytes: Counter,
-    /// Bytes that came from it, without TLS.
+    /// Bytes received from the peer, excluding TLS overhead.
     pub received_bytes: Counter,
-    /// Messages that could not be sent to it.
+    /// Messages that could not be sent to the peer.
     pub sent_failures: Counter,
-    /// Connections from it that broke, or brought what cannot be read.
+    /// Connections from the peer that broke or carried malformed data.
     pub received_failures: Counter,
-    /// The time of a small message and its answer.
+    /// Round-trip time of a small message.
     pub round_trip: Histogram,
-    /// 1 while it is connected.
+    /// 1 while the peer is connected.
     pub active: Gauge,
-    /// How often the connection to it was lost.
+    /// How often the connection to the peer was lost.
     pub disconnected: Counter,
-    /// Copies of the state sent to it.
+    /// Snapshots sent to the peer.
     pub copies_sent: CopyCounts,
-    /// Copies of the state that came from it.
+    /// Snapshots received from the peer.
     pub copies_received: CopyCounts,
 }
 
-/// Copies of the state in one direction.
+/// Snapshot transfers in one direction.
 #[derive(Debug)]
 pub struct CopyCounts {
-    /// All that were begun.
+    /// Transfers started.
     pub begun: Counter,
-    /// Those that failed.
+    /// Transfers that failed.
     pub failures: Counter,
-    /// Those that succeeded, and how long they took.
+    /// Durations of the transfers that succeeded.
     pub took: Histogram,
 }
 
@@ -50,7 +51,7 @@ impl Default for PeerCounts {
 }
 
 impl PeerCounts {
-    /// Nothing counted.
+    /// Creates zeroed metrics.
     pub fn new() -> PeerCounts {
         PeerCounts {
             sent_bytes: Counter::new(),
@@ -67,7 +68,7 @@ impl PeerCounts {
 }
 
 impl CopyCounts {
-    /// Under way.
+    /// The number of transfers in progress.
     fn inflight(&self) -> u64 {
         self.begun.get().saturating_sub(self.failures.get() + self.took.summed().count())
     }
@@ -77,27 +78,27 @@ impl CopyCounts {
     }
 }
 
-/// Our id and the other's, as labels have them.
+/// The local and the remote member id, in hexadecimal as in the labels.
 type Ids = (String, String);
 
 static PEERS: Mutex<BTreeMap<Ids, Arc<PeerCounts>>> = Mutex::new(BTreeMap::new());
 
 fn peers() -> MutexGuard<'static, BTreeMap<Ids, Arc<PeerCounts>>> {
-    PEERS.lock().expect("no panic while it was held")
+    PEERS.lock().expect("a panic aborts the process")
 }
 
-/// The counts of the member `remote`, kept by the member `local`.
+/// Returns the metrics that member `local` keeps for peer `remote`, creating them on first use.
 pub fn peer(local: u64, remote: u64) -> Arc<PeerCounts> {
     let mut peers = peers();
     let ids = (format!("{local:x}"), format!("{remote:x}"));
     match peers.get(&ids) {
         Some(counts) => counts.clone(),
-        None if peers.len() >= MOST => Arc::new(PeerCounts::new()),
+        None if peers.len() >= MAX_PEERS => Arc::new(PeerCounts::new()),
         None => peers.entry(ids).or_insert_with(|| Arc::new(PeerCounts::new())).clone(),
     }
 }
 
-/// Writes the families of all members.
+/// Writes the metric families of all peers.
 pub fn families(text: &mut Text) {
     let all: Vec<(Ids, Arc<PeerCounts>)> = peers().iter().map(|(ids, counts)| (ids.clone(), counts.clone())).collect();
     let pairs: Vec<_> = all.iter().map(|((local, remote), _)| [("Local", &**local), ("Remote", &**remote)]).collect();
@@ -107,37 +108,33 @@ pub fn families(text: &mut Text) {
     let pairs = |of: fn(&PeerCounts) -> u64| pairs.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64));
     let to = |of: fn(&PeerCounts) -> u64| tos.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64));
     let from = |of: fn(&PeerCounts) -> u64| froms.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64));
-    text.values("etcd_network_active_peers", "1 while the member is connected.", pairs(|peer| peer.active.get()));
+    text.values("etcd_network_active_peers", "1 while the peer is connected.", pairs(|peer| peer.active.get()));
     let lost = pairs(|peer| peer.disconnected.get());
-    text.counters("etcd_network_disconnected_peers_total", "How often the connection to the member was lost.", lost);
-    text.counters("etcd_network_peer_sent_bytes_total", "Bytes sent to the member.", to(|peer| peer.sent_bytes.get()));
+    text.counters("etcd_network_disconnected_peers_total", "Disconnections from the peer.", lost);
+    text.counters("etcd_network_peer_sent_bytes_total", "Bytes sent to the peer.", to(|peer| peer.sent_bytes.get()));
     let received = from(|peer| peer.received_bytes.get());
-    text.counters("etcd_network_peer_received_bytes_total", "Bytes that came from the member.", received);
+    text.counters("etcd_network_peer_received_bytes_total", "Bytes received from the peer.", received);
     let failed = to(|peer| peer.sent_failures.get());
-    text.counters("etcd_network_peer_sent_failures_total", "Messages that could not be sent to the member.", failed);
+    text.counters("etcd_network_peer_sent_failures_total", "Messages that could not be sent to the peer.", failed);
     let failed = from(|peer| peer.received_failures.get());
-    text.counters("etcd_network_peer_received_failures_total", "Connections from the member that broke.", failed);
+    text.counters("etcd_network_peer_received_failures_total", "Connections from the peer that failed.", failed);
     let round_trips = tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.round_trip));
-    text.histograms("etcd_network_peer_round_trip_time_seconds", "Time to the member and back.", round_trips);
+    text.histograms("etcd_network_peer_round_trip_time_seconds", "Round-trip time to the peer.", round_trips);
 
     let sent = to(|peer| peer.copies_sent.took.summed().count());
-    text.counters("etcd_network_snapshot_send_success", "Copies of the state sent to the member.", sent);
+    text.counters("etcd_network_snapshot_send_success", "Snapshots sent to the peer.", sent);
     let failed = to(|peer| peer.copies_sent.failures.get());
-    text.counters("etcd_network_snapshot_send_failures", "Copies of the state that did not reach the member.", failed);
+    text.counters("etcd_network_snapshot_send_failures", "Snapshots that could not be sent to the peer.", failed);
     let inflight = to(|peer| peer.copies_sent.inflight());
-    text.values("etcd_network_snapshot_send_inflights_total", "Copies of the state on their way to the member.", inflight);
+    text.values("etcd_network_snapshot_send_inflights_total", "Snapshots being sent to the peer.", inflight);
     let took = tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.copies_sent.took));
-    text.histograms("etcd_network_snapshot_send_total_duration_seconds", "Time that sending a copy of the state takes.", took);
+    text.histograms("etcd_network_snapshot_send_total_duration_seconds", "Time taken to send a snapshot.", took);
     let received = from(|peer| peer.copies_received.took.summed().count());
-    text.counters("etcd_network_snapshot_receive_success", "Copies of the state that came from the member.", received);
+    text.counters("etcd_network_snapshot_receive_success", "Snapshots received from the peer.", received);
     let failed = from(|peer| peer.copies_received.failures.get());
-    text.counters("etcd_network_snapshot_receive_failures", "Copies of the state from the member that failed.", failed);
+    text.counters("etcd_network_snapshot_receive_failures", "Snapshots that could not be received from the peer.", failed);
     let inflight = from(|peer| peer.copies_received.inflight());
-    text.values("etcd_network_snapshot_receive_inflights_total", "Copies of the state on their way from the member.", inflight);
+    text.values("etcd_network_snapshot_receive_inflights_total", "Snapshots being received from the peer.", inflight);
     let took = froms.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.copies_received.took));
-    text.histograms(
-        "etcd_network_snapshot_receive_total_duration_seconds",
-        "Time that receiving a copy of the state takes.",
-        took,
-    );
+    text.histograms("etcd_network_snapshot_receive_total_duration_seconds", "Time taken to receive a snapshot.", took);
 }

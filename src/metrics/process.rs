@@ -1,5 +1,5 @@
-//! The process as the kernel sees it, under the names of Prometheus's client libraries. In: `/proc`. Out: families; what cannot be
-//! read is left out.
+//! Process metrics from `/proc`, named as in Prometheus's client libraries. A value that cannot be
+//! read is omitted.
 
 use std::fs;
 
@@ -8,48 +8,49 @@ use rustix::process::{Resource, getrlimit};
 
 use super::text::Text;
 
-/// Writes all families of the process. Blocks for as long as `/proc` takes.
+/// Writes the process's metric families. Reading `/proc` may block.
 pub fn families(text: &mut Text) {
     if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse) {
         let ticks = clock_ticks_per_second() as f64;
         text.counters(
             "process_cpu_seconds_total",
-            "Seconds of processor time used, for the program and for the kernel on its behalf.",
+            "User and system CPU time, in seconds.",
             [(&[][..], stat.cpu_ticks as f64 / ticks)],
         );
         if let Some(boot) = fs::read_to_string("/proc/stat").ok().as_deref().and_then(boot_time) {
             let started = boot as f64 + stat.start_ticks as f64 / ticks;
             text.value("process_start_time_seconds", "Unix time at which the process started.", started);
         }
-        text.value("process_virtual_memory_bytes", "Bytes of address space in use.", stat.virtual_bytes as f64);
+        text.value("process_virtual_memory_bytes", "Virtual memory size, in bytes.", stat.virtual_bytes as f64);
         let resident = stat.resident_pages as f64 * page_size() as f64;
-        text.value("process_resident_memory_bytes", "Bytes of memory in use.", resident);
+        text.value("process_resident_memory_bytes", "Resident memory size, in bytes.", resident);
     }
-    let most = getrlimit(Resource::As).current.unwrap_or(u64::MAX);
-    text.value("process_virtual_memory_max_bytes", "Bytes of address space that may be used.", most as f64);
+    let max = getrlimit(Resource::As).current.unwrap_or(u64::MAX);
+    text.value("process_virtual_memory_max_bytes", "Virtual memory limit, in bytes.", max as f64);
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) as f64;
-    text.value("process_max_fds", "File descriptors that may be open.", limit);
-    text.value("os_fd_limit", "File descriptors that may be open.", limit);
+    text.value("process_max_fds", "Limit on open file descriptors.", limit);
+    text.value("os_fd_limit", "Limit on open file descriptors.", limit);
     if let Ok(entries) = fs::read_dir("/proc/self/fd") {
-        // One of them is this directory.
+        // Do not count the descriptor of this directory listing.
         let open = entries.count().saturating_sub(1) as f64;
-        text.value("process_open_fds", "File descriptors that are open.", open);
-        text.value("os_fd_used", "File descriptors that are open.", open);
+        text.value("process_open_fds", "Open file descriptors.", open);
+        text.value("os_fd_used", "Open file descriptors.", open);
     }
     if let Some((received, sent)) = fs::read_to_string("/proc/self/net/netstat").ok().as_deref().and_then(network) {
-        let scope = "by all processes of its network namespace";
+        let scope = "by all processes in the network namespace";
         text.counters("process_network_receive_bytes_total", &format!("Bytes received {scope}."), [(&[][..], received as f64)]);
         text.counters("process_network_transmit_bytes_total", &format!("Bytes sent {scope}."), [(&[][..], sent as f64)]);
     }
 }
 
-/// Bytes that the process has had written to its disks (proc_pid_io(5)), without what the file system writes for itself.
+/// Bytes that the process has written to storage (proc_pid_io(5)), excluding the file system's own
+/// writes.
 pub fn written_bytes() -> Option<u64> {
     let io = fs::read_to_string("/proc/self/io").ok()?;
     io.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok())
 }
 
-/// What is wanted of `/proc/self/stat` (proc_pid_stat(5)).
+/// Selected fields of `/proc/self/stat` (proc_pid_stat(5)).
 #[derive(Debug, PartialEq, Eq)]
 struct Stat {
     cpu_ticks: u64,
@@ -60,7 +61,8 @@ struct Stat {
 
 impl Stat {
     fn parse(line: &str) -> Option<Stat> {
-        // The second field is the program's name in parentheses, which may hold both blanks and parentheses.
+        // The second field is the program's name in parentheses, and may contain spaces and
+        // parentheses.
         let (_, rest) = line.rsplit_once(')')?;
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
         // Fields are counted from 1 in the manual; `rest` begins with the third.
@@ -74,12 +76,13 @@ impl Stat {
     }
 }
 
-/// When the machine started, seconds since 1970, out of `/proc/stat`.
+/// Parses the Unix time of the boot from `/proc/stat`.
 fn boot_time(stat: &str) -> Option<u64> {
     stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok())
 }
 
-/// Bytes received and sent, out of `/proc/self/net/netstat`: a line of names, then a line of numbers.
+/// Parses bytes received and sent from `/proc/self/net/netstat`, where a line of names precedes a
+/// line of values.
 fn network(netstat: &str) -> Option<(u64, u64)> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
     let (names, numbers) = (lines.next()?, lines.next()?);
@@ -95,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_programs_name_may_hold_anything() {
+    fn stat_is_parsed_after_any_program_name() {
         let line = "7 (a b) c) S 1 7 7 0 -1 4194560 1 2 3 4 11 31 5 6 20 0 4 0 8070 9000 77 18446744073709551615 1";
         let stat = Stat { cpu_ticks: 42, start_ticks: 8070, virtual_bytes: 9000, resident_pages: 77 };
         assert_eq!(Stat::parse(line), Some(stat));
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn kernel_tables_are_read_by_their_names() {
+    fn proc_tables_are_parsed_by_name() {
         assert_eq!(boot_time("cpu 1 2\nbtime 1795446000\nprocesses 5\n"), Some(1_795_446_000));
         assert_eq!(boot_time("cpu 1 2\n"), None);
         let netstat = "TcpExt: A InOctets\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 9 10 11\n";
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_found() {
+    fn own_process_is_reported() {
         let mut text = Text::new();
         families(&mut text);
         let text = text.finish();

@@ -1,15 +1,15 @@
-//! Prometheus's text exposition format, version 0.0.4. In: families, each with its samples. Out: text. Numbers look as Go prints
-//! them, because a histogram's bounds are labels, and labels are compared as text.
+//! Prometheus's text exposition format, version 0.0.4. Numbers are formatted as in Go, because
+//! histogram bounds are labels, and queries compare labels as strings.
 
 use super::kinds::{Counter, Gauge, Histogram};
 
-/// The format's content type, as etcd 3.7 says it.
+/// The format's content type, exactly as etcd 3.7 sends it.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// A label's name and value.
 pub type Label<'a> = (&'a str, &'a str);
 
-/// What kind of numbers a family has.
+/// The metric type of a family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Counter,
@@ -27,64 +27,64 @@ impl Kind {
     }
 }
 
-/// The text as it grows. A family without samples is left out.
+/// Builds a `/metrics` response. A family without samples is omitted.
 #[derive(Debug, Default)]
 pub struct Text {
     text: String,
 }
 
 impl Text {
-    /// Nothing yet.
+    /// Creates an empty response.
     pub fn new() -> Text {
         Text { text: String::with_capacity(128 * 1024) }
     }
 
-    /// All of it.
+    /// Returns the response body.
     pub fn finish(self) -> String {
         self.text
     }
 
-    /// A family that has nothing but one counter.
+    /// Writes a counter without labels.
     pub fn counter(&mut self, name: &str, help: &str, counter: &Counter) {
         self.counters(name, help, [(&[][..], counter.get() as f64)]);
     }
 
-    /// A family of counters by labels.
+    /// Writes a family of labelled counters.
     pub fn counters<'a>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>) {
         self.family(name, help, Kind::Counter, samples);
     }
 
-    /// A family that has nothing but one gauge.
+    /// Writes a gauge without labels.
     pub fn gauge(&mut self, name: &str, help: &str, gauge: &Gauge) {
         self.value(name, help, gauge.get() as f64);
     }
 
-    /// A family that has nothing but one gauge, read just now.
+    /// Writes `value` as a gauge without labels.
     pub fn value(&mut self, name: &str, help: &str, value: f64) {
         self.values(name, help, [(&[][..], value)]);
     }
 
-    /// A family of gauges by labels, read just now.
+    /// Writes a family of labelled gauges.
     pub fn values<'a>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>) {
         self.family(name, help, Kind::Gauge, samples);
     }
 
-    /// A family that has nothing but one histogram.
+    /// Writes a histogram without labels.
     pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
         self.histograms(name, help, [(&[][..], histogram)]);
     }
 
-    /// A family of histograms by labels.
+    /// Writes a family of labelled histograms.
     pub fn histograms<'a>(
         &mut self,
         name: &str,
         help: &str,
         samples: impl IntoIterator<Item = (&'a [Label<'a>], &'a Histogram)>,
     ) {
-        let mut head_is_written = false;
+        let mut header_is_written = false;
         for (labels, histogram) in samples {
-            if !std::mem::replace(&mut head_is_written, true) {
-                self.head(name, help, Kind::Histogram);
+            if !std::mem::replace(&mut header_is_written, true) {
+                self.header(name, help, Kind::Histogram);
             }
             let summed = histogram.summed();
             for (bound, count) in &summed.buckets {
@@ -96,16 +96,16 @@ impl Text {
     }
 
     fn family<'a>(&mut self, name: &str, help: &str, kind: Kind, samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>) {
-        let mut head_is_written = false;
+        let mut header_is_written = false;
         for (labels, value) in samples {
-            if !std::mem::replace(&mut head_is_written, true) {
-                self.head(name, help, kind);
+            if !std::mem::replace(&mut header_is_written, true) {
+                self.header(name, help, kind);
             }
             self.sample(name, "", labels, None, value);
         }
     }
 
-    fn head(&mut self, name: &str, help: &str, kind: Kind) {
+    fn header(&mut self, name: &str, help: &str, kind: Kind) {
         self.push(&["# HELP ", name, " "]);
         escape(help, false, &mut self.text);
         self.push(&["\n# TYPE ", name, " ", kind.name(), "\n"]);
@@ -154,7 +154,7 @@ pub fn go_float(value: f64) -> String {
         return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
     let scientific = format!("{value:e}");
-    let (digits, exponent) = scientific.split_once('e').expect("it is asked for");
+    let (digits, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a number");
     if value != 0.0 && !(-4..PLAIN_DIGITS).contains(&exponent) {
         let sign = if exponent < 0 { '-' } else { '+' };
@@ -163,7 +163,7 @@ pub fn go_float(value: f64) -> String {
     format!("{value}")
 }
 
-/// Numbers from ten to this power on have an exponent.
+/// Numbers of at least 10 to this power are written with an exponent.
 const PLAIN_DIGITS: i32 = 6;
 
 #[cfg(test)]
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_look_as_go_prints_them() {
+    fn floats_are_formatted_as_in_go() {
         for (number, text) in [
             (0.0, "0"),
             (1.0, "1"),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_family_has_its_help_and_type_once_and_before_its_samples() {
+    fn help_and_type_precede_samples_once() {
         let mut text = Text::new();
         text.counters("c_total", "What it is.", [(&[("a", "1"), ("b", "x")][..], 1.0), (&[][..], 2.0)]);
         text.value("g", "Another.", 0.5);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_family_without_samples_is_left_out() {
+    fn empty_family_is_omitted() {
         let mut text = Text::new();
         text.counters("c_total", "Nothing.", []);
         text.histograms("h", "Nothing.", []);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_break_a_line_is_escaped() {
+    fn help_and_labels_are_escaped() {
         let mut text = Text::new();
         text.values("g", "back\\slash \"quoted\"\nline", [(&[("l", "a\\b\"c\nd")][..], 1.0)]);
         let expected = "# HELP g back\\\\slash \"quoted\"\\nline\n# TYPE g gauge\ng{l=\"a\\\\b\\\"c\\nd\"} 1\n";
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_is_cumulative_and_ends_with_its_count() {
+    fn histogram_buckets_are_cumulative() {
         let histogram = Histogram::new(Scale::powers_of_two(2));
         for value in [1, 2, 2, 9] {
             histogram.observe_units(value);
