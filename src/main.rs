@@ -1,4 +1,4 @@
-//! Parse, run, exit code. Nothing else, so that no logic is beyond the reach of a test.
+//! The binary's entry point. All logic is in the library, where tests can reach it.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,7 @@
-//! The way in: arguments and environment to a running server or an exit code.
+//! The program's entry: dispatches arguments and environment to the server or to a command.
 //!
-//! Exit codes: 0 after a clean end, 1 for whatever kept the server from starting or ended it, 2 for a command line that cannot be read.
-//! The commands of [`ctl`] have etcdctl's.
+//! The server exits with 0 after a clean shutdown, 1 after a failed startup or a fault, and 2 if
+//! the command line cannot be parsed. The commands of [`ctl`] use etcdctl's exit codes.
 
 mod serve;
 mod systemd;
@@ -12,16 +12,18 @@ use std::process::ExitCode;
 
 use crate::config::{self, Cause, Command, Config, ETCD_VERSION, Notice, Program, Refusal};
 use crate::error::Fault;
-use crate::{ctl, logging};
+use crate::{ctl, host, logging};
 
 pub use serve::serve;
 
-/// Exit code of a command line that cannot be read.
+/// Exit code for a command line that cannot be parsed.
 const USAGE: u8 = 2;
 /// Exit code of every other failure.
 const FAILURE: u8 = 1;
 
-/// Runs the program: `args` with its name first, `env` as names and values; `serve` runs the server until it ends.
+/// Runs the program and returns its exit code.
+///
+/// `args` starts with the program's path. `serve` runs the server until it stops.
 pub fn run(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
@@ -33,13 +35,14 @@ pub fn run(
     let name = name(program);
     let args = match args.map(OsString::into_string).collect::<Result<Vec<String>, OsString>>() {
         Ok(args) => args,
-        Err(arg) => return wrong_usage(name, &format!("argument is not UTF-8: {}", arg.to_string_lossy())),
+        Err(arg) => return usage_error(name, &format!("argument is not UTF-8: {}", arg.to_string_lossy())),
     };
     if let Some(command @ ("gateway" | "grpc-proxy")) = args.first().map(String::as_str) {
-        complain(&format!("{name} {command} is not offered: point clients at the members themselves\n"));
+        print_error(&format!("{name} {command} is not supported: point clients directly at the cluster members\n"));
         return ExitCode::from(FAILURE);
     }
-    // What is not UTF-8 can be no value of a flag. Its name is kept, so that it is noted or conflicts as it should.
+    // A variable that is not UTF-8 is converted rather than skipped, so that it still causes a
+    // warning or a conflict with its flag.
     let env: Vec<(String, String)> =
         env.into_iter().map(|(key, value)| (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
     let tool = tool_name(&path);
@@ -48,12 +51,12 @@ pub fn run(
     }
     match config::read(program, &args, &env) {
         Ok(Command::Help) => {
-            complain(&format!("{}\n", config::usage(name)));
+            print_error(&format!("{}\n", config::usage(name)));
             print(&format!("{}\n", config::help()))
         }
         Ok(Command::Version) => print(&version(program)),
         Ok(Command::Serve(config)) => start(*config, serve),
-        Err(refusal) => refuse(name, &refusal),
+        Err(refusal) => report_config_error(name, &refusal),
     }
 }
 
@@ -70,27 +73,29 @@ fn name(program: Program) -> &'static str {
 }
 
 fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> ExitCode {
+    // Logging may start a thread, which must not get a malloc arena of its own.
+    host::share_one_heap();
     if let Err(fault) = logging::install(&config.log) {
-        complain(&format!("{fault}\n"));
+        print_error(&format!("{fault}\n"));
         return ExitCode::from(FAILURE);
     }
-    say(&config.notices);
+    log_notices(&config.notices);
     let result = serve(config);
     if let Err(fault) = &result {
-        log::error!(target: logging::FATAL, error:% = fault; "the server has ended");
+        log::error!(target: logging::FATAL, error:% = fault; "server exited with a fatal error");
     }
     log::logger().flush();
     ExitCode::from(if result.is_ok() { 0 } else { FAILURE })
 }
 
-fn refuse(name: &str, refusal: &Refusal) -> ExitCode {
+fn report_config_error(name: &str, refusal: &Refusal) -> ExitCode {
     if let Cause::Usage(text) = &refusal.cause {
-        return wrong_usage(name, text);
+        return usage_error(name, text);
     }
     if let Err(fault) = logging::install(&refusal.log) {
-        complain(&format!("{fault}\n"));
+        print_error(&format!("{fault}\n"));
     }
-    say(&refusal.notices);
+    log_notices(&refusal.notices);
     match &refusal.cause {
         Cause::Usage(text) | Cause::Flags(text) => log::error!(error = text.as_str(); "failed to verify flags"),
         Cause::Conflict(variable) => log::error!(
@@ -103,7 +108,7 @@ fn refuse(name: &str, refusal: &Refusal) -> ExitCode {
     ExitCode::from(FAILURE)
 }
 
-fn say(notices: &[Notice]) {
+fn log_notices(notices: &[Notice]) {
     for notice in notices {
         let fields = Fields(&notice.fields);
         log::logger().log(
@@ -120,7 +125,7 @@ fn say(notices: &[Notice]) {
     }
 }
 
-/// A notice's fields as the `log` crate takes them.
+/// Adapts a notice's fields to the `log` crate.
 struct Fields<'a>(&'a [(&'static str, String)]);
 
 impl log::kv::Source for Fields<'_> {
@@ -129,12 +134,13 @@ impl log::kv::Source for Fields<'_> {
     }
 }
 
-fn wrong_usage(name: &str, text: &str) -> ExitCode {
-    complain(&format!("{text}\n{}\n", config::usage(name)));
+fn usage_error(name: &str, text: &str) -> ExitCode {
+    print_error(&format!("{text}\n{}\n", config::usage(name)));
     ExitCode::from(USAGE)
 }
 
-/// As etcd the lines that scripts read; the commit is not known to a build from a release.
+/// The output of `--version`. Under the name `etcd` it has etcd's four lines, which scripts parse.
+/// The commit is known only if `BRAMBLE_GIT_SHA` was set at build time.
 fn version(program: Program) -> String {
     let own = env!("CARGO_PKG_VERSION");
     let platform = format!("{}/{}", std::env::consts::OS, go_arch(std::env::consts::ARCH));
@@ -157,7 +163,7 @@ fn go_arch(arch: &str) -> &str {
     }
 }
 
-/// To stdout; a closed pipe is a failure, but no panic.
+/// Writes to stdout. A closed pipe yields a failure exit code instead of a panic.
 fn print(text: &str) -> ExitCode {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -166,7 +172,7 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// To stderr; if that fails there is nobody to tell.
-fn complain(text: &str) {
+/// Writes to stderr, ignoring errors: there is nowhere to report them.
+fn print_error(text: &str) {
     _ = io::stderr().lock().write_all(text.as_bytes());
 }

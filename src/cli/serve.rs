@@ -1,4 +1,4 @@
-//! Runs a server: the store first, then the sockets, until a signal or a fault ends it.
+//! Runs a server: binds the listeners, opens the store, and serves until a signal or a fault.
 
 use std::collections::BTreeSet;
 use std::num::NonZero;
@@ -31,44 +31,47 @@ use crate::server::{Handle, LONGEST_ANSWER, Server};
 use crate::transport::{Links, Network, PREFACE, Surroundings, put_off};
 use crate::wal::Metered;
 
-/// Time for calls that run when the server is asked to stop.
-const DRAIN: Duration = Duration::from_secs(5);
-/// More threads than this have nothing to do beside the loop and the disks of a small board.
+/// How long in-flight requests may run after shutdown begins.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of client executor threads. On a small board, the event loop and the disk cannot
+/// keep more of them busy.
 const MAX_EXECUTORS: usize = 4;
-/// Threads of smol's pool in a process with addresses of 32 bits: each takes 2 MiB of them. 500 would leave none.
-const SMALL_POOL: NonZero<usize> = NonZero::new(32).unwrap();
+/// Size of smol's blocking pool on 32-bit targets. Each thread takes 2 MiB of address space, so the
+/// default of 500 would exhaust it.
+const BLOCKING_THREADS_32_BIT: NonZero<usize> = NonZero::new(32).unwrap();
 
-/// Serves until SIGTERM or SIGINT, and then ends by that signal, or by returning 0 as a container's first process.
+/// Serves until SIGTERM or SIGINT, shuts down cleanly, and then terminates the process with that
+/// signal. As PID 1 of a container it returns instead.
 ///
 /// # Errors
-/// The fault that kept the server from starting, or ended it.
+/// The fault that prevented startup or stopped the server.
 pub fn serve(config: Config) -> Result<(), Fault> {
     host::share_one_heap();
     if cfg!(target_pointer_width = "32") {
-        blocking::set_max_blocking_threads(SMALL_POOL);
+        blocking::set_max_blocking_threads(BLOCKING_THREADS_32_BIT);
     }
     raise_file_limit();
-    outlive_stray_signals()?;
+    ignore_stray_signals()?;
     let host = Host::real();
-    // Signals that come from here on are kept until they are looked for.
+    // From here on, signals are queued until the stream is polled.
     let mut signals =
-        Signals::new([Signal::Term, Signal::Int]).map_err(|e| Fault::new(format!("cannot wait for signals: {e}")))?;
+        Signals::new([Signal::Term, Signal::Int]).map_err(|e| Fault::new(format!("cannot install signal handlers: {e}")))?;
     let is_new = !config.data_dir.join("member").exists();
     if is_new {
         config.verify_bootstrap(reach::addresses)?;
     }
-    // Sockets first: an address in use is a matter of a moment, and the store's start may take longer.
+    // Bind first, so that an address in use is reported before the slow opening of the store.
     let sockets = Sockets::bind(&config)?;
     if is_new && config.initial_cluster.len() > 1 {
         systemd::status("waiting for other members");
     } else {
-        systemd::status("reading the store");
+        systemd::status("opening the store");
     }
     let timers: Arc<dyn Timers> = Arc::new(SystemTimers::new(host.clock.clone()));
     let executor = start_executor("peers")?;
     let members = Front::new(Settings::of_members(&config), vec![executor.clone()], timers.clone());
-    let door = Door::new(sockets.peers, &members, executor.clone(), timers.clone());
-    let Some(server) = start(&config, &host, &mut signals, door)? else { return Ok(()) };
+    let acceptor = PeerAcceptor::new(sockets.peers, &members, executor.clone(), timers.clone());
+    let Some(server) = start(&config, &host, &mut signals, acceptor)? else { return Ok(()) };
     metrics::DAY.begin();
     let executors = start_executors()?;
     let front = Front::new(Settings::of(&config), executors.clone(), timers.clone());
@@ -77,76 +80,77 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     let metrics = Served::metrics(&config, server.handle(), timers.clone());
     let api = Api::new(server.handle(), Limits::of(&config), timers, &host);
     for (listener, kind) in sockets.clients {
-        let services = matches!(kind, Kind::Both | Kind::GrpcOnly).then(|| api.clone() as _);
+        let services = matches!(kind, ListenerKind::Both | ListenerKind::GrpcOnly).then(|| api.clone() as _);
         let endpoints: Option<Arc<dyn Endpoints>> = match kind {
-            Kind::Both | Kind::HttpOnly => Some(clients.clone()),
-            Kind::Metrics => Some(metrics.clone()),
-            Kind::GrpcOnly => None,
+            ListenerKind::Both | ListenerKind::HttpOnly => Some(clients.clone()),
+            ListenerKind::Metrics => Some(metrics.clone()),
+            ListenerKind::GrpcOnly => None,
         };
         let offer = Offer { services, endpoints, besides: None };
-        let front = if matches!(kind, Kind::Metrics) { &monitors } else { &front };
+        let front = if matches!(kind, ListenerKind::Metrics) { &monitors } else { &front };
         executors[0].spawn(front.clone().accept(listener, offer)).detach();
     }
     backup::start_schedule(&config, server.handle())?;
     log::info!("ready to serve client requests");
     systemd::ready();
     systemd::start_watchdog(server.handle(), [executors, vec![executor]].concat())?;
-    let asked = async {
+    let signalled = async {
         let signal = signals.next().await?.ok()?;
         log::info!("received {}: shutting down", name(signal));
         Some(signal)
     };
-    let signal = future::block_on(future::or(asked, async {
+    let signal = future::block_on(future::or(signalled, async {
         server.ended().await;
         None
     }));
     systemd::stopping();
     server.hand_over();
     server.begin_stop();
-    future::block_on(future::zip(front.shutdown(DRAIN), monitors.shutdown(DRAIN)));
+    future::block_on(future::zip(front.shutdown(DRAIN_TIMEOUT), monitors.shutdown(DRAIN_TIMEOUT)));
     server.stop();
     future::block_on(members.shutdown(Duration::ZERO));
     server.wait()?;
     log::info!("stopped");
     if let Some(signal) = signal {
-        end_by(signal);
+        exit_with_signal(signal);
     }
     Ok(())
 }
 
-/// Starts the store. A signal that comes before it can serve ends the process at once, however long a disk makes it wait: a start
-/// may be cut short anywhere. None if that signal did not end us.
-fn start(config: &Config, host: &Host, signals: &mut Signals, door: Door) -> Result<Option<Server>, Fault> {
-    let (begun, has_begun) = channel::bounded(1);
+/// Starts the server on another thread. A signal during startup terminates the process immediately,
+/// even if the disk stalls; startup is crash-safe at every point. Returns `None` if the process
+/// survives that signal, as PID 1 does.
+fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcceptor) -> Result<Option<Server>, Fault> {
+    let (result_sender, result) = channel::bounded(1);
     let (owned_config, host) = (config.clone(), host.clone());
     let around = Surroundings {
-        executor: door.executor.clone(),
-        timers: door.timers.clone(),
+        executor: acceptor.executor.clone(),
+        timers: acceptor.timers.clone(),
         dial: Network::new(&peer_tls(config)?)?,
         frame_limit: config.max_request_bytes.saturating_add(LONGEST_ANSWER),
-        is_new: door.is_new.clone(),
+        is_new: acceptor.is_new.clone(),
     };
     let work = move || {
         let started = backup::prepare_data_dir(&owned_config).and_then(|()| {
-            Server::start_linked(&owned_config, host, Arc::new(Metered), &around, |own, links| door.open(own, links))
+            Server::start_linked(&owned_config, host, Arc::new(Metered), &around, |own, links| acceptor.open(own, links))
         });
-        // Nobody listens if a signal was faster.
-        let _ = begun.send_blocking(started);
+        // The receiver is gone if a signal arrived first.
+        let _ = result_sender.send_blocking(started);
     };
     let spawned = thread::Builder::new().name("start".into()).spawn(work);
-    spawned.map_err(|e| Fault::new(format!("cannot start a thread: {e}")))?;
-    let begun = async { Ok(has_begun.recv().await.expect("a panic would have ended the process")) };
-    let asked = async {
+    spawned.map_err(|e| Fault::new(format!("cannot start the startup thread: {e}")))?;
+    let finished = async { Ok(result.recv().await.expect("a panic aborts the process")) };
+    let signalled = async {
         match signals.next().await {
             Some(Ok(signal)) => Err(signal),
             _ => future::pending().await,
         }
     };
-    match future::block_on(future::or(begun, asked)) {
+    match future::block_on(future::or(finished, signalled)) {
         Ok(server) => server.map(Some).map_err(|fault| suggest_verify(fault, config)),
         Err(signal) => {
-            log::info!("received {} while starting: leaving at once", name(signal));
-            end_by(signal);
+            log::info!("received {} during startup: exiting immediately", name(signal));
+            exit_with_signal(signal);
             Ok(None)
         }
     }
@@ -162,9 +166,11 @@ fn suggest_verify(fault: Fault, config: &Config) -> Fault {
     Fault::new(format!("{fault}. To save what is readable, run `bramble verify --data-dir {data_dir}{wal_dir} --salvage FILE`"))
 }
 
-/// These end a process without a word, and mean nothing to etcd. Tools that rotate logs send the first two; without the third, a write beyond
-/// `ulimit -f` fails like any other, and the file is named.
-fn outlive_stray_signals() -> Result<(), Fault> {
+/// Catches signals that etcd ignores and that would otherwise kill the process silently.
+///
+/// Log rotation tools send SIGUSR1 and SIGUSR2. With SIGXFSZ caught, a write beyond `ulimit -f`
+/// fails with an ordinary error that names the file.
+fn ignore_stray_signals() -> Result<(), Fault> {
     for signal in [Signal::Usr1, Signal::Usr2, Signal::Xfsz] {
         let caught = signal_hook::flag::register(signal as i32, Arc::default());
         caught.map_err(|e| Fault::new(format!("cannot catch signal {}: {e}", signal as i32)))?;
@@ -176,18 +182,18 @@ fn name(signal: Signal) -> &'static str {
     if signal == Signal::Int { "SIGINT" } else { "SIGTERM" }
 }
 
-/// Ends by the signal that we were asked to end by, so that whoever waits for us sees that we did as we were told. A container's
-/// first process returns instead, and so do we if the signal does not end us.
-fn end_by(signal: Signal) {
+/// Re-raises `signal` with its default action, as etcd does, so that the parent sees the expected
+/// exit status. Returns if the process is PID 1, which default actions do not terminate.
+fn exit_with_signal(signal: Signal) {
     if std::process::id() != 1 {
         log::logger().flush();
         let _ = signal_hook::low_level::emulate_default_handler(signal as i32);
     }
 }
 
-/// What a socket serves.
+/// The protocols that a client listener serves.
 #[derive(Clone, Copy)]
-enum Kind {
+enum ListenerKind {
     Both,
     GrpcOnly,
     HttpOnly,
@@ -195,13 +201,13 @@ enum Kind {
 }
 
 struct Sockets {
-    clients: Vec<(Listener, Kind)>,
+    clients: Vec<(Listener, ListenerKind)>,
     peers: Vec<Listener>,
 }
 
-/// Where other members come in. Until this one has started they are told to come again: of members that begin together each asks the
-/// others first, and none may wait for an answer.
-struct Door {
+/// Accepts peer connections. Until this member has started, it asks peers to retry later: members
+/// that bootstrap together query each other first, and would deadlock if they waited for responses.
+struct PeerAcceptor {
     executor: Arc<Executor<'static>>,
     timers: Arc<dyn Timers>,
     endpoints: Arc<Peers>,
@@ -209,8 +215,13 @@ struct Door {
     is_new: Arc<AtomicBool>,
 }
 
-impl Door {
-    fn new(listeners: Vec<Listener>, front: &Arc<Front>, executor: Arc<Executor<'static>>, timers: Arc<dyn Timers>) -> Door {
+impl PeerAcceptor {
+    fn new(
+        listeners: Vec<Listener>,
+        front: &Arc<Front>,
+        executor: Arc<Executor<'static>>,
+        timers: Arc<dyn Timers>,
+    ) -> PeerAcceptor {
         let (endpoints, links) = (Arc::<Peers>::default(), Arc::<OnceLock<Links>>::default());
         let is_new = Arc::<AtomicBool>::default();
         let serve = {
@@ -227,26 +238,26 @@ impl Door {
             let offer = Offer { services: None, endpoints: Some(endpoints.clone()), besides: Some(besides.clone()) };
             executor.spawn(front.clone().accept(listener, offer)).detach();
         }
-        Door { executor, timers, endpoints, links, is_new }
+        PeerAcceptor { executor, timers, endpoints, links, is_new }
     }
 
-    /// Lets them in.
+    /// Starts passing peer connections to the running server.
     fn open(self, own: &Handle, links: &Links) {
         self.endpoints.open(own.clone());
-        // It is opened once.
+        // Cannot fail: this method consumes `self`.
         let _ = self.links.set(links.clone());
     }
 }
 
 impl Sockets {
     fn bind(config: &Config) -> Result<Sockets, Fault> {
-        let client = if config.listen_client_http_urls.is_empty() { Kind::Both } else { Kind::GrpcOnly };
+        let client = if config.listen_client_http_urls.is_empty() { ListenerKind::Both } else { ListenerKind::GrpcOnly };
         let groups = [
             (&config.listen_client_urls, client),
-            (&config.listen_client_http_urls, Kind::HttpOnly),
-            (&config.listen_metrics_urls, Kind::Metrics),
+            (&config.listen_client_http_urls, ListenerKind::HttpOnly),
+            (&config.listen_metrics_urls, ListenerKind::Metrics),
         ];
-        // One for all, so that a change of the files is told once.
+        // All client listeners share one acceptor, so that a certificate reload is logged once.
         let tls = match groups.iter().any(|(urls, _)| urls.iter().any(|url| url.tls)) {
             true => Some(TlsAcceptor::new(&client_tls(config)?)?),
             false => None,
@@ -274,13 +285,13 @@ fn peer_tls(config: &Config) -> Result<Tls, Fault> {
     tls_for(config, &config.peer_tls, &config.listen_peer_urls, "peer")
 }
 
-/// With a certificate of our own, if one is asked for.
-fn tls_for(config: &Config, tls: &Tls, urls: &[ListenUrl], whose: &str) -> Result<Tls, Fault> {
+/// Returns `tls`, with a generated certificate for `urls` if auto TLS is enabled.
+fn tls_for(config: &Config, tls: &Tls, urls: &[ListenUrl], subdir: &str) -> Result<Tls, Fault> {
     let hosts: Vec<String> = urls.iter().flat_map(hosts_of).collect::<BTreeSet<_>>().into_iter().collect();
-    with_auto_certificate(tls, &config.data_dir.join("fixtures").join(whose), &hosts)
+    with_auto_certificate(tls, &config.data_dir.join("fixtures").join(subdir), &hosts)
 }
 
-/// What clients may call the host of a URL.
+/// The names under which clients may reach a listen URL.
 fn hosts_of(url: &ListenUrl) -> Vec<String> {
     let localhost = || "localhost".to_owned();
     match &url.addr {
@@ -290,8 +301,9 @@ fn hosts_of(url: &ListenUrl) -> Vec<String> {
     }
 }
 
-/// The threads that sockets are served on, each with an executor of its own: of threads that share one, each that finds work wakes
-/// another to look for more, and for a request at a time that is most of what it costs.
+/// Starts the threads that serve client connections, each with its own executor. On a shared
+/// executor, a thread that finds work wakes another one, which dominates the cost of sequential
+/// requests.
 fn start_executors() -> Result<Vec<Arc<Executor<'static>>>, Fault> {
     let threads = thread::available_parallelism().map_or(1, NonZero::get).min(MAX_EXECUTORS);
     (0..threads).map(|n| start_executor(&format!("rpc-{n}"))).collect()

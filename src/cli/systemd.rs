@@ -1,5 +1,5 @@
-//! What systemd is told of a service of `Type=notify` (sd_notify(3)): that it serves, that it stops, and that it is not stuck. Where
-//! no systemd listens, nothing is told.
+//! Notifications for a systemd service of `Type=notify` (sd_notify(3)): readiness, shutdown and the
+//! watchdog. Without systemd they do nothing.
 
 use std::fs;
 use std::sync::Arc;
@@ -16,85 +16,87 @@ use crate::server::Handle;
 
 const SERVING: &str = "serving clients";
 
-/// Says what the service does, for `systemctl status`.
+/// Sets the text shown by `systemctl status`.
 pub(super) fn status(text: &str) {
-    tell(&[NotifyState::Status(text)]);
+    notify(&[NotifyState::Status(text)]);
 }
 
-/// Clients are answered: units that are ordered behind this one may start.
+/// Reports that clients are served, so that units ordered after this one may start.
 pub(super) fn ready() {
-    tell(&[NotifyState::Ready, NotifyState::Status(SERVING)]);
+    notify(&[NotifyState::Ready, NotifyState::Status(SERVING)]);
 }
 
-/// The end has begun.
+/// Reports that shutdown has begun.
 pub(super) fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
 }
 
-fn tell(states: &[NotifyState<'_>]) {
-    // To serve is worth more than to be known to serve.
+fn notify(states: &[NotifyState<'_>]) {
+    // A failed notification is no reason to stop serving.
     if let Err(error) = sd_notify::notify(states) {
-        log::warn!("cannot tell systemd how the service is: {error}");
+        log::warn!(error:% = error; "cannot notify systemd");
     }
 }
 
-/// If the unit has a `WatchdogSec=`: feeds the watchdog as long as those answer without whom nobody is served, and says who does not.
-/// systemd then ends the process and starts it again.
+/// Starts the watchdog thread if the unit sets `WatchdogSec=`.
+///
+/// The thread pings systemd as long as the event loop and all executors respond. Otherwise it logs
+/// which one stalls, and systemd restarts the process.
 ///
 /// # Errors
-/// A fault if there is no thread to be had.
+/// The thread cannot be started.
 pub(super) fn start_watchdog(handle: Handle, executors: Vec<Arc<Executor<'static>>>) -> Result<(), Fault> {
     let Some(period) = sd_notify::watchdog_enabled() else { return Ok(()) };
     let watch = move || {
-        let mut is_well = true;
+        let mut is_healthy = true;
         loop {
-            // Two rounds may fail before the third would be too late.
-            let silent = who_is_silent(&handle, &executors, period / 3).filter(|_| !waits_for_disk());
-            match silent {
-                Some(who) => {
-                    log::error!("{who} does not answer: systemd will start the server again if that lasts");
-                    status(&format!("stuck: {who} does not answer"));
+            // With a timeout of a third of the period, two checks can fail before systemd acts.
+            let stalled = find_stalled_thread(&handle, &executors, period / 3).filter(|_| !waits_for_disk());
+            match stalled {
+                Some(thread) => {
+                    log::error!("{thread} is not responding: systemd will restart the server if this persists");
+                    status(&format!("stalled: {thread} is not responding"));
                 }
-                None if is_well => tell(&[NotifyState::Watchdog]),
-                None => tell(&[NotifyState::Watchdog, NotifyState::Status(SERVING)]),
+                None if is_healthy => notify(&[NotifyState::Watchdog]),
+                None => notify(&[NotifyState::Watchdog, NotifyState::Status(SERVING)]),
             }
-            is_well = silent.is_none();
-            thread::sleep(if is_well { period / 3 } else { Duration::ZERO });
+            is_healthy = stalled.is_none();
+            thread::sleep(if is_healthy { period / 3 } else { Duration::ZERO });
         }
     };
     let spawned = thread::Builder::new().name("watchdog".into()).spawn(watch);
-    spawned.map(drop).map_err(|e| Fault::new(format!("cannot start a thread: {e}")))
+    spawned.map(drop).map_err(|e| Fault::new(format!("cannot start the watchdog thread: {e}")))
 }
 
-/// Who has not answered after `patience`; none if everybody has.
-fn who_is_silent(handle: &Handle, executors: &[Arc<Executor<'static>>], patience: Duration) -> Option<&'static str> {
+/// Describes the first thread that does not respond within `timeout`, if any.
+fn find_stalled_thread(handle: &Handle, executors: &[Arc<Executor<'static>>], timeout: Duration) -> Option<&'static str> {
     future::block_on(async {
-        if !comes_within(patience, handle.loop_answers()).await {
-            return Some("the loop");
+        if !completes_within(timeout, handle.loop_answers()).await {
+            return Some("the event loop");
         }
         for executor in executors {
-            if !comes_within(patience, executor.spawn(async {})).await {
-                return Some("a thread that serves sockets");
+            if !completes_within(timeout, executor.spawn(async {})).await {
+                return Some("a network thread");
             }
         }
         None
     })
 }
 
-async fn comes_within(patience: Duration, answer: impl Future<Output = ()>) -> bool {
-    let comes = async {
-        answer.await;
+async fn completes_within(timeout: Duration, probe: impl Future<Output = ()>) -> bool {
+    let completes = async {
+        probe.await;
         true
     };
-    let is_late = async {
-        Timer::after(patience).await;
+    let timed_out = async {
+        Timer::after(timeout).await;
         false
     };
-    future::or(comes, is_late).await
+    future::or(completes, timed_out).await
 }
 
-/// Whether a thread of ours waits for a disk, or for memory from one. A card that stands still is no reason to start again, and reads of
-/// what it holds may keep anybody waiting.
+/// Whether a thread of this process is blocked on disk I/O or a page fault (state `D`). A restart
+/// does not cure a stalled SD card, and any thread may block on reading from one.
 fn waits_for_disk() -> bool {
     let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     // No request waits for the backup directory, so a hung backup mount must not disable the watchdog.
@@ -102,7 +104,8 @@ fn waits_for_disk() -> bool {
     tasks.into_iter().any(|task| fs::read_to_string(task.path().join("stat")).is_ok_and(is_blocked))
 }
 
-/// The state in a thread's `stat` (proc_pid_stat(5)); its name, in brackets before it, may hold anything.
+/// Parses the state from a thread's `stat` (proc_pid_stat(5)). The thread name before it, in
+/// parentheses, may contain any character.
 fn state(stat: &str) -> Option<char> {
     stat.rsplit_once(") ")?.1.chars().next()
 }
@@ -112,14 +115,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_threads_state_is_found_behind_any_name() {
+    fn state_is_parsed_after_any_thread_name() {
         assert_eq!(state("4711 (loop) S 1 4711 4711 0 -1"), Some('S'));
         assert_eq!(state("4711 (a) D (b) D 1 4711 4711 0 -1"), Some('D'));
         assert_eq!(state(""), None);
     }
 
     #[test]
-    fn whoever_runs_does_not_wait_for_a_disk() {
+    fn running_thread_is_not_in_disk_wait() {
         assert!(fs::read_to_string("/proc/thread-self/stat").is_ok_and(|stat| state(&stat) == Some('R')));
     }
 }

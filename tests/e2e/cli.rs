@@ -1,4 +1,4 @@
-//! The binary as a process: exit codes, stdout and stderr; beside a real etcd where `tests/oracle/bin/etcd` has been built.
+//! The binary's exit codes, stdout and stderr, partly compared with those of a real etcd.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::symlink;
@@ -23,7 +23,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_version_is_etcds_under_etcds_name_and_our_own_otherwise() {
+fn version_depends_on_program_name() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = run(&linked(dir.path(), "etcd"), dir.path(), &["--version"], &[]);
     let lines: Vec<String> = text(&etcd.stdout).lines().map(str::to_owned).collect();
@@ -49,7 +49,7 @@ fn help_goes_to_stdout_and_usage_to_stderr() {
 }
 
 #[test]
-fn a_wrong_flag_exits_with_2_and_a_wrong_value_with_1() {
+fn usage_errors_exit_2_and_config_errors_exit_1() {
     let dir = tempfile::tempdir().unwrap();
     let output = run(Path::new(BRAMBLE), dir.path(), &["--nope"], &[]);
     assert_eq!(output.status.code(), Some(2));
@@ -59,11 +59,11 @@ fn a_wrong_flag_exits_with_2_and_a_wrong_value_with_1() {
     assert!(text(&output.stderr).contains("failed to verify flags error=\"--election-timeout[1ms]"));
     let output = run(&linked(dir.path(), "etcd"), dir.path(), &["gateway", "start"], &[]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).starts_with("etcd gateway is not offered"));
+    assert!(text(&output.stderr).starts_with("etcd gateway is not supported"));
 }
 
 #[test]
-fn an_argument_that_is_not_utf8_is_refused() {
+fn non_utf8_argument_is_rejected() {
     use std::os::unix::ffi::OsStrExt as _;
     let arg = std::ffi::OsStr::from_bytes(b"--name=\xff");
     let output = Command::new(BRAMBLE).arg(arg).output().unwrap();
@@ -71,9 +71,9 @@ fn an_argument_that_is_not_utf8_is_refused() {
     assert!(text(&output.stderr).starts_with("argument is not UTF-8"));
 }
 
-/// A full disk below stderr is no reason to abort, in any format.
+/// A full disk under stderr must not abort the process, in any log format.
 #[test]
-fn logs_that_cannot_be_written_change_no_exit_code() {
+fn unwritable_log_keeps_the_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     for args in [["--election-timeout=1", "--logger=zap"], ["--election-timeout=1", "--name=n"], ["--nope", "--nope"]] {
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
@@ -82,11 +82,12 @@ fn logs_that_cannot_be_written_change_no_exit_code() {
     }
     let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
     let status = Command::new(BRAMBLE).arg("--version").stdout(Stdio::from(full)).status().unwrap();
-    assert_eq!(status.code(), Some(1), "a version that nobody could read is a failure");
+    assert_eq!(status.code(), Some(1), "failing to print the version is an error");
 }
 
-/// What a program says of its refusal: the first line if it cannot read the command line, otherwise the last error in its log.
-fn refusal(output: &Output) -> (Option<i32>, String) {
+/// The exit code and error of a failed startup: the first line for a usage error, otherwise the
+/// last error in the log.
+fn startup_error(output: &Output) -> (Option<i32>, String) {
     let stderr = text(&output.stderr);
     if output.status.code() == Some(2) {
         return (Some(2), stderr.lines().next().unwrap_or_default().to_owned());
@@ -96,27 +97,23 @@ fn refusal(output: &Output) -> (Option<i32>, String) {
         .rev()
         .find(|line| line.contains("\"error\":\"") || line.contains("\"level\":\"fatal\""))
         .unwrap_or_default();
-    let told = last.split_once("\"error\":\"").or_else(|| last.split_once("\"msg\":\"")).map_or("", |(_, rest)| rest);
-    // To the quote that ends the string.
-    let mut end = told.len();
+    let message = last.split_once("\"error\":\"").or_else(|| last.split_once("\"msg\":\"")).map_or("", |(_, rest)| rest);
+    // Find the closing quote of the JSON string.
+    let mut end = message.len();
     let mut escaped = false;
-    for (at, c) in told.char_indices() {
+    for (at, c) in message.char_indices() {
         if c == '"' && !escaped {
             end = at;
             break;
         }
         escaped = c == '\\' && !escaped;
     }
-    (output.status.code(), told[..end].to_owned())
+    (output.status.code(), message[..end].to_owned())
 }
 
 #[test]
-fn refusals_are_those_of_a_running_etcd() {
-    let oracle = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin/etcd");
-    if !oracle.exists() {
-        crate::support::skipped(&format!("{} has not been built", oracle.display()));
-        return;
-    }
+fn config_errors_match_etcd() {
+    let oracle = crate::support::oracle("etcd");
     let dir = tempfile::tempdir().unwrap();
     let etcd = linked(dir.path(), "etcd");
     type Case = (&'static [&'static str], &'static [(&'static str, &'static str)]);
@@ -184,6 +181,6 @@ fn refusals_are_those_of_a_running_etcd() {
     ];
     for (args, env) in cases {
         let (ours, theirs) = (run(&etcd, dir.path(), args, env), run(&oracle, dir.path(), args, env));
-        assert_eq!(refusal(&ours), refusal(&theirs), "{args:?} {env:?}");
+        assert_eq!(startup_error(&ours), startup_error(&theirs), "{args:?} {env:?}");
     }
 }

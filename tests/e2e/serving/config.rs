@@ -1,4 +1,4 @@
-//! What it reads: flags as kubeadm writes them, a file as RKE2 writes it, and under etcd's name.
+//! Real-world configurations under the name `etcd`: kubeadm's flags and RKE2's file.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -16,15 +16,15 @@ fn as_etcd(dir: &Path) -> PathBuf {
     path
 }
 
-/// The lines of a log, but for those that a busy machine causes.
+/// Parses a JSON log, skipping warnings that a busy machine causes.
 fn lines(log: &str) -> Vec<serde_json::Value> {
     let lines = log.lines().filter(|line| !line.contains("apply request took too long"));
     lines.map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
 }
 
-/// Each line is an object with etcd's four fields, and nothing is worse than `info`.
+/// Asserts that every line has etcd's four fields and the level `info`.
 #[track_caller]
-fn is_calm(log: &str) {
+fn assert_only_info(log: &str) {
     for line in lines(log) {
         for field in ["level", "ts", "caller", "msg"] {
             assert!(line[field].is_string(), "{line}");
@@ -35,7 +35,7 @@ fn is_calm(log: &str) {
 }
 
 #[test]
-fn a_static_pod_of_kubeadm_starts_as_it_is() {
+fn kubeadm_static_pod_starts() {
     let dir = tempfile::tempdir().unwrap();
     let (metrics, peer) = (free_port(), free_port());
     let mut server = Server::builder().binary(as_etcd(dir.path())).security(Security::Mutual).prepare();
@@ -60,11 +60,11 @@ fn a_static_pod_of_kubeadm_starts_as_it_is() {
     for probe in ["/readyz", "/livez", "/health?exclude=NOSPACE&serializable=true", "/health?serializable=false"] {
         assert_eq!(get_plain(metrics, probe).status, 200, "{probe}");
     }
-    is_calm(&server.log_once_ready());
+    assert_only_info(&server.log_once_ready());
 }
 
 #[test]
-fn a_configuration_file_of_rke2_starts_as_it_is_and_beats_all_flags() {
+fn rke2_config_file_starts_and_overrides_flags() {
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::create(&dir.path().join("tls"));
     let [client, http, metrics, peer] = [(); 4].map(|()| free_port());
@@ -91,15 +91,16 @@ fn a_configuration_file_of_rke2_starts_as_it_is_and_beats_all_flags() {
     assert_eq!(get_plain(metrics, "/health").status, 200);
     // k3s looks for the WAL where etcd's would be.
     assert!(dir.path().join("db/member/wal").is_dir() && !server.data_dir().exists());
-    let worse: Vec<_> = lines(&server.log()).into_iter().filter(|line| line["level"] != "info").collect();
-    assert!(worse.iter().all(|line| line["msg"] == "flag has a new name") && worse.len() == 2, "{worse:?}");
+    let warnings: Vec<_> = lines(&server.log()).into_iter().filter(|line| line["level"] != "info").collect();
+    assert!(warnings.iter().all(|line| line["msg"] == "flag has a new name") && warnings.len() == 2, "{warnings:?}");
 }
 
 #[test]
-fn dangerous_flags_are_told() {
+fn unsafe_flags_log_warnings() {
     let mut server = Server::builder().flag("--unsafe-no-fsync").flag("--force-new-cluster").start();
-    for told in ["--unsafe-no-fsync: writes are acknowledged before they are on disk", "--force-new-cluster has nothing to do"] {
-        assert_eq!(server.log().matches(told).count(), 1, "{told}");
+    for warning in ["--unsafe-no-fsync: writes are acknowledged before they are on disk", "--force-new-cluster has nothing to do"]
+    {
+        assert_eq!(server.log().matches(warning).count(), 1, "{warning}");
     }
     server.terminate();
 }

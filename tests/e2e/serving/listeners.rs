@@ -1,4 +1,4 @@
-//! Where it listens, and what it serves there.
+//! Listen URLs, and the protocols served on each.
 
 use std::fs::{self, Permissions};
 use std::net::{SocketAddr, TcpStream};
@@ -27,7 +27,7 @@ fn with_certificate(certs: &Certs) -> [String; 2] {
 }
 
 #[test]
-fn each_of_several_urls_is_served() {
+fn every_listen_url_is_served() {
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::create(&dir.path().join("certs"));
     let [socket, secured] = ["etcd.sock", "etcds.sock"].map(|name| dir.path().join(name).display().to_string());
@@ -42,20 +42,20 @@ fn each_of_several_urls_is_served() {
     server.client().call(&put("a", "1"));
     let held = Client::connect(&secure(other, &certs)).unwrap().call(&key("a"));
     assert_eq!(held.count, 1);
-    assert!(!serves(&plain(other)) && !serves(&secure(first, &certs)), "each address speaks what its URL says");
+    assert!(!serves(&plain(other)) && !serves(&secure(first, &certs)), "each address must serve only its URL's scheme");
     for etcdctl in ["etcdctl", "etcdctl34"] {
         let mut command = Command::new(oracle(etcdctl));
         command.env("ETCDCTL_API", "3").arg(format!("--endpoints=unix://{socket}")).args(["get", "a"]);
         assert_eq!(Running::start(command, "").finish().text(), "a\n1\n", "{etcdctl} over unix://");
     }
-    let reply = get_at_socket(Path::new(&secured), &certs.client_config(false, &["http/1.1"]), "/health");
-    assert_eq!((reply.status, reply.body.as_str()), (200, r#"{"health":"true","reason":""}"#));
+    let response = get_at_socket(Path::new(&secured), &certs.client_config(false, &["http/1.1"]), "/health");
+    assert_eq!((response.status, response.body.as_str()), (200, r#"{"health":"true","reason":""}"#));
     server.terminate();
-    assert!(![&socket, &secured].iter().any(|path| Path::new(path).exists()), "sockets go with the server");
+    assert!(![&socket, &secured].iter().any(|path| Path::new(path).exists()), "the socket files were not removed");
 }
 
 #[test]
-fn http_and_https_share_an_address_if_both_are_asked_for() {
+fn http_and_https_can_share_an_address() {
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::create(dir.path());
     let mut server = with_certificate(&certs).into_iter().fold(Server::builder(), |server, flag| server.flag(flag)).prepare();
@@ -75,7 +75,7 @@ fn http_and_https_share_an_address_if_both_are_asked_for() {
 }
 
 #[test]
-fn clients_urls_speak_grpc_alone_beside_listen_client_http_urls() {
+fn http_urls_make_client_urls_grpc_only() {
     let http = free_port();
     let server = Server::builder().flag(format!("--listen-client-http-urls=http://127.0.0.1:{http}")).start();
     server.client().call(&put("a", "1"));
@@ -87,7 +87,7 @@ fn clients_urls_speak_grpc_alone_beside_listen_client_http_urls() {
 }
 
 #[test]
-fn clients_that_take_all_places_leave_those_who_ask_how_it_is_theirs() {
+fn probes_work_at_the_connection_limit() {
     let dir = tempfile::tempdir().unwrap();
     let few_files = dir.path().join("few-files");
     fs::write(&few_files, format!("#!/bin/sh\nulimit -n 256\nexec {} \"$@\"\n", under_test().display())).unwrap();
@@ -98,32 +98,33 @@ fn clients_that_take_all_places_leave_those_who_ask_how_it_is_theirs() {
     for _ in 0..5 {
         assert_eq!(get_at(&plain(port), "/livez").status, 200);
     }
-    // Nor does it help to sit there and say nothing.
+    // Idle connections on the metrics port do not block probes either.
     let _others: Vec<TcpStream> = (0..64).map(|_| TcpStream::connect(plain(port).addr).unwrap()).collect();
     assert_eq!(get_at(&plain(port), "/livez").status, 200);
 }
 
 #[test]
-fn as_many_files_are_opened_as_may_be() {
+fn file_limit_is_raised_to_the_hard_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let careful = dir.path().join("careful");
-    fs::write(&careful, format!("#!/bin/sh\nulimit -Sn 200\nulimit -Hn 3000\nexec {} \"$@\"\n", under_test().display())).unwrap();
-    fs::set_permissions(&careful, Permissions::from_mode(0o755)).unwrap();
-    let server = Server::builder().binary(careful).start();
+    let low_soft_limit = dir.path().join("careful");
+    fs::write(&low_soft_limit, format!("#!/bin/sh\nulimit -Sn 200\nulimit -Hn 3000\nexec {} \"$@\"\n", under_test().display()))
+        .unwrap();
+    fs::set_permissions(&low_soft_limit, Permissions::from_mode(0o755)).unwrap();
+    let server = Server::builder().binary(low_soft_limit).start();
     let metrics = get_at(&server.target(), "/metrics").body;
     assert!(metrics.contains("\nprocess_max_fds 3000\n"));
 }
 
 #[test]
-fn the_gateways_place_says_that_it_is_empty() {
+fn gateway_paths_return_not_implemented() {
     let server = Server::start();
-    let reply = request(&server, "POST", "/v3/kv/range", &[("Content-Length", "0")]);
-    assert!(reply.status == 501 && reply.body.contains(r#""code":12"#), "{reply:?}");
+    let response = request(&server, "POST", "/v3/kv/range", &[("Content-Length", "0")]);
+    assert!(response.status == 501 && response.body.contains(r#""code":12"#), "{response:?}");
 }
 
-/// A busy server has nothing to tell: neither of connections nor of calls, answered or refused.
+/// Connections and requests, successful or not, must not be logged.
 #[test]
-fn clients_leave_no_lines_in_the_log() {
+fn client_traffic_is_not_logged() {
     let server = Server::builder().flag("--warning-apply-duration=1h").start();
     let before = server.log_once_ready();
     for n in 0..20 {

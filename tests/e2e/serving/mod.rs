@@ -1,11 +1,13 @@
-//! The binary as its operators meet it: where it listens, whom it lets in, what it reads, what it says, and how it ends.
+//! The server process from an operator's side: configuration, listeners, TLS, logs, startup and
+//! shutdown.
 
-mod borders;
 mod config;
-mod damage;
-mod life;
+mod console;
+mod corruption;
+mod flag_limits;
+mod lifecycle;
 mod listeners;
-mod starts;
+mod startup;
 mod systemd;
 mod tls;
 
@@ -20,15 +22,15 @@ use crate::support::server::Target;
 use crate::support::wait::until;
 use crate::support::{Client, under_test};
 
-/// Whether a gRPC client is served there.
+/// Whether a gRPC request to `target` succeeds.
 fn serves(target: &Target) -> bool {
     let request = RangeRequest { limit: 1, ..key("served?") };
     Client::connect(target).is_ok_and(|client| client.try_call(&request).is_ok())
 }
 
-/// Starts a server that has to refuse, in `dir`: its exit code and the lines of its log.
+/// Runs a server in `dir` that must fail to start. Returns its exit code and log lines.
 #[track_caller]
-fn refusal(dir: &Path, args: &[impl AsRef<OsStr>]) -> (Option<i32>, Vec<String>) {
+fn failed_startup(dir: &Path, args: &[impl AsRef<OsStr>]) -> (Option<i32>, Vec<String>) {
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut child = Command::new(under_test())
         .args(args)
@@ -39,6 +41,6 @@ fn refusal(dir: &Path, args: &[impl AsRef<OsStr>]) -> (Option<i32>, Vec<String>)
         .stderr(log.reopen().unwrap())
         .spawn()
         .unwrap();
-    let status = until("the server to refuse its start", || child.try_wait().unwrap());
+    let status = until("the server to exit", || child.try_wait().unwrap());
     (status.code(), std::fs::read_to_string(log.path()).unwrap().lines().map(str::to_owned).collect())
 }

@@ -1,4 +1,4 @@
-//! What a service manager is told: a socket of the test's own stands where systemd's would.
+//! systemd notifications, received on a socket that the test provides in systemd's place.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -18,7 +18,7 @@ struct Manager {
 }
 
 impl Manager {
-    /// One that `server` will tell of itself.
+    /// Binds the socket and points `server` at it.
     fn of(server: Builder, dir: &Path) -> (Manager, Builder) {
         let path = dir.join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
@@ -26,33 +26,33 @@ impl Manager {
         (Manager { socket }, server.env("NOTIFY_SOCKET", path))
     }
 
-    /// The next message.
+    /// Receives the next message.
     #[track_caller]
-    fn hear(&self) -> String {
+    fn recv(&self) -> String {
         let mut message = [0; 1024];
         let len = self.socket.recv(&mut message).expect("a message of the service");
         String::from_utf8(message[..len].to_vec()).unwrap()
     }
 
-    /// The next one that holds this text, which is among the next few.
+    /// Asserts that one of the next messages contains `text`.
     #[track_caller]
-    fn hear_of(&self, what: &str) {
-        self.hear_in_a_row(what, 1);
+    fn expect(&self, text: &str) {
+        self.expect_in_a_row(text, 1);
     }
 
-    /// The same, so many `times` with nothing else between.
+    /// Like `expect`, for `times` consecutive messages.
     #[track_caller]
-    fn hear_in_a_row(&self, what: &str, times: usize) {
-        const FEW: usize = 100;
-        let heard = (0..FEW).any(|_| (0..times).all(|_| self.hear().contains(what)));
-        assert!(heard, "not {times} in a row before {FEW} other messages: {what}");
+    fn expect_in_a_row(&self, text: &str, times: usize) {
+        const MAX_MESSAGES: usize = 100;
+        let received = (0..MAX_MESSAGES).any(|_| (0..times).all(|_| self.recv().contains(text)));
+        assert!(received, "not {times} in a row before {MAX_MESSAGES} other messages: {text}");
     }
 }
 
 #[test]
-fn it_is_ready_when_it_serves_and_says_that_it_stops() {
+fn ready_and_stopping_are_reported() {
     let dir = tempfile::tempdir().unwrap();
-    // Another process is just leaving the data directory: the start has to wait.
+    // Another process still holds the data directory's lock, so startup has to wait.
     let data = dir.path().join("data");
     fs::create_dir_all(data.join("member")).unwrap();
     let lock = File::create(data.join("member/lock")).unwrap();
@@ -61,75 +61,75 @@ fn it_is_ready_when_it_serves_and_says_that_it_stops() {
     let mut server = server.prepare();
     server.spawn();
     until("the server to wait", || server.log().contains("waiting for another process").then_some(()));
-    assert_eq!(manager.hear(), "STATUS=reading the store\n");
+    assert_eq!(manager.recv(), "STATUS=opening the store\n");
     manager.socket.set_nonblocking(true).unwrap();
-    assert!(manager.socket.recv(&mut [0; 1024]).is_err(), "it does not serve yet");
+    assert!(manager.socket.recv(&mut [0; 1024]).is_err(), "readiness was reported too early");
     manager.socket.set_nonblocking(false).unwrap();
     drop(lock);
-    assert_eq!(manager.hear(), "READY=1\nSTATUS=serving clients\n");
+    assert_eq!(manager.recv(), "READY=1\nSTATUS=serving clients\n");
     assert!(server.answers());
     server.terminate();
-    assert_eq!(manager.hear(), "STOPPING=1\nSTATUS=stopping\n");
+    assert_eq!(manager.recv(), "STOPPING=1\nSTATUS=stopping\n");
 }
 
 #[test]
-fn a_member_that_waits_for_others_says_so_and_why() {
+fn waiting_for_peers_is_reported() {
     let (dir, ports, other) = (tempfile::tempdir().unwrap(), Ports::free(), free_port());
     let cluster = format!("--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{other}", ports.peer);
     let (manager, server) = Manager::of(Server::builder().ports(ports).flag(cluster), dir.path());
     let mut server = server.prepare();
     server.spawn();
-    assert_eq!(manager.hear(), "STATUS=waiting for other members\n");
+    assert_eq!(manager.recv(), "STATUS=waiting for other members\n");
     until("the reason", || server.log().contains("Connection refused").then_some(()));
-    // Now it is another one.
+    // The peer's port now accepts connections, so the logged reason changes.
     let (mut stranger, _) = TcpListener::bind(("127.0.0.1", other)).unwrap().accept().unwrap();
     stranger.write_all(b"HTTP/1.1 404 Not Found\r\n\r\n").unwrap();
     until("the new reason", || server.log().contains("it speaks HTTP only").then_some(()));
 }
 
-/// A thread of another process, held where it stands; the others go on. Let go when dropped.
-struct Held(libc::pid_t);
+/// Stops one thread of another process with ptrace, until dropped. The other threads keep running.
+struct StoppedThread(libc::pid_t);
 
-impl Held {
-    fn thread(pid: u32, name: &str) -> Held {
+impl StoppedThread {
+    fn thread(pid: u32, name: &str) -> StoppedThread {
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|task| task.unwrap());
         let mut named = tasks.filter(|task| fs::read_to_string(task.path().join("comm")).unwrap().trim() == name);
         let id = named.next().expect("a thread of that name").file_name();
         let id: libc::pid_t = id.to_str().unwrap().parse().unwrap();
-        let nothing = std::ptr::null_mut::<libc::c_void>();
-        // SAFETY: neither request reads or writes memory of ours (ptrace(2)), and waitpid(2) takes no status for a null pointer.
-        let held = unsafe {
-            libc::ptrace(libc::PTRACE_SEIZE, id, nothing, nothing) == 0
-                && libc::ptrace(libc::PTRACE_INTERRUPT, id, nothing, nothing) == 0
+        let null = std::ptr::null_mut::<libc::c_void>();
+        // SAFETY: neither request accesses this process's memory (ptrace(2)), and waitpid(2)
+        // accepts a null status pointer.
+        let stopped = unsafe {
+            libc::ptrace(libc::PTRACE_SEIZE, id, null, null) == 0
+                && libc::ptrace(libc::PTRACE_INTERRUPT, id, null, null) == 0
                 && libc::waitpid(id, std::ptr::null_mut(), libc::__WALL) == id
         };
-        assert!(held, "cannot hold a thread: {}", std::io::Error::last_os_error());
-        Held(id)
+        assert!(stopped, "cannot stop the thread: {}", std::io::Error::last_os_error());
+        StoppedThread(id)
     }
 }
 
-impl Drop for Held {
+impl Drop for StoppedThread {
     fn drop(&mut self) {
-        let nothing = std::ptr::null_mut::<libc::c_void>();
+        let null = std::ptr::null_mut::<libc::c_void>();
         // SAFETY: as above.
-        unsafe { libc::ptrace(libc::PTRACE_DETACH, self.0, nothing, nothing) };
+        unsafe { libc::ptrace(libc::PTRACE_DETACH, self.0, null, null) };
     }
 }
 
 #[test]
-fn the_watchdog_is_fed_by_those_who_serve_and_by_no_mere_timer() {
+fn stalled_thread_stops_watchdog_pings() {
     let dir = tempfile::tempdir().unwrap();
     let (manager, server) = Manager::of(Server::builder().env("WATCHDOG_USEC", "300000"), dir.path());
     let server = server.start();
-    for (thread, who) in
-        [("loop", "the loop"), ("rpc-0", "a thread that serves sockets"), ("peers", "a thread that serves sockets")]
-    {
-        manager.hear_of("WATCHDOG=1");
-        let held = Held::thread(server.pid(), thread);
-        let stuck = format!("STATUS=stuck: {who} does not answer\n");
-        // Nobody feeds it for more than a period. Not from the first word on: a thread that waits for the disk excuses the others.
-        manager.hear_in_a_row(&stuck, 4);
-        drop(held);
-        manager.hear_of("WATCHDOG=1\nSTATUS=serving clients\n");
+    for (thread, description) in [("loop", "the event loop"), ("rpc-0", "a network thread"), ("peers", "a network thread")] {
+        manager.expect("WATCHDOG=1");
+        let stopped = StoppedThread::thread(server.pid(), thread);
+        let stalled = format!("STATUS=stalled: {description} is not responding\n");
+        // Pings must stop for more than a period. They may resume at first, because a thread that
+        // waits for the disk suspends the check.
+        manager.expect_in_a_row(&stalled, 4);
+        drop(stopped);
+        manager.expect("WATCHDOG=1\nSTATUS=serving clients\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Whom it lets in over TLS, and what it says to whom it does not.
+//! TLS for clients: which connections are accepted, and how rejections are logged.
 
 use std::fs;
 use std::process::Command;
@@ -25,7 +25,7 @@ fn target(server: &Server, tls: Arc<rustls::ClientConfig>) -> Target {
 }
 
 #[test]
-fn only_certificates_of_the_authority_are_let_in() {
+fn only_certificates_from_the_ca_are_accepted() {
     let server = Server::builder().security(Security::Mutual).start();
     let certs = server.certs().unwrap();
     assert!(serves(&target(&server, certs.client_config(true, &["h2"]))));
@@ -33,12 +33,12 @@ fn only_certificates_of_the_authority_are_let_in() {
     let dir = tempfile::tempdir().unwrap();
     let foreign = Certs::create(dir.path());
     fs::copy(certs.ca(), foreign.ca()).unwrap();
-    assert!(!serves(&target(&server, foreign.client_config(true, &["h2"]))), "a certificate of somebody else's authority");
+    assert!(!serves(&target(&server, foreign.client_config(true, &["h2"]))), "a certificate from another CA");
     assert!(!serves(&Target { tls: None, ..server.target() }), "no TLS");
-    // A refusal is told with the client's address and in words.
+    // Each rejection is logged with the client's address and the reason.
     for why in [
-        "the client shows no certificate",
-        "the client's certificate comes from no authority of --trusted-ca-file",
+        "the client presented no certificate",
+        "the client's certificate is not signed by a CA in --trusted-ca-file",
         "the client does not speak TLS",
     ] {
         let line = until(why, || server.log().lines().find(|line| line.contains(why)).map(str::to_owned));
@@ -48,13 +48,13 @@ fn only_certificates_of_the_authority_are_let_in() {
     }
 }
 
-/// A revocation list, DER, that names one certificate.
+/// A DER revocation list that contains one certificate.
 fn revoke(certificate: &std::path::Path) -> Vec<u8> {
     let der = CertificateDer::from_pem_file(certificate).unwrap();
     let serial = X509Certificate::from_der(&der).unwrap().1.raw_serial().to_vec();
     let key = KeyPair::generate().unwrap();
-    let mut authority = CertificateParams::new(Vec::<String>::new()).unwrap();
-    authority.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
+    ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let revoked = RevokedCertParams {
         serial_number: SerialNumber::from_slice(&serial),
         revocation_time: rcgen::date_time_ymd(2026, 1, 1),
@@ -69,11 +69,11 @@ fn revoke(certificate: &std::path::Path) -> Vec<u8> {
         revoked_certs: vec![revoked],
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    list.signed_by(&Issuer::new(authority, key)).unwrap().der().to_vec()
+    list.signed_by(&Issuer::new(ca, key)).unwrap().der().to_vec()
 }
 
 #[test]
-fn a_revoked_certificate_is_turned_away_without_a_restart() {
+fn revocation_needs_no_restart() {
     let dir = tempfile::tempdir().unwrap();
     let list = dir.path().join("crl");
     let other = Certs::create(&dir.path().join("other"));
@@ -83,11 +83,11 @@ fn a_revoked_certificate_is_turned_away_without_a_restart() {
     assert!(serves(&client), "another certificate is on the list");
     fs::write(&list, revoke(&server.certs().unwrap().pair("client").0)).unwrap();
     assert!(!serves(&client));
-    until("the refusal to be told", || server.log().contains("the client's certificate is revoked").then_some(()));
+    until("the rejection to be logged", || server.log().contains("the client's certificate is revoked").then_some(()));
 }
 
 #[test]
-fn only_allowed_names_are_let_in() {
+fn only_allowed_names_are_accepted() {
     for (name, allowed) in [("localhost", true), ("127.0.0.1", true), ("pi.example", false)] {
         let mut server =
             Server::builder().security(Security::Mutual).flag(format!("--client-cert-allowed-hostname={name}")).prepare();
@@ -98,7 +98,7 @@ fn only_allowed_names_are_let_in() {
 }
 
 #[test]
-fn versions_are_kept() {
+fn tls_versions_are_enforced() {
     for (flags, versions) in [
         (&["--tls-min-version=TLS1.3"][..], (false, true)),
         (&["--tls-max-version=TLS1.2"], (true, false)),
@@ -112,7 +112,7 @@ fn versions_are_kept() {
 }
 
 #[test]
-fn new_certificates_are_used_without_a_restart_and_hurt_no_connection() {
+fn certificate_rotation_keeps_connections() {
     let server = Server::builder().security(Security::Mutual).start();
     let old = server.certs().unwrap().clone();
     let client = server.client();
@@ -121,41 +121,41 @@ fn new_certificates_are_used_without_a_restart_and_hurt_no_connection() {
     let dir = tempfile::tempdir().unwrap();
     let new = Certs::create(dir.path());
     let before = old.client_config(true, &["h2"]);
-    // Key first: between the two the pair does not fit, and the old pair serves on.
+    // Replace the key first: while the pair does not match, the previous pair stays in use.
     fs::copy(new.pair("server").1, old.pair("server").1).unwrap();
     assert!(serves(&target(&server, before.clone())));
     fs::copy(new.pair("server").0, old.pair("server").0).unwrap();
     fs::copy(new.ca(), old.ca()).unwrap();
     let after = target(&server, new.client_config(true, &["h2"]));
     assert!(serves(&after));
-    assert!(!serves(&target(&server, before)), "the old authority is gone");
+    assert!(!serves(&target(&server, before)), "the previous CA is still trusted");
     Client::connect(&after).unwrap().call(&put("a", "1"));
     assert_eq!(watched.events().events.len(), 1);
-    let told = server.log().matches("TLS files have changed and are used from now on").count();
-    assert!((1..=2).contains(&told), "{}", server.log());
+    let reloads = server.log().matches("reloaded TLS files").count();
+    assert!((1..=2).contains(&reloads), "{}", server.log());
 }
 
 #[test]
-fn auto_tls_makes_a_certificate_for_all_that_clients_may_call_it() {
+fn auto_tls_covers_all_listen_hosts() {
     let http = format!("--listen-client-http-urls=https://127.0.0.2:{}", free_port());
     let server = Server::builder().flag("--auto-tls").flag(http).start();
-    assert!(server.log().contains("cert.pem, for 127.0.0.1, 127.0.0.2, localhost, 1 year"));
+    assert!(server.log().contains(r#"cert.pem","hosts":"127.0.0.1,127.0.0.2,localhost","validity":"1 year"#));
 }
 
-/// A board without a clock battery may make it in 1970, and learn the time later.
+/// A board without a clock battery may generate the certificate in 1970 and set its clock later.
 #[test]
-fn auto_tls_makes_a_certificate_that_is_valid_when_the_clock_is_set() {
+fn system_auto_tls_survives_an_unset_clock() {
     let Some(calendar) = Calendar::new() else { return };
     calendar.set(-19_999);
     let http = format!("--listen-client-http-urls=https://127.0.0.2:{}", free_port());
     let builder = Server::builder().flag("--auto-tls").flag(http);
     let server = calendar.env().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
-    let made = CertificateDer::from_pem_file(server.data_dir().join("fixtures/client/cert.pem")).unwrap();
-    assert!(X509Certificate::from_der(&made).unwrap().1.validity().is_valid(), "{}", server.log());
+    let generated = CertificateDer::from_pem_file(server.data_dir().join("fixtures/client/cert.pem")).unwrap();
+    assert!(X509Certificate::from_der(&generated).unwrap().1.validity().is_valid(), "{}", server.log());
 }
 
 #[test]
-fn auto_tls_makes_a_certificate_that_clients_can_use_and_keeps_it() {
+fn auto_tls_works_with_etcdctl_across_restarts() {
     let mut server = Server::builder().flag("--auto-tls").prepare();
     let url = format!("https://127.0.0.1:{}", server.ports().client);
     server.add_flag(format!("--listen-client-urls={url}"));
@@ -172,14 +172,14 @@ fn auto_tls_makes_a_certificate_that_clients_can_use_and_keeps_it() {
         command.env("ETCDCTL_API", "3").arg(format!("--endpoints={url}")).args(flags).args(args);
         Running::start(command, "").finish().text()
     };
-    const BLIND: [&str; 2] = ["--insecure-transport=false", "--insecure-skip-tls-verify"];
-    assert_eq!(etcdctl("etcdctl", &BLIND, &["put", "a", "1"]), "OK\n");
-    assert_eq!(etcdctl("etcdctl34", &BLIND, &["get", "a"]), "a\n1\n");
+    const SKIP_VERIFY: [&str; 2] = ["--insecure-transport=false", "--insecure-skip-tls-verify"];
+    assert_eq!(etcdctl("etcdctl", &SKIP_VERIFY, &["put", "a", "1"]), "OK\n");
+    assert_eq!(etcdctl("etcdctl34", &SKIP_VERIFY, &["get", "a"]), "a\n1\n");
     let cert = server.data_dir().join("fixtures/client/cert.pem");
-    let made = fs::read(&cert).unwrap();
+    let generated = fs::read(&cert).unwrap();
     server.terminate();
     server.spawn();
     ready(&server, 2);
-    assert_eq!(fs::read(&cert).unwrap(), made);
+    assert_eq!(fs::read(&cert).unwrap(), generated);
     assert_eq!(etcdctl("etcdctl", &[&format!("--cacert={}", cert.display())], &["get", "a"]), "a\n1\n");
 }

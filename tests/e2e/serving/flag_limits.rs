@@ -1,5 +1,5 @@
-//! Every flag that takes a number or a duration, at the borders of its type. The fuzzer tries what the configuration's reader makes of them; this
-//! tries what a server makes of that.
+//! Runs a server with every numeric and duration flag at the limits of its type. The fuzzer covers
+//! only the parsing of such values.
 
 use std::os::unix::process::ExitStatusExt;
 use std::panic::catch_unwind;
@@ -16,27 +16,27 @@ use crate::support::wait::until;
 const NUMBERS: [&str; 6] = ["-1", "0", "1", "4294967295", "9223372036854775807", "18446744073709551615"];
 const DURATIONS: [&str; 4] = ["-1s", "0s", "1ns", "2562047h"];
 
-/// Names and defaults of the flags that have an effect, as `--help` tells them.
+/// Names and defaults of the flags that have an effect, parsed from `--help`.
 fn flags(help: &str) -> impl Iterator<Item = (&str, &str)> {
     let entries = help.split("\n  --").skip(1).filter(|entry| !entry.contains("Accepted without effect"));
     entries.filter_map(|entry| entry.lines().next()?.strip_suffix('\'')?.split_once(" '"))
 }
 
 #[test]
-fn at_its_borders_a_flag_is_refused_or_the_server_works() {
+fn extreme_flag_values_are_rejected_or_work() {
     let mut cases = vec!["--auto-compaction-retention=1ns".to_owned(), "--auto-compaction-retention=2562047h".to_owned()];
     for (name, default) in flags(&bramble::config::help()).filter(|(_, default)| default.starts_with(char::is_numeric)) {
         let values: &[&str] = if default.ends_with(char::is_numeric) { &NUMBERS } else { &DURATIONS };
         cases.extend(values.iter().map(|value| format!("--{name}={value}")));
     }
     assert!(cases.len() > 100, "only {cases:?} were found");
-    cases.retain(|flag| catch_unwind(|| is_refused_or_works(flag)).is_err());
+    cases.retain(|flag| catch_unwind(|| assert_rejected_or_works(flag)).is_err());
     assert!(cases.is_empty(), "{cases:#?}");
 }
 
-fn is_refused_or_works(flag: &str) {
+fn assert_rejected_or_works(flag: &str) {
     println!("{flag}");
-    // What some flags need to have an effect.
+    // Some flags have an effect only together with these.
     let mut server = Server::builder()
         .flag("--relaxed-prefixes=relaxed")
         .flag("--feature-gates=CompactHashCheck=true")
@@ -49,13 +49,13 @@ fn is_refused_or_works(flag: &str) {
     until("the server to be ready or to refuse", || (server.has_ended() || is_ready(&server)).then_some(()));
     if !is_ready(&server) {
         let name = flag.trim_start_matches('-').split('=').next().unwrap();
-        // etcd's own word for that one.
+        // etcd's error text uses this name for the flag.
         let name = name.replace("auto-compaction-retention", "CompactionRetention");
-        return assert!(server.log().contains(&name) && !server.log().contains("panicked"), "a refusal names the flag");
+        return assert!(server.log().contains(&name) && !server.log().contains("panicked"), "the error must name the flag");
     }
     let client = server.client();
-    // A low limit may refuse these, but not leave them without an answer.
-    let taken = ["strict", "relaxed"].iter().filter(|key| client.try_call(&put(key, "v")).is_ok()).count();
+    // A low limit may reject these requests, but each must get a response.
+    let accepted = ["strict", "relaxed"].iter().filter(|key| client.try_call(&put(key, "v")).is_ok()).count();
     let _ = client.try_call(&then(vec![everything().op()]));
     let _ = client.try_call(&grant(100, 1));
     let _ = client.try_call(&CompactionRequest { physical: true, ..compact(2) });
@@ -68,5 +68,5 @@ fn is_refused_or_works(flag: &str) {
     drop(client);
     assert_eq!(server.terminate().signal(), Some(Signal::TERM.as_raw()));
     server.restart();
-    assert_eq!(server.client().call(&everything()).kvs.len(), taken);
+    assert_eq!(server.client().call(&everything()).kvs.len(), accepted);
 }

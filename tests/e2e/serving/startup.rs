@@ -1,4 +1,4 @@
-//! Starts that cannot be: exit code 1, and one line that names what is wrong.
+//! Startup checks. A failed startup exits with 1 and logs one error that names the problem.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,32 +6,32 @@ use std::path::Path;
 
 use bramble::pb::etcdserverpb::WatchCreateRequest;
 
-use super::refusal;
+use super::failed_startup;
 use crate::support::requests::{Watch, put, watch as watch_key};
 use crate::support::server::{Ports, free_port};
 use crate::support::wait::until;
 use crate::support::{Certs, Server, oracle};
 
-/// The last line of a refused start, if it is the only error.
+/// Asserts that startup fails with exactly one error, in the last log line, and returns that line.
 #[track_caller]
 fn only_error(dir: &Path, args: &[String]) -> String {
     let mut all = vec!["--name=m1".to_owned(), format!("--data-dir={}", dir.join("data").display())];
     all.extend_from_slice(args);
-    let (code, log) = refusal(dir, &all);
+    let (code, log) = failed_startup(dir, &all);
     let errors: Vec<&String> = log.iter().filter(|line| line.contains(" ERROR ")).collect();
     assert_eq!((code, errors.len()), (Some(1), 1), "{args:?}: {log:#?}");
     assert_eq!(Some(errors[0]), log.last());
     errors[0].clone()
 }
 
-fn at(scheme: &str) -> Vec<String> {
+fn listen_flags(scheme: &str) -> Vec<String> {
     let url = format!("{scheme}://127.0.0.1:{}", free_port());
     let peers = "--listen-peer-urls=http://127.0.0.1:0".to_owned();
     vec![format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}"), peers]
 }
 
 #[test]
-fn files_that_make_no_tls_are_named() {
+fn invalid_tls_files_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::create(&dir.path().join("certs"));
     let other = Certs::create(&dir.path().join("other"));
@@ -40,8 +40,8 @@ fn files_that_make_no_tls_are_named() {
     let other_key = other.pair("server").1.display().to_string();
     let (empty, nowhere) = (dir.path().join("empty").display().to_string(), dir.path().join("nowhere").display().to_string());
     fs::write(&empty, "").unwrap();
-    let damaged = dir.path().join("damaged").display().to_string();
-    fs::write(&damaged, fs::read_to_string(&cert).unwrap().replace('M', "!")).unwrap();
+    let malformed = dir.path().join("damaged").display().to_string();
+    fs::write(&malformed, fs::read_to_string(&cert).unwrap().replace('M', "!")).unwrap();
     let pair = |cert: &str, key: &str| vec![format!("--cert-file={cert}"), format!("--key-file={key}")];
     let with_ca = |ca: &str| [pair(&cert, &key), vec![format!("--trusted-ca-file={ca}")]].concat();
     let ca = certs.ca().display().to_string();
@@ -51,7 +51,7 @@ fn files_that_make_no_tls_are_named() {
         (pair(&cert, &nowhere), &nowhere),
         (pair(&empty, &key), &empty),
         (pair(&cert, &empty), &empty),
-        (pair(&damaged, &key), &damaged),
+        (pair(&malformed, &key), &malformed),
         (pair(&key, &key), &key),
         (pair(&cert, &cert), &cert),
         (pair(&cert, &other_key), &other_key),
@@ -60,16 +60,16 @@ fn files_that_make_no_tls_are_named() {
         (with_list(&nowhere), &nowhere),
         (with_list(&cert), &cert),
     ] {
-        let error = only_error(dir.path(), &[at("https"), flags.clone()].concat());
+        let error = only_error(dir.path(), &[listen_flags("https"), flags.clone()].concat());
         assert!(error.contains(named.as_str()), "{flags:?}: {error}");
     }
-    let error = only_error(dir.path(), &at("https"));
+    let error = only_error(dir.path(), &listen_flags("https"));
     assert!(error.contains("--cert-file"), "{error}");
-    assert!(!dir.path().join("data").exists(), "nothing is made before the files are in order");
+    assert!(!dir.path().join("data").exists(), "the data directory was created before the TLS files were checked");
 }
 
 #[test]
-fn an_address_in_use_is_named() {
+fn address_in_use_is_reported() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let url = server.url();
@@ -78,23 +78,23 @@ fn an_address_in_use_is_named() {
 }
 
 #[test]
-fn a_data_directory_that_cannot_be_used_is_named() {
+fn unusable_data_dir_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
     // Not even root may write to /proc.
     for path in [file.display().to_string(), file.join("below").display().to_string(), "/proc/data".to_owned()] {
-        let error = only_error(dir.path(), &[at("http"), vec![format!("--data-dir={path}")]].concat());
+        let error = only_error(dir.path(), &[listen_flags("http"), vec![format!("--data-dir={path}")]].concat());
         assert!(error.contains(&format!("cannot create {path}: ")), "{error}");
     }
 }
 
 #[test]
-fn a_second_server_on_a_data_directory_names_the_first() {
+fn locked_data_dir_reports_the_owner() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let data = format!("--data-dir={}", server.data_dir().display());
-    let (code, log) = refusal(dir.path(), &[at("http"), vec![data]].concat());
+    let (code, log) = failed_startup(dir.path(), &[listen_flags("http"), vec![data]].concat());
     assert_eq!(code, Some(1));
     assert!(log.iter().any(|line| line.contains("waiting for another process to leave the data directory")), "{log:?}");
     assert!(log.last().unwrap().contains("the data directory is in use by process "), "{log:?}");
@@ -102,7 +102,7 @@ fn a_second_server_on_a_data_directory_names_the_first() {
 }
 
 #[test]
-fn a_wal_directory_that_is_not_the_one_of_before_is_refused() {
+fn changed_wal_dir_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let wal = |name: &str| format!("--wal-dir={}", dir.path().join(name).display());
     let mut server = Server::builder().flag(wal("wal")).start();
@@ -111,28 +111,30 @@ fn a_wal_directory_that_is_not_the_one_of_before_is_refused() {
     server.terminate();
     let data = format!("--data-dir={}", server.data_dir().display());
     for flags in [vec![], vec![wal("elsewhere")]] {
-        let error = only_error(dir.path(), &[at("http"), vec![data.clone()], flags].concat());
+        let error = only_error(dir.path(), &[listen_flags("http"), vec![data.clone()], flags].concat());
         assert!(error.contains("holds no WAL") && error.contains("is --wal-dir right?"), "{error}");
     }
     server.restart();
     assert_eq!(server.client().call(&crate::support::requests::everything()).count, 1);
 }
 
-/// Whoever writes to a log that another process has goes on from where it was read, over what came since.
+/// A second process would append to the WAL at the offset that it read, overwriting newer entries.
 #[test]
-fn a_wal_directory_belongs_to_one_store() {
+fn wal_dir_cannot_be_shared() {
     let dir = tempfile::tempdir().unwrap();
     let wal = format!("--wal-dir={}", dir.path().join("wal").display());
     let mut server = Server::builder().flag(&wal).start();
     server.client().call(&put("a", "1"));
     for _ in 0..2 {
-        let error = only_error(dir.path(), &[at("http"), vec![wal.clone()]].concat());
+        let error = only_error(dir.path(), &[listen_flags("http"), vec![wal.clone()]].concat());
         assert!(error.contains("holds the WAL of another store"), "{error}");
     }
-    // Two that were begun at once, and one was first.
+    // Two members bootstrap at the same time, and the other one locked the WAL first.
     fs::create_dir_all(dir.path().join("data/member")).unwrap();
-    let (code, log) =
-        refusal(dir.path(), &[at("http"), vec![wal, format!("--data-dir={}", dir.path().join("data").display())]].concat());
+    let (code, log) = failed_startup(
+        dir.path(),
+        &[listen_flags("http"), vec![wal, format!("--data-dir={}", dir.path().join("data").display())]].concat(),
+    );
     assert!(code == Some(1) && log.last().unwrap().contains("the WAL directory is in use by another process"), "{log:?}");
     server.client().call(&put("a", "2"));
     server.terminate();
@@ -140,9 +142,9 @@ fn a_wal_directory_belongs_to_one_store() {
     assert_eq!(server.client().call(&crate::support::requests::everything()).kvs[0].value, "2");
 }
 
-/// A client that has seen more than the copy holds must not take new events for those that it knows.
+/// A client that has seen later revisions than the backup must not mistake new events for those.
 #[test]
-fn a_restored_copy_gives_out_no_revision_twice() {
+fn restored_backup_never_reuses_revisions() {
     let (mut server, dir) = (Server::start(), tempfile::tempdir().unwrap());
     let copy = |from: &Path, to: &Path| {
         let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
@@ -154,7 +156,8 @@ fn a_restored_copy_gives_out_no_revision_twice() {
     server.restart();
     let seen = (2..9).map(|n| server.client().call(&put("a", n.to_string())).header.unwrap().revision).max().unwrap();
     server.terminate();
-    // The same copy twice: what was given out after the first time must not come again either.
+    // Restore the same backup twice: revisions issued after the first restore must not repeat
+    // either.
     let mut restore = |seen: i64| {
         fs::remove_dir_all(server.data_dir()).unwrap();
         copy(&dir.path().join("copy"), server.data_dir());
@@ -181,37 +184,37 @@ fn a_restored_copy_gives_out_no_revision_twice() {
 }
 
 #[test]
-fn a_data_directory_of_etcd_is_called_that_and_left_alone() {
+fn etcd_data_dir_is_rejected_and_untouched() {
     let mut etcd = Server::builder().binary(oracle("etcd")).start();
     etcd.client().call(&put("a", "1"));
     etcd.terminate();
     let dir = tempfile::tempdir().unwrap();
     let data = format!("--data-dir={}", etcd.data_dir().display());
-    let error = only_error(dir.path(), &[at("http"), vec![data]].concat());
+    let error = only_error(dir.path(), &[listen_flags("http"), vec![data]].concat());
     assert!(error.contains("is a database of etcd") && error.contains("make-mirror"), "{error}");
     etcd.restart();
     assert_eq!(etcd.client().call(&crate::support::requests::everything()).count, 1);
 }
 
 #[test]
-fn a_start_that_cannot_be_is_refused_in_words() {
+fn failed_bootstrap_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let Ports { peer, .. } = Ports::free();
     let mine = format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}");
     let alone = format!("--initial-cluster=m1=http://127.0.0.1:{peer}");
-    for (flags, words) in [
+    for (flags, expected) in [
         (vec!["--initial-cluster-state=existing".to_owned()], "could not retrieve cluster information"),
-        (vec!["--discovery-endpoints=http://x:1".to_owned(), "--discovery-token=t".to_owned()], "is not offered"),
+        (vec!["--discovery-endpoints=http://x:1".to_owned(), "--discovery-token=t".to_owned()], "is not supported"),
     ] {
-        let cluster = if words.starts_with("could") { vec![mine.clone(), alone.clone()] } else { vec![] };
-        let error = only_error(dir.path(), &[at("http"), cluster, flags].concat());
-        assert!(error.contains(words), "{error}");
-        assert!(!dir.path().join("data").exists(), "a start that is refused leaves nothing behind");
+        let cluster = if expected.starts_with("could") { vec![mine.clone(), alone.clone()] } else { vec![] };
+        let error = only_error(dir.path(), &[listen_flags("http"), cluster, flags].concat());
+        assert!(error.contains(expected), "{error}");
+        assert!(!dir.path().join("data").exists(), "the failed startup left a data directory");
     }
 }
 
 #[test]
-fn a_data_directory_that_others_may_read_is_told() {
+fn loose_data_dir_permissions_log_a_warning() {
     let mut server = Server::start();
     server.terminate();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;

@@ -1,20 +1,20 @@
-//! A data directory with damage in it: the process says what is wrong, where and what to do, ends with code 1, and dies of no
-//! signal. Put right again, the directory starts with all that it had.
+//! Startup on a corrupt data directory: the server names the file, the problem and the remedy, and
+//! exits with 1 rather than crashing. Once the file is repaired, it starts with all its data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
 
-use super::refusal;
+use super::failed_startup;
 use crate::support::Server;
 use crate::support::requests::{key, put};
 use crate::support::server::free_port;
 
-/// What LMDB's file is to be replaced by, or the WAL's segment.
+/// The remedy for a corrupt checkpoint or WAL segment.
 const REMEDY: &str = "Restore a backup";
 
-/// A directory with a checkpoint and a WAL above it, of a process that was killed.
+/// The data directory of a killed server, with a checkpoint and later entries in the WAL.
 struct Sample(tempfile::TempDir);
 
 impl Sample {
@@ -45,9 +45,9 @@ impl Sample {
         self.data().join("member/wal/0000000000000001.wal")
     }
 
-    /// The last line of a start that ends with code 1, an error.
+    /// Asserts that startup fails with exit code 1, and returns the final error line.
     #[track_caller]
-    fn refused(&self) -> String {
+    fn startup_error(&self) -> String {
         let url = format!("http://127.0.0.1:{}", free_port());
         let args = [
             format!("--data-dir={}", self.data().display()),
@@ -55,43 +55,44 @@ impl Sample {
             format!("--advertise-client-urls={url}"),
             "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
         ];
-        let (code, log) = refusal(self.0.path(), &args);
+        let (code, log) = failed_startup(self.0.path(), &args);
         assert_eq!(code, Some(1), "{log:#?}");
-        let last = log.last().expect("it says why").clone();
+        let last = log.last().expect("the server logs an error").clone();
         assert!(last.contains(" ERROR "), "{log:#?}");
         last
     }
 
-    /// Refused while `file` is changed so; the message names it and says all this.
+    /// Asserts that startup fails after `change` corrupts `file`, with an error that names the file
+    /// and contains all of `expected`. Restores the file.
     #[track_caller]
-    fn refused_with(&self, file: &Path, change: impl FnOnce(&mut Vec<u8>), says: &[&str]) {
+    fn assert_fails_after(&self, file: &Path, change: impl FnOnce(&mut Vec<u8>), expected: &[&str]) {
         let before = fs::read(file).unwrap();
         let mut bytes = before.clone();
         change(&mut bytes);
         fs::write(file, &bytes).unwrap();
-        let message = self.refused();
+        let message = self.startup_error();
         assert!(message.contains(&file.display().to_string()), "{message}");
         assert!(message.contains(REMEDY), "{message}");
         assert!(message.contains("run `bramble verify --data-dir /"), "{message}");
-        says.iter().for_each(|part| assert!(message.contains(part), "no {part:?}: {message}"));
-        assert!(fs::read(file).unwrap() == bytes, "a refused start has changed {}", file.display());
+        expected.iter().for_each(|part| assert!(message.contains(part), "no {part:?}: {message}"));
+        assert!(fs::read(file).unwrap() == bytes, "the failed startup changed {}", file.display());
         fs::write(file, before).unwrap();
     }
 
-    /// Refused while something else stands at `path`.
+    /// Asserts that startup fails while `put` has replaced `path` with another kind of file.
     #[track_caller]
-    fn refused_instead(&self, path: &Path, put: impl FnOnce(&Path), take: impl FnOnce(&Path)) {
+    fn assert_fails_with_replacement(&self, path: &Path, put: impl FnOnce(&Path), take: impl FnOnce(&Path)) {
         let aside = self.0.path().join("aside");
         fs::rename(path, &aside).unwrap();
         put(path);
-        let message = self.refused();
+        let message = self.startup_error();
         assert!(message.contains(&path.display().to_string()), "{message}");
         take(path);
         fs::rename(&aside, path).unwrap();
     }
 
     #[track_caller]
-    fn starts_with_all(&self) {
+    fn assert_starts_with_all_data(&self) {
         let server = Server::builder().data_dir(self.data()).start();
         for n in 0..200 {
             assert_eq!(server.client().call(&key(format!("key{n}"))).kvs.len(), 1, "key{n}");
@@ -100,71 +101,71 @@ impl Sample {
 }
 
 #[test]
-fn a_damaged_checkpoint_is_refused_by_name() {
+fn corrupt_checkpoint_is_reported() {
     let sample = Sample::new();
     let db = sample.db();
     let page = |bytes: &[u8]| u16::from_ne_bytes(bytes[2 * size_of::<usize>() + 24..][..2].try_into().unwrap()) as usize;
-    // The newest root stands in one of the two first pages.
+    // The latest root is recorded in one of the two meta pages.
     let root = |bytes: &[u8], meta: usize| {
         let at = meta * page(bytes) + 13 * size_of::<usize>() + 24;
         usize::from_ne_bytes(bytes[at..][..size_of::<usize>()].try_into().unwrap()) * page(bytes)
     };
-    let damaged = ["is damaged at byte"];
-    sample.refused_with(
+    let corrupt = ["is damaged at byte"];
+    sample.assert_fails_after(
         &db,
         |bytes| {
             let at = root(bytes, 1);
             bytes[at..at + 64].fill(0)
         },
-        &damaged,
+        &corrupt,
     );
-    sample.refused_with(
+    sample.assert_fails_after(
         &db,
         |bytes| {
             let at = root(bytes, 1);
             bytes[at + 17] ^= 0x10
         },
-        &damaged,
+        &corrupt,
     );
-    sample.refused_with(&db, |bytes| bytes[..4096].fill(0), &damaged);
-    sample.refused_with(&db, |bytes| bytes.truncate(bytes.len() / 2 + 100), &damaged);
-    sample.refused_with(&db, |bytes| *bytes = b"some text where a database should be".to_vec(), &damaged);
-    sample.starts_with_all();
+    sample.assert_fails_after(&db, |bytes| bytes[..4096].fill(0), &corrupt);
+    sample.assert_fails_after(&db, |bytes| bytes.truncate(bytes.len() / 2 + 100), &corrupt);
+    sample.assert_fails_after(&db, |bytes| *bytes = b"some text where a database should be".to_vec(), &corrupt);
+    sample.assert_starts_with_all_data();
 }
 
 #[test]
-fn a_damaged_wal_is_refused_by_name_and_a_torn_end_is_not() {
+fn corrupt_wal_is_reported_but_torn_tail_is_not() {
     let sample = Sample::new();
     let segment = sample.segment();
-    let damaged = ["is damaged at byte"];
-    sample.refused_with(&segment, |bytes| bytes[100] ^= 1, &damaged);
-    sample.refused_with(&segment, |bytes| bytes[2 * 512 + 30] ^= 1, &["is damaged at byte", "one follows at byte"]);
-    sample.refused_with(&segment, |bytes| bytes.truncate(5000), &damaged);
-    sample.refused_with(&segment, Vec::clear, &damaged);
+    let corrupt = ["is damaged at byte"];
+    sample.assert_fails_after(&segment, |bytes| bytes[100] ^= 1, &corrupt);
+    sample.assert_fails_after(&segment, |bytes| bytes[2 * 512 + 30] ^= 1, &["is damaged at byte", "one follows at byte"]);
+    sample.assert_fails_after(&segment, |bytes| bytes.truncate(5000), &corrupt);
+    sample.assert_fails_after(&segment, Vec::clear, &corrupt);
     let aside = sample.0.path().join("aside");
     fs::rename(&segment, &aside).unwrap();
-    assert!(sample.refused().contains("holds no WAL"));
+    assert!(sample.startup_error().contains("holds no WAL"));
     fs::rename(&aside, &segment).unwrap();
-    // Half a frame behind the last one.
+    // Append a torn frame after the last one.
     let mut bytes = fs::read(&segment).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap().next_multiple_of(512);
     let frame = bytes[512..600].to_vec();
     bytes[end..end + 88].copy_from_slice(&frame);
     fs::write(&segment, bytes).unwrap();
-    sample.starts_with_all();
+    sample.assert_starts_with_all_data();
 }
 
 #[test]
-fn what_is_no_file_where_one_should_be_is_refused_by_name() {
+fn wrong_file_type_is_reported() {
     let sample = Sample::new();
     let directory = |path: &Path| fs::create_dir(path).unwrap();
     let no_directory = |path: &Path| fs::remove_dir_all(path).unwrap();
     let file = |path: &Path| fs::write(path, "x").unwrap();
     let no_file = |path: &Path| fs::remove_file(path).unwrap();
-    sample.refused_instead(&sample.db(), directory, no_directory);
-    sample.refused_instead(&sample.segment(), directory, no_directory);
-    sample.refused_instead(&sample.data().join("member/wal"), file, no_file);
-    sample.refused_instead(&sample.data().join("member/snap"), file, no_file);
-    sample.refused_instead(&sample.data().join("member/lock"), directory, no_directory);
-    sample.starts_with_all();
+    sample.assert_fails_with_replacement(&sample.db(), directory, no_directory);
+    sample.assert_fails_with_replacement(&sample.segment(), directory, no_directory);
+    sample.assert_fails_with_replacement(&sample.data().join("member/wal"), file, no_file);
+    sample.assert_fails_with_replacement(&sample.data().join("member/snap"), file, no_file);
+    sample.assert_fails_with_replacement(&sample.data().join("member/lock"), directory, no_directory);
+    sample.assert_starts_with_all_data();
 }

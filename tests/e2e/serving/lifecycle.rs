@@ -1,4 +1,4 @@
-//! How it ends, and how it starts again.
+//! Signals, shutdown and restart.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
@@ -14,13 +14,13 @@ use crate::support::requests::{RANGE_STREAM, Watch, everything, prefix, put, wat
 use crate::support::wait::until;
 use crate::support::{Client, Code, Server, under_test};
 
-/// Puts until the server is gone: how many were acknowledged.
-fn put_until_the_end(client: &Client, writer: usize) -> usize {
+/// Puts keys until the server is gone. Returns the number of acknowledged puts.
+fn put_until_shutdown(client: &Client, writer: usize) -> usize {
     (0..).take_while(|n| client.try_call(&put(format!("{writer}/{n}"), "v")).is_ok()).count()
 }
 
 #[test]
-fn a_signal_under_load_ends_streams_loses_nothing_and_is_what_it_ends_by() {
+fn signal_under_load_shuts_down_cleanly() {
     const WRITERS: usize = 4;
     for signal in [Signal::TERM, Signal::INT] {
         let mut server = Server::start();
@@ -30,13 +30,13 @@ fn a_signal_under_load_ends_streams_loses_nothing_and_is_what_it_ends_by() {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let client = server.client();
-                thread::spawn(move || put_until_the_end(&client, writer))
+                thread::spawn(move || put_until_shutdown(&client, writer))
             })
             .collect();
         for _ in 0..20 {
             watched.events();
         }
-        assert_eq!(server.end_by(signal).signal(), Some(signal.as_raw()), "whoever waits sees that it obeyed");
+        assert_eq!(server.end_by(signal).signal(), Some(signal.as_raw()), "the exit status must show the signal");
         let acknowledged: usize = writers.into_iter().map(|writer| writer.join().unwrap()).sum();
         let end = loop {
             if let Err(status) = watched.stream.try_recv() {
@@ -46,14 +46,14 @@ fn a_signal_under_load_ends_streams_loses_nothing_and_is_what_it_ends_by() {
         assert_eq!(end.code, Code::Unavailable, "{end:?}");
         server.restart();
         let held = server.client().call(&everything()).count as usize;
-        // Of each writer's last put nobody was told.
+        // Each writer's last put may have been applied without being acknowledged.
         assert!((acknowledged..=acknowledged + WRITERS).contains(&held), "{acknowledged} acknowledged, {held} held");
     }
 }
 
-/// This is how the API server lists.
+/// kube-apiserver lists objects with such a range stream.
 #[test]
-fn a_list_that_is_under_way_is_sent_to_its_end() {
+fn shutdown_completes_a_range_stream() {
     let mut server = Server::start();
     let client = server.client();
     for n in 0..32 {
@@ -64,27 +64,27 @@ fn a_list_that_is_under_way_is_sent_to_its_end() {
     list.close_send();
     let mut rows = list.recv().range_response.unwrap().kvs.len();
     rustix::process::kill_process(Pid::from_raw(server.pid() as i32).unwrap(), Signal::TERM).unwrap();
-    until("it begins to end", || server.log().contains("shutting down").then_some(()));
+    until("shutdown to begin", || server.log().contains("shutting down").then_some(()));
     while let Ok(chunk) = list.try_recv() {
         rows += chunk.range_response.unwrap().kvs.len();
     }
     assert_eq!(rows, 32);
-    until("it has ended", || server.has_ended().then_some(()));
+    until("the server to exit", || server.has_ended().then_some(()));
 }
 
-/// In a container nobody dies of a signal that has no handler, so it has to leave by itself.
+/// PID 1 is not terminated by a signal's default action, so the server must exit by itself.
 #[test]
-fn as_a_containers_first_process_it_returns_zero() {
+fn system_exits_with_zero_as_pid_1() {
     let dir = tempfile::tempdir().unwrap();
     let unshare = ["--user", "--map-root-user", "--pid", "--fork"];
     let allowed = Command::new("unshare").args(unshare).arg("true").stderr(Stdio::null()).status();
     if !allowed.is_ok_and(|status| status.success()) {
-        crate::support::skipped("this machine gives no namespaces to its users");
+        crate::support::skipped("user and PID namespaces are not available");
         return;
     }
     let log = dir.path().join("log");
     let socket = dir.path().join("sock");
-    // The shell outside the namespace learns the first process's outer id from its parent's children.
+    // The server's pid outside the namespace is read from the children of `unshare`.
     let mut child = Command::new("unshare")
         .args(unshare)
         .arg(under_test())
@@ -107,7 +107,7 @@ fn as_a_containers_first_process_it_returns_zero() {
 }
 
 #[test]
-fn flags_of_another_cluster_do_not_touch_what_is_there() {
+fn bootstrap_flags_are_ignored_with_existing_data() {
     let mut server = Server::start();
     let before = server.client().call(&put("a", "1")).header.unwrap();
     server.terminate();
@@ -122,7 +122,7 @@ fn flags_of_another_cluster_do_not_touch_what_is_there() {
 }
 
 #[test]
-fn a_defragmentation_that_cannot_make_its_copy_ends_nothing() {
+fn failed_defragmentation_is_not_fatal() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("k", "v"));
@@ -138,7 +138,7 @@ fn a_defragmentation_that_cannot_make_its_copy_ends_nothing() {
 }
 
 #[test]
-fn signals_that_mean_nothing_to_etcd_end_nothing() {
+fn sigusr1_and_sigusr2_are_ignored() {
     let mut server = Server::start();
     for signal in [Signal::USR1, Signal::USR2] {
         kill_process(Pid::from_raw(server.pid() as i32).unwrap(), signal).unwrap();
@@ -148,20 +148,20 @@ fn signals_that_mean_nothing_to_etcd_end_nothing() {
 }
 
 #[test]
-fn a_limit_on_the_size_of_files_is_told_of() {
+fn file_size_limit_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("sh");
     command.args(["-c", r#"ulimit -f 256 && exec "$@""#, "sh"]).arg(under_test()).arg("--data-dir").arg(dir.path());
     command.args(["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.2:0"]);
     let output = command.arg("--advertise-client-urls=http://127.0.0.1:1").output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{}: {said}", output.status);
-    assert!(said.contains("File too large") && said.contains("member/"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{}: {stderr}", output.status);
+    assert!(stderr.contains("File too large") && stderr.contains("member/"), "{stderr}");
 }
 
-/// Both changes are in the log only, and the second is right only after the first.
+/// Both membership changes are only in the WAL, and the second is valid only after the first.
 #[test]
-fn going_on_alone_leaves_a_member_behind_that_took_over_a_url() {
+fn force_new_cluster_removes_member_with_reused_url() {
     let mut server = Server::start();
     let client = server.client();
     let own = client.call(&MemberListRequest::default()).members.remove(0);
