@@ -1,16 +1,16 @@
-//! Configurations: which are sound, and which may follow which.
+//! Validation of configurations and of changes between them.
 
 use crate::error::Fault;
 
 use super::types::{ConfState, MemberId};
 
 impl ConfState {
-    /// Whether `member` takes part at all.
+    /// Whether `member` is a voter or a learner.
     pub fn contains(&self, member: MemberId) -> bool {
         self.is_voter(member) || self.learners.binary_search(&member).is_ok()
     }
 
-    /// Whether `member` has a vote.
+    /// Whether `member` is a voter.
     pub fn is_voter(&self, member: MemberId) -> bool {
         self.voters.binary_search(&member).is_ok()
     }
@@ -20,19 +20,23 @@ impl ConfState {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    /// Sorted, without a member named twice and without member 0. A member that waits to join has nobody yet.
+    /// Checks that both lists are sorted, that no id is 0 or repeated, and that there are no
+    /// learners without a voter. The empty configuration is valid: a member that is waiting to join
+    /// has it.
     pub(super) fn check(&self) -> Result<(), Fault> {
         let ascending = |ids: &[MemberId]| ids.windows(2).all(|pair| pair[0] < pair[1]);
-        let sound = ascending(&self.voters)
+        let valid = ascending(&self.voters)
             && ascending(&self.learners)
             && self.members().all(|member| member.0 != 0)
             && !self.learners.iter().any(|&learner| self.is_voter(learner))
             && (self.learners.is_empty() || !self.voters.is_empty());
-        if sound { Ok(()) } else { Err(Fault::new(format!("raft: the configuration {self:?} is not sound"))) }
+        if valid { Ok(()) } else { Err(Fault::new(format!("raft: the configuration {self:?} is invalid"))) }
     }
 
-    /// One voter more or less at the most keeps any two majorities overlapping (thesis §4.1). The first configuration may name
-    /// any number.
+    /// Checks that `next` adds or removes at most one voter and keeps at least one. Any majority of
+    /// the old configuration then overlaps any majority of the new one, so the two cannot elect
+    /// separate leaders in one term (thesis §4.1). The first configuration may have any number of
+    /// voters.
     pub(super) fn check_step_to(&self, next: &ConfState) -> Result<(), Fault> {
         next.check()?;
         let added = next.voters.iter().filter(|&&member| !self.is_voter(member)).count();
@@ -54,16 +58,16 @@ mod tests {
     }
 
     #[test]
-    fn unsound_configurations_are_refused() {
+    fn invalid_configurations_are_rejected() {
         assert!(conf(&[1, 2], &[3]).check().is_ok());
         assert!(conf(&[], &[]).check().is_ok());
-        for unsound in [conf(&[2, 1], &[]), conf(&[1, 1], &[]), conf(&[0], &[]), conf(&[1], &[1]), conf(&[], &[1])] {
-            assert!(unsound.check().is_err(), "{unsound:?}");
+        for invalid in [conf(&[2, 1], &[]), conf(&[1, 1], &[]), conf(&[0], &[]), conf(&[1], &[1]), conf(&[], &[1])] {
+            assert!(invalid.check().is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_step_adds_or_removes_one_voter_at_the_most() {
+    fn change_affects_at_most_one_voter() {
         let from = conf(&[1, 2, 3], &[4]);
         for next in [conf(&[1, 2, 3, 4], &[]), conf(&[1, 2], &[3, 4]), conf(&[1, 2, 3], &[5, 6])] {
             assert!(from.check_step_to(&next).is_ok(), "{next:?}");

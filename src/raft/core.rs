@@ -1,4 +1,5 @@
-//! The core: its state, and its door. Elections live in `election.rs`, entries and heartbeats in `replication.rs`.
+//! The core's state and public API. Elections are in `election.rs`; replication, heartbeats and
+//! reads in `replication.rs`.
 
 use std::collections::BTreeMap;
 
@@ -14,114 +15,123 @@ use super::quorum::Votes;
 use super::read_only::{Forwarded, ReadOnly};
 use super::types::{ConfState, Entry, EntryKind, HardState, Index, LogId, MemberId, Term, Unsynced};
 
-/// What a core needs to know once.
+/// Settings of a [`Core`], fixed at startup.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's id.
     pub id: MemberId,
-    /// Ticks without a leader's word until a campaign; each wait is drawn from one to two times this.
+    /// Election timeout in ticks. Each actual timeout is drawn from `election_ticks..2 *
+    /// election_ticks`.
     pub election_ticks: u32,
-    /// Ticks between a leader's heartbeats. Less than `election_ticks`.
+    /// Heartbeat interval in ticks. Must be positive and less than `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// Where the election timeouts' random numbers start. Different on each member and at each start.
+    /// Seed for the election timeouts and ReadIndex request numbers. Must differ between members
+    /// and between starts.
     pub seed: u64,
-    /// Bytes of entries in one append message; a larger entry travels alone.
+    /// Maximum bytes of entries in one append message. A larger entry is sent alone.
     pub max_append_bytes: usize,
-    /// Bytes of entries on their way to one member.
+    /// Maximum bytes of unacknowledged entries per follower.
     pub max_inflight_bytes: usize,
-    /// Bytes of entries that a leader holds uncommitted; a larger one is taken when nothing else waits.
+    /// Maximum bytes of uncommitted entries on a leader. A larger entry is accepted if no other is
+    /// uncommitted.
     pub max_uncommitted_bytes: usize,
 }
 
-/// What a member knows when it starts. All of it is durable.
+/// The durable state that a member recovers at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
     /// From the WAL; the default on a first start.
     pub hard_state: HardState,
-    /// The configuration in force at `base`.
+    /// The configuration in effect at `base`.
     pub conf: ConfState,
-    /// The last entry that the checkpoint covers: what is applied.
+    /// The last applied entry, as recorded by the checkpoint.
     pub base: LogId,
     /// The entries after `base`, from the WAL.
     pub entries: Vec<Entry>,
 }
 
-/// What happens to a core.
+/// An input to [`Core::step`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// One unit of time has passed.
+    /// The logical clock advanced by one tick.
     Tick,
-    /// A message came.
+    /// A message arrived from a peer.
     Recv(Message),
-    /// A linearizable read; the number comes back in [`Effects::reads`] or [`Effects::lost_reads`].
+    /// Requests a linearizable read. The caller's id comes back in [`Effects::reads`] or
+    /// [`Effects::lost_reads`].
     ReadIndex(u64),
-    /// Everything handed out for persisting up to and including this is durable.
+    /// All persists up to and including this one are durable.
     Persisted(PersistSeq),
-    /// Part of what was handed out is: the disk works, however long the rest takes.
+    /// Part of an outstanding persist is durable. This shows that the disk is slow rather than
+    /// stalled, so a leader need not step down.
     PartPersisted,
     /// The state machine has applied everything up to this index.
     Applied(Index),
-    /// A copy of the state, asked for in [`Effects::snapshots`], is sent, or it failed. What the member has is told by itself.
+    /// A snapshot transfer requested in [`Effects::snapshots`] finished or failed. Only the
+    /// follower's own response advances its match index.
     SnapshotDone(MemberId),
-    /// Hand the leader's office to a voter (thesis §3.10).
+    /// Transfers leadership to this voter (thesis §3.10).
     Transfer(MemberId),
-    /// Nobody leads, as far as can be told from outside: all members have just begun, or the leader's process has ended. Only a hint:
-    /// prevotes keep a leader that lives all the same.
+    /// There is probably no leader: all members have just started, or the leader's process has
+    /// exited. Shortens the election timeout. A wrong hint is harmless, because PreVote protects a
+    /// live leader.
     NoLeader,
 }
 
-/// Numbers what was handed out for persisting, from 1 on.
+/// Sequence number of a persist (one [`Effects::persist`] batch). The first is 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PersistSeq(pub u64);
 
-/// What to do next; the order is in the room's doc.
+/// Work for the caller, like `Ready` in etcd-io/raft. The [module documentation](super) gives the
+/// required order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
-    /// Messages that may leave at once.
+    /// Messages that may be sent immediately.
     pub send_now: Vec<Message>,
-    /// A copy of the state that takes the place of state and log, before anything else here.
+    /// A snapshot that replaces the state machine and the log. Install it before handling any other
+    /// field.
     pub install: Option<Snapshot>,
-    /// What has to become durable; with an `install`, behind it.
+    /// State to write to the WAL; after the snapshot, if `install` is set.
     pub persist: Option<Unsynced>,
-    /// The number of the last persist handed out, which is this one's if there is one.
+    /// The sequence number of the latest persist: that of `persist`, if it is set.
     pub seq: PersistSeq,
-    /// Messages that may leave when everything up to `seq` is durable.
+    /// Messages that may be sent once all persists up to `seq` are durable.
     pub send_then: Vec<Message>,
     /// Entries to apply, in index order. They are committed, and durable on this member.
     pub commit: Vec<Entry>,
     /// Reads that are linearizable once their index is applied.
     pub reads: Vec<ReadState>,
-    /// Reads that this member cannot answer: it knows no leader, or there is another now.
+    /// Reads that failed because this member knows no leader, or the leader changed.
     pub lost_reads: Vec<u64>,
-    /// Members that need a copy of the state, because the log no longer holds what they lack. Each is named once; answer with
-    /// [`Event::SnapshotDone`].
+    /// Members that need a snapshot because the entries they lack are compacted. Each is listed
+    /// once per transfer; report its end with [`Event::SnapshotDone`].
     pub snapshots: Vec<MemberId>,
-    /// A member that has applied more than is committed here says that this one is removed. It campaigns no more, unless a leader
-    /// speaks to it.
+    /// A peer that has applied at least this member's commit index reports that this member was
+    /// removed. This member stops campaigning until a leader contacts it.
     pub removed: bool,
-    /// Term or leader, if one of them changed.
+    /// The new term and leader, if either changed.
     pub leadership: Option<Leadership>,
 }
 
-/// A copy of the state: it is on disk, and not yet in use.
+/// Metadata of a received snapshot that is on disk but not yet installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub last: LogId,
-    /// The configuration in force there.
+    /// The configuration in effect at `last`.
     pub conf: ConfState,
 }
 
-/// A read and when it may be served.
+/// A confirmed linearizable read and its read index (thesis §6.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadState {
-    /// The number from [`Event::ReadIndex`].
+    /// The id from [`Event::ReadIndex`].
     pub id: u64,
-    /// Serve it when this is applied.
+    /// The read may be served once this index is applied.
     pub index: Index,
 }
 
-/// Who leads.
+/// The current term and its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// This member's term.
@@ -130,23 +140,23 @@ pub struct Leadership {
     pub leader: Option<MemberId>,
 }
 
-/// Why a proposal was not taken. Nothing has happened then.
+/// Why a proposal was rejected. A rejected proposal has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Ask the leader, if it is known.
+    /// This member is not the leader.
     NotLeader {
-        /// The leader.
+        /// The leader, if it is known.
         leader: Option<MemberId>,
     },
-    /// Too many bytes wait to be committed.
+    /// The proposal would exceed [`Config::max_uncommitted_bytes`].
     TooMuchUncommitted,
-    /// The leader's office is being handed on.
+    /// A leadership transfer is in progress.
     Transferring,
-    /// An earlier change of the configuration, or this leader's first entry, is not applied yet.
+    /// An earlier configuration change, or this leader's no-op entry, is not applied yet.
     ConfChangePending,
 }
 
-/// Raft, for one member. See the room's doc.
+/// The Raft state machine of one member. See the [module documentation](super).
 #[derive(Debug)]
 pub struct Core {
     pub(super) config: Config,
@@ -156,19 +166,21 @@ pub struct Core {
     pub(super) conf: ConfState,
     pub(super) log: Log,
     pub(super) timer: Timer,
-    /// Reads for which the leader is asked.
+    /// Reads for which this follower requests a read index from the leader.
     pub(super) forwarded: Forwarded,
-    /// Others have it that this member is removed.
+    /// A peer reported that this member was removed.
     pub(super) removed: bool,
-    /// As last handed out for persisting, and by which persist.
-    handed_hard_state: HardState,
+    /// The hard state most recently submitted to the WAL.
+    submitted_hard_state: HardState,
+    /// The persist that carries the current term and vote.
     hard_state_seq: PersistSeq,
-    /// As last handed out.
+    /// The term and leader most recently reported in [`Effects::leadership`].
     announced: Leadership,
+    /// Effects accumulated since the last call of [`Core::effects`].
     pub(super) out: Effects,
 }
 
-/// What a member is, with what it knows only as that.
+/// A member's role, with the state that exists only in that role.
 #[derive(Debug)]
 pub(super) enum Role {
     Follower { leader: Option<MemberId> },
@@ -177,26 +189,31 @@ pub(super) enum Role {
     Leader(Box<Leader>),
 }
 
+/// A leader's volatile state (paper figure 2).
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// All other members.
+    /// Replication progress of every other member.
     pub(super) progress: BTreeMap<MemberId, Progress>,
     pub(super) reads: ReadOnly,
-    /// This leader's first entry: no read is served and no configuration changes before it is committed.
+    /// Index of this leader's no-op entry. Reads and configuration changes wait until it is
+    /// committed.
     pub(super) noop: Index,
-    /// No change of the configuration is taken before this index is applied. At first it is `noop`: an older leader's change
-    /// may be in the log, and this leader must have committed in its term (the 2015 correction to thesis §4.1).
+    /// No configuration change is accepted until this index is applied. It starts at `noop`,
+    /// because an earlier leader's change may still be in the log, and a leader must commit an
+    /// entry of its own term before it starts another (the 2015 correction to thesis §4.1).
     pub(super) pending_conf: Index,
     pub(super) uncommitted_bytes: usize,
     pub(super) ticks_since_heartbeat: u32,
-    /// Whom the office goes to.
+    /// The target of the leadership transfer in progress.
     pub(super) transferee: Option<MemberId>,
-    /// The oldest persist in flight at the last check of the quorum.
+    /// The oldest outstanding persist at the last quorum check. If it is still the oldest at the
+    /// next check, the disk has stalled.
     pub(super) slow_persist: Option<PersistSeq>,
 }
 
 impl Core {
-    /// A member that starts as a follower. The fault says what does not fit together in what was restored.
+    /// Creates a core in the follower role. Fails if `config` is invalid or `restored` is
+    /// inconsistent.
     pub fn new(config: Config, restored: Restored) -> Result<Core, Fault> {
         check_config(&config)?;
         let Restored { hard_state, conf, base, entries } = restored;
@@ -204,13 +221,13 @@ impl Core {
         let last = entries.last().map_or(base, |entry| entry.id);
         if last.term > hard_state.term {
             return Err(Fault::new(format!(
-                "raft: the log ends with {last}, but the WAL's last hard state is of term {}: the WAL has lost its end",
+                "raft: the log ends with {last}, but the WAL's last hard state has term {}: the end of the WAL is missing",
                 hard_state.term
             )));
         }
         let log = Log::new(base, entries, hard_state.commit)?;
         let mut timer = Timer::new(config.seed ^ config.id.0.rotate_left(32), config.election_ticks);
-        let forwarded = Forwarded::new(timer.draw());
+        let forwarded = Forwarded::new(timer.next_random());
         Ok(Core {
             term: hard_state.term,
             vote: hard_state.vote,
@@ -220,7 +237,7 @@ impl Core {
             timer,
             forwarded,
             removed: false,
-            handed_hard_state: hard_state,
+            submitted_hard_state: hard_state,
             hard_state_seq: PersistSeq(0),
             announced: Leadership { term: hard_state.term, leader: None },
             out: Effects::default(),
@@ -228,8 +245,8 @@ impl Core {
         })
     }
 
-    /// Takes in one event. What follows from it waits in [`Core::effects`]. A fault means that going on could lose or change
-    /// what is committed.
+    /// Handles one event; [`Core::effects`] returns the results. A fault means that continuing
+    /// could lose or change committed entries.
     pub fn step(&mut self, event: Event) -> Result<(), Fault> {
         match event {
             Event::Tick => self.tick(),
@@ -243,15 +260,15 @@ impl Core {
             }
             Event::Applied(index) => self.log.applied_to(index)?,
             Event::SnapshotDone(member) => self.snapshot_done(member),
-            Event::Transfer(member) => self.transfer(member),
+            Event::Transfer(member) => self.transfer_leadership(member),
             Event::NoLeader => self.expect_election(),
         }
         self.elect_if_alone();
         Ok(())
     }
 
-    /// Appends an entry as the leader, and says where it stands. It may still be lost: it counts when it comes back in
-    /// [`Effects::commit`] with the same term.
+    /// Appends an entry to the leader's log and returns its id. The entry may still be lost: it is
+    /// committed only when it appears in [`Effects::commit`] with the same term.
     pub fn propose(&mut self, kind: EntryKind, data: Bytes) -> Result<LogId, ProposeError> {
         let Role::Leader(leader) = &mut self.role else {
             return Err(ProposeError::NotLeader { leader: self.leader() });
@@ -276,12 +293,12 @@ impl Core {
         Ok(id)
     }
 
-    /// Everything that has to be done since the last call. Cheap when that is nothing.
+    /// Returns the work accumulated since the last call. Cheap if there is none.
     pub fn effects(&mut self) -> Effects {
-        self.lead();
+        self.flush_leader();
         self.forward_reads();
         self.out.persist = self.take_unsynced();
-        self.out.seq = self.log.handed_seq();
+        self.out.seq = self.log.submitted_seq();
         if self.log.has_unemitted() {
             self.out.commit = self.log.take_committed();
         }
@@ -293,8 +310,9 @@ impl Core {
         std::mem::take(&mut self.out)
     }
 
-    /// The configuration after a [`EntryKind::ConfChange`] entry was applied, be it changed or not; call it before
-    /// [`Event::Applied`] of that entry. At most one voter may differ.
+    /// Switches to `conf`, the result of applying an [`EntryKind::ConfChange`] entry. Call it even
+    /// if the entry changed nothing, and before that entry's [`Event::Applied`]. Fails if `conf` is
+    /// invalid or differs by more than one voter.
     pub fn apply_conf_change(&mut self, conf: ConfState) -> Result<(), Fault> {
         self.conf.check_step_to(&conf)?;
         self.conf = conf;
@@ -303,19 +321,21 @@ impl Core {
         Ok(())
     }
 
-    /// Right after [`Core::new`]: what was restored has entries up to `index` that were applied in an earlier life. They are here for members
-    /// that lag, and the configuration is the one behind them.
+    /// Marks the restored entries up to `index` as applied before the restart. Call it right after
+    /// [`Core::new`]. Those entries stay in the log for lagging followers, and [`Restored::conf`]
+    /// must be the configuration at `index`.
     pub fn has_applied(&mut self, index: Index) {
-        self.log.has_applied(index);
+        self.log.restore_applied(index);
     }
 
-    /// Forgets entries up to `up_to`, which a checkpoint covers: they must be applied. Members that still lack them will need a
-    /// copy of the state, so the caller leaves some behind for slow ones.
+    /// Discards entries up to and including `up_to`, which must be applied and covered by a
+    /// checkpoint. A follower that still lacks them will need a snapshot, so the caller should
+    /// retain some for slow followers.
     pub fn compact(&mut self, up_to: Index) {
         self.log.compact(up_to);
     }
 
-    /// This member.
+    /// This member's id.
     pub fn id(&self) -> MemberId {
         self.config.id
     }
@@ -334,27 +354,28 @@ impl Core {
         }
     }
 
-    /// Whether this member leads, as far as it knows.
+    /// Whether this member believes that it is the leader.
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Term, vote and commit index, as they are now.
+    /// The current term, vote and commit index, which may not be durable yet.
     pub fn hard_state(&self) -> HardState {
         HardState { term: self.term, vote: self.vote, commit: self.log.committed() }
     }
 
-    /// Memory that the log's entries take, roughly.
+    /// Approximate memory used by the log's entries, in bytes.
     pub fn log_bytes(&self) -> usize {
         self.log.bytes()
     }
 
-    /// The index up to which entries have to be forgotten for the others to take `max_bytes` at the most.
+    /// The lowest index to pass to [`Core::compact`] so that the remaining entries use at most
+    /// `max_bytes`.
     pub fn beyond_bytes(&self, max_bytes: usize) -> Index {
-        self.log.beyond(max_bytes)
+        self.log.compaction_index_for(max_bytes)
     }
 
-    /// The highest index known committed.
+    /// The highest index known to be committed.
     pub fn committed(&self) -> Index {
         self.log.committed()
     }
@@ -364,7 +385,7 @@ impl Core {
         self.log.applied()
     }
 
-    /// The end of the log.
+    /// The id of the last entry, or the base if the log is empty.
     pub fn last(&self) -> LogId {
         self.log.last()
     }
@@ -374,12 +395,12 @@ impl Core {
         self.log.base()
     }
 
-    /// The configuration in force.
+    /// The configuration in effect.
     pub fn conf(&self) -> &ConfState {
         &self.conf
     }
 
-    /// As the leader: every other member, and up to where its log is known to equal ours. Otherwise nothing.
+    /// The match index of every other member. Empty unless this member is the leader.
     pub fn matched(&self) -> impl Iterator<Item = (MemberId, Index)> + '_ {
         let progress = match &self.role {
             Role::Leader(leader) => Some(&leader.progress),
@@ -388,60 +409,73 @@ impl Core {
         progress.into_iter().flatten().map(|(&member, progress)| (member, progress.matched))
     }
 
-    /// Sends as soon as our term and vote are durable, which they mostly are.
+    /// Sends a message as soon as the current term and vote are durable, which they usually are. A
+    /// leader's entries need not be durable: it writes them in parallel with its followers (thesis
+    /// §10.2.1).
     pub(super) fn send(&mut self, to: MemberId, body: Body) {
         let message = Message { from: self.config.id, to, term: self.term, body };
         if self.term_is_durable() { self.out.send_now.push(message) } else { self.out.send_then.push(message) }
     }
 
-    /// Sends when everything so far is durable: the message vouches for it.
+    /// Sends a message once all current state is durable. Votes and acknowledgements use this,
+    /// because the receiver relies on that state surviving a crash (paper figure 2, thesis §3.8).
     pub(super) fn send_then(&mut self, to: MemberId, body: Body) {
         self.send_then_in(self.term, to, body);
     }
 
-    /// [`Core::send_then`] with another term than ours: prevotes.
+    /// Like [`Core::send_then`], with an explicit term. PreVote messages carry a future term.
     pub(super) fn send_then_in(&mut self, term: Term, to: MemberId, body: Body) {
         self.out.send_then.push(Message { from: self.config.id, to, term, body });
     }
 
     fn term_is_durable(&self) -> bool {
-        let handed = &self.handed_hard_state;
-        (handed.term, handed.vote) == (self.term, self.vote) && self.hard_state_seq <= self.log.durable_seq()
+        let submitted = &self.submitted_hard_state;
+        (submitted.term, submitted.vote) == (self.term, self.vote) && self.hard_state_seq <= self.log.durable_seq()
     }
 
-    /// A commit index alone is not worth an fsync. With entries it is always written: whoever holds an entry durably then knows
-    /// durably that the configuration change before it was committed, and will not campaign without it. And it is written for a change
-    /// itself: see [`Log::certain`](super::log::Log::certain).
+    /// Starts a persist if the term, vote or log changed, a snapshot is being installed, or a
+    /// configuration change was committed (see [`Log::safe_commit`](super::log::Log::certain)). Any
+    /// other advance of the commit index is not worth an fsync.
+    ///
+    /// Safety: every persist includes the commit index. A leader appends a configuration change
+    /// only after the previous one is committed, and the append carries the leader's commit index.
+    /// A member that durably holds the second change therefore knows durably that the first is
+    /// committed, and applies it before campaigning (`may_campaign`). So two candidates never use
+    /// configurations that are two changes apart, which thesis §4.1 requires.
     fn take_unsynced(&mut self) -> Option<Unsynced> {
         let now = self.hard_state();
-        let voted = (now.term, now.vote) != (self.handed_hard_state.term, self.handed_hard_state.vote);
-        if !voted && !self.log.has_unhanded() && self.out.install.is_none() && !self.log.has_news(self.handed_hard_state.commit) {
+        let term_or_vote_changed = (now.term, now.vote) != (self.submitted_hard_state.term, self.submitted_hard_state.vote);
+        if !term_or_vote_changed
+            && !self.log.has_unsubmitted()
+            && self.out.install.is_none()
+            && !self.log.has_conf_commit_after(self.submitted_hard_state.commit)
+        {
             return None;
         }
-        let entries = self.log.take_unhanded();
+        let entries = self.log.take_unsubmitted();
         let seq = self.log.begin_persist(now.commit);
-        if voted {
+        if term_or_vote_changed {
             self.hard_state_seq = seq;
         }
-        let changed = now != self.handed_hard_state;
-        self.handed_hard_state = now;
+        let changed = now != self.submitted_hard_state;
+        self.submitted_hard_state = now;
         Some(Unsynced { hard_state: changed.then_some(now), entries })
     }
 
     fn persisted(&mut self, seq: PersistSeq) -> Result<(), Fault> {
         self.log.persisted(seq)?;
-        self.commit_by_majority();
+        self.maybe_commit();
         Ok(())
     }
 }
 
 fn check_config(config: &Config) -> Result<(), Fault> {
-    let wrong = if config.id.0 == 0 {
+    let problem = if config.id.0 == 0 {
         "the member id is 0"
     } else if config.heartbeat_ticks == 0 || config.election_ticks <= config.heartbeat_ticks {
-        "an election timeout has to be longer than the heartbeat interval, and both longer than nothing"
+        "the election timeout must exceed the heartbeat interval, and both must be positive"
     } else {
         return Ok(());
     };
-    Err(Fault::new(format!("raft: {wrong}: {config:?}")))
+    Err(Fault::new(format!("raft: {problem}: {config:?}")))
 }

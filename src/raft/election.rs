@@ -1,4 +1,5 @@
-//! Time, campaigns and votes (paper §5.2, §5.4.1; thesis §9.6 for prevote, §6.2 for check-quorum, §3.10 for transfer).
+//! Timers, elections and message dispatch (paper §5.2, §5.4.1; thesis §9.6 for PreVote, §6.2 for
+//! CheckQuorum, §3.10 for leadership transfer).
 
 use std::cmp::Ordering;
 
@@ -14,57 +15,62 @@ use super::quorum::{Outcome, Votes, majority};
 use super::read_only::ReadOnly;
 use super::types::{Entry, EntryKind, Index, LogId, MemberId, Term};
 
-/// A term or index above this is nonsense: no cluster lives that long. It keeps sums from overflowing.
-const PLAUSIBLE: u64 = u64::MAX >> 1;
+/// Messages with a higher term are ignored. No cluster reaches it, and the bound keeps `term + 1`
+/// from overflowing.
+const MAX_TERM: u64 = u64::MAX >> 1;
 
-/// Counts ticks towards an election, or as the leader towards the next check of the quorum.
+/// The election timer. On a leader it times the quorum check instead.
 #[derive(Debug)]
 pub(super) struct Timer {
     elapsed: u32,
     timeout: u32,
+    /// State of the random number generator.
     random: u64,
     election_ticks: u32,
-    /// So many more timeouts are short, because nobody leads.
-    short: u32,
-    /// Ticks of a short one.
-    turn: u32,
+    /// How many more timeouts are shortened because there is no leader.
+    short_timeouts_left: u32,
+    /// Length of a shortened timeout, in ticks.
+    short_timeout: u32,
 }
 
 impl Timer {
     pub(super) fn new(seed: u64, election_ticks: u32) -> Timer {
-        let mut timer = Timer { elapsed: 0, timeout: 0, random: seed, election_ticks, short: 0, turn: 0 };
+        let mut timer = Timer { elapsed: 0, timeout: 0, random: seed, election_ticks, short_timeouts_left: 0, short_timeout: 0 };
         timer.restart();
         timer
     }
 
-    /// Starts again with a newly drawn timeout, so that two members that collided do not collide for ever (paper §5.2).
+    /// Restarts with a new random timeout, so that a split vote does not repeat forever (paper
+    /// §5.2).
     fn restart(&mut self) {
         self.elapsed = 0;
-        if self.short > 0 {
-            self.short -= 1;
-            self.timeout = self.turn;
+        if self.short_timeouts_left > 0 {
+            self.short_timeouts_left -= 1;
+            self.timeout = self.short_timeout;
             return;
         }
-        self.timeout = self.election_ticks + (self.draw() % u64::from(self.election_ticks)) as u32;
+        self.timeout = self.election_ticks + (self.next_random() % u64::from(self.election_ticks)) as u32;
     }
 
-    /// The leader spoke, or is found.
-    pub(super) fn hear(&mut self) {
+    /// Resets the timer and returns to normal timeouts. Called on contact with a leader, on
+    /// granting a vote and on winning an election.
+    pub(super) fn reset(&mut self) {
         self.elapsed = 0;
-        if std::mem::take(&mut self.short) > 0 {
+        if std::mem::take(&mut self.short_timeouts_left) > 0 {
             self.restart();
         }
     }
 
-    /// Nobody leads. Of `voters` each has a tick of its own, this one the tick of its `place`, a few times over.
-    fn hurry(&mut self, place: u32, voters: u32) {
-        // A prevote and a campaign take one each.
+    /// Shortens the next few timeouts. The `voters` campaign in round-robin order, one per tick;
+    /// `rank` is this member's zero-based position in that order.
+    fn expedite(&mut self, rank: u32, voters: u32) {
+        // Each round uses two timeouts: one for the PreVote, one for the election.
         const ROUNDS: u32 = 3;
-        *self = Timer { elapsed: 0, timeout: place + 1, short: 2 * ROUNDS, turn: voters, ..*self };
+        *self = Timer { elapsed: 0, timeout: rank + 1, short_timeouts_left: 2 * ROUNDS, short_timeout: voters, ..*self };
     }
 
     /// SplitMix64.
-    pub(super) fn draw(&mut self) -> u64 {
+    pub(super) fn next_random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut x = self.random;
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -80,14 +86,15 @@ impl Core {
             self.tick_leader();
             return;
         }
-        self.forward_reads_again();
+        self.retry_forwarded_reads();
         if self.timer.elapsed >= self.timer.timeout {
             self.timer.restart();
             if self.may_campaign() {
-                self.ask_before_campaign();
+                self.pre_campaign();
             } else {
-                // A learner gives up its leader too. The others may know it as a voter by now, and need its vote.
-                self.enter(Role::Follower { leader: None });
+                // A learner forgets its leader too. It may have been promoted without knowing it,
+                // and must not withhold a vote for the sake of a dead leader.
+                self.set_role(Role::Follower { leader: None });
             }
         }
     }
@@ -104,18 +111,21 @@ impl Core {
         }
     }
 
-    /// Nobody is to be waited for: the voters campaign at once, but one after the other, so that they do not split the votes. A leader
-    /// that is only unknown here goes on leading: the others refuse the prevote, and its next word is heeded.
+    /// Handles [`Event::NoLeader`](super::Event::NoLeader): the voters campaign without waiting for
+    /// the election timeout, staggered by id to avoid split votes. If a leader is in fact alive,
+    /// the other voters ignore the PreVote, and this member follows the leader again on its next
+    /// message.
     pub(super) fn expect_election(&mut self) {
         let Role::Follower { leader } = self.role else { return };
-        self.enter(Role::Follower { leader: None });
+        self.set_role(Role::Follower { leader: None });
         let others = self.conf.voters.iter().filter(|&&voter| Some(voter) != leader);
-        let place = others.clone().filter(|&&voter| voter < self.config.id).count();
-        self.timer.hurry(place as u32, others.count() as u32);
+        let rank = others.clone().filter(|&&voter| voter < self.config.id).count();
+        self.timer.expedite(rank as u32, others.count() as u32);
     }
 
-    /// Once per election timeout: a leader that no majority answered, or whose disk finished nothing, makes room for another.
-    /// A transfer that did not come about by now is given up.
+    /// CheckQuorum, run once per election timeout (thesis §6.2). The leader steps down if no
+    /// majority has responded, or if its disk made no progress and another voter could lead. An
+    /// unfinished leadership transfer is aborted (thesis §3.10).
     fn check_quorum(&mut self) {
         let id = self.config.id;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -133,47 +143,51 @@ impl Core {
         }
     }
 
-    /// Sorts a message by its term (paper §5.1), then by what it says.
+    /// Validates a message, applies the term rules (paper §5.1) and dispatches it by type.
     pub(super) fn receive(&mut self, message: Message) -> Result<(), Fault> {
-        if message.to != self.config.id || message.from == self.config.id || message.from.0 == 0 || message.term.0 > PLAUSIBLE {
+        if message.to != self.config.id || message.from == self.config.id || message.from.0 == 0 || message.term.0 > MAX_TERM {
             return Ok(());
         }
         let Message { from, term, body, .. } = message;
-        if self.tell_removed(from, &body) {
+        if self.handle_removal(from, &body) {
             return Ok(());
         }
         self.learn_commit(&body);
         match term.cmp(&self.term) {
             Ordering::Less => {
-                self.answer_stale(from, body);
+                self.handle_stale_message(from, body);
                 return Ok(());
             }
             Ordering::Greater if !self.follow_newer_term(from, term, &body) => return Ok(()),
             Ordering::Greater | Ordering::Equal => {}
         }
         match body {
-            Body::PreVote { last, .. } => self.answer_prevote(from, term, last),
-            Body::PreVoteResponse { granted, .. } => self.count_prevote(from, term, granted),
-            Body::Vote { last, .. } => self.answer_vote(from, last),
-            Body::VoteResponse { granted, .. } => self.count_vote(from, granted),
-            Body::Append { prev, entries, commit } => self.answer_append(from, prev, entries, commit)?,
-            Body::Appended { matched } => self.count_appended(from, matched),
-            Body::AppendRejected { prev, hint } => self.step_back(from, prev, hint),
-            Body::Heartbeat { commit, round } => self.answer_heartbeat(from, commit, round)?,
-            Body::HeartbeatResponse { round } => self.count_heartbeat(from, round),
-            Body::TimeoutNow => self.take_office(from),
-            Body::Snapshot { last, conf } => self.answer_snapshot(from, last, conf)?,
-            Body::ReadIndex { number } => self.answer_read_index(from, number),
-            Body::ReadIndexResponse { number, index } => self.count_read_index(from, number, index),
+            Body::PreVote { last, .. } => self.handle_prevote(from, term, last),
+            Body::PreVoteResponse { granted, .. } => self.handle_prevote_response(from, term, granted),
+            Body::Vote { last, .. } => self.handle_vote(from, last),
+            Body::VoteResponse { granted, .. } => self.handle_vote_response(from, granted),
+            Body::Append { prev, entries, commit } => self.handle_append_entries(from, prev, entries, commit)?,
+            Body::Appended { matched } => self.handle_append_response(from, matched),
+            Body::AppendRejected { prev, hint } => self.handle_append_rejected(from, prev, hint),
+            Body::Heartbeat { commit, round } => self.handle_heartbeat(from, commit, round)?,
+            Body::HeartbeatResponse { round } => self.handle_heartbeat_response(from, round),
+            Body::TimeoutNow => self.handle_timeout_now(from),
+            Body::Snapshot { last, conf } => self.handle_snapshot(from, last, conf)?,
+            Body::ReadIndex { number } => self.handle_read_index(from, number),
+            Body::ReadIndexResponse { number, index } => self.handle_read_index_response(from, number, index),
             Body::Removed { .. } => {}
         }
         Ok(())
     }
 
-    /// Sorts out removal, whatever the terms. A candidate that is no member by a configuration later than its own is told so, and
-    /// counts for nothing: it would ask for ever. It is told when it is durable here that the change is committed. One that only we do not know yet is heard like all others, for we may be the ones
-    /// that lag (thesis §4.2.3). Says whether the message is dealt with.
-    fn tell_removed(&mut self, from: MemberId, body: &Body) -> bool {
+    /// Handles removed members, regardless of terms. Returns whether the message was consumed.
+    ///
+    /// A removed member would campaign forever. If this member has applied at least the candidate's
+    /// commit index and its configuration lacks the candidate, it responds with [`Body::Removed`]
+    /// and ignores the request. The response waits until the commit of the removal is durable here.
+    /// An unknown candidate with a higher commit index is handled normally, because this member may
+    /// be the one that lags (thesis §4.1, §4.2.3).
+    fn handle_removal(&mut self, from: MemberId, body: &Body) -> bool {
         match body {
             Body::PreVote { commit, .. } | Body::Vote { commit, .. } => {
                 let removed = !self.conf.voters.is_empty() && !self.conf.contains(from) && commit.index <= self.log.applied();
@@ -187,7 +201,7 @@ impl Core {
                 if !self.is_leader() && !self.removed && *applied >= self.log.committed() && self.conf.is_voter(self.config.id) {
                     self.removed = true;
                     self.out.removed = true;
-                    self.enter(Role::Follower { leader: None });
+                    self.set_role(Role::Follower { leader: None });
                 }
                 true
             }
@@ -195,8 +209,12 @@ impl Core {
         }
     }
 
-    /// What a voter or candidate knows to be committed is committed here too, if we hold that very entry (paper §5.3, log
-    /// matching). A campaign ends if that puts another configuration in force.
+    /// Advances the commit index from a vote request or response, an extension of the paper (see
+    /// [`Body`]).
+    ///
+    /// Safety: the local log must hold the sender's committed entry, with the same index and term.
+    /// By Log Matching (paper §5.3) the whole prefix is then the committed one. A candidate
+    /// abandons its campaign if this commits a configuration change.
     fn learn_commit(&mut self, body: &Body) {
         let (Body::PreVote { commit, .. }
         | Body::PreVoteResponse { commit, .. }
@@ -209,15 +227,20 @@ impl Core {
             return;
         }
         if matches!(self.role, Role::PreCandidate { .. } | Role::Candidate { .. }) && !self.may_campaign() {
-            self.enter(Role::Follower { leader: None });
+            self.set_role(Role::Follower { leader: None });
         }
     }
 
-    /// Moves to a newer term where the message calls for it. Says whether the message is to be looked at further.
+    /// Handles a message with a higher term, normally by becoming a follower in that term (paper
+    /// §5.1). Returns whether to process the message further.
+    ///
+    /// A PreVote and its grant carry a term that has not started, so they change nothing (thesis
+    /// §9.6). A vote request is ignored while a leader is alive, unless that leader asked for the
+    /// election (thesis §4.2.3).
     fn follow_newer_term(&mut self, from: MemberId, term: Term, body: &Body) -> bool {
         match body {
             Body::PreVote { .. } | Body::PreVoteResponse { granted: true, .. } => true,
-            Body::Vote { forced: false, .. } if self.hears_leader() => false,
+            Body::Vote { forced: false, .. } if self.in_leader_lease() => false,
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. } => {
                 self.become_follower(term, Some(from));
                 true
@@ -229,10 +252,10 @@ impl Core {
         }
     }
 
-    /// A sender of an older term learns ours, so that a leader or candidate of it steps back (paper §5.1). Answers to what we
-    /// asked in an older term are void.
-    fn answer_stale(&mut self, from: MemberId, body: Body) {
-        let commit = self.log.certain_id();
+    /// Responds to a request from an older term with the current term, so that a stale leader or
+    /// candidate steps down (paper §5.1). Stale responses are dropped.
+    fn handle_stale_message(&mut self, from: MemberId, body: Body) {
+        let commit = self.log.safe_commit_id();
         match body {
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. } => {
                 self.send(from, Body::HeartbeatResponse { round: 0 });
@@ -243,39 +266,45 @@ impl Core {
         }
     }
 
-    /// A leader lives, as far as we know: an election now would only disturb it (thesis §4.2.3).
-    fn hears_leader(&self) -> bool {
+    /// Whether this member leads, or had contact with a leader within the minimum election timeout.
+    /// An election would then be disruptive (thesis §4.2.3).
+    fn in_leader_lease(&self) -> bool {
         self.leader().is_some() && self.timer.elapsed < self.config.election_ticks
     }
 
-    /// A voter may campaign, but not while a change of the configuration is committed and not applied: it would count votes by
-    /// the wrong configuration.
+    /// Whether this member is a voter with no committed configuration change left to apply.
+    ///
+    /// Safety: with such a change pending, it would count votes by an outdated configuration, whose
+    /// majorities need not overlap those of the newest one (thesis §4.1). See also `take_unsynced`.
     fn may_campaign(&self) -> bool {
         let mut unapplied = self.log.between(self.log.applied(), self.log.committed());
         self.conf.is_voter(self.config.id) && !self.removed && !unapplied.any(|entry| entry.kind == EntryKind::ConfChange)
     }
 
-    /// A member that is the only voter has nobody to wait for.
+    /// Elects a sole voter at once: no other member can lead, so there is no reason to wait.
     pub(super) fn elect_if_alone(&mut self) {
         if !self.is_leader() && self.conf.voters == [self.config.id] && self.may_campaign() {
             self.campaign(false);
         }
     }
 
-    /// Asks whether a campaign would succeed, before it costs the others their leader.
-    fn ask_before_campaign(&mut self) {
+    /// Starts the PreVote phase, which tests whether an election could succeed before a higher term
+    /// deposes the leader (thesis §9.6).
+    fn pre_campaign(&mut self) {
         let mut votes = Votes::default();
         votes.cast(self.config.id, true);
         if votes.outcome(&self.conf.voters) == Outcome::Won {
             return self.campaign(false);
         }
-        self.enter(Role::PreCandidate { votes });
-        let (term, last, commit) = (Term(self.term.0 + 1), self.log.last(), self.log.certain_id());
+        self.set_role(Role::PreCandidate { votes });
+        let (term, last, commit) = (Term(self.term.0 + 1), self.log.last(), self.log.safe_commit_id());
         for voter in self.other_voters() {
             self.send_then_in(term, voter, Body::PreVote { last, commit });
         }
     }
 
+    /// Starts an election (paper §5.2). The requests wait until the new term and the member's own
+    /// vote are durable. `forced` marks a leadership transfer.
     fn campaign(&mut self, forced: bool) {
         self.term.0 += 1;
         self.vote = Some(self.config.id);
@@ -283,71 +312,81 @@ impl Core {
         let mut votes = Votes::default();
         votes.cast(self.config.id, true);
         let won = votes.outcome(&self.conf.voters) == Outcome::Won;
-        self.enter(Role::Candidate { votes });
+        self.set_role(Role::Candidate { votes });
         if won {
             return self.become_leader();
         }
-        let (last, commit) = (self.log.last(), self.log.certain_id());
+        let (last, commit) = (self.log.last(), self.log.safe_commit_id());
         for voter in self.other_voters() {
             self.send_then(voter, Body::Vote { last, forced, commit });
         }
     }
 
-    /// Changes nothing here, not even the timer.
-    fn answer_prevote(&mut self, from: MemberId, term: Term, last: LogId) {
-        if self.hears_leader() {
+    /// Handles a PreVote request. Changes no state, not even the election timer (thesis §9.6).
+    fn handle_prevote(&mut self, from: MemberId, term: Term, last: LogId) {
+        if self.in_leader_lease() {
             return;
         }
         let granted = term > self.term && last >= self.log.last();
-        let answer = if granted { term } else { self.term };
-        self.send_then_in(answer, from, Body::PreVoteResponse { granted, commit: self.log.certain_id() });
+        let response_term = if granted { term } else { self.term };
+        self.send_then_in(response_term, from, Body::PreVoteResponse { granted, commit: self.log.safe_commit_id() });
     }
 
-    fn count_prevote(&mut self, from: MemberId, term: Term, granted: bool) {
-        let asked = Term(self.term.0 + 1);
+    fn handle_prevote_response(&mut self, from: MemberId, term: Term, granted: bool) {
+        let campaign_term = Term(self.term.0 + 1);
         let Role::PreCandidate { votes } = &mut self.role else { return };
-        if granted && term != asked {
+        if granted && term != campaign_term {
             return;
         }
         votes.cast(from, granted);
         match votes.outcome(&self.conf.voters) {
             Outcome::Won => self.campaign(false),
-            Outcome::Lost => self.enter(Role::Follower { leader: None }),
+            Outcome::Lost => self.set_role(Role::Follower { leader: None }),
             Outcome::Pending => {}
         }
     }
 
-    /// One vote per term, first come first served, and only for a log that has all that ours has (paper §5.2, §5.4.1).
-    fn answer_vote(&mut self, from: MemberId, last: LogId) {
-        let free = self.vote == Some(from) || (self.vote.is_none() && self.leader().is_none());
-        let granted = free && last >= self.log.last();
+    /// Handles RequestVote (paper figure 2).
+    ///
+    /// Election Safety (paper §5.2): a member grants one vote per term, first come first served,
+    /// and the response waits until the vote is durable, so a restart cannot free it. Any two
+    /// majorities overlap, so a term has at most one leader.
+    ///
+    /// Leader Completeness (paper §5.4.1, §5.4.3): the candidate's log must be at least as
+    /// up-to-date as the voter's. Every committed entry is on a majority, so a candidate that lacks
+    /// one cannot win.
+    fn handle_vote(&mut self, from: MemberId, last: LogId) {
+        let can_vote = self.vote == Some(from) || (self.vote.is_none() && self.leader().is_none());
+        let granted = can_vote && last >= self.log.last();
         if granted {
             self.vote = Some(from);
-            self.timer.hear();
+            self.timer.reset();
         }
-        self.send_then(from, Body::VoteResponse { granted, commit: self.log.certain_id() });
+        self.send_then(from, Body::VoteResponse { granted, commit: self.log.safe_commit_id() });
     }
 
-    fn count_vote(&mut self, from: MemberId, granted: bool) {
+    fn handle_vote_response(&mut self, from: MemberId, granted: bool) {
         let Role::Candidate { votes } = &mut self.role else { return };
         votes.cast(from, granted);
         match votes.outcome(&self.conf.voters) {
             Outcome::Won => self.become_leader(),
-            Outcome::Lost => self.enter(Role::Follower { leader: None }),
+            Outcome::Lost => self.set_role(Role::Follower { leader: None }),
             Outcome::Pending => {}
         }
     }
 
-    /// The leader wants us to lead. No prevote: it lives, and agrees.
-    fn take_office(&mut self, from: MemberId) {
+    /// Handles TimeoutNow by campaigning at once (thesis §3.10). PreVote is skipped, because the
+    /// leader itself asked for the election.
+    fn handle_timeout_now(&mut self, from: MemberId) {
         if self.leader() == Some(from) && self.may_campaign() {
             self.campaign(true);
         }
     }
 
-    /// Begins to hand the office to `member`; ignored if that is no voter. Proposals are refused until it is done or given up. With this member's
-    /// own id it is given up.
-    pub(super) fn transfer(&mut self, member: MemberId) {
+    /// Starts a leadership transfer to `member` (thesis §3.10); does nothing if it is not a voter.
+    /// Proposals are rejected until the transfer completes or is aborted. Passing this member's own
+    /// id aborts it.
+    pub(super) fn transfer_leadership(&mut self, member: MemberId) {
         let Role::Leader(leader) = &mut self.role else { return };
         if member == self.config.id {
             leader.transferee = None;
@@ -356,12 +395,13 @@ impl Core {
         if self.conf.is_voter(member) && leader.progress.contains_key(&member) {
             leader.transferee = Some(member);
             self.timer.elapsed = 0;
-            self.offer_office(member);
+            self.maybe_send_timeout_now(member);
         }
     }
 
-    /// Tells the transferee to campaign once it has all entries.
-    pub(super) fn offer_office(&mut self, to: MemberId) {
+    /// Sends TimeoutNow if `to` is the transferee and has the whole log, so that its log cannot
+    /// cost it a vote.
+    pub(super) fn maybe_send_timeout_now(&mut self, to: MemberId) {
         let Role::Leader(leader) = &self.role else { return };
         let caught_up = leader.progress.get(&to).is_some_and(|progress| progress.matched == self.log.last().index);
         if leader.transferee == Some(to) && caught_up {
@@ -369,16 +409,19 @@ impl Core {
         }
     }
 
+    /// Steps down. The vote is cleared only in a new term; otherwise the member could vote twice in
+    /// one term.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<MemberId>) {
         if term > self.term {
             self.term = term;
             self.vote = None;
         }
         self.timer.restart();
-        self.enter(Role::Follower { leader });
+        self.set_role(Role::Follower { leader });
     }
 
-    /// Appends an entry of its own term at once: through it the older ones commit (paper §5.4.2, §8).
+    /// Takes over as leader and appends a no-op entry, whose commit also commits the entries of
+    /// older terms (paper §5.4.2, §8).
     fn become_leader(&mut self) {
         let last = self.log.last().index;
         let noop = Index(last.0 + 1);
@@ -394,16 +437,17 @@ impl Core {
             transferee: None,
             slow_persist: None,
         };
-        self.enter(Role::Leader(Box::new(leader)));
-        self.timer.hear();
+        self.set_role(Role::Leader(Box::new(leader)));
+        self.timer.reset();
         let id = LogId { term: self.term, index: noop };
         let entry = Entry { id, kind: EntryKind::Normal, data: Bytes::new() };
         self.track_uncommitted(footprint(&entry));
         self.log.push(entry);
     }
 
-    /// Changes the role. Reads that are not served are lost with it: those of a leader, and those for which a follower asked one.
-    fn enter(&mut self, role: Role) {
+    /// Changes the role and fails all pending reads, both a leader's own and those that a follower
+    /// forwarded.
+    fn set_role(&mut self, role: Role) {
         self.out.lost_reads.extend(self.forwarded.take());
         if let Role::Leader(leader) = std::mem::replace(&mut self.role, role) {
             self.out.lost_reads.extend(leader.reads.into_lost());

@@ -1,115 +1,123 @@
-//! What members tell each other.
+//! Raft messages.
 
 use super::types::{ConfState, Entry, Index, LogId, MemberId, Term};
 
-/// A message between two members. The network may drop, double, delay and reorder it.
+/// A message between two members. The network may drop, duplicate, delay and reorder it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The sender.
     pub from: MemberId,
     /// The receiver.
     pub to: MemberId,
-    /// The sender's term; for a [`Body::PreVote`] and the grant of one, the term that the candidate would take.
+    /// The sender's term. In a [`Body::PreVote`] and in a response that grants it, the term in
+    /// which the candidate would campaign.
     pub term: Term,
-    /// What is said.
+    /// The message type and its fields.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and fields of a [`Message`].
 ///
-/// Votes and their answers tell what is committed: a member may wait for a vote only because it does not know that the voter's
-/// removal is committed, and nobody else may be left to tell it.
+/// Unlike in the paper, vote requests and responses carry the sender's commit index. A candidate
+/// may be waiting for a vote only because it does not know that the voter's removal is committed,
+/// and there may be no leader left to inform it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// Would you vote for me? Changes nothing at the receiver (thesis §9.6).
+    /// Asks whether the receiver would grant a vote. Changes neither its term nor its vote (thesis
+    /// §9.6).
     PreVote {
-        /// The end of the candidate's log.
+        /// The candidate's last log entry.
         last: LogId,
         /// The sender's commit index and that entry's term.
         commit: LogId,
     },
-    /// The answer to [`Body::PreVote`].
+    /// The response to [`Body::PreVote`].
     PreVoteResponse {
-        /// Whether the candidate may count on us.
+        /// Whether the sender would vote for the candidate.
         granted: bool,
         /// The sender's commit index and that entry's term.
         commit: LogId,
     },
-    /// Vote for me (paper §5.2).
+    /// RequestVote (paper §5.2).
     Vote {
-        /// The end of the candidate's log.
+        /// The candidate's last log entry.
         last: LogId,
-        /// The old leader asked for this election, so that a living leader is no reason to refuse (thesis §3.10).
+        /// The election is a leadership transfer, so a live leader is no reason to ignore it
+        /// (thesis §3.10, §4.2.3).
         forced: bool,
         /// The sender's commit index and that entry's term.
         commit: LogId,
     },
-    /// The answer to [`Body::Vote`].
+    /// The response to [`Body::Vote`].
     VoteResponse {
-        /// Whether we voted for the candidate.
+        /// Whether the sender voted for the candidate.
         granted: bool,
         /// The sender's commit index and that entry's term.
         commit: LogId,
     },
-    /// Entries of the leader's log (paper §5.3). Empty ones tell the commit index or ask whether `prev` matches.
+    /// AppendEntries (paper §5.3). Without entries, it carries the commit index or probes whether
+    /// `prev` matches.
     Append {
         /// The entry just before `entries`.
         prev: LogId,
-        /// Entries from `prev.index + 1` on, without a gap.
+        /// Contiguous entries, starting at `prev.index + 1`.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
     },
-    /// Our log equals the leader's up to here, and is durable up to here.
+    /// A successful response to [`Body::Append`] or [`Body::Snapshot`].
     Appended {
-        /// `prev.index` plus the number of entries of the request, never more.
+        /// The follower's log is durable and matches the leader's up to this index: the request's
+        /// last index, or the follower's commit index. Never the end of an unverified tail.
         matched: Index,
     },
-    /// Our log has no entry like `prev`.
+    /// The follower's log has no entry that matches the request's `prev`.
     AppendRejected {
         /// `prev.index` of the request.
         prev: Index,
-        /// The last of our entries that may still match: index at most `prev.index`, term at most `prev.term`.
+        /// The follower's last entry that may still match: its index is at most `prev.index` and
+        /// its term at most `prev.term`.
         hint: LogId,
     },
-    /// The leader lives.
+    /// Maintains leadership, and confirms it for linearizable reads.
     Heartbeat {
-        /// The leader's commit index, but no more than what it knows us to hold.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: Index,
         /// Number of the leader's latest read round; see `read_only.rs`.
         round: u64,
     },
-    /// The answer to [`Body::Heartbeat`].
+    /// The response to [`Body::Heartbeat`].
     HeartbeatResponse {
-        /// As in the heartbeat.
+        /// The heartbeat's `round`.
         round: u64,
     },
-    /// The leader hands its office to the receiver: campaign at once (thesis §3.10).
+    /// Completes a leadership transfer: the receiver campaigns immediately (thesis §3.10).
     TimeoutNow,
-    /// A copy of the state (paper §7). The shell carries the copy itself, beside the other messages, and hands this in when the
-    /// receiver has all of it on disk, not yet in use.
+    /// InstallSnapshot (paper §7). The caller transfers the data separately, and delivers this
+    /// message once the receiver has the whole snapshot on disk, not yet installed.
     Snapshot {
-        /// The last entry that the copy covers.
+        /// The last entry that the snapshot covers.
         last: LogId,
-        /// The configuration in force there.
+        /// The configuration in effect at `last`.
         conf: ConfState,
     },
-    /// A follower asks from where on a read is linearizable (thesis §6.4).
+    /// A follower requests a read index for linearizable reads (thesis §6.4).
     ReadIndex {
-        /// The asker's own; it never uses one twice, in none of its lives.
+        /// The request number. A follower never reuses one, even after a restart.
         number: u64,
     },
-    /// The answer to [`Body::ReadIndex`]: the sender led when it was asked, or later.
+    /// The response to [`Body::ReadIndex`]. The sender confirmed its leadership after the request
+    /// arrived.
     ReadIndexResponse {
-        /// As in the question.
+        /// The request's `number`.
         number: u64,
-        /// Serve the reads once this is applied.
+        /// The reads may be served once this index is applied.
         index: Index,
     },
-    /// You are no member any more: so it stands in a configuration later than yours. Its term means nothing, for who is removed may be
-    /// in a newer one than all others.
+    /// Notifies a candidate that a newer configuration no longer contains it. The message's term is
+    /// ignored, because a removed member may have a higher term than the rest of the cluster.
     Removed {
-        /// What the sender has applied.
+        /// The sender's applied index.
         applied: Index,
     },
 }

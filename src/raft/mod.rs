@@ -1,27 +1,57 @@
-//! Raft consensus. In: [`Event`]s, and proposals by [`Core::propose`]. Out: [`Effects`], plain data. Touches no clock, socket,
-//! file, thread or random source: the seed comes in with the config, so one seed replays one run.
+//! Raft consensus as a sans-I/O state machine. The caller feeds it [`Event`]s and proposals
+//! ([`Core::propose`]) and carries out the [`Effects`] that it returns. The core uses no clock,
+//! socket, file, thread or random source: its seed is part of [`Config`], so one seed replays one
+//! run.
 //!
-//! Always true:
-//! - applied <= handed out as `commit` <= committed <= last index, and what is handed out to apply is durable here;
-//! - one vote per term, and no message tells of a term, a vote or an entry before it is durable, but for a leader's own entries
-//!   (thesis §10.2.1);
-//! - an entry of an older term commits only through one of the leader's own term (paper §5.4.2, figure 8);
-//! - the log is never cut at or below the commit index; a leader with another history there is a [`crate::error::Fault`];
-//! - a peer's message cannot make the core panic: what makes no sense is ignored.
+//! "Paper" means Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*
+//! (extended version). "Thesis" means Ongaro, *Consensus: Bridging Theory and Practice*.
 //!
-//! Choices: prevote and check-quorum are always on (thesis §9.6, §6.2). A configuration is in force when it is *applied*, as in
-//! etcd, one change at a time. A member that is the only voter elects itself on the first event it sees.
+//! # Invariants
 //!
-//! One turn of the shell: feed what has arrived (`step`, `propose`), take [`Core::effects`] once, then
-//! 1. send `send_now`;
-//! 2. hand `persist`, `send_then` and `seq` to the WAL's thread, in order; when all of that is durable it sends `send_then` and
-//!    the loop gets [`Event::Persisted`] with `seq`. Many may be outstanding, and one fsync may cover many;
-//! 3. apply `commit` in order (a configuration change calls [`Core::apply_conf_change`]), then [`Event::Applied`];
-//! 4. answer each of `reads` once its index is applied, and fail `lost_reads`;
-//! 5. begin to send a copy of the state to each of `snapshots`, ending with a [`Body::Snapshot`].
+//! - applied <= returned in [`Effects::commit`] <= committed <= last index. An entry is returned
+//!   for applying only once it is durable on this member.
+//! - A member casts one vote per term. No message reveals a term, a vote or an entry before it is
+//!   durable, except for a leader's own entries (thesis §10.2.1).
+//! - An entry of an older term commits only through an entry of the leader's own term (paper
+//!   §5.4.2, figure 8).
+//! - The log is never truncated at or below the commit index. A leader whose log conflicts with
+//!   that prefix causes a [`crate::error::Fault`].
+//! - A peer's message cannot make the core panic: malformed messages are ignored.
 //!
-//! `install` comes before all of these: the copy takes the place of the state, and what `persist` has goes to a log that begins anew
-//! behind it. That is one step after a crash too: the old state and log, or the copy.
+//! The safety properties of the paper's figure 3 are argued beside the code that relies on them:
+//!
+//! | Property | Code |
+//! |---|---|
+//! | Election Safety | `Core::handle_vote`, `ConfState::check_step_to`, `Core::may_campaign` |
+//! | Leader Append-Only | `Log::push`, `Core::accept_leader` |
+//! | Log Matching | `Core::handle_append_entries`, `Log::merge` |
+//! | Leader Completeness | `Core::handle_vote`, `Core::maybe_commit` |
+//! | State Machine Safety | `Log::take_committed`, `Log::check_history` |
+//!
+//! # Design choices
+//!
+//! PreVote and CheckQuorum are always on (thesis §9.6, §6.2). As in etcd, a configuration takes
+//! effect when it is *applied*. Membership changes one voter at a time; there is no joint
+//! consensus. A sole voter elects itself on its first event.
+//!
+//! # Driving the core
+//!
+//! In each iteration the caller feeds in all pending input (`step`, `propose`), calls
+//! [`Core::effects`] once, and then:
+//!
+//! 1. Sends `send_now`.
+//! 2. Passes `persist`, `send_then` and `seq` to the WAL thread, in order. Once the write is
+//!    durable, that thread sends `send_then`, and the event loop receives [`Event::Persisted`] with
+//!    `seq`. Many persists may be outstanding, and one fsync may cover several.
+//! 3. Applies `commit` in order, calling [`Core::apply_conf_change`] for each configuration change,
+//!    and reports [`Event::Applied`].
+//! 4. Serves each of `reads` once its index is applied, and fails `lost_reads`.
+//! 5. Starts to send a snapshot to each of `snapshots`. The transfer ends with a
+//!    [`Body::Snapshot`].
+//!
+//! `install` precedes all of these: the snapshot replaces the state machine, and `persist` goes to
+//! a new log that starts after the snapshot. The switch must be atomic: a crash leaves either the
+//! old state and log, or the snapshot.
 
 mod conf;
 mod core;

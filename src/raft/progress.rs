@@ -1,35 +1,39 @@
-//! What a leader knows of one other member's log, and how much it may send.
+//! The leader's per-follower replication state and flow control, like `tracker.Progress` in
+//! etcd-io/raft.
 
 use std::collections::VecDeque;
 
 use super::types::Index;
 
-/// A member as the leader sees it. Always matched < next.
+/// A follower's progress as the leader sees it. Invariant: `matched < next`.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The member's log is durable and equal to ours up to here.
+    /// The paper's `matchIndex`: the follower's log is durable and matches the leader's up to here.
     pub(super) matched: Index,
-    /// The next entry to send.
+    /// The paper's `nextIndex`: the next entry to send.
     pub(super) next: Index,
     pub(super) state: State,
-    /// The latest read round that it has acknowledged.
+    /// The latest read round that the follower acknowledged.
     pub(super) round: u64,
-    /// It has answered since the last check of the quorum.
+    /// The follower has responded since the last quorum check.
     pub(super) active: bool,
-    /// The commit index that it was told last.
-    pub(super) told_commit: Index,
-    /// Send an append even if it is empty: entries may have been lost on the way, or the answer to a copy of the state.
-    pub(super) nudge: bool,
+    /// The commit index in the last append sent to the follower.
+    pub(super) sent_commit: Index,
+    /// Send an append even if it is empty, because entries or a snapshot acknowledgement may have
+    /// been lost.
+    pub(super) force_append: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum State {
-    /// We do not know where the logs meet: one append at a time, then wait for the answer or the next heartbeat's. `bare`: without entries, because
-    /// an append with them has had no answer yet, and may only be slow to arrive.
-    Probe { sent: bool, bare: bool },
-    /// The logs met: appends are pipelined, up to a number of bytes in flight.
+    /// The match point is unknown. The leader sends one append, then waits for its response or for
+    /// a heartbeat response. With `empty` the probe has no entries, because an earlier probe with
+    /// entries is unacknowledged and may only be slow.
+    Probe { sent: bool, empty: bool },
+    /// The match point is known. Appends are pipelined, up to a limit on the bytes in flight
+    /// (thesis §10.2.2).
     Replicate { inflight: Inflight },
-    /// What it needs next is compacted: it waits for a copy of the state.
+    /// The follower needs compacted entries and waits for a snapshot.
     Snapshot,
 }
 
@@ -38,74 +42,78 @@ impl Progress {
         Progress {
             matched: Index(0),
             next: Index(last.0 + 1),
-            state: State::Probe { sent: false, bare: false },
+            state: State::Probe { sent: false, empty: false },
             round: 0,
             active: true,
-            told_commit: Index(0),
-            nudge: false,
+            sent_commit: Index(0),
+            force_append: false,
         }
     }
 
-    /// The member holds everything up to `index`. Our log begins behind `base`: a member that waits for a copy of the state goes on
-    /// once it has got that far, by the copy or otherwise.
-    pub(super) fn accepted(&mut self, index: Index, base: Index) {
+    /// Records that the follower matches up to `index`. A follower that waits for a snapshot
+    /// resumes replication once it reaches `base`, the leader's compaction point, whether or not
+    /// through that snapshot.
+    pub(super) fn maybe_update(&mut self, index: Index, base: Index) {
         self.matched = self.matched.max(index);
         self.next = self.next.max(Index(self.matched.0 + 1));
         match &mut self.state {
             State::Replicate { inflight } => inflight.free_to(index),
-            State::Probe { .. } => self.replicate(),
-            State::Snapshot if self.matched >= base => self.replicate(),
+            State::Probe { .. } => self.become_replicate(),
+            State::Snapshot if self.matched >= base => self.become_replicate(),
             State::Snapshot => {}
         }
     }
 
-    /// The member has no entry like ours at `prev`; `meet` is where the logs may meet. Says whether that is news.
-    pub(super) fn rejected(&mut self, prev: Index, meet: Index) -> bool {
+    /// Moves `next` back after the follower rejected an append at `prev`. `match_hint` is the
+    /// highest index that may still match. Returns false if the rejection is stale.
+    pub(super) fn maybe_decr_to(&mut self, prev: Index, match_hint: Index) -> bool {
         match self.state {
             State::Snapshot => return false,
             State::Replicate { .. } if prev <= self.matched => return false,
             State::Probe { .. } if prev.0 + 1 != self.next.0 => return false,
             State::Replicate { .. } | State::Probe { .. } => {}
         }
-        let next = Index(prev.0.min(meet.0 + 1).max(self.matched.0 + 1));
-        // With nothing lower to try, the answer is old, or the member has lost what it acknowledged: it is asked again when it answers
-        // a heartbeat, and not as fast as it refuses.
+        let next = Index(prev.0.min(match_hint.0 + 1).max(self.matched.0 + 1));
+        // If there is no lower index to try, the rejection is stale or the follower has lost
+        // acknowledged entries. Wait for a heartbeat response before the next probe, to avoid a
+        // busy loop.
         let wait = next == self.next;
         self.next = next;
-        self.state = State::Probe { sent: wait, bare: false };
+        self.state = State::Probe { sent: wait, empty: false };
         true
     }
 
-    /// It answered a heartbeat: whatever was sent before may be lost.
-    pub(super) fn alive(&mut self, last: Index) {
+    /// Resumes sending after a heartbeat response, since earlier appends may have been lost.
+    pub(super) fn on_heartbeat_response(&mut self, last: Index) {
         match &mut self.state {
-            State::Probe { sent, bare } => {
-                *bare |= *sent;
+            State::Probe { sent, empty } => {
+                *empty |= *sent;
                 *sent = false;
             }
-            State::Replicate { .. } => self.nudge |= self.matched < last,
-            State::Snapshot => self.nudge = true,
+            State::Replicate { .. } => self.force_append |= self.matched < last,
+            State::Snapshot => self.force_append = true,
         }
     }
 
-    /// A copy of the state is sent there, or failed to be. The member's answer is awaited until it has answered a heartbeat.
+    /// Returns to probing after a snapshot transfer finished or failed. The probe waits for the
+    /// follower's acknowledgement or its next heartbeat response.
     pub(super) fn snapshot_done(&mut self) {
         if let State::Snapshot = self.state {
             self.next = Index(self.matched.0 + 1);
-            self.state = State::Probe { sent: true, bare: false };
+            self.state = State::Probe { sent: true, empty: false };
         }
     }
 
-    fn replicate(&mut self) {
+    fn become_replicate(&mut self) {
         self.next = Index(self.matched.0 + 1);
         self.state = State::Replicate { inflight: Inflight::default() };
     }
 }
 
-/// Appends that were sent and not answered.
+/// Appends that were sent but not yet acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Inflight {
-    /// The last index of each, and its bytes.
+    /// The last index and the size in bytes of each append, oldest first.
     appends: VecDeque<(Index, usize)>,
     bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! Majorities of voters. A learner's word counts nowhere.
+//! Majority quorums. Only voters count, never learners.
 
 use super::types::MemberId;
 
@@ -7,32 +7,33 @@ pub(super) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The highest value that a majority of `voters` has reached. Quadratic, without memory of its own: there are a handful.
+/// The highest value that a majority of `voters` has reached. Quadratic to avoid an allocation;
+/// clusters have few voters.
 pub(super) fn reached<T: Copy + Ord + Default>(voters: &[MemberId], value: impl Fn(MemberId) -> T) -> T {
     let needed = majority(voters.len());
     let by_majority = |candidate: T| voters.iter().filter(|&&voter| value(voter) >= candidate).count() >= needed;
     voters.iter().map(|&voter| value(voter)).filter(|&candidate| by_majority(candidate)).max().unwrap_or_default()
 }
 
-/// Votes of one election.
+/// The votes received in one election.
 #[derive(Debug, Default)]
 pub(super) struct Votes {
     cast: Vec<(MemberId, bool)>,
 }
 
-/// How an election stands.
+/// The result of an election so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// A majority granted.
+    /// A majority granted its vote.
     Won,
     /// A majority can no longer be reached.
     Lost,
-    /// Open.
+    /// Still undecided.
     Pending,
 }
 
 impl Votes {
-    /// Counts a vote; a member's first one stands.
+    /// Records a vote. Only a member's first vote counts.
     pub(super) fn cast(&mut self, voter: MemberId, granted: bool) {
         if !self.cast.iter().any(|&(member, _)| member == voter) {
             self.cast.push((voter, granted));
@@ -61,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_value_of_a_majority_is_found_for_any_number_of_voters() {
+    fn majority_value_for_any_cluster_size() {
         let reached_by =
             |values: &[u64]| reached(&members(&(0..values.len() as u64).collect::<Vec<_>>()), |m| values[m.0 as usize]);
         assert_eq!(reached_by(&[7]), 7);
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_voters_decides_and_others_count_nothing() {
+    fn only_voters_decide_an_election() {
         let voters = members(&[1, 2, 3]);
         let mut votes = Votes::default();
         votes.cast(MemberId(1), true);
@@ -83,7 +84,7 @@ mod tests {
         votes.cast(MemberId(2), false);
         assert_eq!(votes.outcome(&voters), Outcome::Pending);
         votes.cast(MemberId(2), true);
-        assert_eq!(votes.outcome(&voters), Outcome::Pending, "the first word stands");
+        assert_eq!(votes.outcome(&voters), Outcome::Pending, "only the first vote counts");
         votes.cast(MemberId(3), false);
         assert_eq!(votes.outcome(&voters), Outcome::Lost);
         assert_eq!(votes.outcome(&members(&[1])), Outcome::Won);

@@ -1,31 +1,35 @@
-//! Linearizable reads without a log entry (thesis §6.4). Reads that come together share a round: the leader notes its commit
-//! index, sends the round's number with a heartbeat, and serves them when a majority has answered that number or a later one.
-//! Numbers only rise, so that an answer to an older heartbeat can never confirm a younger read.
+//! ReadIndex: linearizable reads without a log entry (thesis §6.4).
 //!
-//! A follower asks the leader, once for all reads that came meanwhile. Its numbers only rise too, and start at random, so that an
-//! answer to an earlier life of it is not taken for one of this.
+//! The leader batches reads into rounds. It records its commit index, sends the round number in a
+//! heartbeat, and releases the reads once a majority has acknowledged that round or a later one.
+//! Round numbers only increase, so a response to an older heartbeat never confirms a newer read.
+//!
+//! A follower sends the leader one request for all its waiting reads. Request numbers increase too,
+//! and start at a random value, so that a response to a request from before a restart is not
+//! mistaken for a current one.
 
 use std::collections::VecDeque;
 
 use super::core::ReadState;
 use super::types::{Index, MemberId};
 
-/// Who reads.
+/// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reader {
-    /// A client of this member, by the shell's number.
-    Here(u64),
-    /// Another member, by that member's number.
-    Member(MemberId, u64),
+    /// A local client, with the id from [`Event::ReadIndex`](super::Event::ReadIndex).
+    Local(u64),
+    /// A follower, with its request number.
+    Remote(MemberId, u64),
 }
 
-/// A leader's reads.
+/// Reads that wait for the leader to confirm its leadership.
 #[derive(Debug, Default)]
 pub(super) struct ReadOnly {
-    /// Came since the last round began.
-    fresh: Vec<Reader>,
-    /// The number of the last round.
+    /// Reads that arrived since the last round started.
+    pending: Vec<Reader>,
+    /// The number of the latest round.
     round: u64,
+    /// Unconfirmed rounds, oldest first.
     rounds: VecDeque<Round>,
 }
 
@@ -38,105 +42,110 @@ struct Round {
 
 impl ReadOnly {
     pub(super) fn add(&mut self, reader: Reader) {
-        self.fresh.push(reader);
+        self.pending.push(reader);
     }
 
-    /// Another member asks, perhaps once more. It waits for one answer at a time, so that only its latest question is kept.
-    pub(super) fn ask(&mut self, member: MemberId, number: u64) {
-        let reader = Reader::Member(member, number);
-        let waits = self.rounds.iter().any(|round| round.readers.contains(&reader));
-        if waits || self.fresh.contains(&reader) {
+    /// Queues a follower's request, ignoring retransmissions. A follower has one request
+    /// outstanding at a time, so a new one replaces its earlier one.
+    pub(super) fn add_remote(&mut self, member: MemberId, number: u64) {
+        let reader = Reader::Remote(member, number);
+        let in_round = self.rounds.iter().any(|round| round.readers.contains(&reader));
+        if in_round || self.pending.contains(&reader) {
             return;
         }
-        let older = |reader: &Reader| matches!(reader, Reader::Member(from, _) if *from == member);
+        let older = |reader: &Reader| matches!(reader, Reader::Remote(from, _) if *from == member);
         self.rounds.iter_mut().for_each(|round| round.readers.retain(|reader| !older(reader)));
         self.rounds.retain(|round| !round.readers.is_empty());
-        self.fresh.retain(|reader| !older(reader));
+        self.pending.retain(|reader| !older(reader));
         self.add(reader);
     }
 
-    pub(super) fn has_fresh(&self) -> bool {
-        !self.fresh.is_empty()
+    pub(super) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
     }
 
     pub(super) fn round(&self) -> u64 {
         self.round
     }
 
-    /// Puts the reads that came since the last round into a new one, to be served at `index`.
+    /// Moves the pending reads into a new round with read index `index`.
     pub(super) fn begin_round(&mut self, index: Index) {
         self.round += 1;
-        self.rounds.push_back(Round { number: self.round, index, readers: std::mem::take(&mut self.fresh) });
+        self.rounds.push_back(Round { number: self.round, index, readers: std::mem::take(&mut self.pending) });
     }
 
-    /// Leadership was confirmed for the round `number` and all before it: who may read, and from where on.
+    /// Completes all rounds up to `number`, and returns their readers with their read indexes.
     pub(super) fn confirm(&mut self, number: u64) -> Vec<(Reader, Index)> {
         let confirmed = self.rounds.partition_point(|round| round.number <= number);
         let rounds = self.rounds.drain(..confirmed);
         rounds.flat_map(|round| round.readers.into_iter().map(move |reader| (reader, round.index))).collect()
     }
 
-    /// Our own that were not served: leadership is lost. Other members notice that themselves.
+    /// The ids of unconfirmed local reads, after leadership is lost. Followers fail their own reads
+    /// when they notice the change.
     pub(super) fn into_lost(self) -> impl Iterator<Item = u64> {
-        let readers = self.rounds.into_iter().flat_map(|round| round.readers).chain(self.fresh);
+        let readers = self.rounds.into_iter().flat_map(|round| round.readers).chain(self.pending);
         readers.filter_map(|reader| match reader {
-            Reader::Here(id) => Some(id),
-            Reader::Member(..) => None,
+            Reader::Local(id) => Some(id),
+            Reader::Remote(..) => None,
         })
     }
 }
 
-/// A follower's reads: one question at a time.
+/// A follower's reads. At most one ReadIndex request is outstanding.
 #[derive(Debug)]
 pub(super) struct Forwarded {
-    /// The number of the last question.
+    /// The number of the latest request.
     number: u64,
-    asked: Vec<u64>,
-    ticks_since_asked: u32,
-    /// Came since.
-    fresh: Vec<u64>,
+    /// The reads that the outstanding request covers.
+    in_flight: Vec<u64>,
+    ticks_since_sent: u32,
+    /// Reads that arrived after it was sent. They need a request of their own, because its read
+    /// index may predate them.
+    pending: Vec<u64>,
 }
 
 impl Forwarded {
-    /// `start` is random.
+    /// `start` must be random, so that request numbers differ between restarts.
     pub(super) fn new(start: u64) -> Forwarded {
-        Forwarded { number: start, asked: Vec::new(), ticks_since_asked: 0, fresh: Vec::new() }
+        Forwarded { number: start, in_flight: Vec::new(), ticks_since_sent: 0, pending: Vec::new() }
     }
 
     pub(super) fn add(&mut self, id: u64) {
-        self.fresh.push(id);
+        self.pending.push(id);
     }
 
-    /// The number to ask with, if there are reads to ask for and no question is open.
-    pub(super) fn ask(&mut self) -> Option<u64> {
-        if self.fresh.is_empty() || !self.asked.is_empty() {
+    /// Starts a request and returns its number, if reads are pending and no request is outstanding.
+    pub(super) fn next_request(&mut self) -> Option<u64> {
+        if self.pending.is_empty() || !self.in_flight.is_empty() {
             return None;
         }
         self.number = self.number.wrapping_add(1);
-        self.asked = std::mem::take(&mut self.fresh);
-        self.ticks_since_asked = 0;
+        self.in_flight = std::mem::take(&mut self.pending);
+        self.ticks_since_sent = 0;
         Some(self.number)
     }
 
-    /// The number to ask with once more, if no answer has come for `patience` ticks.
-    pub(super) fn tick(&mut self, patience: u32) -> Option<u64> {
-        self.ticks_since_asked += 1;
-        if self.asked.is_empty() || self.ticks_since_asked < patience {
+    /// Advances the retry timer. Returns the request number to resend after `retry_ticks` ticks
+    /// without a response.
+    pub(super) fn tick(&mut self, retry_ticks: u32) -> Option<u64> {
+        self.ticks_since_sent += 1;
+        if self.in_flight.is_empty() || self.ticks_since_sent < retry_ticks {
             return None;
         }
-        self.ticks_since_asked = 0;
+        self.ticks_since_sent = 0;
         Some(self.number)
     }
 
-    /// The leader has answered.
-    pub(super) fn answered(&mut self, number: u64, index: Index, out: &mut Vec<ReadState>) {
+    /// Appends the reads of request `number` to `out`. Ignores a stale response.
+    pub(super) fn handle_response(&mut self, number: u64, index: Index, out: &mut Vec<ReadState>) {
         if number == self.number {
-            out.extend(self.asked.drain(..).map(|id| ReadState { id, index }));
+            out.extend(self.in_flight.drain(..).map(|id| ReadState { id, index }));
         }
     }
 
-    /// All that were not answered: there is another leader, or none.
+    /// Removes and returns all unconfirmed reads, after the leader changed or became unknown.
     pub(super) fn take(&mut self) -> impl Iterator<Item = u64> {
-        std::mem::take(&mut self.asked).into_iter().chain(std::mem::take(&mut self.fresh))
+        std::mem::take(&mut self.in_flight).into_iter().chain(std::mem::take(&mut self.pending))
     }
 }

@@ -1,9 +1,10 @@
-//! Entries, commit, heartbeats and reads (paper §5.3, §5.4; thesis §6.4, §10.2.1).
+//! Log replication, commitment, heartbeats and linearizable reads (paper §5.3, §5.4; thesis §6.4,
+//! §10.2.1).
 
 use crate::error::Fault;
 
 use super::core::{Core, Leader, ReadState, Role};
-use super::log::{follows, footprint};
+use super::log::{footprint, is_contiguous};
 use super::message::Body;
 use super::progress::{Progress, State};
 use super::quorum;
@@ -12,9 +13,10 @@ use super::types::{Entry, Index, LogId, MemberId};
 
 // The leader's side.
 impl Core {
-    /// Sends what has become due since the last call: a round for new reads, then entries and commit indexes. Called once per
-    /// batch of events, so that a batch of proposals becomes one message per member.
-    pub(super) fn lead(&mut self) {
+    /// Starts a heartbeat round for new reads, then sends pending entries and commit indexes. Runs
+    /// once per batch of events, so that a batch of proposals becomes one message per follower
+    /// (thesis §10.2.2).
+    pub(super) fn flush_leader(&mut self) {
         if !self.is_leader() {
             return;
         }
@@ -29,32 +31,34 @@ impl Core {
         }
     }
 
-    /// Sends to one member all that its state allows.
+    /// Sends `member` as many appends as flow control allows.
     fn send_appends(&mut self, member: MemberId) {
         while let Some(append) = self.next_append(member) {
             self.send(member, append);
         }
     }
 
-    /// The next append for `member`, if one is due.
+    /// Builds the next append for `member`, if one is due. Requests a snapshot instead if the
+    /// entries it needs are compacted.
     fn next_append(&mut self, member: MemberId) -> Option<Body> {
-        let commit = self.log.certain();
+        let commit = self.log.safe_commit();
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return None };
         let progress = leader.progress.get_mut(&member)?;
-        let room = match &progress.state {
-            State::Snapshot if progress.nudge => {
-                // It may have its copy, and its word of that may be lost.
-                progress.nudge = false;
+        let can_send_entries = match &progress.state {
+            State::Snapshot if progress.force_append => {
+                // Probe the follower: it may have installed the snapshot, and its acknowledgement
+                // may be lost.
+                progress.force_append = false;
                 return Some(Body::Append { prev: self.log.base(), entries: Vec::new(), commit });
             }
             State::Snapshot | State::Probe { sent: true, .. } => return None,
-            State::Probe { sent: false, bare } => !bare,
+            State::Probe { sent: false, empty } => !empty,
             State::Replicate { inflight } => inflight.bytes() < self.config.max_inflight_bytes,
         };
         let probe = matches!(progress.state, State::Probe { .. });
-        let has_entries = room && progress.next <= last;
-        if !has_entries && !probe && !progress.nudge && progress.told_commit >= commit {
+        let has_entries = can_send_entries && progress.next <= last;
+        if !has_entries && !probe && !progress.force_append && progress.sent_commit >= commit {
             return None;
         }
         let prev = Index(progress.next.0 - 1);
@@ -64,49 +68,50 @@ impl Core {
             return None;
         };
         let entries = if has_entries { self.log.slice(progress.next, self.config.max_append_bytes) } else { Vec::new() };
-        note_sent(progress, &entries, commit);
+        record_sent(progress, &entries, commit);
         Some(Body::Append { prev: LogId { term, index: prev }, entries, commit })
     }
 
     pub(super) fn broadcast_heartbeat(&mut self) {
-        let committed = self.log.certain();
+        let committed = self.log.safe_commit();
         let Role::Leader(leader) = &mut self.role else { return };
         leader.ticks_since_heartbeat = 0;
         let round = leader.reads.round();
-        // A member may hold a tail that is not ours: only what is known to match may be called committed.
+        // Safety: a heartbeat has no consistency check, and a follower may hold a conflicting tail.
+        // Only the prefix known to match may be reported as committed.
         let commit = |progress: &Progress| committed.min(progress.matched);
-        let beats: Vec<_> = leader.progress.iter().map(|(&member, progress)| (member, commit(progress))).collect();
-        for (member, commit) in beats {
+        let heartbeats: Vec<_> = leader.progress.iter().map(|(&member, progress)| (member, commit(progress))).collect();
+        for (member, commit) in heartbeats {
             self.send(member, Body::Heartbeat { commit, round });
         }
     }
 
-    pub(super) fn count_appended(&mut self, from: MemberId, matched: Index) {
+    pub(super) fn handle_append_response(&mut self, from: MemberId, matched: Index) {
         let (base, last) = (self.log.base().index, self.log.last().index);
         let Some(progress) = self.progress_of(from) else { return };
         if matched > last {
             return;
         }
         progress.active = true;
-        progress.accepted(matched, base);
-        self.commit_by_majority();
-        self.offer_office(from);
+        progress.maybe_update(matched, base);
+        self.maybe_commit();
+        self.maybe_send_timeout_now(from);
     }
 
-    /// The member's log does not reach or differs at `prev`. Where the logs may meet is found by term, so that one answer skips a
-    /// whole term of either log (paper §5.3, end).
-    pub(super) fn step_back(&mut self, from: MemberId, prev: Index, hint: LogId) {
-        let meet = self.log.last_within(hint.index, hint.term).index;
+    /// Handles a failed consistency check at `prev`. The leader backtracks by term, so that one
+    /// round trip skips a whole term of either log (end of paper §5.3).
+    pub(super) fn handle_append_rejected(&mut self, from: MemberId, prev: Index, hint: LogId) {
+        let match_hint = self.log.find_conflict_by_term(hint.index, hint.term).index;
         let last = self.log.last().index;
         let Some(progress) = self.progress_of(from) else { return };
         if prev > last {
             return;
         }
         progress.active = true;
-        progress.rejected(prev, meet);
+        progress.maybe_decr_to(prev, match_hint);
     }
 
-    pub(super) fn count_heartbeat(&mut self, from: MemberId, round: u64) {
+    pub(super) fn handle_heartbeat_response(&mut self, from: MemberId, round: u64) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         let newest = leader.reads.round();
@@ -115,22 +120,26 @@ impl Core {
             return;
         }
         progress.active = true;
-        progress.alive(last);
+        progress.on_heartbeat_response(last);
         progress.round = progress.round.max(round);
         self.confirm_reads();
     }
 
-    /// Commits what a majority holds durably, this member included once its own fsync is done; but only by counting an entry of
-    /// this term (paper §5.4.2, figure 8).
-    pub(super) fn commit_by_majority(&mut self) {
+    /// Commits the highest index that is durable on a majority. The leader counts itself only after
+    /// its own fsync (thesis §10.2.1).
+    ///
+    /// Safety: only an entry of the current term is committed by counting replicas. An older entry
+    /// can still be overwritten although a majority holds it (paper §5.4.2, figure 8), so it
+    /// commits only as part of the prefix of a current one.
+    pub(super) fn maybe_commit(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
-        let index = quorum::reached(&self.conf.voters, |voter| self.reached_by(leader, voter));
+        let index = quorum::reached(&self.conf.voters, |voter| self.match_index(leader, voter));
         if self.log.term_at(index) == Some(self.term) {
             self.commit_to(index);
         }
     }
 
-    fn reached_by(&self, leader: &Leader, voter: MemberId) -> Index {
+    fn match_index(&self, leader: &Leader, voter: MemberId) -> Index {
         if voter == self.config.id {
             return self.log.durable();
         }
@@ -154,10 +163,11 @@ impl Core {
         }
     }
 
-    /// A new configuration is in force.
+    /// Adapts the role and the replication state to a newly applied configuration. A leader that is
+    /// no longer a voter steps down (thesis §4.2.2).
     pub(super) fn reconfigure(&mut self) {
         if self.leader().is_some_and(|leader| leader != self.config.id && !self.conf.is_voter(leader)) {
-            // It leads no longer, and will not be heard again.
+            // The leader was removed or demoted and will step down, so skip the election timeout.
             return self.expect_election();
         }
         let last = self.log.last().index;
@@ -171,7 +181,7 @@ impl Core {
             leader.progress.entry(member).or_insert_with(|| Progress::new(last));
         }
         leader.transferee = leader.transferee.filter(|&member| self.conf.is_voter(member));
-        self.commit_by_majority();
+        self.maybe_commit();
         self.confirm_reads();
     }
 
@@ -185,26 +195,28 @@ impl Core {
 
 // Reads.
 impl Core {
-    /// A leader has to know that it still is one; a follower asks the leader.
+    /// Starts a linearizable read (thesis §6.4). A leader must first confirm its leadership; a
+    /// follower requests the read index from the leader.
     pub(super) fn read_index(&mut self, id: u64) {
         match &mut self.role {
-            Role::Leader(leader) => leader.reads.add(Reader::Here(id)),
+            Role::Leader(leader) => leader.reads.add(Reader::Local(id)),
             Role::Follower { leader: Some(_) } => self.forwarded.add(id),
             _ => self.out.lost_reads.push(id),
         }
     }
 
-    /// Asks the leader once for all reads that came since the last question.
+    /// Sends one ReadIndex request for all reads that arrived since the previous request.
     pub(super) fn forward_reads(&mut self) {
         if let Role::Follower { leader: Some(leader) } = self.role
-            && let Some(number) = self.forwarded.ask()
+            && let Some(number) = self.forwarded.next_request()
         {
             self.send(leader, Body::ReadIndex { number });
         }
     }
 
-    /// The question or its answer may be lost.
-    pub(super) fn forward_reads_again(&mut self) {
+    /// Resends the outstanding ReadIndex request after a heartbeat interval, since it or its
+    /// response may be lost.
+    pub(super) fn retry_forwarded_reads(&mut self) {
         if let Role::Follower { leader: Some(leader) } = self.role
             && let Some(number) = self.forwarded.tick(self.config.heartbeat_ticks)
         {
@@ -212,26 +224,30 @@ impl Core {
         }
     }
 
-    /// Another member's reads wait with ours, in a round that begins after they came.
-    pub(super) fn answer_read_index(&mut self, from: MemberId, number: u64) {
+    /// Queues a follower's request with the leader's own reads, for a round that starts after it
+    /// arrived.
+    pub(super) fn handle_read_index(&mut self, from: MemberId, number: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.progress.contains_key(&from) {
-            leader.reads.ask(from, number);
+            leader.reads.add_remote(from, number);
         }
     }
 
-    pub(super) fn count_read_index(&mut self, from: MemberId, number: u64, index: Index) {
+    pub(super) fn handle_read_index_response(&mut self, from: MemberId, number: u64, index: Index) {
         if self.leader() == Some(from) {
-            self.forwarded.answered(number, index, &mut self.out.reads);
+            self.forwarded.handle_response(number, index, &mut self.out.reads);
         }
     }
 
-    /// Asks for confirmation of all reads that came since the last round. Before the leader's first entry is committed it does
-    /// not know the commit index, and they wait (thesis §6.4).
+    /// Starts a heartbeat round for the reads that arrived since the previous round.
+    ///
+    /// Safety (thesis §6.4): until its no-op entry commits, a new leader's commit index may be
+    /// below that of its predecessor, so reads wait. A majority's responses to heartbeats sent
+    /// after the reads arrived then prove that no newer leader had been elected by that time.
     fn begin_read_round(&mut self) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
-        if !leader.reads.has_fresh() || committed < leader.noop {
+        if !leader.reads.has_pending() || committed < leader.noop {
             return;
         }
         leader.reads.begin_round(committed);
@@ -241,17 +257,18 @@ impl Core {
         }
     }
 
+    /// Releases the reads of every round that a majority has acknowledged.
     fn confirm_reads(&mut self) {
         let id = self.config.id;
         let Role::Leader(leader) = &mut self.role else { return };
         let newest = leader.reads.round();
-        let answered =
+        let acked_round =
             |voter| if voter == id { newest } else { leader.progress.get(&voter).map_or(0, |progress| progress.round) };
-        let round = quorum::reached(&self.conf.voters, answered);
+        let round = quorum::reached(&self.conf.voters, acked_round);
         for (reader, index) in leader.reads.confirm(round) {
             match reader {
-                Reader::Here(id) => self.out.reads.push(ReadState { id, index }),
-                Reader::Member(member, number) => self.send(member, Body::ReadIndexResponse { number, index }),
+                Reader::Local(id) => self.out.reads.push(ReadState { id, index }),
+                Reader::Remote(member, number) => self.send(member, Body::ReadIndexResponse { number, index }),
             }
         }
     }
@@ -259,15 +276,27 @@ impl Core {
 
 // The follower's side.
 impl Core {
-    /// Takes over a leader's entries (paper figure 2, AppendEntries).
-    pub(super) fn answer_append(&mut self, from: MemberId, prev: LogId, entries: Vec<Entry>, commit: Index) -> Result<(), Fault> {
-        let terms_fit = entries.last().map_or(prev, |entry| entry.id).term <= self.term;
-        if !terms_fit || !follows(prev, &entries) || !self.heed(from) {
+    /// Handles AppendEntries (paper figure 2).
+    ///
+    /// Log Matching (paper §5.3): the follower accepts entries only if it holds `prev`, so by
+    /// induction its log equals the leader's up to the last of them. It commits no further than
+    /// that, because a longer tail may be stale. The acknowledgement waits until the entries are
+    /// durable, since the leader counts it towards a commit.
+    pub(super) fn handle_append_entries(
+        &mut self,
+        from: MemberId,
+        prev: LogId,
+        entries: Vec<Entry>,
+        commit: Index,
+    ) -> Result<(), Fault> {
+        let terms_valid = entries.last().map_or(prev, |entry| entry.id).term <= self.term;
+        if !terms_valid || !is_contiguous(prev, &entries) || !self.accept_leader(from) {
             return Ok(());
         }
         self.log.check_history(prev, &entries)?;
         if prev.index < self.log.committed() {
-            // Late or doubled. What is committed equals the leader's log anyway.
+            // A delayed or duplicate request. The committed prefix matches the leader's log (Leader
+            // Completeness).
             let matched = self.log.committed();
             self.send_then(from, Body::Appended { matched });
         } else if self.log.term_at(prev.index) == Some(prev.term) {
@@ -276,51 +305,58 @@ impl Core {
             self.commit_to(commit.min(matched));
             self.send_then(from, Body::Appended { matched });
         } else {
-            let hint = self.log.last_within(prev.index, prev.term);
+            let hint = self.log.find_conflict_by_term(prev.index, prev.term);
             self.send(from, Body::AppendRejected { prev: prev.index, hint });
         }
         Ok(())
     }
 
-    pub(super) fn answer_heartbeat(&mut self, from: MemberId, commit: Index, round: u64) -> Result<(), Fault> {
-        if self.heed(from) {
-            self.check_memory(commit)?;
+    pub(super) fn handle_heartbeat(&mut self, from: MemberId, commit: Index, round: u64) -> Result<(), Fault> {
+        if self.accept_leader(from) {
+            self.check_log_not_lost(commit)?;
             self.commit_to(commit);
             self.send(from, Body::HeartbeatResponse { round });
         }
         Ok(())
     }
 
-    /// A leader's heartbeat calls committed only what this member has acknowledged to it as durable, in this term. If that is not in
-    /// our log, our disk has lost it, and perhaps a vote: whatever else we said could undo what is committed.
-    fn check_memory(&self, commit: Index) -> Result<(), Fault> {
+    /// Detects lost durable state, which Raft cannot tolerate (thesis §3.8). A heartbeat's commit
+    /// index never exceeds what this member acknowledged as durable in this term. If the log is
+    /// shorter, the disk has lost entries and perhaps a vote, and any further response could undo a
+    /// commit.
+    fn check_log_not_lost(&self, commit: Index) -> Result<(), Fault> {
         let last = self.log.last();
         if commit <= last.index {
             return Ok(());
         }
         Err(Fault::new(format!(
-            "raft: this member has acknowledged entries up to {commit}, and its log ends with {last}: it has lost its disk, or was given \
-             an older copy. Remove it from the cluster, and add it again with an empty data directory"
+            "raft: this member has acknowledged entries up to {commit}, but its log ends with {last}: it has lost its disk, or its data \
+             directory was replaced by an older one. Remove it from the cluster, and add it again with an empty data directory"
         )))
     }
 
-    /// Follows `from`, which speaks as the leader of our term. A term has one leader: a second one is not heeded.
-    pub(super) fn heed(&mut self, from: MemberId) -> bool {
+    /// Follows `from` as the leader of the current term and resets the election timer. Returns
+    /// false if the term already has another leader, which Election Safety rules out (paper §5.2).
+    /// The caller then drops the message, so no peer can change a leader's log (Leader
+    /// Append-Only).
+    pub(super) fn accept_leader(&mut self, from: MemberId) -> bool {
         match &mut self.role {
             Role::Leader(_) => return false,
             Role::Follower { leader } if leader.is_some_and(|leader| leader != from) => return false,
             Role::Follower { leader } => *leader = Some(from),
             Role::PreCandidate { .. } | Role::Candidate { .. } => self.become_follower(self.term, Some(from)),
         }
-        self.timer.hear();
+        self.timer.reset();
         self.removed = false;
         true
     }
 }
 
-fn note_sent(progress: &mut Progress, entries: &[Entry], commit: Index) {
-    progress.told_commit = commit;
-    progress.nudge = false;
+/// Updates `progress` for an append that is being sent. `next` advances optimistically while
+/// pipelining.
+fn record_sent(progress: &mut Progress, entries: &[Entry], commit: Index) {
+    progress.sent_commit = commit;
+    progress.force_append = false;
     match &mut progress.state {
         State::Probe { sent, .. } => *sent = true,
         State::Replicate { inflight } => {

@@ -1,5 +1,5 @@
-//! Copies of the state, for members that lack what the log no longer holds (paper §7). The core decides that one is needed and what
-//! it means; the shell carries the bytes.
+//! Snapshots for followers that need compacted entries (paper §7). The core decides when to send
+//! and when to install one; the caller transfers the bytes.
 
 use crate::error::Fault;
 
@@ -8,18 +8,23 @@ use super::message::Body;
 use super::types::{ConfState, Index, LogId, MemberId};
 
 impl Core {
-    /// The leader's shell has sent a copy, or has given up. Only the member's own word tells whether it has it.
+    /// Records that a snapshot transfer finished or failed. Only the follower's response shows
+    /// whether it installed the snapshot.
     pub(super) fn snapshot_done(&mut self, member: MemberId) {
         if let Some(progress) = self.progress_of(member) {
             progress.snapshot_done();
         }
     }
 
-    /// Takes over a copy of the state, unless the log gets there by itself. It is one history with what is committed here, and brings
-    /// its own configuration: the entries that made it are not in the log any more.
-    pub(super) fn answer_snapshot(&mut self, from: MemberId, last: LogId, conf: ConfState) -> Result<(), Fault> {
-        let sound = conf.check().is_ok() && !conf.voters.is_empty() && last.index > Index(0) && last.term <= self.term;
-        if !sound || !self.heed(from) {
+    /// Handles InstallSnapshot (paper §7, figure 13).
+    ///
+    /// If the log already holds the snapshot's last entry, Log Matching makes the whole prefix
+    /// equal, and advancing the commit index is enough. Otherwise a snapshot beyond the commit
+    /// index replaces the log. It brings its own configuration, because the entries that built it
+    /// are compacted. The acknowledgement waits until the installation is durable.
+    pub(super) fn handle_snapshot(&mut self, from: MemberId, last: LogId, conf: ConfState) -> Result<(), Fault> {
+        let valid = conf.check().is_ok() && !conf.voters.is_empty() && last.index > Index(0) && last.term <= self.term;
+        if !valid || !self.accept_leader(from) {
             return Ok(());
         }
         self.log.check_history(last, &[])?;

@@ -1,4 +1,4 @@
-//! The nouns of Raft that other rooms share.
+//! Raft types that other modules share.
 
 use std::fmt;
 
@@ -8,65 +8,69 @@ use bytes::Bytes;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
-/// A position in the log, counted from 1; 0 is before the first entry.
+/// A log index. The first entry has index 1; 0 precedes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Index(pub u64);
 
-/// A member's id; never 0. etcd shows it in lower-case hexadecimal, and so does `Display`.
+/// A member's id; never 0. `Display` prints lower-case hexadecimal, as etcd does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
-/// Field order is the meaning: `candidate >= ours` is Raft's "at least as up-to-date" (paper §5.4.1).
+/// Identifies a log entry. The derived ordering compares the term first, so `candidate >= local` is
+/// Raft's "at least as up-to-date" (paper §5.4.1). Do not reorder the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId {
-    /// The term in which a leader made the entry.
+    /// The term in which a leader created the entry.
     pub term: Term,
-    /// Where it stands.
+    /// The entry's position in the log.
     pub index: Index,
 }
 
-/// What must be on disk before any message that depends on it leaves (paper figure 2, "persistent state").
+/// State that must be durable before any message that depends on it is sent (paper figure 2,
+/// "persistent state").
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term seen.
     pub term: Term,
-    /// Whom we voted for in that term.
+    /// The candidate that this member voted for in `term`.
     pub vote: Option<MemberId>,
-    /// Highest index known committed. A hint that saves work after a restart: it may lag.
+    /// The highest index known to be committed. It may lag, because an advance alone is persisted
+    /// only when it commits a configuration change.
     pub commit: Index,
 }
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// Opaque bytes for the state machine; empty for a leader's first entry of its term (paper §8).
+    /// Opaque bytes for the state machine; empty in the no-op entry that starts a leader's term
+    /// (paper §8).
     Normal,
-    /// A change of membership. The bytes are the server's.
+    /// A membership change. The server defines the encoding.
     ConfChange,
 }
 
-/// One entry of the log. Cheap to clone: the data is shared.
+/// A log entry. Clones share the payload, so they are cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Term and index.
     pub id: LogId,
-    /// What it is for.
+    /// The entry's type.
     pub kind: EntryKind,
     /// The payload.
     pub data: Bytes,
 }
 
-/// Who takes part. Learners get entries but have no vote.
+/// The cluster configuration. Learners receive entries but do not vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
     /// Voting members, sorted.
     pub voters: Vec<MemberId>,
-    /// Members without a vote, sorted.
+    /// Non-voting members, sorted.
     pub learners: Vec<MemberId>,
 }
 
-/// What has to be durable next. Entries follow each other without a gap; if the first one's index is at or below the log's last,
-/// the log's tail from there on is replaced (paper §5.3).
+/// State for the WAL to persist next. The entries are contiguous. If the first one's index is at or
+/// below the log's last index, they replace the log from that index on (paper §5.3).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unsynced {
     /// The hard state, if it changed.
