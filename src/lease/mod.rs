@@ -1,10 +1,18 @@
-//! Leases: ids with a time to live, and the keys that go with them (etcd's lessor). In: grants, renewals, attachments, and `now`.
-//! Out: what has expired; the loop proposes the revocation, and only its application removes a lease. Touches no clock, socket,
-//! file, thread or random source: time is an argument, a `Duration` since some fixed moment that never goes back.
+//! Leases: ids with a time to live (TTL) and attached keys, like etcd's lessor.
 //!
-//! Always true: a key belongs to one lease at most; only the leader's lessor knows deadlines; no lease expires earlier than the
-//! last answer to its client promised; grants, revocations, attachments and checkpoints come out of the log, so that they end
-//! alike on every member.
+//! The module is sans-I/O. The caller passes `now`, a monotonic `Duration` since a fixed instant.
+//! The lessor only reports expired leases: the event loop proposes their revocation, and a lease is
+//! removed when that entry is applied.
+//!
+//! Invariants:
+//! - A key is attached to at most one lease.
+//! - Only the leader's lessor tracks deadlines.
+//! - No lease expires earlier than the last response to its client promised.
+//! - Grants, revocations, attachments and lease checkpoints come from the Raft log, so all members
+//!   agree on them.
+//!
+//! A *lease checkpoint* is a log entry that records a lease's remaining TTL, as in etcd. It is
+//! unrelated to the storage checkpoint.
 
 mod lessor;
 
@@ -12,7 +20,8 @@ use std::fmt;
 
 pub use lessor::{Config, LeaseRecord, Lessor, MAX_TTL_SECS, Renewal, TimeToLive};
 
-/// A lease's id: chosen by the client, any number but 0. etcd's tools show it in hexadecimal, and so does `Display`.
+/// A lease's id: any number except 0, which the client may choose. `Display` prints hexadecimal, as
+/// etcd's tools do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
