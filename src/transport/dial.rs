@@ -1,6 +1,6 @@
-//! From a peer URL to a connection. Names are looked up for each connection anew, because the boards of a home network get other addresses
-//! from time to time; while a look-up fails, the last addresses stay in use, because the name server may itself live on the cluster
-//! that we are a part of.
+//! Connects to a peer URL. Host names are resolved for every connection, because addresses on a
+//! home network change. If resolution fails, the last known addresses are used, because the name
+//! server may itself depend on this cluster.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,41 +22,44 @@ use crate::net::reach::{connect, resolve};
 use crate::net::stream::Stream;
 use crate::net::tls::{TlsConnector, refusal_of_server};
 
-/// What was sent and is not acknowledged after so long has no one to receive it.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
+/// `TCP_USER_TIMEOUT`: the connection is dropped if sent data stays unacknowledged for this long.
+const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time to look a host up, and for all its addresses. Less than [`super::peer`] has for a connection: its first exchange follows.
-const CONNECT: Duration = Duration::from_secs(4);
+/// Time limit for resolving a host and trying all its addresses. It is shorter than the limit in
+/// [`super::peer`], which also covers the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Opens connections. A seam, so that tests and a simulator bring their own.
+/// Opens outbound connections. Tests and the simulator supply their own implementation.
 pub trait Dial: Send + Sync + 'static {
-    /// To a peer URL, TLS included. The error is for the log.
+    /// Connects to a peer URL, including the TLS handshake. The error text is meant for logging.
     fn dial(self: Arc<Self>, url: String) -> BoxFuture<Result<Stream, String>>;
 }
 
-/// Over the network.
+/// Dials TCP and Unix sockets.
 pub struct Network {
     tls: Tls,
     connector: Mutex<Option<Arc<TlsConnector>>>,
-    /// Where names led last.
-    known: Mutex<HashMap<String, Vec<SocketAddr>>>,
+    /// The addresses that each host last resolved to.
+    last_addresses: Mutex<HashMap<String, Vec<SocketAddr>>>,
 }
 
 impl Network {
-    /// With the certificates of the `--peer-*` flags. The fault names the file and what is wrong with it.
+    /// Creates a dialer with the certificates from the `--peer-*` flags. The fault names the
+    /// unusable file and the cause.
     pub fn new(tls: &Tls) -> Result<Arc<Network>, Fault> {
         let has_files = tls.cert_file.is_some() || tls.client_cert_file.is_some() || tls.trusted_ca_file.is_some();
         let connector = if has_files { Some(TlsConnector::new(tls)?) } else { None };
-        Ok(Arc::new(Network { tls: tls.clone(), connector: Mutex::new(connector), known: Mutex::default() }))
+        Ok(Arc::new(Network { tls: tls.clone(), connector: Mutex::new(connector), last_addresses: Mutex::default() }))
     }
 
-    /// A member of ours may have an https URL though we have no files: then the system's authorities are asked.
+    /// The TLS connector, created on first use. A peer may have an https URL although no files are
+    /// configured; the system's CAs are used then.
     fn connector(&self) -> Result<Arc<TlsConnector>, String> {
-        let mut connector = self.connector.lock().expect("no panic while it was held");
+        let mut connector = self.connector.lock().expect("lock poisoned");
         if connector.is_none() {
             *connector = Some(TlsConnector::new(&self.tls).map_err(|fault| fault.to_string())?);
         }
-        Ok(connector.clone().expect("it was just made"))
+        Ok(connector.clone().expect("set above"))
     }
 
     async fn open(&self, url: &str) -> Result<Stream, String> {
@@ -65,45 +68,46 @@ impl Network {
             let path = PathBuf::from(format!("{}{}", url.host, url.path));
             Stream::new(UnixStream::connect(path).await.map_err(|error| error.to_string())?)
         } else {
-            take_over(self.open_tcp(&url.host).await?).map_err(|error| error.to_string())?
+            register_with_poller(self.open_tcp(&url.host).await?).map_err(|error| error.to_string())?
         };
         if !url.scheme.tls() {
             return Ok(plain);
         }
-        // The zone of a link-local address is our own word for the way there.
+        // The zone of a link-local address names a local interface and is not part of the server
+        // name.
         let host = if url.scheme.unix() { "localhost" } else { url.hostname().split('%').next().unwrap_or_default() };
         self.connector()?.connect(plain, host).await.map_err(|error| refusal_of_server(&error))
     }
 
     async fn open_tcp(&self, host: &str) -> Result<TcpStream, String> {
-        let end = Instant::now() + CONNECT;
-        let (addresses, unknown) = match resolve(host).await {
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let (addresses, lookup_error) = match resolve(host).await {
             Ok(found) => {
-                self.known().insert(host.to_owned(), found.clone());
+                self.last_addresses().insert(host.to_owned(), found.clone());
                 (found, None)
             }
             Err(error) => {
                 let why = format!("cannot look up {host}: {error}");
-                match self.known().get(host) {
-                    Some(known) => (known.clone(), Some(why)),
+                match self.last_addresses().get(host) {
+                    Some(last_addresses) => (last_addresses.clone(), Some(why)),
                     None => return Err(why),
                 }
             }
         };
-        match connect(&addresses, end.saturating_duration_since(Instant::now())).await {
+        match connect(&addresses, deadline.saturating_duration_since(Instant::now())).await {
             Ok(stream) => {
-                prepare(&stream);
+                set_socket_options(&stream);
                 Ok(stream)
             }
-            Err(error) => Err(match unknown {
+            Err(error) => Err(match lookup_error {
                 Some(why) => format!("{why}; at its last address: {error}"),
                 None => error.to_string(),
             }),
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, Vec<SocketAddr>>> {
-        self.known.lock().expect("no panic while it was held")
+    fn last_addresses(&self) -> MutexGuard<'_, HashMap<String, Vec<SocketAddr>>> {
+        self.last_addresses.lock().expect("lock poisoned")
     }
 }
 
@@ -113,8 +117,8 @@ impl Dial for Network {
     }
 }
 
-/// A socket that the thread which serves it waits for itself, if it can.
-fn take_over(stream: TcpStream) -> io::Result<Stream> {
+/// Registers the socket with the current thread's poller, if it has one.
+fn register_with_poller(stream: TcpStream) -> io::Result<Stream> {
     let socket = Arc::into_inner(Arc::<Async<StdTcpStream>>::from(stream)).expect("a new connection has one owner");
     Ok(match adopt(socket.into_inner()?.into())? {
         Ok(adopted) => Stream::new(adopted),
@@ -122,11 +126,12 @@ fn take_over(stream: TcpStream) -> io::Result<Stream> {
     })
 }
 
-/// Small messages must not wait for more, and a host that vanished must not keep what was sent for a quarter of an hour. A socket that
-/// refuses is used as it is.
-fn prepare(stream: &TcpStream) {
+/// Disables Nagle's algorithm, which delays small messages, and shortens the kernel's 15-minute
+/// retransmission timeout for a vanished host. Errors are ignored: the socket works without these
+/// options.
+fn set_socket_options(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
-    let _ = sockopt::set_tcp_user_timeout(stream, UNACKNOWLEDGED.as_millis() as u32);
+    let _ = sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT.as_millis() as u32);
 }
 
 #[cfg(test)]
@@ -137,13 +142,13 @@ mod tests {
     use crate::net::testing::Hole;
 
     #[test]
-    fn an_address_that_swallows_packets_leaves_the_next_one_its_time() {
+    fn black_holed_address_leaves_time_for_the_next() {
         let network = Network::new(&Tls::default()).unwrap();
-        let (hole, there) = (Hole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
-        let there = there.local_addr().unwrap();
-        // It cannot be looked up: what was known last counts.
-        network.known().insert("nowhere.invalid:1".into(), vec![hole.addr, there]);
+        let (hole, listening) = (Hole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let listening = listening.local_addr().unwrap();
+        // The name does not resolve, so the cached addresses are used.
+        network.last_addresses().insert("nowhere.invalid:1".into(), vec![hole.addr, listening]);
         let stream = smol::block_on(network.open_tcp("nowhere.invalid:1")).unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), there);
+        assert_eq!(stream.peer_addr().unwrap(), listening);
     }
 }

@@ -1,37 +1,38 @@
-//! Frames: what a connection between members is made of.
+//! Framing of peer connections.
 //!
 //! ```text
-//! length of the body, u32 | kind, u8 | body | CRC-32C of all before, u32          numbers have their little end first
+//! body length: u32 | kind: u8 | body | CRC-32C of all preceding fields: u32
 //! ```
 //!
-//! In: bytes as they come, cut anywhere. Out: [`Frame`]s, each in memory of its own size. Always: no more is allocated than about twice
-//! what has come, whatever a length says.
+//! Integers are little-endian. The decoder accepts input split at any byte, and gives each
+//! [`Frame`] its own allocation. Beyond the first 64 KiB, it allocates at most about twice the
+//! bytes received, whatever the length field claims.
 
 use bytes::Bytes;
 
 use crate::outgoing::Outgoing;
 
-const HEAD: usize = 5;
+const HEADER_LEN: usize = 5;
 const CRC: usize = 4;
-/// Why a connection ends by which larger requests come than this member takes.
-pub const TOO_LONG: &str = "it sends more at once than this member takes: --max-request-bytes must be the same on all";
-/// Memory for a body that has only begun.
-const FIRST: usize = 64 * 1024;
+/// The error for a frame that exceeds this member's limit.
+pub const TOO_LONG: &str = "the peer sent a frame that is too large: --max-request-bytes must be the same on all members";
+/// The most that is allocated for a frame before its bytes arrive.
+const INITIAL_CAPACITY: usize = 64 * 1024;
 
-/// One frame as it came.
+/// A decoded frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is; see `talk.rs`.
+    /// The frame type; see `outbox::kind` and `handshake.rs`.
     pub kind: u8,
-    /// Its content.
+    /// The payload.
     pub body: Bytes,
 }
 
-/// Where a body goes: into memory, or only into a count.
+/// A sink for an encoded body: a send buffer, or a byte counter.
 pub trait Put {
-    /// Copied.
+    /// Appends a copy of `bytes`.
     fn put(&mut self, bytes: &[u8]);
-    /// Shared, if it is long.
+    /// Appends `bytes`, without copying them if they are large.
     fn share(&mut self, bytes: &Bytes);
 }
 
@@ -48,13 +49,13 @@ impl Put for Count {
     }
 }
 
-/// Puts them on their way, and keeps the checksum.
-struct Summed<'a> {
+/// Writes to a send buffer and computes the checksum.
+struct ChecksumWriter<'a> {
     out: &'a mut Outgoing<()>,
     crc: u32,
 }
 
-impl Put for Summed<'_> {
+impl Put for ChecksumWriter<'_> {
     fn put(&mut self, bytes: &[u8]) {
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         self.out.put(bytes);
@@ -66,9 +67,9 @@ impl Put for Summed<'_> {
     }
 }
 
-/// Anything that can be a frame's body.
+/// A value that can be encoded as a frame body.
 pub trait Body {
-    /// Hands itself over, the same each time.
+    /// Encodes the value. Called twice per frame, and must produce the same bytes each time.
     fn write(&self, to: &mut impl Put);
 }
 
@@ -78,69 +79,71 @@ impl Body for Bytes {
     }
 }
 
-/// Puts a frame on its way.
+/// Appends a frame to the send buffer.
 pub fn put(out: &mut Outgoing<()>, kind: u8, body: &impl Body) {
     let mut count = Count(0);
     body.write(&mut count);
-    let length = u32::try_from(count.0).expect("what is sent is far smaller than 4 GiB");
-    let mut summed = Summed { out, crc: 0 };
-    summed.put(&length.to_le_bytes());
-    summed.put(&[kind]);
-    body.write(&mut summed);
-    let crc = summed.crc;
+    let length = u32::try_from(count.0).expect("frames are far smaller than 4 GiB");
+    let mut writer = ChecksumWriter { out, crc: 0 };
+    writer.put(&length.to_le_bytes());
+    writer.put(&[kind]);
+    body.write(&mut writer);
+    let crc = writer.crc;
     out.put(&crc.to_le_bytes());
 }
 
-/// Makes frames of bytes.
+/// An incremental frame decoder.
 #[derive(Debug)]
-pub struct Assembler {
-    /// The longest body that is taken.
+pub struct Decoder {
+    /// The largest accepted body, in bytes.
     limit: usize,
-    /// The frame that has begun, without what has not come yet.
-    begun: Vec<u8>,
+    /// The bytes of the current frame received so far.
+    partial: Vec<u8>,
 }
 
-impl Assembler {
-    /// Takes bodies of at most `limit` bytes.
-    pub fn new(limit: usize) -> Assembler {
-        Assembler { limit, begun: Vec::new() }
+impl Decoder {
+    /// Creates a decoder for bodies of at most `limit` bytes.
+    pub fn new(limit: usize) -> Decoder {
+        Decoder { limit, partial: Vec::new() }
     }
 
-    /// The next frame that `bytes` complete. They are taken from the front as far as it goes.
+    /// Consumes input from the front of `bytes` and returns the next frame, or `None` if more input
+    /// is needed.
     ///
     /// # Errors
-    /// What is wrong. Nothing that follows can be read.
+    /// The frame is too large or fails its checksum. The rest of the stream cannot be decoded.
     pub fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Frame>, &'static str> {
-        if !self.fill(bytes, HEAD) {
+        if !self.fill(bytes, HEADER_LEN) {
             return Ok(None);
         }
-        let length = u32::from_le_bytes(self.begun[..4].try_into().expect("four bytes")) as usize;
+        let length = u32::from_le_bytes(self.partial[..4].try_into().expect("four bytes")) as usize;
         if length > self.limit {
             return Err(TOO_LONG);
         }
-        if !self.fill(bytes, HEAD + length + CRC) {
+        if !self.fill(bytes, HEADER_LEN + length + CRC) {
             return Ok(None);
         }
-        let mut frame = std::mem::take(&mut self.begun);
-        let crc = frame.split_off(HEAD + length);
+        let mut frame = std::mem::take(&mut self.partial);
+        let crc = frame.split_off(HEADER_LEN + length);
         if crc32c::crc32c(&frame).to_le_bytes() != crc[..] {
-            return Err("a frame was changed on its way (CRC-32C)");
+            return Err("frame checksum mismatch (CRC-32C)");
         }
         let kind = frame[4];
         frame.shrink_to_fit();
-        Ok(Some(Frame { kind, body: Bytes::from(frame).slice(HEAD..) }))
+        Ok(Some(Frame { kind, body: Bytes::from(frame).slice(HEADER_LEN..) }))
     }
 
-    /// Takes bytes until the frame that has begun has `wanted`. False: there are not enough yet.
+    /// Consumes input until the current frame has `wanted` bytes. Returns false if the input runs
+    /// out first.
     fn fill(&mut self, bytes: &mut &[u8], wanted: usize) -> bool {
-        let missing = wanted.saturating_sub(self.begun.len());
+        let missing = wanted.saturating_sub(self.partial.len());
         let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
-        let needed = self.begun.len() + taken.len();
-        if needed > self.begun.capacity() {
-            let capacity = wanted.min(needed.max(2 * self.begun.len()).max(FIRST));
-            self.begun.reserve_exact(capacity - self.begun.len());
+        let needed = self.partial.len() + taken.len();
+        if needed > self.partial.capacity() {
+            let capacity = wanted.min(needed.max(2 * self.partial.len()).max(INITIAL_CAPACITY));
+            self.partial.reserve_exact(capacity - self.partial.len());
         }
-        self.begun.extend_from_slice(taken);
+        self.partial.extend_from_slice(taken);
         *bytes = rest;
         taken.len() == missing
     }
@@ -172,38 +175,38 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_as_they_went_in_however_they_are_cut() {
+    fn frames_round_trip_at_any_split() {
         let (expected, bytes) = frames(&[(1, 0), (2, 1), (3, 100_000), (4, 9000), (5, 3)]);
         for step in [1, 4, 5, 6, 1000, bytes.len()] {
-            let mut assembler = Assembler::new(100_000);
+            let mut decoder = Decoder::new(100_000);
             let mut seen = Vec::new();
-            for mut piece in bytes.chunks(step) {
-                while let Some(frame) = assembler.next(&mut piece).unwrap() {
+            for mut chunk in bytes.chunks(step) {
+                while let Some(frame) = decoder.next(&mut chunk).unwrap() {
                     seen.push(frame);
                 }
-                assert!(piece.is_empty());
+                assert!(chunk.is_empty());
             }
             assert!(seen == expected, "in steps of {step}");
         }
     }
 
     #[test]
-    fn every_changed_byte_is_found() {
+    fn corruption_of_any_byte_is_detected() {
         let (_, bytes) = frames(&[(7, 20)]);
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 0x10;
-            // A longer frame than was sent is never complete.
-            assert!(!matches!(Assembler::new(100).next(&mut &changed[..]), Ok(Some(_))), "byte {at}");
+            // If the length field grew, the frame never completes.
+            assert!(!matches!(Decoder::new(100).next(&mut &changed[..]), Ok(Some(_))), "byte {at}");
         }
     }
 
     #[test]
-    fn a_length_alone_takes_no_memory() {
-        let mut assembler = Assembler::new(usize::MAX);
-        let mut head = &[0xff, 0xff, 0xff, 0x7f, 1, 0][..];
-        assert_eq!(assembler.next(&mut head), Ok(None));
-        assert!(assembler.begun.capacity() <= FIRST);
-        assert!(Assembler::new(1000).next(&mut &[0xe9, 3, 0, 0, 1][..]).is_err());
+    fn length_field_does_not_drive_allocation() {
+        let mut decoder = Decoder::new(usize::MAX);
+        let mut header = &[0xff, 0xff, 0xff, 0x7f, 1, 0][..];
+        assert_eq!(decoder.next(&mut header), Ok(None));
+        assert!(decoder.partial.capacity() <= INITIAL_CAPACITY);
+        assert!(Decoder::new(1000).next(&mut &[0xe9, 3, 0, 0, 1][..]).is_err());
     }
 }

@@ -1,5 +1,6 @@
-//! Raft's messages as bytes: who, to whom, the term, one byte for what is said, and its fields in the order of [`Body`]. Numbers are u64
-//! with their little end first. An entry is its term, its kind, the length of its data and the data; its index follows from its place.
+//! Wire encoding of Raft messages: sender, recipient, term, a type byte, and the fields of that
+//! [`Body`] variant. Integers are little-endian u64. An entry is its term, a kind byte, the payload
+//! length (u32) and the payload; its index follows from its position.
 
 use bytes::Bytes;
 
@@ -103,24 +104,25 @@ fn write_entry(to: &mut impl Put, entry: &Entry) {
         EntryKind::ConfChange => 1,
     };
     let length = u32::try_from(entry.data.len()).expect("an entry is far smaller than 4 GiB");
-    let mut head = [0; 13];
-    head[..8].copy_from_slice(&entry.id.term.0.to_le_bytes());
-    head[8] = kind;
-    head[9..].copy_from_slice(&length.to_le_bytes());
-    to.put(&head);
+    let mut header = [0; 13];
+    header[..8].copy_from_slice(&entry.id.term.0.to_le_bytes());
+    header[8] = kind;
+    header[9..].copy_from_slice(&length.to_le_bytes());
+    to.put(&header);
     to.share(&entry.data);
 }
 
-/// The message that `body` is. Its entries share their memory with it. The error says what is wrong.
+/// Decodes a message. Its entries share memory with `body`. The error describes the malformed
+/// input.
 pub fn read(body: Bytes) -> Result<Message, &'static str> {
     let mut fields = Fields(body);
     let [from, to, term] = [fields.number()?, fields.number()?, fields.number()?];
     if from == 0 || to == 0 {
-        return Err("a member has the id 0");
+        return Err("the message has member id 0");
     }
     let body = read_body(&mut fields)?;
     if !fields.0.is_empty() {
-        return Err("a message is longer than what it says");
+        return Err("the message has trailing bytes");
     }
     Ok(Message { from: MemberId(from), to: MemberId(to), term: Term(term), body })
 }
@@ -144,11 +146,11 @@ fn read_body(fields: &mut Fields) -> Result<Body, &'static str> {
         READ_INDEX => Body::ReadIndex { number: fields.number()? },
         READ_INDEX_RESPONSE => Body::ReadIndexResponse { number: fields.number()?, index: Index(fields.number()?) },
         REMOVED => Body::Removed { applied: Index(fields.number()?) },
-        _ => return Err("a message says something that this program does not know"),
+        _ => return Err("the message has an unknown type"),
     })
 }
 
-/// Entries up to the message's end.
+/// Decodes entries up to the end of the message.
 fn read_entries(fields: &mut Fields, prev: Index) -> Result<Vec<Entry>, &'static str> {
     let mut entries = Vec::new();
     let mut index = prev.0;
@@ -162,7 +164,7 @@ fn read_entries(fields: &mut Fields, prev: Index) -> Result<Vec<Entry>, &'static
     Ok(entries)
 }
 
-/// Voters, as many as it says, and then learners up to the message's end.
+/// Decodes a voter count, that many voters, and then learners up to the end of the message.
 fn read_conf(fields: &mut Fields) -> Result<ConfState, &'static str> {
     let count = fields.number()?;
     let mut conf = ConfState::default();
@@ -171,33 +173,33 @@ fn read_conf(fields: &mut Fields) -> Result<ConfState, &'static str> {
         let is_voter = (conf.voters.len() as u64) < count;
         if is_voter { conf.voters.push(member) } else { conf.learners.push(member) }
     }
-    if conf.voters.len() as u64 == count { Ok(conf) } else { Err(SHORT) }
+    if conf.voters.len() as u64 == count { Ok(conf) } else { Err(TRUNCATED) }
 }
 
-const SHORT: &str = "a message ends too early";
+const TRUNCATED: &str = "the message is truncated";
 
-/// What is left of a message.
+/// A cursor over the undecoded rest of a frame body. Every method fails if too few bytes remain.
 pub struct Fields(pub Bytes);
 
 impl Fields {
-    /// So many bytes, sharing their memory.
+    /// Reads `length` bytes without copying.
     pub fn take(&mut self, length: usize) -> Result<Bytes, &'static str> {
-        if length > self.0.len() { Err(SHORT) } else { Ok(self.0.split_to(length)) }
+        if length > self.0.len() { Err(TRUNCATED) } else { Ok(self.0.split_to(length)) }
     }
 
-    /// A few bytes.
+    /// Reads a fixed-size array.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let bytes = *self.0.first_chunk::<N>().ok_or(SHORT)?;
+        let bytes = *self.0.first_chunk::<N>().ok_or(TRUNCATED)?;
         bytes::Buf::advance(&mut self.0, N);
         Ok(bytes)
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn byte(&mut self) -> Result<u8, &'static str> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// Eight bytes, the little end first.
+    /// Reads a little-endian u64.
     pub fn number(&mut self) -> Result<u64, &'static str> {
         Ok(u64::from_le_bytes(self.array()?))
     }
@@ -206,7 +208,7 @@ impl Fields {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err("what is neither yes nor no"),
+            _ => Err("a boolean field is neither 0 nor 1"),
         }
     }
 
@@ -220,7 +222,7 @@ mod tests {
     use super::super::frame::Body as _;
     use super::*;
 
-    /// Gathers a body.
+    /// Collects an encoded body.
     #[derive(Default)]
     struct Gathered(Vec<u8>);
 
@@ -268,18 +270,18 @@ mod tests {
     }
 
     #[test]
-    fn every_message_is_read_as_it_was_written() {
+    fn messages_round_trip() {
         for message in all() {
             assert_eq!(read(written(&message).into()), Ok(message));
         }
     }
 
     #[test]
-    fn a_message_that_is_cut_is_an_error_or_another() {
+    fn truncated_message_never_decodes_to_the_original() {
         for message in all() {
             let bytes = written(&message);
             for length in 0..bytes.len() {
-                // Without its last entries, or learners, it is whole.
+                // A cut between entries or learners leaves a valid but different message.
                 assert_ne!(read(Bytes::copy_from_slice(&bytes[..length])), Ok(message.clone()));
             }
             assert_ne!(read([&bytes[..], &[0]].concat().into()), Ok(message));

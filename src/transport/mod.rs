@@ -1,31 +1,40 @@
-//! Links between members. In: messages, questions and copies of the state for other members. Out: what comes from them, handed to an
-//! [`Owner`]. A link may drop, double and delay what it carries, and connects again by itself; Raft copes with that.
+//! The peer transport. It carries Raft messages, peer requests and snapshots to other members, and
+//! passes incoming ones to an [`Owner`]. A link reconnects by itself, and may drop, duplicate or
+//! delay messages; Raft tolerates that.
 //!
 //! ```text
-//! mod.rs       what the server sees              frame.rs     length, kind, body, checksum
-//! peer.rs      connections that we open          message.rs   Raft's messages as bytes
-//! door.rs      connections that others open      hello.rs     the first exchange: who, whom, what for
-//! copy.rs      a copy of the state, both sides   talk.rs      a connection at work
-//! dial.rs      from a peer URL to a stream       outbox.rs    what waits to leave
+//! mod.rs         API for the server             frame.rs      length, kind, body, checksum
+//! peer.rs        outbound connections           message.rs    encoding of Raft messages
+//! acceptor.rs    inbound connections            handshake.rs  identities, version and lane
+//! snapshot.rs    snapshot transfer, both sides  connection.rs read, write and keepalive loops
+//! discovery.rs   queries before joining         outbox.rs     bounded send queue
+//! dial.rs        peer URL to stream
 //! ```
 //!
-//! Each member opens connections of its own to each other: one for whatever is small, one for entries, one for questions, and one for
-//! each copy of the state. So a heartbeat never waits behind entries, nor those behind a copy. What is for a member that we do not reach, or
-//! that is unknown here, goes back the way by which it came to us: its peer URLs may be wrong, and only a cluster that works can mend them; or it
-//! may know more of the cluster than we do. A vote does so only if nobody else is elected.
+//! Each member opens its own connections to every peer, one per *lane*: one for small messages, one
+//! for entries, one for peer requests, and one for each snapshot. So a heartbeat never queues
+//! behind entries, nor entries behind a snapshot.
 //!
-//! Always: nothing that the server calls here waits; what waits to leave is bounded; whatever bytes come, no panic and no memory beyond
-//! what has come; nobody from another cluster, and no removed member, gets a word in.
+//! A message for an unreachable or unknown member is sent over that member's inbound connection.
+//! Its peer URLs may be wrong, which only a working cluster can correct, or it may have a newer
+//! configuration than this member. A granted vote takes that route only after earlier votes have
+//! failed to elect a leader.
+//!
+//! Invariants:
+//! - No call from the server blocks, and every send queue is bounded.
+//! - No input causes a panic, or an allocation much larger than the bytes received.
+//! - Members of other clusters and removed members are refused.
 
-mod copy;
+mod acceptor;
+mod connection;
 mod dial;
-mod door;
+mod discovery;
 mod frame;
-mod hello;
+mod handshake;
 mod message;
 mod outbox;
 mod peer;
-mod talk;
+mod snapshot;
 
 #[cfg(test)]
 mod tests;
@@ -46,53 +55,56 @@ use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::raft::{Body, MemberId, Message};
 
+pub use acceptor::put_off;
 pub use dial::{Dial, Network};
-pub use door::put_off;
-pub use hello::PREFACE;
-pub use peer::{Silence, ask_cluster};
+pub use discovery::{Silence, ask_cluster};
+pub use handshake::PREFACE;
 
 use outbox::Outbox;
 use peer::Link;
 
-/// Who a member is.
+/// Identifies a member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
     pub cluster: u64,
-    /// The member's.
+    /// The member's id.
     pub member: MemberId,
 }
 
-/// Whom the links are for. Called on the threads of sockets: nothing here may wait.
+/// Handles input from peers. Methods run on the network threads and must not block, unless noted.
 pub trait Owner: Send + Sync + 'static {
-    /// A message came. It may be dropped.
+    /// Handles a Raft message. The implementation may drop it.
     fn receive(&self, message: Message);
-    /// A member asks something; its bytes are the server's own. A member with the id 0 has not joined yet, and may be anybody who
-    /// reaches the peer URL: it should hear no more than what the cluster looks like.
-    fn question(&self, from: MemberId, question: Bytes) -> BoxFuture<Bytes>;
-    /// A copy of the state begins to come, announced by a [`crate::raft::Body::Snapshot`]. Where its bytes go, or why it is not wanted.
-    /// Called where blocking is allowed.
+    /// Handles a peer request; the server defines the encoding of request and response. If `from`
+    /// is 0, the sender has not joined yet and may be any host that can reach the peer URL, so the
+    /// response should reveal only the cluster's membership.
+    fn question(&self, from: MemberId, request: Bytes) -> BoxFuture<Bytes>;
+    /// Starts to receive the snapshot that `announced`, a [`crate::raft::Body::Snapshot`],
+    /// describes. Returns the sink for its data, or the reason for rejecting it. May block.
     fn copy(&self, announced: Message) -> Result<Box<dyn CopySink>, String>;
-    /// Another member says that this one has been removed from the cluster.
+    /// Reports that member `by` refused a connection because this member was removed from the
+    /// cluster.
     fn removed(&self, by: MemberId);
-    /// The process of another member has ended, as far as its connection tells.
+    /// Reports that `member` closed its connection, which suggests that its process has exited.
     fn gone(&self, member: MemberId);
 }
 
-/// Takes a copy of the state. Dropped before its end, it throws the copy away. Both methods may block.
+/// Receives a snapshot's data. Dropping the sink before `finish` discards the snapshot. Both
+/// methods may block.
 pub trait CopySink: Send {
-    /// The next bytes.
+    /// Appends the next chunk.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// That was all, and it came as it was sent. Ready when the copy is on disk.
+    /// Completes the snapshot after its checksum was verified. Returns once it is on disk.
     fn finish(self: Box<Self>) -> io::Result<()>;
 }
 
-/// Why a member gave no answer.
+/// Why a peer request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreachable {
-    /// It was certainly not asked.
+    /// The request was not sent, so a retry is safe.
     NotSent,
-    /// Nobody knows whether it has heard the question.
+    /// The peer may or may not have received the request.
     Lost,
 }
 
@@ -100,72 +112,76 @@ impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Unreachable::NotSent => "the member cannot be reached",
-            Unreachable::Lost => "the connection to the member was lost before it answered",
+            Unreachable::Lost => "the connection to the member was lost before it responded",
         })
     }
 }
 
-/// What links need of the process.
+/// The transport's runtime dependencies and limits.
 #[derive(Clone)]
 pub struct Surroundings {
-    /// Where connections run.
+    /// Runs the connection tasks.
     pub executor: Arc<Executor<'static>>,
-    /// Time.
+    /// The clock and timers.
     pub timers: Arc<dyn Timers>,
-    /// The network.
+    /// Opens outbound connections.
     pub dial: Arc<dyn Dial>,
-    /// The longest message, question or answer that is taken, in bytes. One entry of any allowed size has to fit.
+    /// The largest accepted message, request or response, in bytes. The largest allowed entry must
+    /// fit.
     pub frame_limit: usize,
-    /// This member has no state yet, and asks others who it is. They may ask the same, and are told by [`put_off`].
+    /// Set while this member has no state and queries its peers to bootstrap. Peers that query it
+    /// at the same time learn this through [`put_off`].
     pub is_new: Arc<AtomicBool>,
 }
 
-/// All links of a member. Cheap to clone; they end when [`Links::stop`] is called.
+/// A member's links to all its peers. Cheap to clone. [`Links::stop`] closes them.
 #[derive(Clone)]
 pub struct Links(Arc<Shared>);
 
 struct Shared {
     own: Identity,
     owner: Arc<dyn Owner>,
-    around: Surroundings,
+    context: Surroundings,
     members: Mutex<Members>,
-    /// Members were removed.
+    /// Notified when the set of removed members may have changed.
     removal: Event,
-    complaints: Complaints,
+    throttle: Complaints,
 }
 
 #[derive(Default)]
 struct Members {
     links: BTreeMap<MemberId, Link>,
     removed: BTreeSet<MemberId>,
-    /// The way back to those who have opened a connection.
-    visitors: BTreeMap<MemberId, Weak<Outbox>>,
-    /// Votes given since there was a leader.
+    /// The send queues of inbound urgent connections, used as return routes.
+    return_routes: BTreeMap<MemberId, Weak<Outbox>>,
+    /// Votes and prevotes granted since the last message to or from a leader.
     votes: u32,
 }
 
-/// So many votes have to elect somebody before whom we do not reach gets one.
-const HELD_BACK: u32 = 2;
+/// How many granted votes may fail to elect a leader before a vote is sent over a return route.
+const MAX_DEFERRED_VOTES: u32 = 2;
 
 impl Members {
-    fn reaches(&self, member: MemberId) -> bool {
+    fn has_connection(&self, member: MemberId) -> bool {
         self.links.get(&member).is_some_and(Link::is_connected)
     }
 
-    /// Whether this message would help a member to lead that we do not reach, and could ask for nothing then. It waits for a connection, but not for
-    /// ever: perhaps nobody else has all of the log.
-    fn holds_back(&mut self, body: &Body) -> bool {
+    /// Counts granted votes, and returns whether `body` must wait for an outbound connection rather
+    /// than take a return route. This member could not forward requests to a leader that it cannot
+    /// dial, so it avoids electing one. The limit exists because that candidate may be the only one
+    /// with a complete log.
+    fn defer_vote(&mut self, body: &Body) -> bool {
         match body {
             Body::PreVoteResponse { granted: true, .. } | Body::VoteResponse { granted: true, .. } => {
                 self.votes = self.votes.saturating_add(1);
-                self.votes <= HELD_BACK
+                self.votes <= MAX_DEFERRED_VOTES
             }
             Body::PreVote { .. }
             | Body::PreVoteResponse { .. }
             | Body::Vote { .. }
             | Body::VoteResponse { .. }
             | Body::Removed { .. } => false,
-            // Said to a leader, or by one.
+            // A message to or from a leader.
             _ => {
                 self.votes = 0;
                 false
@@ -175,17 +191,17 @@ impl Members {
 }
 
 impl Links {
-    /// Links of a member to nobody yet.
-    pub fn new(own: Identity, around: Surroundings, owner: Arc<dyn Owner>) -> Links {
-        let (members, removal, complaints) = Default::default();
-        Links(Arc::new(Shared { own, owner, around, members, removal, complaints }))
+    /// Creates a transport without peers. Add them with [`Links::set_members`].
+    pub fn new(own: Identity, context: Surroundings, owner: Arc<dyn Owner>) -> Links {
+        let (members, removal, throttle) = Default::default();
+        Links(Arc::new(Shared { own, owner, context, members, removal, throttle }))
     }
 
-    /// The other members and their peer URLs, and the members that were removed. Links are opened and closed accordingly; ourselves
-    /// among them are passed over.
+    /// Sets the members with their peer URLs, and the ids of removed members, and opens and closes
+    /// links to match. This member's own entry is ignored.
     pub fn set_members(&self, members: &[(MemberId, Vec<String>)], removed: &[MemberId]) {
         let mut now = self.0.members();
-        now.links.retain(|id, link| members.iter().any(|(member, urls)| member == id && link.leads_to(urls)));
+        now.links.retain(|id, link| members.iter().any(|(member, urls)| member == id && link.has_urls(urls)));
         for (id, urls) in members.iter().filter(|(id, _)| *id != self.0.own.member) {
             now.links.entry(*id).or_insert_with(|| Link::open(&self.0, *id, urls.clone()));
         }
@@ -194,78 +210,78 @@ impl Links {
         self.0.removal.notify(usize::MAX);
     }
 
-    /// Sends what can be sent. Never waits.
+    /// Queues Raft messages without blocking. A message is dropped if its queue is full or there is
+    /// no route.
     pub fn send(&self, messages: Vec<Message>) {
         let mut members = self.0.members();
         for message in messages {
-            let is_reached = members.reaches(message.to);
-            let waits = members.holds_back(&message.body);
-            match (members.links.get(&message.to), members.visitors.get(&message.to).and_then(Weak::upgrade)) {
-                (Some(link), _) if is_reached || waits => link.send(message),
-                (_, Some(way_back)) => drop(way_back.push(outbox::Parcel::Message(message))),
+            let connected = members.has_connection(message.to);
+            let deferred = members.defer_vote(&message.body);
+            match (members.links.get(&message.to), members.return_routes.get(&message.to).and_then(Weak::upgrade)) {
+                (Some(link), _) if connected || deferred => link.send(message),
+                (_, Some(return_route)) => drop(return_route.push(outbox::Outbound::Message(message))),
                 (Some(link), None) => link.send(message),
-                (None, None) => log::debug!("no way to member {}", message.to),
+                (None, None) => log::debug!(member:% = message.to; "dropped a Raft message: no route to the member"),
             }
         }
     }
 
-    /// Whether a member can be asked something now.
+    /// Whether an outbound connection to `member` is established.
     pub fn reaches(&self, member: MemberId) -> bool {
-        self.0.members().reaches(member)
+        self.0.members().has_connection(member)
     }
 
-    /// Asks a member something. The question is on its way when this returns; it is never asked twice.
-    pub fn ask(
-        &self,
-        to: MemberId,
-        question: Bytes,
-    ) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
-        let answer = self.0.members().links.get(&to).and_then(|link| link.ask(question));
+    /// Sends a peer request and resolves to its response. The request is queued before this
+    /// returns, and is never resent.
+    pub fn ask(&self, to: MemberId, request: Bytes) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
+        let response = self.0.members().links.get(&to).and_then(|link| link.send_request(request));
         async move {
-            match answer {
-                Some(answer) => answer.await.unwrap_or(Err(Unreachable::Lost)),
+            match response {
+                Some(response) => response.await.unwrap_or(Err(Unreachable::Lost)),
                 None => Err(Unreachable::NotSent),
             }
         }
     }
 
-    /// Sends a copy of the state to the member that `announced`, a [`crate::raft::Body::Snapshot`], is for. Resolves when the member
-    /// has it on disk, or with the reason why it has not. `source` is read where blocking is allowed.
+    /// Sends the snapshot in `source` to the recipient of `announced`, a
+    /// [`crate::raft::Body::Snapshot`]. Resolves once the recipient has it on disk, or with the
+    /// reason for the failure. `source` is read on the blocking pool.
     pub fn send_copy(&self, announced: Message, source: Box<dyn Read + Send>) -> BoxFuture<Result<(), String>> {
         let link = self.0.members().links.get(&announced.to).map(Link::peer);
         let shared = self.0.clone();
         Box::pin(async move {
-            let peer = link.ok_or_else(|| format!("{} is no member", announced.to))?;
-            copy::send(&shared, &peer, announced, source).await
+            let peer = link.ok_or_else(|| format!("{} is not a member", announced.to))?;
+            snapshot::send(&shared, &peer, announced, source).await
         })
     }
 
-    /// Serves a connection that another member has opened, up to its end. It begins with [`PREFACE`]. `from` is its address, for the
-    /// log; `is_known` is called when it has said who it is, and is let in.
+    /// Serves an inbound connection, starting at its [`PREFACE`], until it closes. `from` is the
+    /// remote address, for logging. `on_admitted` is called once the handshake has identified a
+    /// member of this cluster.
     pub fn welcome(
         &self,
         stream: crate::net::stream::Stream,
         from: String,
-        is_known: impl FnOnce() + Send + 'static,
+        on_admitted: impl FnOnce() + Send + 'static,
     ) -> BoxFuture<()> {
         let shared = self.0.clone();
-        Box::pin(async move { shared.welcome(stream, from, is_known).await })
+        Box::pin(async move { shared.accept(stream, from, on_admitted).await })
     }
 
-    /// Closes all connections that we have opened. Nothing is sent any more.
+    /// Closes all outbound connections and discards their queues.
     pub fn stop(&self) {
         self.0.members().links.clear();
     }
 
-    /// Where a future of these links can run.
+    /// The executor that runs the connection tasks.
     pub fn executor(&self) -> &Arc<Executor<'static>> {
-        &self.0.around.executor
+        &self.0.context.executor
     }
 }
 
 impl Shared {
     fn members(&self) -> MutexGuard<'_, Members> {
-        self.members.lock().expect("no panic while it was held")
+        self.members.lock().expect("lock poisoned")
     }
 
     fn is_removed(&self, member: MemberId) -> bool {
@@ -277,23 +293,24 @@ impl Shared {
     }
 }
 
-/// How soon links repeat a complaint.
-const AGAIN: Duration = Duration::from_secs(300);
+/// Minimum interval between repeats of one warning.
+const WARN_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Complaints that were made, so that none is repeated more than once in a while.
+/// Rate-limits repeated warnings.
 #[derive(Default)]
 pub struct Complaints(Mutex<BTreeMap<String, Duration>>);
 
 impl Complaints {
-    /// Whether it is time to say this: it was not said for as long as `again`.
-    pub fn is_news(&self, text: &str, again: Duration, now: Duration) -> bool {
-        const MOST: usize = 100;
-        let mut made = self.0.lock().expect("no panic while it was held");
-        made.retain(|_, at| now.saturating_sub(*at) < again);
-        let is_news = made.len() < MOST && !made.contains_key(text);
-        if is_news {
-            made.insert(text.to_owned(), now);
+    /// Returns whether `text` should be logged, and if so records it. False if it was recorded less
+    /// than `interval` ago, or if 100 other texts were.
+    pub fn is_news(&self, text: &str, interval: Duration, now: Duration) -> bool {
+        const MAX_ENTRIES: usize = 100;
+        let mut logged = self.0.lock().expect("lock poisoned");
+        logged.retain(|_, at| now.saturating_sub(*at) < interval);
+        let is_new = logged.len() < MAX_ENTRIES && !logged.contains_key(text);
+        if is_new {
+            logged.insert(text.to_owned(), now);
         }
-        is_news
+        is_new
     }
 }

@@ -1,5 +1,6 @@
-//! What waits to leave by one connection. In: parcels, from any thread, never waiting. Out: frames, in that order, for the task that owns
-//! the connection. Always: bounded in bytes; what it holds survives a connection, for the next one.
+//! The send queue of one connection. Any thread may push without blocking; the connection's task
+//! encodes the messages as frames, in order. The queue is bounded in bytes, and its contents can
+//! outlive a connection and go out on the next one.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,209 +15,209 @@ use super::frame::{self, Put};
 use crate::outgoing::Outgoing;
 use crate::raft::{Body, Message};
 
-/// Made into frames at a time: enough for one good write, and little beside what waits.
-const TURN: usize = 256 * 1024;
-/// What a parcel weighs beside its bytes.
-const FIXED: usize = 64;
+/// Bytes encoded per batch: enough for an efficient write, yet small compared with the queue.
+const BATCH_BYTES: usize = 256 * 1024;
+/// Bytes charged per message and per entry, in addition to the payload.
+const OVERHEAD: usize = 64;
 
-/// The kinds of frames after the first exchange.
+/// Frame kinds used after the handshake.
 pub mod kind {
-    /// A message of Raft.
+    /// A Raft message.
     pub const MESSAGE: u8 = 16;
-    /// A sign of life that wants no answer.
+    /// A keepalive that needs no response.
     pub const BEAT: u8 = 17;
-    /// A sign of life that wants [`PONG`], with the sender's time.
+    /// A keepalive with the sender's timestamp, which [`PONG`] echoes.
     pub const PING: u8 = 18;
-    /// The same time back.
+    /// The response to [`PING`], with the same timestamp.
     pub const PONG: u8 = 19;
-    /// A number and a question.
-    pub const QUESTION: u8 = 20;
-    /// The question's number, and the answer.
-    pub const ANSWER: u8 = 21;
-    /// A piece of a copy of the state.
-    pub const PIECE: u8 = 22;
-    /// Its end: bytes in all, u64, and their CRC-32C, u32.
+    /// A request number (u64) and a peer request.
+    pub const REQUEST: u8 = 20;
+    /// The request's number (u64) and the response.
+    pub const RESPONSE: u8 = 21;
+    /// A chunk of a snapshot.
+    pub const CHUNK: u8 = 22;
+    /// The end of a snapshot: its total length (u64) and CRC-32C (u32).
     pub const END: u8 = 23;
-    /// The copy is on disk.
+    /// The receiver has the snapshot on disk.
     pub const DONE: u8 = 24;
-    /// The copy is not taken; why.
+    /// The receiver rejected the snapshot; the body is the reason.
     pub const FAILED: u8 = 25;
 }
 
-/// One thing to send.
+/// A queued outbound message.
 #[derive(Debug)]
-pub enum Parcel {
+pub enum Outbound {
     /// [`kind::MESSAGE`]
     Message(Message),
     /// [`kind::BEAT`], [`kind::PING`], [`kind::PONG`]
-    Sign(u8, u64),
-    /// [`kind::QUESTION`]
-    Question(u64, Bytes),
-    /// [`kind::ANSWER`]
-    Answer(u64, Bytes),
-    /// A frame of a copy's connection.
+    Keepalive(u8, u64),
+    /// [`kind::REQUEST`]
+    Request(u64, Bytes),
+    /// [`kind::RESPONSE`]
+    Response(u64, Bytes),
+    /// A frame of a snapshot transfer: its kind and body.
     Raw(u8, Bytes),
 }
 
-impl Parcel {
+impl Outbound {
     fn kind(&self) -> u8 {
         match self {
-            Parcel::Message(_) => kind::MESSAGE,
-            Parcel::Sign(kind, _) | Parcel::Raw(kind, _) => *kind,
-            Parcel::Question(..) => kind::QUESTION,
-            Parcel::Answer(..) => kind::ANSWER,
+            Outbound::Message(_) => kind::MESSAGE,
+            Outbound::Keepalive(kind, _) | Outbound::Raw(kind, _) => *kind,
+            Outbound::Request(..) => kind::REQUEST,
+            Outbound::Response(..) => kind::RESPONSE,
         }
     }
 
-    fn weight(&self) -> usize {
-        FIXED
+    fn size(&self) -> usize {
+        OVERHEAD
             + match self {
-                Parcel::Message(Message { body: Body::Append { entries, .. }, .. }) => {
-                    entries.iter().map(|entry| FIXED + entry.data.len()).sum()
+                Outbound::Message(Message { body: Body::Append { entries, .. }, .. }) => {
+                    entries.iter().map(|entry| OVERHEAD + entry.data.len()).sum()
                 }
-                Parcel::Question(_, bytes) | Parcel::Answer(_, bytes) | Parcel::Raw(_, bytes) => bytes.len(),
-                Parcel::Message(_) | Parcel::Sign(..) => 0,
+                Outbound::Request(_, bytes) | Outbound::Response(_, bytes) | Outbound::Raw(_, bytes) => bytes.len(),
+                Outbound::Message(_) | Outbound::Keepalive(..) => 0,
             }
     }
 }
 
-impl frame::Body for Parcel {
+impl frame::Body for Outbound {
     fn write(&self, to: &mut impl Put) {
         match self {
-            Parcel::Message(message) => message.write(to),
-            Parcel::Sign(_, time) => to.put(&time.to_le_bytes()),
-            Parcel::Question(number, bytes) | Parcel::Answer(number, bytes) => {
+            Outbound::Message(message) => message.write(to),
+            Outbound::Keepalive(_, time) => to.put(&time.to_le_bytes()),
+            Outbound::Request(number, bytes) | Outbound::Response(number, bytes) => {
                 to.put(&number.to_le_bytes());
                 to.share(bytes);
             }
-            Parcel::Raw(_, bytes) => to.share(bytes),
+            Outbound::Raw(_, bytes) => to.share(bytes),
         }
     }
 }
 
-/// What happens when there is no room.
+/// What a full queue does with a new message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Full {
-    /// The oldest makes room: of heartbeats and votes the last is the one that counts.
+pub enum Overflow {
+    /// Drop the oldest messages. Suits heartbeats and votes, where only the latest matters.
     DropOldest,
-    /// The new one is not taken: entries are of use only behind those before them.
+    /// Reject the new message. Suits entries, which are useless without their predecessors.
     Refuse,
 }
 
-/// The queue.
+/// A bounded send queue.
 #[derive(Debug)]
 pub struct Outbox {
     limit: usize,
-    full: Full,
-    waiting: Mutex<Waiting>,
-    /// The task that sends.
+    overflow: Overflow,
+    queue: Mutex<Queue>,
+    /// Wakes the task that writes to the connection.
     sender: AtomicWaker,
-    /// Something was taken out.
-    room: Event,
+    /// Notified when messages leave the queue.
+    space_freed: Event,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    parcels: VecDeque<Parcel>,
-    weight: usize,
-    /// Nobody takes anything any more.
+struct Queue {
+    messages: VecDeque<Outbound>,
+    size: usize,
+    /// The queue accepts no more messages.
     is_closed: bool,
 }
 
 impl Outbox {
-    /// For `limit` bytes.
-    pub fn new(limit: usize, full: Full) -> Outbox {
-        Outbox { limit, full, waiting: Mutex::default(), sender: AtomicWaker::new(), room: Event::new() }
+    /// Creates a queue that holds up to `limit` bytes.
+    pub fn new(limit: usize, overflow: Overflow) -> Outbox {
+        Outbox { limit, overflow, queue: Mutex::default(), sender: AtomicWaker::new(), space_freed: Event::new() }
     }
 
-    /// Takes a parcel. The numbers of what was dropped for it, or it itself, count as failures: false. One that is larger than all
-    /// there may be is taken when nothing else waits.
-    pub fn push(&self, parcel: Parcel) -> bool {
-        let mut waiting = self.lock();
-        if waiting.is_closed {
+    /// Queues a message. Returns false if it was rejected or older messages were dropped for it. A
+    /// message larger than the limit is accepted if the queue is empty.
+    pub fn push(&self, outbound: Outbound) -> bool {
+        let mut queue = self.lock();
+        if queue.is_closed {
             return false;
         }
-        let weight = parcel.weight();
+        let size = outbound.size();
         let mut all_kept = true;
-        while waiting.weight + weight > self.limit && !waiting.parcels.is_empty() {
+        while queue.size + size > self.limit && !queue.messages.is_empty() {
             all_kept = false;
-            match self.full {
-                Full::Refuse => return false,
-                Full::DropOldest => drop(waiting.pop()),
+            match self.overflow {
+                Overflow::Refuse => return false,
+                Overflow::DropOldest => drop(queue.pop()),
             }
         }
-        waiting.weight += weight;
-        waiting.parcels.push_back(parcel);
-        drop(waiting);
+        queue.size += size;
+        queue.messages.push_back(outbound);
+        drop(queue);
         self.sender.wake();
         all_kept
     }
 
-    /// Waits until a parcel of this many bytes would be taken, or none ever will.
-    pub async fn room_for(&self, bytes: usize) {
+    /// Waits until a message with `bytes` of payload fits, or the queue is closed.
+    pub async fn wait_for_capacity(&self, bytes: usize) {
         loop {
-            let listener = self.room.listen();
-            // A closed one is empty.
-            let weight = self.lock().weight;
-            if weight == 0 || weight + bytes + FIXED <= self.limit {
+            let listener = self.space_freed.listen();
+            // A closed queue is empty.
+            let size = self.lock().size;
+            if size == 0 || size + bytes + OVERHEAD <= self.limit {
                 return;
             }
             listener.await;
         }
     }
 
-    /// Waits until there is something to send. For one task at a time.
-    pub async fn filled(&self) {
+    /// Waits until the queue is not empty. Only one task may wait at a time.
+    pub async fn wait_nonempty(&self) {
         poll_fn(|cx| {
             self.sender.register(cx.waker());
-            if self.lock().parcels.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+            if self.lock().messages.is_empty() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
     }
 
-    /// Makes frames of what has waited longest.
+    /// Removes a batch of the oldest messages and encodes them into `out`.
     pub fn take(&self, out: &mut Outgoing<()>) {
         let mut taken = Vec::new();
-        let mut weight = 0;
-        let mut waiting = self.lock();
-        while weight < TURN
-            && let Some(parcel) = waiting.pop()
+        let mut size = 0;
+        let mut queue = self.lock();
+        while size < BATCH_BYTES
+            && let Some(outbound) = queue.pop()
         {
-            weight += parcel.weight();
-            taken.push(parcel);
+            size += outbound.size();
+            taken.push(outbound);
         }
-        drop(waiting);
-        self.room.notify(usize::MAX);
-        // Checksums are reckoned without the lock.
-        taken.iter().for_each(|parcel| frame::put(out, parcel.kind(), parcel));
+        drop(queue);
+        self.space_freed.notify(usize::MAX);
+        // Compute the checksums outside the lock.
+        taken.iter().for_each(|outbound| frame::put(out, outbound.kind(), outbound));
     }
 
-    /// The connection has ended, and there will be no other for it.
+    /// Discards the queued messages and rejects all future ones.
     pub fn close(&self) {
         self.lock().is_closed = true;
         self.clear();
     }
 
-    /// Throws away what waits.
-    pub fn clear(&self) -> Vec<Parcel> {
-        let mut waiting = self.lock();
-        waiting.weight = 0;
-        let parcels = std::mem::take(&mut waiting.parcels);
-        drop(waiting);
-        self.room.notify(usize::MAX);
-        parcels.into()
+    /// Removes and returns all queued messages.
+    pub fn clear(&self) -> Vec<Outbound> {
+        let mut queue = self.lock();
+        queue.size = 0;
+        let messages = std::mem::take(&mut queue.messages);
+        drop(queue);
+        self.space_freed.notify(usize::MAX);
+        messages.into()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().expect("no panic while it was held")
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().expect("lock poisoned")
     }
 }
 
-impl Waiting {
-    fn pop(&mut self) -> Option<Parcel> {
-        let parcel = self.parcels.pop_front()?;
-        self.weight -= parcel.weight();
-        Some(parcel)
+impl Queue {
+    fn pop(&mut self) -> Option<Outbound> {
+        let outbound = self.messages.pop_front()?;
+        self.size -= outbound.size();
+        Some(outbound)
     }
 }
 
@@ -224,60 +225,60 @@ impl Waiting {
 mod tests {
     use super::*;
 
-    fn sign(number: u64) -> Parcel {
-        Parcel::Sign(kind::PING, number)
+    fn keepalive(number: u64) -> Outbound {
+        Outbound::Keepalive(kind::PING, number)
     }
 
     fn numbers(outbox: &Outbox) -> Vec<u64> {
-        let number = |parcel| match parcel {
-            Parcel::Sign(_, number) => number,
+        let number = |outbound| match outbound {
+            Outbound::Keepalive(_, number) => number,
             other => panic!("{other:?}"),
         };
         outbox.clear().into_iter().map(number).collect()
     }
 
     #[test]
-    fn the_last_heartbeats_are_kept_and_the_first_entries() {
-        for (full, kept) in [(Full::DropOldest, [2, 3, 4]), (Full::Refuse, [0, 1, 2])] {
-            let outbox = Outbox::new(3 * FIXED, full);
-            let taken: Vec<bool> = (0..5).map(|number| outbox.push(sign(number))).collect();
+    fn overflow_policy_keeps_newest_or_oldest() {
+        for (overflow, kept) in [(Overflow::DropOldest, [2, 3, 4]), (Overflow::Refuse, [0, 1, 2])] {
+            let outbox = Outbox::new(3 * OVERHEAD, overflow);
+            let taken: Vec<bool> = (0..5).map(|number| outbox.push(keepalive(number))).collect();
             assert_eq!(taken, [true, true, true, false, false]);
             assert_eq!(numbers(&outbox), kept);
-            // Nothing is counted twice.
-            assert!((0..3).all(|number| outbox.push(sign(number))));
+            // Clearing the queue has freed its whole capacity.
+            assert!((0..3).all(|number| outbox.push(keepalive(number))));
         }
     }
 
     #[test]
-    fn what_is_larger_than_the_limit_goes_alone() {
-        let outbox = Outbox::new(1000, Full::Refuse);
-        let large = || Parcel::Raw(kind::PIECE, vec![0; 5000].into());
+    fn oversized_message_needs_an_empty_queue() {
+        let outbox = Outbox::new(1000, Overflow::Refuse);
+        let large = || Outbound::Raw(kind::CHUNK, vec![0; 5000].into());
         assert!(outbox.push(large()));
-        assert!(!outbox.push(large()) && !outbox.push(sign(1)));
+        assert!(!outbox.push(large()) && !outbox.push(keepalive(1)));
         outbox.take(&mut Outgoing::new());
-        assert!(outbox.push(sign(1)) && !outbox.push(large()));
+        assert!(outbox.push(keepalive(1)) && !outbox.push(large()));
     }
 
     #[test]
-    fn whoever_waits_for_room_is_woken_by_what_leaves() {
-        let outbox = Outbox::new(1000, Full::Refuse);
-        outbox.push(Parcel::Raw(kind::PIECE, vec![0; 900].into()));
-        let mut room = Box::pin(outbox.room_for(500));
-        assert!(smol::block_on(futures_lite::future::poll_once(&mut room)).is_none());
+    fn take_wakes_capacity_waiters() {
+        let outbox = Outbox::new(1000, Overflow::Refuse);
+        outbox.push(Outbound::Raw(kind::CHUNK, vec![0; 900].into()));
+        let mut space_freed = Box::pin(outbox.wait_for_capacity(500));
+        assert!(smol::block_on(futures_lite::future::poll_once(&mut space_freed)).is_none());
         outbox.take(&mut Outgoing::new());
-        smol::block_on(room);
+        smol::block_on(space_freed);
     }
 
     #[test]
-    fn nobody_waits_for_room_where_nothing_leaves_any_more() {
-        let outbox = Outbox::new(1000, Full::Refuse);
-        let large = || Parcel::Raw(kind::PIECE, vec![0; 900].into());
+    fn close_wakes_capacity_waiters() {
+        let outbox = Outbox::new(1000, Overflow::Refuse);
+        let large = || Outbound::Raw(kind::CHUNK, vec![0; 900].into());
         outbox.push(large());
-        let mut room = Box::pin(outbox.room_for(500));
-        assert!(smol::block_on(futures_lite::future::poll_once(&mut room)).is_none());
+        let mut space_freed = Box::pin(outbox.wait_for_capacity(500));
+        assert!(smol::block_on(futures_lite::future::poll_once(&mut space_freed)).is_none());
         outbox.close();
-        smol::block_on(room);
+        smol::block_on(space_freed);
         assert!(!outbox.push(large()));
-        smol::block_on(outbox.room_for(5000));
+        smol::block_on(outbox.wait_for_capacity(5000));
     }
 }

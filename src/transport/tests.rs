@@ -1,4 +1,4 @@
-//! Links of several members in one process, over pipes and on a clock that is moved by hand.
+//! Several members' transports in one process, over pipes and with a manual clock.
 
 mod sockets;
 
@@ -16,37 +16,37 @@ use crate::raft::{Body, ConfState, Entry, EntryKind, Index, LogId, Term};
 
 const CLUSTER: u64 = 0xc1;
 
-/// A member, as far as the links see one: what it was told.
+/// An [`Owner`] that records its calls.
 #[derive(Default)]
-struct Told {
+struct Recorder {
     messages: Mutex<Vec<Message>>,
     removed_by: Mutex<Vec<MemberId>>,
     gone: Mutex<Vec<MemberId>>,
-    copies: Arc<Mutex<Vec<Vec<u8>>>>,
-    /// Copies that were thrown away.
+    snapshots: Arc<Mutex<Vec<Vec<u8>>>>,
+    /// The number of discarded snapshots.
     dropped: Arc<AtomicUsize>,
-    /// What is said against copies.
-    no_copies: Option<&'static str>,
-    /// Never answers.
+    /// Reject snapshots with this reason.
+    reject_snapshots: Option<&'static str>,
+    /// Never respond to requests.
     silent: bool,
 }
 
-impl Owner for Told {
+impl Owner for Recorder {
     fn receive(&self, message: Message) {
         self.messages.lock().unwrap().push(message);
     }
 
-    fn question(&self, from: MemberId, question: Bytes) -> BoxFuture<Bytes> {
-        let answer = [format!("{from}:").as_bytes(), &question].concat().into();
+    fn question(&self, from: MemberId, request: Bytes) -> BoxFuture<Bytes> {
+        let response = [format!("{from}:").as_bytes(), &request].concat().into();
         let silent = self.silent;
-        Box::pin(async move { if silent { futures_lite::future::pending().await } else { answer } })
+        Box::pin(async move { if silent { futures_lite::future::pending().await } else { response } })
     }
 
     fn copy(&self, announced: Message) -> Result<Box<dyn CopySink>, String> {
         assert!(matches!(announced.body, Body::Snapshot { .. }));
-        match self.no_copies {
+        match self.reject_snapshots {
             Some(why) => Err(why.into()),
-            None => Ok(Box::new(Sink { bytes: Vec::new(), copies: self.copies.clone(), dropped: self.dropped.clone() })),
+            None => Ok(Box::new(Sink { bytes: Vec::new(), snapshots: self.snapshots.clone(), dropped: self.dropped.clone() })),
         }
     }
 
@@ -61,7 +61,7 @@ impl Owner for Told {
 
 struct Sink {
     bytes: Vec<u8>,
-    copies: Arc<Mutex<Vec<Vec<u8>>>>,
+    snapshots: Arc<Mutex<Vec<Vec<u8>>>>,
     dropped: Arc<AtomicUsize>,
 }
 
@@ -72,7 +72,7 @@ impl CopySink for Sink {
     }
 
     fn finish(mut self: Box<Self>) -> io::Result<()> {
-        self.copies.lock().unwrap().push(std::mem::take(&mut self.bytes));
+        self.snapshots.lock().unwrap().push(std::mem::take(&mut self.bytes));
         Ok(())
     }
 }
@@ -83,18 +83,18 @@ impl Drop for Sink {
     }
 }
 
-/// The network: URLs that lead to members, and those that a test serves itself.
+/// A fake network. A URL leads to a member, or to the test itself if it is `manual`.
 #[derive(Default)]
-struct Wires {
+struct FakeNetwork {
     members: Mutex<HashMap<String, Links>>,
-    /// Connections to `manual`, for the test.
+    /// Connections to `manual`, for the test to serve.
     dialled: Mutex<Vec<Stream>>,
-    /// Connections that were a member's.
+    /// The number of connections admitted as coming from a member.
     known: Arc<AtomicUsize>,
     dials: Mutex<Vec<String>>,
 }
 
-impl Dial for Wires {
+impl Dial for FakeNetwork {
     fn dial(self: Arc<Self>, url: String) -> BoxFuture<Result<Stream, String>> {
         self.dials.lock().unwrap().push(url.clone());
         let (near, far) = pipe();
@@ -102,17 +102,17 @@ impl Dial for Wires {
         match links {
             Some(links) => {
                 let known = self.known.clone();
-                let is_known = move || {
+                let on_admitted = move || {
                     known.fetch_add(1, Ordering::Relaxed);
                 };
-                links.executor().spawn(links.welcome(Stream::new(far), "a pipe".into(), is_known)).detach();
+                links.executor().spawn(links.welcome(Stream::new(far), "a pipe".into(), on_admitted)).detach();
             }
             None if url == "manual" => self.dialled.lock().unwrap().push(Stream::new(far)),
             None => {
                 return Box::pin(async {
-                    // As on any network, all lanes have tried before the first knows.
+                    // As on a real network, every lane starts to dial before the first one fails.
                     smol::future::yield_now().await;
-                    Err("nobody is there".into())
+                    Err("connection refused".into())
                 });
             }
         }
@@ -124,29 +124,29 @@ impl Dial for Wires {
 struct World {
     executor: Arc<Executor<'static>>,
     timers: TestTimers,
-    wires: Arc<Wires>,
+    network: Arc<FakeNetwork>,
 }
 
 impl World {
-    fn around(&self) -> Surroundings {
-        let (timers, dial) = (Arc::new(self.timers.clone()), self.wires.clone());
+    fn context(&self) -> Surroundings {
+        let (timers, dial) = (Arc::new(self.timers.clone()), self.network.clone());
         Surroundings { executor: self.executor.clone(), timers, dial, frame_limit: 1 << 20, is_new: Arc::default() }
     }
 
-    fn member(&self, id: u64, told: Told) -> (Links, Arc<Told>) {
-        self.member_of(CLUSTER, id, &format!("url-{id}"), told)
+    fn member(&self, id: u64, recorder: Recorder) -> (Links, Arc<Recorder>) {
+        self.member_of(CLUSTER, id, &format!("url-{id}"), recorder)
     }
 
-    fn member_of(&self, cluster: u64, id: u64, url: &str, told: Told) -> (Links, Arc<Told>) {
-        let told = Arc::new(told);
-        let links = Links::new(Identity { cluster, member: MemberId(id) }, self.around(), told.clone());
-        self.wires.members.lock().unwrap().insert(url.to_owned(), links.clone());
-        (links, told)
+    fn member_of(&self, cluster: u64, id: u64, url: &str, recorder: Recorder) -> (Links, Arc<Recorder>) {
+        let recorder = Arc::new(recorder);
+        let links = Links::new(Identity { cluster, member: MemberId(id) }, self.context(), recorder.clone());
+        self.network.members.lock().unwrap().insert(url.to_owned(), links.clone());
+        (links, recorder)
     }
 
-    /// Two members that know each other, and are connected.
-    fn pair(&self) -> [(Links, Arc<Told>); 2] {
-        let pair = [self.member(1, Told::default()), self.member(2, Told::default())];
+    /// Two connected members.
+    fn pair(&self) -> [(Links, Arc<Recorder>); 2] {
+        let pair = [self.member(1, Recorder::default()), self.member(2, Recorder::default())];
         pair.iter().for_each(|(links, _)| links.set_members(&[known(1), known(2)], &[]));
         self.settle();
         pair
@@ -156,8 +156,8 @@ impl World {
         while self.executor.try_tick() {}
     }
 
-    /// Lets time pass in small steps, as it does.
-    fn pass(&self, time: Duration) {
+    /// Advances the clock in small steps.
+    fn advance(&self, time: Duration) {
         const STEP: Duration = Duration::from_millis(50);
         for _ in 0..time.as_millis() / STEP.as_millis() {
             self.timers.advance(STEP);
@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    /// Runs a future that waits for threads, beside all connections.
+    /// Runs the connections until `future` completes. It may wait for other threads.
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
         smol::block_on(self.executor.run(future))
     }
@@ -193,33 +193,33 @@ fn snapshot(from: u64, to: u64) -> Message {
     message(from, to, Body::Snapshot { last: LogId::default(), conf: ConfState::default() })
 }
 
-fn messages(told: &Told) -> Vec<Message> {
-    std::mem::take(&mut told.messages.lock().unwrap())
+fn messages(recorder: &Recorder) -> Vec<Message> {
+    std::mem::take(&mut recorder.messages.lock().unwrap())
 }
 
 #[test]
-fn messages_arrive_as_they_were_sent() {
+fn messages_arrive_in_order() {
     let world = World::default();
-    let [(one, one_told), (two, two_told)] = world.pair();
+    let [(one, one_recorder), (two, two_recorder)] = world.pair();
     let entries: Vec<Message> = (1..20).map(|index| append(1, 2, index, 10_000)).collect();
     one.send(entries.clone());
     two.send(vec![heartbeat(2, 1, 4)]);
     world.settle();
-    assert_eq!(messages(&two_told), entries);
-    assert_eq!(messages(&one_told), [heartbeat(2, 1, 4)]);
+    assert_eq!(messages(&two_recorder), entries);
+    assert_eq!(messages(&one_recorder), [heartbeat(2, 1, 4)]);
 }
 
 #[test]
-fn a_heartbeat_does_not_wait_behind_entries() {
+fn heartbeat_is_not_blocked_by_entries() {
     let world = World::default();
-    let (one, _) = world.member(1, Told::default());
+    let (one, _) = world.member(1, Recorder::default());
     one.set_members(&[(MemberId(2), vec!["manual".into()])], &[]);
     world.settle();
-    // The other side says hello to each connection, and then reads only what is urgent.
+    // The peer accepts every connection, then reads only the urgent lane.
     let mut urgent = None;
-    for mut stream in std::mem::take(&mut *world.wires.dialled.lock().unwrap()) {
-        let lane = world.run(door::greet_by_hand(&mut stream));
-        if lane == hello::Lane::Urgent { urgent = Some(stream) } else { std::mem::forget(stream) }
+    for mut stream in std::mem::take(&mut *world.network.dialled.lock().unwrap()) {
+        let lane = world.run(acceptor::accept_any_handshake(&mut stream));
+        if lane == handshake::Lane::Urgent { urgent = Some(stream) } else { std::mem::forget(stream) }
     }
     world.settle();
     one.send((1..20).map(|index| append(1, 2, index, 100_000)).collect());
@@ -228,8 +228,8 @@ fn a_heartbeat_does_not_wait_behind_entries() {
     world.settle();
     let mut bytes = [0; 4096];
     let count = smol::block_on(poll_once(urgent.unwrap().read(&mut bytes))).expect("it is there").unwrap();
-    let (mut rest, mut assembler, mut seen) = (&bytes[..count], frame::Assembler::new(1000), Vec::new());
-    while let Some(frame) = assembler.next(&mut rest).unwrap() {
+    let (mut rest, mut decoder, mut seen) = (&bytes[..count], frame::Decoder::new(1000), Vec::new());
+    while let Some(frame) = decoder.next(&mut rest).unwrap() {
         seen.push(frame);
     }
     let last = seen.last().unwrap();
@@ -237,10 +237,10 @@ fn a_heartbeat_does_not_wait_behind_entries() {
 }
 
 #[test]
-fn who_is_unknown_is_answered_the_way_it_came() {
+fn unknown_member_gets_the_return_route() {
     let world = World::default();
-    let (new, new_told) = world.member(1, Told::default());
-    let (old, old_told) = world.member(2, Told::default());
+    let (new, new_told) = world.member(1, Recorder::default());
+    let (old, old_told) = world.member(2, Recorder::default());
     new.set_members(&[known(2)], &[]);
     world.settle();
     new.send(vec![heartbeat(1, 2, 1)]);
@@ -251,82 +251,83 @@ fn who_is_unknown_is_answered_the_way_it_came() {
     assert_eq!(messages(&new_told), [heartbeat(2, 1, 2)]);
 }
 
-/// Only a cluster that works can mend them.
+/// Only a working cluster can correct the URLs.
 #[test]
-fn a_member_whose_urls_are_wrong_is_spoken_to_the_way_it_came() {
+fn member_with_wrong_urls_gets_the_return_route() {
     let world = World::default();
-    let [(one, _), (two, told)] = world.pair();
+    let [(one, _), (two, recorder)] = world.pair();
     one.set_members(&[known(1), (MemberId(2), vec!["gone".into()])], &[]);
-    world.pass(Duration::from_secs(10));
+    world.advance(Duration::from_secs(10));
     let entries = [append(1, 2, 1, 10), append(1, 2, 2, 10)];
     one.send(entries.to_vec());
     one.send(vec![heartbeat(1, 2, 9)]);
     world.settle();
-    assert_eq!(messages(&told), [&entries[..], &[heartbeat(1, 2, 9)]].concat());
-    // Nobody could ask it for anything if it led: it gets no vote, unless that goes on without a leader.
+    assert_eq!(messages(&recorder), [&entries[..], &[heartbeat(1, 2, 9)]].concat());
+    // Requests could not be forwarded to such a leader, so it gets a vote only if elections keep
+    // failing.
     let vote = message(1, 2, Body::PreVoteResponse { granted: true, commit: LogId::default() });
-    let said = |count: u32| {
+    let delivered = |count: u32| {
         (0..count).for_each(|_| one.send(vec![vote.clone()]));
         world.settle();
-        messages(&told).len()
+        messages(&recorder).len()
     };
-    assert_eq!(said(HELD_BACK), 0);
-    assert_eq!(said(2), 2);
+    assert_eq!(delivered(MAX_DEFERRED_VOTES), 0);
+    assert_eq!(delivered(2), 2);
     one.send(vec![heartbeat(1, 3, 1)]);
-    assert_eq!(said(HELD_BACK), 0);
-    // It comes no more: what was said last waits for a connection.
+    assert_eq!(delivered(MAX_DEFERRED_VOTES), 0);
+    // Without the inbound connection, the latest message waits for an outbound one.
     two.set_members(&[], &[]);
     world.settle();
     one.send(vec![heartbeat(1, 2, 10)]);
     one.set_members(&[known(1), known(2)], &[]);
     one.send(vec![heartbeat(1, 2, 11)]);
-    world.pass(Duration::from_secs(2));
-    assert_eq!(messages(&told).last(), Some(&heartbeat(1, 2, 11)));
+    world.advance(Duration::from_secs(2));
+    assert_eq!(messages(&recorder).last(), Some(&heartbeat(1, 2, 11)));
 }
 
 #[test]
-fn strangers_get_no_word_in() {
+fn mismatched_identities_are_refused() {
     let world = World::default();
-    let (_, told) = world.member(1, Told::default());
-    let (stranger, _) = world.member_of(0xbad, 2, "stranger", Told::default());
-    let (twin, _) = world.member_of(CLUSTER, 1, "twin", Told::default());
-    let (lost, _) = world.member_of(CLUSTER, 3, "lost", Told::default());
+    let (_, recorder) = world.member(1, Recorder::default());
+    let (stranger, _) = world.member_of(0xbad, 2, "stranger", Recorder::default());
+    let (twin, _) = world.member_of(CLUSTER, 1, "twin", Recorder::default());
+    let (lost, _) = world.member_of(CLUSTER, 3, "lost", Recorder::default());
     stranger.set_members(&[known(1)], &[]);
     twin.set_members(&[(MemberId(4), vec!["url-1".into()])], &[]);
     lost.set_members(&[(MemberId(4), vec!["url-1".into()])], &[]);
     stranger.send(vec![heartbeat(2, 1, 1)]);
     twin.send(vec![heartbeat(1, 4, 1)]);
     lost.send(vec![heartbeat(3, 4, 1)]);
-    world.pass(Duration::from_secs(3));
-    assert_eq!(messages(&told), []);
+    world.advance(Duration::from_secs(3));
+    assert_eq!(messages(&recorder), []);
 }
 
 #[test]
-fn nobody_speaks_for_another() {
+fn forged_sender_is_rejected() {
     let world = World::default();
-    let [(one, _), (_, two_told)] = world.pair();
+    let [(one, _), (_, two_recorder)] = world.pair();
     one.send(vec![heartbeat(3, 2, 1)]);
     world.settle();
-    assert_eq!(messages(&two_told), []);
+    assert_eq!(messages(&two_recorder), []);
 }
 
 #[test]
-fn a_removed_member_is_told_and_not_heard() {
+fn removed_member_is_refused_and_notified() {
     let world = World::default();
-    let [(one, one_told), (two, two_told)] = world.pair();
+    let [(one, one_recorder), (two, two_recorder)] = world.pair();
     one.set_members(&[known(1)], &[MemberId(2)]);
     two.send(vec![heartbeat(2, 1, 1)]);
-    world.pass(Duration::from_secs(2));
-    assert_eq!(messages(&one_told), []);
-    assert_eq!(two_told.removed_by.lock().unwrap().first(), Some(&MemberId(1)));
+    world.advance(Duration::from_secs(2));
+    assert_eq!(messages(&one_recorder), []);
+    assert_eq!(two_recorder.removed_by.lock().unwrap().first(), Some(&MemberId(1)));
 }
 
 #[test]
-fn a_removed_member_counts_as_connected_no_longer() {
+fn removal_clears_the_active_peer_metric() {
     let world = World::default();
-    // Members of this number are in no other test: counts are the process's.
-    let (one, _) = world.member(1, Told::default());
-    let _other = world.member(77, Told::default());
+    // Metrics are global, so use an id that no other test uses.
+    let (one, _) = world.member(1, Recorder::default());
+    let _other = world.member(77, Recorder::default());
     one.set_members(&[known(1), known(77)], &[]);
     world.settle();
     let counts = crate::metrics::peer(1, 77);
@@ -337,153 +338,153 @@ fn a_removed_member_counts_as_connected_no_longer() {
 }
 
 #[test]
-fn every_url_of_a_member_is_tried_and_one_that_comes_up_is_found() {
+fn reconnect_tries_every_url() {
     let world = World::default();
-    let (one, _) = world.member(1, Told::default());
+    let (one, _) = world.member(1, Recorder::default());
     one.set_members(&[(MemberId(2), vec!["gone".into(), "url-2".into()])], &[]);
-    world.pass(Duration::from_secs(10));
-    // The pause grows up to a second.
-    let dials = std::mem::take(&mut *world.wires.dials.lock().unwrap());
+    world.advance(Duration::from_secs(10));
+    // The backoff grows to one second.
+    let dials = std::mem::take(&mut *world.network.dials.lock().unwrap());
     assert!((16..40).contains(&dials.len()) && dials.contains(&"gone".into()) && dials.contains(&"url-2".into()), "{dials:?}");
 
-    // What was urgent last is said when there is someone to hear it.
+    // The latest urgent message is delivered once the peer is up.
     one.send(vec![heartbeat(1, 2, 5)]);
-    let (_, told) = world.member(2, Told::default());
-    world.pass(Duration::from_secs(2));
-    assert_eq!(messages(&told), [heartbeat(1, 2, 5)]);
+    let (_, recorder) = world.member(2, Recorder::default());
+    world.advance(Duration::from_secs(2));
+    assert_eq!(messages(&recorder), [heartbeat(1, 2, 5)]);
 }
 
 #[test]
-fn a_member_that_knocks_is_called_at_once() {
+fn inbound_connection_skips_the_backoff() {
     let world = World::default();
-    let (one, _) = world.member(1, Told::default());
+    let (one, _) = world.member(1, Recorder::default());
     one.set_members(&[known(2)], &[]);
-    world.pass(Duration::from_secs(10));
-    let (two, told) = world.member(2, Told::default());
+    world.advance(Duration::from_secs(10));
+    let (two, recorder) = world.member(2, Recorder::default());
     two.set_members(&[known(1)], &[]);
     one.send(vec![heartbeat(1, 2, 5)]);
     // No time passes.
     world.settle();
-    assert_eq!(messages(&told), [heartbeat(1, 2, 5)]);
+    assert_eq!(messages(&recorder), [heartbeat(1, 2, 5)]);
 }
 
 #[test]
-fn the_end_of_a_process_is_told_and_silence_is_not() {
+fn close_is_reported_but_timeout_is_not() {
     let world = World::default();
-    let (one, told) = world.member(1, Told::default());
+    let (one, recorder) = world.member(1, Recorder::default());
     one.set_members(&[(MemberId(2), vec!["manual".into()])], &[]);
     let connect = || {
-        world.pass(Duration::from_secs(2));
-        let mut connections = std::mem::take(&mut *world.wires.dialled.lock().unwrap());
-        connections.iter_mut().for_each(|stream| _ = world.run(door::greet_by_hand(stream)));
+        world.advance(Duration::from_secs(2));
+        let mut connections = std::mem::take(&mut *world.network.dialled.lock().unwrap());
+        connections.iter_mut().for_each(|stream| _ = world.run(acceptor::accept_any_handshake(stream)));
         connections
     };
     let silent = connect();
-    world.pass(Duration::from_secs(8));
-    assert_eq!(*told.gone.lock().unwrap(), []);
+    world.advance(Duration::from_secs(8));
+    assert_eq!(*recorder.gone.lock().unwrap(), []);
     drop(silent);
-    world.wires.dialled.lock().unwrap().clear();
+    world.network.dialled.lock().unwrap().clear();
     drop(connect());
     world.settle();
-    assert_eq!(*told.gone.lock().unwrap(), [MemberId(2)]);
+    assert_eq!(*recorder.gone.lock().unwrap(), [MemberId(2)]);
 }
 
 #[test]
-fn a_silent_member_is_given_up_and_called_again() {
+fn keepalive_timeout_reconnects() {
     let world = World::default();
-    let (one, _) = world.member(1, Told::default());
+    let (one, _) = world.member(1, Recorder::default());
     one.set_members(&[(MemberId(2), vec!["manual".into()])], &[]);
     world.settle();
-    let mut held: Vec<Stream> = std::mem::take(&mut *world.wires.dialled.lock().unwrap());
+    let mut held: Vec<Stream> = std::mem::take(&mut *world.network.dialled.lock().unwrap());
     for stream in &mut held {
-        world.run(door::greet_by_hand(stream));
+        world.run(acceptor::accept_any_handshake(stream));
     }
-    world.pass(Duration::from_secs(5));
-    assert_eq!(world.wires.dialled.lock().unwrap().len(), 0);
-    world.pass(Duration::from_secs(3));
-    assert!(!world.wires.dialled.lock().unwrap().is_empty());
-    // Two that speak keep their connections for hours.
+    world.advance(Duration::from_secs(5));
+    assert_eq!(world.network.dialled.lock().unwrap().len(), 0);
+    world.advance(Duration::from_secs(3));
+    assert!(!world.network.dialled.lock().unwrap().is_empty());
+    // Keepalives hold idle connections open.
     let [_, _] = world.pair();
-    world.wires.dials.lock().unwrap().retain(|_| false);
+    world.network.dials.lock().unwrap().retain(|_| false);
     one.stop();
-    world.pass(Duration::from_secs(300));
-    assert_eq!(world.wires.dials.lock().unwrap().len(), 0);
+    world.advance(Duration::from_secs(300));
+    assert_eq!(world.network.dials.lock().unwrap().len(), 0);
 }
 
 #[test]
-fn questions_are_answered_or_their_fate_is_told() {
+fn requests_report_not_sent_or_lost() {
     let world = World::default();
     let [(one, _), (two, _)] = world.pair();
-    let answer = one.ask(MemberId(2), "what?".into());
-    assert_eq!(world.run(answer), Ok("1:what?".into()));
+    let response = one.ask(MemberId(2), "what?".into());
+    assert_eq!(world.run(response), Ok("1:what?".into()));
     assert_eq!(world.run(one.ask(MemberId(7), "what?".into())), Err(Unreachable::NotSent));
 
-    // Nobody is there.
+    // The peer is down.
     one.set_members(&[(MemberId(3), vec!["gone".into()])], &[]);
     assert_eq!(world.run(one.ask(MemberId(3), "what?".into())), Err(Unreachable::NotSent));
 
-    // It was heard, and then the link went.
-    let (_, _) = world.member(4, Told { silent: true, ..Told::default() });
+    // The peer received the request, and then the link was closed.
+    let (_, _) = world.member(4, Recorder { silent: true, ..Recorder::default() });
     two.set_members(&[known(4)], &[]);
-    let mut answer = Box::pin(two.ask(MemberId(4), "what?".into()));
+    let mut response = Box::pin(two.ask(MemberId(4), "what?".into()));
     world.settle();
-    assert_eq!(smol::block_on(poll_once(&mut answer)), None);
+    assert_eq!(smol::block_on(poll_once(&mut response)), None);
     two.set_members(&[], &[]);
     world.settle();
-    assert_eq!(world.run(answer), Err(Unreachable::Lost));
+    assert_eq!(world.run(response), Err(Unreachable::Lost));
 
-    // It was sent, and then the connection broke.
+    // The request was sent, and then the connection broke.
     one.set_members(&[(MemberId(2), vec!["manual".into()])], &[]);
-    let answer = one.ask(MemberId(2), "what?".into());
+    let response = one.ask(MemberId(2), "what?".into());
     world.settle();
-    let mut connections = std::mem::take(&mut *world.wires.dialled.lock().unwrap());
-    connections.iter_mut().for_each(|stream| _ = world.run(door::greet_by_hand(stream)));
+    let mut connections = std::mem::take(&mut *world.network.dialled.lock().unwrap());
+    connections.iter_mut().for_each(|stream| _ = world.run(acceptor::accept_any_handshake(stream)));
     world.settle();
     drop(connections);
-    assert_eq!(world.run(answer), Err(Unreachable::Lost));
+    assert_eq!(world.run(response), Err(Unreachable::Lost));
 }
 
 #[test]
-fn one_who_wants_to_join_asks_all_until_one_suffices() {
+fn discovery_stops_at_a_sufficient_response() {
     let world = World::default();
-    let (_, _) = world.member(1, Told::default());
-    let around = world.around();
+    let (_, _) = world.member(1, Recorder::default());
+    let context = world.context();
     let ask = |urls: &[&str], suffices: bool| {
         let urls: Vec<String> = urls.iter().map(|url| url.to_string()).collect();
-        world.run(ask_cluster(&around.dial, &*around.timers, &urls, "who?".into(), 1000, |_| suffices))
+        world.run(ask_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| suffices))
     };
-    let (answers, silence) = ask(&["gone", "url-1", "url-1"], false);
-    assert_eq!((answers, silence), (vec!["0:who?".into(); 2], "gone: nobody is there".to_owned().into()));
+    let (responses, failure) = ask(&["gone", "url-1", "url-1"], false);
+    assert_eq!((responses, failure), (vec!["0:who?".into(); 2], "gone: connection refused".to_owned().into()));
     assert_eq!(ask(&["url-1", "url-1"], true).0.len(), 1);
-    let (answers, silence) = ask(&["gone", "lost"], false);
-    assert_eq!((answers, silence), (Vec::new(), "gone: nobody is there; lost: nobody is there".to_owned().into()));
+    let (responses, failure) = ask(&["gone", "lost"], false);
+    assert_eq!((responses, failure), (Vec::new(), "gone: connection refused; lost: connection refused".to_owned().into()));
 }
 
-/// It may have just lost the others, and not have noticed.
+/// The peer may have just lost its quorum without noticing.
 #[test]
-fn a_member_that_takes_its_time_to_tell_of_the_cluster_is_asked_again() {
+fn slow_discovery_peer_may_know_the_cluster() {
     let world = World::default();
-    let (_, _) = world.member(1, Told { silent: true, ..Told::default() });
-    let (around, urls) = (world.around(), ["url-1".to_owned()]);
-    let mut asked = Box::pin(ask_cluster(&around.dial, &*around.timers, &urls, "who?".into(), 1000, |_| true));
-    let (answers, silence) = loop {
-        if let Some(told) = smol::block_on(poll_once(&mut asked)) {
-            break told;
+    let (_, _) = world.member(1, Recorder { silent: true, ..Recorder::default() });
+    let (context, urls) = (world.context(), ["url-1".to_owned()]);
+    let mut query = Box::pin(ask_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| true));
+    let (responses, failure) = loop {
+        if let Some(result) = smol::block_on(poll_once(&mut query)) {
+            break result;
         }
-        world.pass(Duration::from_secs(1));
+        world.advance(Duration::from_secs(1));
     };
-    assert!(answers.is_empty() && silence.may_know && silence.why.contains("no answer in"), "{silence:?}");
+    assert!(responses.is_empty() && failure.may_know && failure.why.contains("no response in"), "{failure:?}");
 }
 
 #[test]
-fn a_copy_arrives_whole_or_not_at_all() {
+fn snapshot_transfer_is_atomic() {
     let world = World::default();
-    let [(one, _), (_, two_told)] = world.pair();
+    let [(one, _), (_, two_recorder)] = world.pair();
     let state: Vec<u8> = (0..1_000_000u32).map(|at| (at ^ (at >> 8)) as u8).collect();
     world.run(one.send_copy(snapshot(1, 2), Box::new(Cursor::new(state.clone())))).unwrap();
-    assert!(*two_told.copies.lock().unwrap() == [state]);
+    assert!(*two_recorder.snapshots.lock().unwrap() == [state]);
 
-    /// Ends with an error.
+    /// A source that fails after this many reads.
     struct Broken(usize);
     impl Read for Broken {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -493,30 +494,30 @@ fn a_copy_arrives_whole_or_not_at_all() {
     }
     let why = world.run(one.send_copy(snapshot(1, 2), Box::new(Broken(100)))).unwrap_err();
     assert!(why.contains("the disk is gone"), "{why}");
-    while two_told.dropped.load(Ordering::Relaxed) == 0 {
+    while two_recorder.dropped.load(Ordering::Relaxed) == 0 {
         world.run(smol::future::yield_now());
     }
-    assert_eq!(two_told.copies.lock().unwrap().len(), 1);
+    assert_eq!(two_recorder.snapshots.lock().unwrap().len(), 1);
 
-    let (_, _) = world.member(2, Told { no_copies: Some("no room"), ..Told::default() });
+    let (_, _) = world.member(2, Recorder { reject_snapshots: Some("disk full"), ..Recorder::default() });
     let why = world.run(one.send_copy(snapshot(1, 2), Box::new(Cursor::new(vec![1; 10])))).unwrap_err();
-    assert!(why.contains("no room"), "{why}");
+    assert!(why.contains("disk full"), "{why}");
 }
 
 #[test]
-fn hostile_bytes_end_their_own_connection_only() {
+fn malformed_input_closes_only_its_connection() {
     let world = World::default();
-    let [(one, one_told), (two, _)] = world.pair();
+    let [(one, one_recorder), (two, _)] = world.pair();
     for bytes in [&b"BRAMBLE MEMBER\r\n\r\n\xff\xff\xff\xff\x01"[..], b"GET / HTTP/1.1\r\n\r\n        ", &[0; 100]] {
         let (mut near, far) = pipe();
-        let is_known = move || panic!("{bytes:?} is no member");
-        let served = world.executor.spawn(one.welcome(Stream::new(far), "a pipe".into(), is_known));
+        let on_admitted = move || panic!("{bytes:?} was admitted as a member");
+        let served = world.executor.spawn(one.welcome(Stream::new(far), "a pipe".into(), on_admitted));
         world.run(futures_lite::AsyncWriteExt::write_all(&mut near, bytes)).unwrap();
         world.settle();
         assert!(served.is_finished());
     }
     two.send(vec![heartbeat(2, 1, 1)]);
     world.settle();
-    assert_eq!(messages(&one_told), [heartbeat(2, 1, 1)]);
-    assert!(world.wires.known.load(Ordering::Relaxed) > 0, "members are");
+    assert_eq!(messages(&one_recorder), [heartbeat(2, 1, 1)]);
+    assert!(world.network.known.load(Ordering::Relaxed) > 0, "real members are admitted");
 }

@@ -1,5 +1,6 @@
-//! The first exchange of a connection: who we are, whom we mean, and what for. Whoever opens it sends [`PREFACE`] and a [`Hello`]; the other
-//! answers that it is welcome, or why not. Later versions may put more behind the fields of a hello.
+//! The handshake that opens a peer connection. The dialer sends [`PREFACE`] and a [`Hello`] with
+//! both identities and the lane. The acceptor responds with [`WELCOME`] or a [`Refusal`]. Later
+//! protocol versions may append fields to the hello.
 
 use std::fmt;
 
@@ -10,75 +11,78 @@ use super::frame::{self, Put};
 use super::message::Fields;
 use crate::raft::MemberId;
 
-/// Begins a connection between members. No HTTP does, and who speaks only that answers with an error that we know.
+/// The first bytes of a peer connection. They are not valid HTTP, so an HTTP-only server responds
+/// with a recognizable error.
 pub const PREFACE: &[u8] = b"BRAMBLE MEMBER\r\n\r\n";
-/// The version of the protocol that we speak, and the oldest.
+/// The oldest and newest supported protocol versions.
 const VERSIONS: (u16, u16) = (1, 1);
 
-/// The longest frame of the exchange.
+/// The largest handshake frame body, in bytes.
 pub const LIMIT: usize = 1024;
 
-/// [`Hello`]
+/// Frame kind of a [`Hello`].
 pub const HELLO: u8 = 1;
-/// The answer: welcome.
+/// Frame kind of the response that accepts the connection.
 pub const WELCOME: u8 = 2;
-/// The answer: a [`Refusal`].
+/// Frame kind of a [`Refusal`].
 pub const REFUSED: u8 = 3;
 
-/// What a connection is for. Each has its own, so that nothing small waits behind something large.
+/// The class of traffic on a connection. Each lane has its own connection, to avoid head-of-line
+/// blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Heartbeats, votes, and whatever is small.
+    /// Heartbeats, votes and other small messages.
     Urgent,
-    /// Entries of the log.
+    /// Append messages.
     Entries,
-    /// Questions with answers.
-    Questions,
-    /// One copy of the state.
-    Copy,
-    /// What the cluster looks like, for one who has not joined yet.
-    Cluster,
+    /// Peer requests and their responses.
+    Requests,
+    /// One snapshot transfer.
+    Snapshot,
+    /// Membership queries from a member that has not joined yet.
+    Discovery,
 }
 
 impl Lane {
-    const ALL: [Lane; 5] = [Lane::Urgent, Lane::Entries, Lane::Questions, Lane::Copy, Lane::Cluster];
+    /// A lane's position here is its number on the wire.
+    const ALL: [Lane; 5] = [Lane::Urgent, Lane::Entries, Lane::Requests, Lane::Snapshot, Lane::Discovery];
 }
 
-/// Who opens a connection.
+/// The dialer's first frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The versions that it speaks, oldest and newest.
+    /// The oldest and newest protocol versions that the dialer supports.
     pub versions: (u16, u16),
-    /// What for.
+    /// The connection's lane.
     pub lane: Lane,
-    /// The sender. Of a [`Lane::Cluster`], zeros.
+    /// The dialer's identity; all zeros on [`Lane::Discovery`].
     pub from: Identity,
-    /// Whom it wants to speak to.
+    /// The member that the dialer wants to reach.
     pub to: MemberId,
 }
 
 impl Hello {
-    /// Ours.
+    /// Creates a hello with this build's protocol versions.
     pub fn new(lane: Lane, from: Identity, to: MemberId) -> Hello {
         Hello { versions: VERSIONS, lane, from, to }
     }
 
-    /// A hello as it came.
+    /// Decodes a hello, ignoring trailing bytes.
     pub fn read(body: Bytes) -> Result<Hello, &'static str> {
         let mut fields = Fields(body);
         let versions = (u16::from_le_bytes(fields.array()?), u16::from_le_bytes(fields.array()?));
         let lane = usize::from(fields.byte()?);
-        let lane = *Lane::ALL.get(lane).ok_or("a connection is for something that this program does not know")?;
+        let lane = *Lane::ALL.get(lane).ok_or("the hello names an unknown lane")?;
         let from = Identity { cluster: fields.number()?, member: MemberId(fields.number()?) };
         Ok(Hello { versions, lane, from, to: MemberId(fields.number()?) })
     }
 
-    /// Whether `own` may speak with the sender.
+    /// Checks whether the member `own` may accept this hello.
     pub fn check(&self, own: Identity) -> Result<(), Refusal> {
         if self.versions.0 > VERSIONS.1 || self.versions.1 < VERSIONS.0 {
             return Err(Refusal::OtherVersion(VERSIONS.1));
         }
-        if self.lane == Lane::Cluster {
+        if self.lane == Lane::Discovery {
             return Ok(());
         }
         if self.from.cluster != own.cluster {
@@ -98,32 +102,33 @@ impl frame::Body for Hello {
     fn write(&self, to: &mut impl Put) {
         to.put(&self.versions.0.to_le_bytes());
         to.put(&self.versions.1.to_le_bytes());
-        to.put(&[Lane::ALL.iter().position(|lane| *lane == self.lane).expect("all are there") as u8]);
+        to.put(&[Lane::ALL.iter().position(|lane| *lane == self.lane).expect("ALL lists every lane") as u8]);
         for number in [self.from.cluster, self.from.member.0, self.to.0] {
             to.put(&number.to_le_bytes());
         }
     }
 }
 
-/// Why a connection is not wanted. `Display` says it as seen from who opened it.
+/// Why the acceptor refused a connection. `Display` words it for the dialer's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No common version; the newest of the one who refuses.
+    /// There is no common protocol version. Holds the acceptor's newest.
     OtherVersion(u16),
-    /// Who refuses belongs to this cluster.
+    /// The acceptor belongs to another cluster, with this id.
     OtherCluster(u64),
-    /// Who refuses is this member.
+    /// The acceptor is another member, with this id.
     OtherMember(MemberId),
-    /// Both have the same id.
+    /// The dialer and the acceptor have the same id.
     SameMember,
-    /// Who opened it is no member any more.
+    /// The dialer was removed from the cluster.
     Removed,
-    /// Who refuses has not started yet. True: it has no state, and asks others itself who it is.
+    /// The acceptor is still starting. True if it has no state and is itself querying its peers to
+    /// bootstrap.
     Starting(bool),
 }
 
 impl Refusal {
-    /// A refusal as it came.
+    /// Decodes a refusal.
     pub fn read(body: Bytes) -> Result<Refusal, &'static str> {
         let mut fields = Fields(body);
         let (code, number) = (fields.byte()?, fields.number()?);
@@ -134,7 +139,7 @@ impl Refusal {
             4 => Refusal::SameMember,
             5 => Refusal::Removed,
             6 => Refusal::Starting(number != 0),
-            _ => return Err("a refusal with a reason that this program does not know"),
+            _ => return Err("the peer refused the connection with an unknown reason code"),
         })
     }
 }
@@ -159,24 +164,24 @@ impl fmt::Display for Refusal {
         match self {
             Refusal::OtherVersion(newest) => write!(
                 f,
-                "it speaks version {newest} of the protocol between members, and we speak {}: bring both boards to the same release",
+                "the peer speaks version {newest} of the peer protocol, and this member speaks {}: run the same release on both",
                 VERSIONS.1
             ),
             Refusal::OtherCluster(cluster) => write!(
                 f,
-                "it belongs to another cluster ({cluster:x}): one of the two was started with another --initial-cluster or \
+                "the peer belongs to another cluster ({cluster:x}): one of the two was started with another --initial-cluster or \
                  --initial-cluster-token, or has the data directory of an earlier cluster"
             ),
             Refusal::OtherMember(member) => write!(
                 f,
-                "that URL leads to member {member}: correct the member's peer URLs (member update), or the address of that board"
+                "the URL leads to member {member}: correct the peer URLs with `member update`, or the address of that host"
             ),
             Refusal::SameMember => f.write_str(
-                "it has our own id: either the URL leads to ourselves, or a data directory was copied from one board to the other, \
-                 which must not run both",
+                "the peer has this member's id: either the URL points to this member, or a data directory was copied between the \
+                 two hosts, and one of them must be stopped",
             ),
-            Refusal::Removed => f.write_str("we have been removed from the cluster"),
-            Refusal::Starting(_) => f.write_str("it is still starting"),
+            Refusal::Removed => f.write_str("this member has been removed from the cluster"),
+            Refusal::Starting(_) => f.write_str("the peer is still starting"),
         }
     }
 }
@@ -188,7 +193,7 @@ mod tests {
     const OWN: Identity = Identity { cluster: 7, member: MemberId(1) };
 
     #[test]
-    fn only_members_of_the_same_cluster_who_mean_us_are_welcome() {
+    fn hello_checks_version_cluster_and_member_ids() {
         let hello = |cluster, from, to| Hello::new(Lane::Urgent, Identity { cluster, member: MemberId(from) }, MemberId(to));
         assert_eq!(hello(7, 2, 1).check(OWN), Ok(()));
         assert_eq!(hello(8, 2, 1).check(OWN), Err(Refusal::OtherCluster(7)));
@@ -196,7 +201,7 @@ mod tests {
         assert_eq!(hello(7, 2, 3).check(OWN), Err(Refusal::OtherMember(MemberId(1))));
         let later = Hello { versions: (9, 12), ..hello(7, 2, 1) };
         assert_eq!(later.check(OWN), Err(Refusal::OtherVersion(1)));
-        // One who wants to join knows neither cluster nor member.
-        assert_eq!(Hello::new(Lane::Cluster, Identity { cluster: 0, member: MemberId(0) }, MemberId(0)).check(OWN), Ok(()));
+        // A joining member knows neither the cluster id nor its own.
+        assert_eq!(Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0)).check(OWN), Ok(()));
     }
 }

@@ -1,0 +1,114 @@
+//! Queries to the cluster from a member that has not joined yet.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_lite::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::Identity;
+use super::connection::{CloseReason, FrameHandler, Params, drive};
+use super::dial::Dial;
+use super::frame::Frame;
+use super::handshake::{Hello, Lane, Refusal};
+use super::message::Fields;
+use super::outbox::{Outbound, Outbox, Overflow};
+use super::peer::{OPEN_TIMEOUT, dial_and_handshake};
+use crate::metrics::PeerCounts;
+use crate::net::timers::{Timers, within};
+use crate::raft::MemberId;
+
+/// Why peers did not respond to [`ask_cluster`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Silence {
+    /// The failure of each URL, joined for logging.
+    pub why: String,
+    /// At least one peer has state and may respond later: it is starting, or slow.
+    pub may_know: bool,
+    /// At least one peer has no state either, and is bootstrapping too.
+    pub is_new: bool,
+}
+
+impl From<String> for Silence {
+    fn from(why: String) -> Silence {
+        Silence { why, ..Silence::default() }
+    }
+}
+
+/// Sends `request` to all `urls` concurrently. The peers' [`super::Owner::question`] receives it
+/// from member 0. Returns the responses up to the first for which `suffices` is true, and the
+/// failures seen until then.
+pub async fn ask_cluster<'a>(
+    dial: &Arc<dyn Dial>,
+    timers: &dyn Timers,
+    urls: &'a [String],
+    request: Bytes,
+    frame_limit: usize,
+    suffices: impl Fn(&Bytes) -> bool,
+) -> (Vec<Bytes>, Silence) {
+    let query = |url: &'a String| {
+        let result = query_peer(dial, timers, url, request.clone(), frame_limit);
+        async move { result.await.map_err(|failure| Silence { why: format!("{url}: {}", failure.why), ..failure }) }
+    };
+    let mut results: FuturesUnordered<_> = urls.iter().map(query).collect();
+    let (mut responses, mut failures, mut summary) = (Vec::new(), Vec::new(), Silence::default());
+    while let Some(response) = results.next().await {
+        match response {
+            Ok(response) => {
+                let is_enough = suffices(&response);
+                responses.push(response);
+                if is_enough {
+                    break;
+                }
+            }
+            Err(Silence { why, may_know, is_new }) => {
+                failures.push(why);
+                summary.may_know |= may_know;
+                summary.is_new |= is_new;
+            }
+        }
+    }
+    failures.sort();
+    (responses, Silence { why: failures.join("; "), ..summary })
+}
+
+async fn query_peer(
+    dial: &Arc<dyn Dial>,
+    timers: &dyn Timers,
+    url: &str,
+    request: Bytes,
+    frame_limit: usize,
+) -> Result<Bytes, Silence> {
+    let anonymous = Identity { cluster: 0, member: MemberId(0) };
+    let hello = Hello::new(Lane::Discovery, anonymous, MemberId(0));
+    let refused = |refusal: Refusal| Silence {
+        why: refusal.to_string(),
+        may_know: refusal == Refusal::Starting(false),
+        is_new: refusal == Refusal::Starting(true),
+    };
+    let late = || format!("no response in {OPEN_TIMEOUT:?}");
+    let stream = within(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, &hello)).await.ok_or_else(late)??.map_err(refused)?;
+    let outbox = Outbox::new(usize::MAX, Overflow::Refuse);
+    outbox.push(Outbound::Request(0, request));
+    let mut response = FirstResponse(None);
+    let counts = PeerCounts::new();
+    let exchange = drive(stream, &outbox, Params { timers, counts: &counts, frame_limit, keepalive: None }, &mut response);
+    match within(timers, OPEN_TIMEOUT, exchange).await {
+        Some(end) => response.0.ok_or_else(|| end.to_string().into()),
+        // The peer is probably waiting for its leader, which may have lost its quorum without
+        // noticing yet.
+        None => Err(Silence { why: late(), may_know: true, is_new: false }),
+    }
+}
+
+/// Keeps the first response and closes the connection.
+struct FirstResponse(Option<Bytes>);
+
+impl FrameHandler for FirstResponse {
+    async fn handle_frame(&mut self, frame: Frame) -> Result<(), CloseReason> {
+        let mut fields = Fields(frame.body);
+        fields.number()?;
+        self.0 = Some(fields.0);
+        Err(CloseReason::Done)
+    }
+}
