@@ -1,4 +1,5 @@
-//! The lessor: stories in `tests/golden/scripts/lease`, a model under random commands, and its cost with many leases.
+//! Tests of the lessor: the scripts in `tests/golden/scripts/lease`, a randomized model test, and
+//! runs with many leases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,73 +8,73 @@ use bramble::error::Error;
 use bramble::lease::{Config, LeaseId, LeaseRecord, Lessor, Renewal};
 use bytes::Bytes;
 
-use crate::golden::script::{Story, play};
+use crate::golden::script::{Runner, run_scripts};
 
 #[test]
-fn every_story_ends_as_it_is_told() {
-    play("lease", Lease::new);
+fn golden_scripts() {
+    run_scripts("lease", LeaseRunner::new);
 }
 
 fn config() -> Config {
     Config { min_ttl_secs: 2, retry_interval: Duration::from_secs(3), checkpoint_interval: Duration::from_secs(300) }
 }
 
-struct Lease {
+struct LeaseRunner {
     lessor: Lessor,
     now: Duration,
 }
 
-impl Lease {
-    fn new() -> Lease {
-        Lease { lessor: Lessor::new(config(), []), now: Duration::ZERO }
+impl LeaseRunner {
+    fn new() -> LeaseRunner {
+        LeaseRunner { lessor: Lessor::new(config(), []), now: Duration::ZERO }
     }
 
-    /// A new process, with what was stored; its clock starts anew.
+    /// Simulates a restart from the stored records, with the clock back at zero.
     fn restart(&mut self) {
         let mut next = Lessor::new(config(), self.lessor.records());
         for id in self.lessor.leases() {
             self.lessor.keys(id).for_each(|key| next.attach(key.clone(), id).expect("the lease is stored"));
         }
-        *self = Lease { lessor: next, now: Duration::ZERO };
+        *self = LeaseRunner { lessor: next, now: Duration::ZERO };
     }
 }
 
-impl Story for Lease {
+impl Runner for LeaseRunner {
     fn run(&mut self, command: &str) -> Vec<String> {
         let words: Vec<&str> = command.split_whitespace().collect();
         let number = |at: usize| words[at].parse::<i64>().expect("a number");
         let id = |at| LeaseId(number(at));
         let limit = || words.get(1).map_or(usize::MAX, |_| number(1) as usize);
         let (lessor, now) = (&mut self.lessor, self.now);
-        let say = |outcome: String| vec![format!("{command}: {outcome}")];
+        let output = |outcome: String| vec![format!("{command}: {outcome}")];
         match words[0] {
             "at" => self.now = Duration::from_secs_f64(words[1].parse().expect("seconds")),
             "grant" => {
                 let granted = lessor.effective_ttl_secs(number(2));
                 let granted = granted.and_then(|ttl| lessor.grant(id(1), ttl, now).map(|()| ttl));
-                return say(granted.map_or_else(|error| format!("{error:?}"), |ttl| format!("ttl {ttl}")));
+                return output(granted.map_or_else(|error| format!("{error:?}"), |ttl| format!("ttl {ttl}")));
             }
-            "log-grant" => return say(format!("{:?}", lessor.grant(id(1), number(2), now))),
-            "revoke" => return say(lessor.revoke(id(1)).map_or_else(|error| format!("{error:?}"), |keys| show_keys(&keys))),
-            "renew" => return say(format!("{:?}", lessor.renew(id(1), now))),
+            "log-grant" => return output(format!("{:?}", lessor.grant(id(1), number(2), now))),
+            "revoke" => return output(lessor.revoke(id(1)).map_or_else(|error| format!("{error:?}"), |keys| show_keys(&keys))),
+            "renew" => return output(format!("{:?}", lessor.renew(id(1), now))),
             "attach" => {
                 let attached = lessor.attach(Bytes::copy_from_slice(words[1].as_bytes()), id(2));
-                return attached.err().map_or(Vec::new(), |error| say(format!("{error:?}")));
+                return attached.err().map_or(Vec::new(), |error| output(format!("{error:?}")));
             }
-            "detach" => return say(format!("{:?}", lessor.detach(words[1].as_bytes()))),
-            "keys" => return say(show_keys(&lessor.keys(id(1)).cloned().collect::<Vec<_>>())),
-            "lease" => return say(format!("{:?}", lessor.lease_of(words[1].as_bytes()))),
+            "detach" => return output(format!("{:?}", lessor.detach(words[1].as_bytes()))),
+            "keys" => return output(show_keys(&lessor.keys(id(1)).cloned().collect::<Vec<_>>())),
+            "lease" => return output(format!("{:?}", lessor.lease_of(words[1].as_bytes()))),
             "ttl" => {
-                let answer = lessor.time_to_live(id(1), now);
+                let result = lessor.time_to_live(id(1), now);
                 let show = |ttl: bramble::lease::TimeToLive| format!("{} of {}", ttl.remaining_secs, ttl.granted_secs);
-                return say(answer.map_or_else(|error| format!("{error:?}"), show));
+                return output(result.map_or_else(|error| format!("{error:?}"), show));
             }
-            "leases" => return say(show_ids(&lessor.leases())),
-            "expired" => return say(show_ids(&lessor.expired(now, limit()))),
-            "next" => return say(format!("{:?}", lessor.next_expiry())),
+            "leases" => return output(show_ids(&lessor.leases())),
+            "expired" => return output(show_ids(&lessor.expired(now, limit()))),
+            "next" => return output(format!("{:?}", lessor.next_expiry())),
             "promote" => lessor.promote(now, Duration::from_secs(words.get(1).map_or(0, |_| number(1) as u64))),
             "demote" => lessor.demote(),
-            "checkpoints" => return say(format!("{:?}", lessor.checkpoints_due(now, limit()))),
+            "checkpoints" => return output(format!("{:?}", lessor.checkpoints_due(now, limit()))),
             "checkpoint" => lessor.apply_checkpoint(id(1), number(2)),
             "changed" => {
                 let show = |(id, record): (LeaseId, Option<bramble::lease::LeaseRecord>)| match record {
@@ -98,7 +99,7 @@ fn show_keys(keys: &[Bytes]) -> String {
     format!("[{}]", keys.join(" "))
 }
 
-/// What a client may rely on, kept the plain way.
+/// The reference model of a lease: the guarantees given to its client.
 #[derive(Default)]
 struct Promise {
     ttl_secs: i64,
@@ -106,14 +107,14 @@ struct Promise {
     keys: Vec<Bytes>,
 }
 
-/// `SEED=n` replays one run, `RUNS=n` sets how many there are.
+/// `SEED=n` replays one run; `RUNS=n` sets the number of runs.
 fn seeds(runs: u64) -> std::ops::RangeInclusive<u64> {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     number("SEED").map_or(1..=number("RUNS").unwrap_or(runs), |seed| seed..=seed)
 }
 
 #[test]
-fn no_lease_expires_before_what_its_client_was_told() {
+fn no_lease_expires_early() {
     for seed in seeds(50) {
         let mut model = Model {
             lessor: Lessor::new(config(), []),
@@ -126,7 +127,7 @@ fn no_lease_expires_before_what_its_client_was_told() {
         for step in 0..2000 {
             model.step(&format!("seed {seed} step {step}"));
         }
-        // And none outlives the longest time to live.
+        // No lease outlives the longest TTL.
         model.now += Duration::from_secs(3601);
         (0..model.promises.len()).for_each(|_| model.expire(&format!("seed {seed} at its end")));
         assert_eq!(model.lessor.len(), 0, "seed {seed}");
@@ -136,7 +137,7 @@ fn no_lease_expires_before_what_its_client_was_told() {
 struct Model {
     lessor: Lessor,
     promises: BTreeMap<LeaseId, Promise>,
-    /// What checkpoints have written.
+    /// The records that storage checkpoints have written.
     stored: BTreeMap<LeaseId, LeaseRecord>,
     now: Duration,
     random: u64,
@@ -157,14 +158,14 @@ impl Model {
             _ => self.expire(at),
         }
         assert_eq!(self.lessor.len(), self.promises.len(), "{at}");
-        self.look(at);
+        self.check(at);
         if self.below(4) == 0 {
             self.store(at);
         }
     }
 
-    /// What a client is told of each lease.
-    fn look(&self, at: &str) {
+    /// Compares each lease's TTL and keys with the model.
+    fn check(&self, at: &str) {
         for (&id, promise) in &self.promises {
             let times = self.lessor.time_to_live(id, self.now).unwrap_or_else(|error| panic!("{at}: {id}: {error:?}"));
             assert_eq!(times.granted_secs, promise.ttl_secs, "{at}");
@@ -178,7 +179,8 @@ impl Model {
         }
     }
 
-    /// A checkpoint writes what has changed, and has everything then.
+    /// Stores the changed records, as a checkpoint does, and checks that the stored set is
+    /// complete.
     fn store(&mut self, at: &str) {
         for (id, record) in self.lessor.take_changed() {
             match record {
@@ -248,7 +250,7 @@ impl Model {
         }
     }
 
-    /// Another member, with the same log, whose clock is elsewhere.
+    /// Fails over to a new lessor with the same replicated state.
     fn change_leader(&mut self) {
         self.store("a change of leader");
         let mut next = Lessor::new(config(), self.lessor.records());
@@ -278,7 +280,7 @@ impl Model {
 }
 
 #[test]
-fn all_leases_expire_in_the_end_and_leave_nothing() {
+fn many_leases_expire_on_time() {
     let mut lessor = Lessor::new(config(), []);
     lessor.promote(Duration::ZERO, Duration::ZERO);
     for id in 1..=20_000 {
@@ -305,7 +307,7 @@ fn all_leases_expire_in_the_end_and_leave_nothing() {
 }
 
 #[test]
-fn after_a_change_of_leader_thousands_of_leases_expire_one_after_the_other() {
+fn expiries_are_spread_after_a_leader_change() {
     let mut lessor = Lessor::new(config(), []);
     (1..=5_000).for_each(|id| lessor.grant(LeaseId(id), 10, Duration::ZERO).expect("new"));
     let start = Duration::from_secs(1000);

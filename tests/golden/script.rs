@@ -1,20 +1,21 @@
-//! Golden scripts: readable stories with the output they must have.
+//! The golden script runner.
 //!
-//! A script is blocks with an empty line between: commands and `#` comments, `---`, the expected output. A command in
-//! parentheses does its work silently. `BLESS=1` writes the output that was got in place of the expected; read the diff.
+//! A script consists of blocks separated by an empty line. A block has commands and `#` comments,
+//! then `---`, then the expected output. The output of a command in parentheses is discarded.
+//! `BLESS=1` replaces the expected output with the actual output; review the diff.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// What runs the commands of one script, from its first line to its last.
-pub trait Story {
+/// Executes the commands of one script.
+pub trait Runner {
     /// Runs one command; returns lines of output.
     fn run(&mut self, command: &str) -> Vec<String>;
 }
 
-/// Plays every script in `tests/golden/scripts/<room>`, each with a new story.
-pub fn play<S: Story>(room: &str, new: impl Fn() -> S) {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/scripts").join(room);
+/// Runs every script in `tests/golden/scripts/<suite>`, each with a new runner.
+pub fn run_scripts<S: Runner>(suite: &str, new: impl Fn() -> S) {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/scripts").join(suite);
     let mut scripts: Vec<PathBuf> = std::fs::read_dir(&dir).expect("scripts").map(|entry| entry.expect("entry").path()).collect();
     scripts.sort();
     assert!(!scripts.is_empty(), "no scripts in {}", dir.display());
@@ -32,15 +33,15 @@ pub fn play<S: Story>(room: &str, new: impl Fn() -> S) {
             show_difference(&path, &expected, &got);
         }
     }
-    assert_eq!(failed, 0, "scripts that differ; BLESS=1 takes the new output over");
+    assert_eq!(failed, 0, "scripts with unexpected output; BLESS=1 accepts the new output");
 }
 
-fn replay(script: &str, story: &mut dyn Story) -> String {
-    let blocks: Vec<String> = script.trim().split("\n\n").map(|block| replay_block(block.trim_matches('\n'), story)).collect();
+fn replay(script: &str, runner: &mut dyn Runner) -> String {
+    let blocks: Vec<String> = script.trim().split("\n\n").map(|block| replay_block(block.trim_matches('\n'), runner)).collect();
     blocks.join("\n")
 }
 
-fn replay_block(block: &str, story: &mut dyn Story) -> String {
+fn replay_block(block: &str, runner: &mut dyn Runner) -> String {
     let mut text = String::new();
     let mut output = Vec::new();
     let commands: Vec<&str> = block.lines().take_while(|line| *line != "---").collect();
@@ -50,8 +51,8 @@ fn replay_block(block: &str, story: &mut dyn Story) -> String {
             continue;
         }
         match line.strip_prefix('(').and_then(|line| line.strip_suffix(')')) {
-            Some(silent) => drop(story.run(silent)),
-            None => output.extend(story.run(line)),
+            Some(silent) => drop(runner.run(silent)),
+            None => output.extend(runner.run(line)),
         }
     }
     if commands.iter().any(|line| !line.starts_with('#')) {

@@ -1,4 +1,5 @@
-//! Members with a core, a disk that can be slow and a state machine, and a network between them. Every effect leaves a line.
+//! An in-memory cluster: each member has a core, a disk that can stall and a state machine. Every
+//! effect adds a line to the trace.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -11,7 +12,7 @@ use bramble::raft::{
 pub const ELECTION_TICKS: u32 = 10;
 pub const HEARTBEAT_TICKS: u32 = 2;
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub hard_state: HardState,
@@ -34,7 +35,7 @@ impl Disk {
     }
 }
 
-/// What has to become durable together, and what may be said then.
+/// An atomic write, with the messages that wait for it.
 #[derive(Default)]
 struct Persist {
     seq: PersistSeq,
@@ -45,14 +46,14 @@ struct Persist {
 
 #[derive(Default)]
 pub struct Member {
-    /// None while it is down.
+    /// `None` while the member is down.
     pub core: Option<Core>,
     pub disk: Disk,
-    /// Given to the WAL and not durable.
+    /// Persists that are submitted but not durable.
     unsynced: VecDeque<Persist>,
-    /// The disk has stopped.
+    /// The disk is stalled.
     held: bool,
-    /// What the state machine holds, and the configuration at its end.
+    /// The applied entries, and the configuration after them.
     pub applied: Vec<Entry>,
     conf: ConfState,
     starts: u64,
@@ -66,11 +67,11 @@ pub struct Cluster {
     pub max_append_bytes: usize,
     pub trace: Vec<String>,
     pub seed: u64,
-    /// Reads that were answered: member, id, index.
+    /// Confirmed reads: member, read id, read index.
     pub reads: Vec<(u64, u64, Index)>,
-    /// What was sent as a copy of the state, by its last entry.
-    copies: BTreeMap<LogId, Vec<Entry>>,
-    /// Copies of the state that are wanted: from, to.
+    /// The contents of the snapshots sent, by their last entry.
+    snapshot_data: BTreeMap<LogId, Vec<Entry>>,
+    /// Requested snapshots: sender, receiver.
     pub snapshots: Vec<(u64, u64)>,
 }
 
@@ -107,7 +108,7 @@ impl Cluster {
         self.settle(id);
     }
 
-    /// Loses what is not durable. `synced` persists that were under way may have reached the disk all the same.
+    /// Crashes a member. Of its outstanding persists, only the first `synced` reach the disk.
     pub fn crash(&mut self, id: u64, synced: usize) {
         let member = self.members.get_mut(&id).expect("member");
         member.core = None;
@@ -155,14 +156,15 @@ impl Cluster {
         self.sync(id, usize::MAX);
     }
 
-    /// The state machine writes a checkpoint of all it has applied; the log keeps what comes after `index`.
+    /// Checkpoints the state machine and compacts the log up to `index`.
     pub fn compact(&mut self, id: u64, index: Index) {
         let member = self.members.get_mut(&id).expect("member");
         let Some(core) = &mut member.core else { return };
         if core.applied() < index || index < member.disk.base.index {
             return;
         }
-        // Checkpoint and log end at the same entry here, so the configuration must not have changed after it.
+        // This model stores the current configuration as the one at `index`, so it must not have
+        // changed since.
         let later_conf = member.applied.iter().any(|entry| entry.id.index > index && entry.kind == EntryKind::ConfChange);
         if later_conf {
             return;
@@ -187,17 +189,17 @@ impl Cluster {
         let mut delivered = 0;
         while self.deliver_at(0) {
             delivered += 1;
-            assert!(delivered < 10_000, "members that go on answering each other for ever");
+            assert!(delivered < 10_000, "the members exchange messages endlessly");
         }
     }
 
-    /// Sends `to` a copy of the state that `from` has checkpointed. It travels as one message.
+    /// Sends the checkpoint of `from` to `to` as a snapshot, in one message.
     pub fn send_snapshot(&mut self, from: u64, to: u64) {
         let source = &self.members[&from];
         let Some(core) = &source.core else { return };
         let (last, term) = (source.disk.base, core.term());
         let covered = |entry: &&Entry| entry.id.index <= last.index;
-        self.copies.insert(last, source.applied.iter().filter(covered).cloned().collect());
+        self.snapshot_data.insert(last, source.applied.iter().filter(covered).cloned().collect());
         let body = Body::Snapshot { last, conf: source.disk.conf.clone() };
         self.send(vec![Message { from: MemberId(from), to: MemberId(to), term, body }]);
         self.step(from, Event::SnapshotDone(MemberId(to)));
@@ -223,7 +225,7 @@ impl Cluster {
         if let Some(Snapshot { last, conf }) = &effects.install {
             self.trace.push(format!("{id}: install {last}"));
             let member = self.members.get_mut(&id).expect("member");
-            member.applied = self.copies[last].clone();
+            member.applied = self.snapshot_data[last].clone();
             member.conf = conf.clone();
         }
         if let Some(unsynced) = &effects.persist {
@@ -292,7 +294,7 @@ impl Cluster {
     }
 }
 
-/// `voters=1,2 learners=3`.
+/// Parses `voters=1,2 learners=3`.
 pub fn parse_conf(text: &str) -> ConfState {
     let mut conf = ConfState::default();
     for word in text.split_whitespace() {
@@ -306,7 +308,7 @@ pub fn parse_conf(text: &str) -> ConfState {
     conf
 }
 
-/// What [`parse_conf`] reads.
+/// The inverse of [`parse_conf`].
 pub fn show_conf(conf: &ConfState) -> String {
     let ids = |members: &[MemberId]| members.iter().map(|member| member.0.to_string()).collect::<Vec<_>>().join(",");
     let learners = if conf.learners.is_empty() { String::new() } else { format!(" learners={}", ids(&conf.learners)) };

@@ -1,5 +1,6 @@
-//! The Raft core: stories in `tests/golden/scripts/raft`, and a cluster under random faults.
+//! Tests of the Raft core: the scripts in `tests/golden/scripts/raft`, and random operations on the
+//! same in-memory cluster.
 
 mod cluster;
-mod sim;
-mod story;
+mod random_ops;
+mod scripts;

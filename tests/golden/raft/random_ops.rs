@@ -1,5 +1,9 @@
-//! A cluster under random faults: messages lost, doubled and reordered, members cut off and crashed, disks that stop, logs
-//! compacted, configurations changed. `SEED=n` replays one run, `RUNS=n` sets how many there are.
+//! Random operations and faults on the golden scripts' in-memory cluster: lost, duplicated and
+//! reordered messages, partitions, crashes, stalled disks, compaction and membership changes.
+//! Unlike `tests/sim`, it has no simulated time and no real WAL, so it can deliver any pending
+//! message at any step.
+//!
+//! `SEED=n` replays one run; `RUNS=n` sets the number of runs.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +15,7 @@ const MEMBERS: u64 = 5;
 const STEPS: u64 = 3000;
 
 #[test]
-fn no_run_of_faults_breaks_safety_and_the_cluster_comes_back() {
+fn random_faults_preserve_safety_and_liveness() {
     if let Some(seed) = number("SEED") {
         return Simulation::new(seed).run();
     }
@@ -28,10 +32,10 @@ struct Simulation {
     seed: u64,
     random: u64,
     cluster: Cluster,
-    /// What any member has applied, by index.
+    /// The first entry applied at each index, on any member.
     history: BTreeMap<Index, Entry>,
     leaders: BTreeMap<Term, u64>,
-    /// The last index applied anywhere when each read began.
+    /// The highest index applied on any member when each read started.
     reads: Vec<Index>,
     proposals: u64,
 }
@@ -60,7 +64,8 @@ impl Simulation {
         simulation
     }
 
-    /// Storms and calms take turns: what a storm leaves behind has to meet a cluster that works.
+    /// Faulty and calm periods alternate, so that the state left by faults is exercised by a
+    /// working cluster.
     fn run(&mut self) {
         for step in 0..STEPS {
             let id = 1 + self.below(MEMBERS);
@@ -69,9 +74,9 @@ impl Simulation {
             } else if step / 250 % 2 == 0 {
                 self.fault(id);
             } else {
-                self.mend(id);
+                self.heal(id);
             }
-            self.copy_states();
+            self.send_snapshots();
             self.check();
         }
         self.recover();
@@ -98,7 +103,7 @@ impl Simulation {
             }
             _ => {
                 let to = 1 + self.below(MEMBERS);
-                // A hint that is most often wrong.
+                // The `NoLeader` hint is usually wrong here, which must be harmless.
                 let event = if to == id { Event::NoLeader } else { Event::Transfer(MemberId(to)) };
                 self.cluster.step(id, event);
             }
@@ -114,11 +119,11 @@ impl Simulation {
             }
             5..7 => self.cluster.hold(id),
             7 => self.cluster.sync(id, 1),
-            _ => self.mend(id),
+            _ => self.heal(id),
         }
     }
 
-    fn mend(&mut self, id: u64) {
+    fn heal(&mut self, id: u64) {
         match self.below(3) {
             0 => self.cluster.cut.clear(),
             1 => self.start(id),
@@ -126,14 +131,14 @@ impl Simulation {
         }
     }
 
-    /// One of those that think they lead.
+    /// A random member that believes it is the leader.
     fn leader(&mut self) -> Option<u64> {
         let leads = |id: &u64| self.cluster.members[id].core.as_ref().is_some_and(|core| core.is_leader());
         let leaders: Vec<u64> = (1..=MEMBERS).filter(leads).collect();
         (!leaders.is_empty()).then(|| leaders[self.below(leaders.len() as u64) as usize])
     }
 
-    fn copy_states(&mut self) {
+    fn send_snapshots(&mut self) {
         for (from, to) in std::mem::take(&mut self.cluster.snapshots) {
             self.cluster.send_snapshot(from, to);
         }
@@ -148,8 +153,8 @@ impl Simulation {
         match self.below(40) {
             0 => drop(self.cluster.network.remove(position)),
             1 => {
-                let twin = self.cluster.network[position].clone();
-                self.cluster.network.push_back(twin);
+                let duplicate = self.cluster.network[position].clone();
+                self.cluster.network.push_back(duplicate);
             }
             _ => drop(self.cluster.deliver_at(position)),
         }
@@ -215,7 +220,8 @@ impl Simulation {
         self.cluster.settle(id);
     }
 
-    /// Paper figure 3: election safety and state machine safety. Reads never see less than what was applied when they began.
+    /// Checks Election Safety and State Machine Safety (paper figure 3), and that no read index is
+    /// below what was applied when the read started.
     fn check(&mut self) {
         for (&id, member) in &self.cluster.members {
             if let Some(core) = member.core.as_ref().filter(|core| core.is_leader()) {
@@ -229,14 +235,14 @@ impl Simulation {
         }
         for (id, read, index) in self.cluster.reads.drain(..) {
             let began_at = self.reads[read as usize];
-            assert!(index >= began_at, "member {id} answers read {read} at {index}, but {began_at} was applied before it");
+            assert!(index >= began_at, "member {id} serves read {read} at {index}, but {began_at} was applied before it");
         }
         let fault = self.cluster.trace.iter().find(|line| line.contains("fault"));
         assert!(fault.is_none(), "{fault:?}");
         self.cluster.trace.drain(..self.cluster.trace.len().saturating_sub(300));
     }
 
-    /// No more faults: within some election timeouts a leader is there, and all its members hold the same.
+    /// Ends all faults, and checks that a leader is elected and all members converge.
     fn recover(&mut self) {
         self.cluster.cut.clear();
         for id in 1..=MEMBERS {
@@ -251,7 +257,7 @@ impl Simulation {
                 (1..=MEMBERS).for_each(|id| self.propose(id));
             }
             self.cluster.deliver_all();
-            self.copy_states();
+            self.send_snapshots();
             self.check();
         }
         let members = &self.cluster.members;
@@ -276,7 +282,7 @@ impl Simulation {
     }
 
     fn report(&self) {
-        eprintln!("SEED={} replays this run, which ended so:", self.seed);
+        eprintln!("SEED={} replays this run; its last events:", self.seed);
         let from = self.cluster.trace.len().saturating_sub(100);
         self.cluster.trace[from..].iter().for_each(|line| eprintln!("    {line}"));
     }

@@ -3,16 +3,16 @@
 use bramble::raft::{Body, ConfState, Entry, EntryKind, Event, Index, LogId, MemberId, Message, Term};
 
 use super::cluster::{Cluster, Disk, parse_conf, show_entries};
-use crate::golden::script::{Story, play};
+use crate::golden::script::{Runner, run_scripts};
 
 #[test]
-fn every_story_ends_as_it_is_told() {
-    play("raft", || Raft(Cluster::new(1)));
+fn golden_scripts() {
+    run_scripts("raft", || RaftRunner(Cluster::new(1)));
 }
 
-struct Raft(Cluster);
+struct RaftRunner(Cluster);
 
-impl Story for Raft {
+impl Runner for RaftRunner {
     fn run(&mut self, command: &str) -> Vec<String> {
         let words: Vec<&str> = command.split_whitespace().collect();
         let id = || words[1].parse().expect("a member");
@@ -50,8 +50,8 @@ impl Story for Raft {
     }
 }
 
-impl Raft {
-    /// Members 1 to `count`, all voters, with empty logs.
+impl RaftRunner {
+    /// Creates voters 1 to `count` with empty logs.
     fn form(&mut self, count: u64) {
         let conf = ConfState { voters: (1..=count).map(MemberId).collect(), learners: Vec::new() };
         for id in 1..=count {
@@ -59,7 +59,7 @@ impl Raft {
         }
     }
 
-    /// Lets time pass at one member until its election timeout.
+    /// Ticks one member until its election timeout fires.
     fn campaign(&mut self, id: u64) {
         let before = self.0.trace.len();
         for _ in 0..40 {
@@ -76,7 +76,7 @@ impl Raft {
         self.0.settle(id);
     }
 
-    /// Many proposals before the effects are taken once.
+    /// Makes several proposals before collecting the effects once.
     fn batch(&mut self, id: u64, datas: &[&str]) {
         datas.iter().for_each(|data| self.append(id, EntryKind::Normal, data));
         self.0.settle(id);
@@ -90,7 +90,8 @@ impl Raft {
         }
     }
 
-    /// Everything that is on its way to `to`, or everything until nothing is left.
+    /// Delivers the pending messages for `to`; without `to`, all messages until the network is
+    /// empty.
     fn deliver(&mut self, to: Option<u64>) {
         let Some(to) = to else { return self.0.deliver_all() };
         let mut rest = Vec::new();
@@ -105,12 +106,13 @@ impl Raft {
         rest.into_iter().rev().for_each(|message| self.0.network.push_front(message));
     }
 
-    /// A message from a script: `recv 1 from=2 term=3 append prev=1/1 entries=2/2,2/3 commit=3`.
+    /// Delivers a scripted message: `recv 1 from=2 term=3 append prev=1/1 entries=2/2,2/3
+    /// commit=3`.
     fn receive(&mut self, id: u64, words: &[&str]) {
         let field = |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
         let number = |name: &str| field(name).map_or(0, |value| value.parse().expect("a number"));
         let log_id = |name: &str| field(name).map_or(LogId::default(), parse_log_id);
-        let kind = words.iter().find(|word| !word.contains('=')).expect("what is said");
+        let kind = words.iter().find(|word| !word.contains('=')).expect("a message type");
         let granted = !words.contains(&"granted=false");
         let entries = || field("entries").into_iter().flat_map(|list| list.split(',')).map(parse_entry).collect();
         let body = match *kind {
@@ -152,7 +154,7 @@ impl Raft {
     }
 }
 
-/// `voters=1,2,3 term=2 vote=1 commit=1 base=1/3 log=1/4,1/5:a`.
+/// Parses `voters=1,2,3 term=2 vote=1 commit=1 base=1/3 log=1/4,1/5:a`.
 fn parse_disk(words: &[&str]) -> Disk {
     let mut disk = Disk { conf: parse_conf(&words.join(" ")), ..Disk::default() };
     for word in words {
