@@ -1,73 +1,74 @@
-//! Clients that write and read one thing at a time, and an administrator who changes the cluster.
+//! Clients that issue one read or write at a time, and an administrator that changes the
+//! membership.
 
 use bramble::raft::{ConfState, Event, MemberId};
 
-use super::judge::Verdict;
-use super::machine::{KEYS, Write};
-use super::member::Asker;
-use super::world::{CHAOS, ELECTION, QUIET, SETTLED, TICK, What, World};
+use super::checker::CheckResult;
+use super::member::Caller;
+use super::state_machine::{KEYS, Write};
+use super::world::{ELECTION, FAULTS_END, QUIET, SETTLED, SimEvent, TICK, World};
 
-/// A client gives up then; what came of its request it never knows.
-const PATIENCE: u64 = 3 * ELECTION;
+/// A client abandons a request after this long, without learning its outcome.
+const REQUEST_TIMEOUT: u64 = 3 * ELECTION;
 
 #[derive(Default)]
 pub struct Client {
-    /// What it waits for, and since when.
-    pub waiting: Option<(Asker, u64)>,
+    /// The outstanding request and its start time.
+    pub waiting: Option<(Caller, u64)>,
 }
 
 impl World {
-    pub fn client(&mut self, client: usize) -> Verdict {
+    pub fn client(&mut self, client: usize) -> CheckResult {
         if self.now < QUIET {
-            let pause = self.dice.between(1, 4 * TICK);
-            self.after(pause, What::Client(client));
+            let pause = self.rng.between(1, 4 * TICK);
+            self.after(pause, SimEvent::Client(client));
         }
-        if let Some((asker, since)) = self.clients[client].waiting {
-            if self.now < since + PATIENCE {
+        if let Some((caller, since)) = self.clients[client].waiting {
+            if self.now < since + REQUEST_TIMEOUT {
                 return Ok(());
             }
             if since > SETTLED {
-                return Err(format!("operation {} took longer than {PATIENCE} after the faults", asker.operation));
+                return Err(format!("operation {} took longer than {REQUEST_TIMEOUT} after the faults", caller.operation));
             }
             self.clients[client].waiting = None;
         }
         if self.now >= QUIET {
             return Ok(());
         }
-        let asker = Asker { client, operation: self.next_operation, floor: self.watch.judge.floor() };
+        let caller = Caller { client, operation: self.next_operation, floor: self.observers.checker.floor() };
         self.next_operation += 1;
         let leaders = self.leaders();
-        let (reads, stray) = (self.dice.permille(400), self.dice.permille(200));
-        let member = if stray && self.now < CHAOS { self.running() } else { leaders };
-        let Some(id) = self.dice.pick(&member) else { return Ok(()) };
+        let (reads, stray) = (self.rng.permille(400), self.rng.permille(200));
+        let member = if stray && self.now < FAULTS_END { self.running() } else { leaders };
+        let Some(id) = self.rng.pick(&member) else { return Ok(()) };
         if self.machines[&id].paused_until > self.now {
             return Ok(());
         }
-        self.clients[client].waiting = Some((asker, self.now));
+        self.clients[client].waiting = Some((caller, self.now));
         if reads {
-            return self.with(id, |member, _| member.read(asker));
+            return self.with(id, |member, _| member.read(caller));
         }
-        let (write, padding) = (Write { operation: asker.operation, key: self.dice.below(KEYS) }, self.dice.below(200));
+        let (write, padding) = (Write { operation: caller.operation, key: self.rng.below(KEYS) }, self.rng.below(200));
         let mut refused = false;
         self.with(id, |member, _| {
-            refused = member.write(write, padding, asker).is_err();
+            refused = member.write(write, padding, caller).is_err();
             Ok(())
         })?;
         if refused {
-            self.watch.coverage.hit("a proposal is refused");
+            self.observers.coverage.hit("a proposal is refused");
             self.clients[client].waiting = None;
         }
         Ok(())
     }
 
-    pub fn admin(&mut self) -> Verdict {
-        if self.now >= CHAOS {
+    pub fn admin(&mut self) -> CheckResult {
+        if self.now >= FAULTS_END {
             return Ok(());
         }
-        let pause = self.dice.between(ELECTION / 2, 5 * ELECTION);
-        self.after(pause, What::Admin);
+        let pause = self.rng.between(ELECTION / 2, 5 * ELECTION);
+        self.after(pause, SimEvent::Admin);
         let leaders = self.leaders();
-        let Some(leader) = self.dice.pick(&leaders).filter(|id| self.machines[id].paused_until <= self.now) else {
+        let Some(leader) = self.rng.pick(&leaders).filter(|id| self.machines[id].paused_until <= self.now) else {
             return Ok(());
         };
         let Some(member) = &self.machines[&leader].running else { return Ok(()) };
@@ -76,15 +77,15 @@ impl World {
         if let Some(lost) = lost {
             return self.change(leader, without(&conf, lost), "a member is removed");
         }
-        let voter = self.dice.pick(&conf.voters).expect("a leader has voters");
-        let room = conf.voters.len() + conf.learners.len() < 7;
-        match self.dice.below(7) {
+        let voter = self.rng.pick(&conf.voters).expect("a leader has voters");
+        let can_grow = conf.voters.len() + conf.learners.len() < 7;
+        match self.rng.below(7) {
             0 => {
-                self.watch.coverage.hit("a transfer is asked for");
+                self.observers.coverage.hit("a leadership transfer is requested");
                 self.step(leader, Event::Transfer(voter))
             }
-            1 if room => self.add(leader, conf, false),
-            2 if room => self.add(leader, conf, true),
+            1 if can_grow => self.add(leader, conf, false),
+            2 if can_grow => self.add(leader, conf, true),
             3 if conf.voters.len() > 1 => {
                 let mut next = without(&conf, voter);
                 insert(&mut next.learners, voter);
@@ -95,28 +96,28 @@ impl World {
                 self.change(leader, without(&conf, voter), what)
             }
             5 => self.promote(leader, &conf),
-            _ => match self.dice.pick(&conf.learners) {
+            _ => match self.rng.pick(&conf.learners) {
                 Some(learner) => self.change(leader, without(&conf, learner), "a member is removed"),
                 None => Ok(()),
             },
         }
     }
 
-    /// It will never be back.
+    /// Whether the machine is permanently down.
     fn is_lost(&self, id: u64) -> bool {
         self.machines[&id].gone
     }
 
-    fn add(&mut self, leader: u64, mut conf: ConfState, votes: bool) -> Verdict {
+    fn add(&mut self, leader: u64, mut conf: ConfState, votes: bool) -> CheckResult {
         let Some(id) = self.build(ConfState::default()) else { return Ok(()) };
         insert(if votes { &mut conf.voters } else { &mut conf.learners }, MemberId(id));
         self.change(leader, conf, if votes { "a voter is added" } else { "a learner is added" })
     }
 
-    /// A learner that has nearly everything becomes a voter.
-    fn promote(&mut self, leader: u64, conf: &ConfState) -> Verdict {
-        let Some(learner) = self.dice.pick(&conf.learners) else { return Ok(()) };
-        let core = &self.machines[&leader].running.as_ref().expect("it leads").core;
+    /// Promotes a learner that has nearly caught up.
+    fn promote(&mut self, leader: u64, conf: &ConfState) -> CheckResult {
+        let Some(learner) = self.rng.pick(&conf.learners) else { return Ok(()) };
+        let core = &self.machines[&leader].running.as_ref().expect("the leader is running").core;
         let ready = core.matched().any(|(member, matched)| member == learner && matched.0 + 10 >= core.last().index.0);
         if !ready {
             return Ok(());
@@ -126,13 +127,13 @@ impl World {
         self.change(leader, next, "a learner is promoted")
     }
 
-    fn change(&mut self, leader: u64, conf: ConfState, what: &str) -> Verdict {
+    fn change(&mut self, leader: u64, conf: ConfState, what: &str) -> CheckResult {
         let mut taken = false;
         self.with(leader, |member, _| {
             taken = member.change_conf(&conf).is_ok();
             Ok(())
         })?;
-        self.watch.coverage.hit(if taken { what } else { "a change is refused" });
+        self.observers.coverage.hit(if taken { what } else { "a change is refused" });
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! What was really met: each kind of fault, and each kind of message in each situation that the core tells apart.
+//! Counts the situations that runs reach: each kind of fault, and each message type by relative
+//! term and receiver role.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,28 +9,29 @@ use bramble::raft::{Body, Core, Message};
 #[derive(Clone, Default)]
 pub struct Coverage {
     counts: BTreeMap<String, u64>,
-    /// The highest values, not sums.
+    /// High-water marks.
     most: BTreeMap<String, u64>,
-    /// Messages by kind, term and who gets them. Nearly all that is met, so it costs no text.
+    /// Message counts by type, relative term and receiver role. They are most of the hits, so the
+    /// key avoids formatting a string.
     messages: BTreeMap<[&'static str; 3], u64>,
 }
 
 impl Coverage {
-    pub fn hit(&mut self, what: &str) {
-        self.add(what, 1);
+    pub fn hit(&mut self, label: &str) {
+        self.add(label, 1);
     }
 
-    pub fn add(&mut self, what: &str, times: u64) {
-        *entry(&mut self.counts, what) += times;
+    pub fn add(&mut self, label: &str, times: u64) {
+        *entry(&mut self.counts, label) += times;
     }
 
-    /// The highest value, not the sum.
-    pub fn most(&mut self, what: &str, value: u64) {
-        let most = entry(&mut self.most, what);
+    /// Raises a high-water mark.
+    pub fn most(&mut self, label: &str, value: u64) {
+        let most = entry(&mut self.most, label);
         *most = value.max(*most);
     }
 
-    /// A message arrives at a core.
+    /// Counts a message that arrives at `core`.
     pub fn message(&mut self, message: &Message, core: &Core) {
         let term = match message.term.cmp(&core.term()) {
             std::cmp::Ordering::Less => "older",
@@ -45,23 +47,23 @@ impl Coverage {
     }
 
     pub fn merge(&mut self, other: &Coverage) {
-        other.counts.iter().for_each(|(what, times)| self.add(what, *times));
-        other.most.iter().for_each(|(what, value)| self.most(what, *value));
-        other.messages.iter().for_each(|(what, times)| *self.messages.entry(*what).or_default() += times);
+        other.counts.iter().for_each(|(label, times)| self.add(label, *times));
+        other.most.iter().for_each(|(label, value)| self.most(label, *value));
+        other.messages.iter().for_each(|(label, times)| *self.messages.entry(*label).or_default() += times);
     }
 
-    /// Of these, what never happened.
-    pub fn missing<'a>(&self, wanted: &[&'a str]) -> Vec<&'a str> {
+    /// The situations in `required` that never occurred.
+    pub fn missing<'a>(&self, required: &[&'a str]) -> Vec<&'a str> {
         let messages: BTreeSet<String> = self.messages.keys().map(named).collect();
-        wanted.iter().copied().filter(|what| !self.counts.contains_key(*what) && !messages.contains(*what)).collect()
+        required.iter().copied().filter(|label| !self.counts.contains_key(*label) && !messages.contains(*label)).collect()
     }
 }
 
-fn entry<'m>(map: &'m mut BTreeMap<String, u64>, what: &str) -> &'m mut u64 {
-    if !map.contains_key(what) {
-        map.insert(what.to_owned(), 0);
+fn entry<'m>(map: &'m mut BTreeMap<String, u64>, label: &str) -> &'m mut u64 {
+    if !map.contains_key(label) {
+        map.insert(label.to_owned(), 0);
     }
-    map.get_mut(what).expect("just looked")
+    map.get_mut(label).expect("inserted above")
 }
 
 fn named([kind, term, role]: &[&str; 3]) -> String {
@@ -71,9 +73,9 @@ fn named([kind, term, role]: &[&str; 3]) -> String {
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut all = self.counts.clone();
-        all.extend(self.messages.iter().map(|(what, times)| (named(what), *times)));
-        all.extend(self.most.iter().map(|(what, value)| (format!("most: {what}"), *value)));
-        all.iter().try_for_each(|(what, count)| writeln!(f, "{count:>12}  {what}"))
+        all.extend(self.messages.iter().map(|(label, times)| (named(label), *times)));
+        all.extend(self.most.iter().map(|(label, value)| (format!("max: {label}"), *value)));
+        all.iter().try_for_each(|(label, count)| writeln!(f, "{count:>12}  {label}"))
     }
 }
 
@@ -90,20 +92,20 @@ fn kind(body: &Body) -> &'static str {
         Body::Appended { .. } => "appended",
         Body::AppendRejected { .. } => "append rejected",
         Body::Heartbeat { .. } => "heartbeat",
-        Body::HeartbeatResponse { .. } => "heartbeat answer",
+        Body::HeartbeatResponse { .. } => "heartbeat response",
         Body::TimeoutNow => "timeout now",
         Body::Snapshot { .. } => "snapshot",
         Body::ReadIndex { .. } => "read index",
-        Body::ReadIndexResponse { .. } => "read index answer",
+        Body::ReadIndexResponse { .. } => "read index response",
         Body::Removed { .. } => "removed",
     }
 }
 
-/// Everything that a thousand runs have to meet.
-pub const WANTED: &[&str] = &[
+/// Situations that a thousand runs of the Raft core must reach.
+pub const REQUIRED: &[&str] = &[
     "a message is lost",
-    "a message is doubled",
-    "a message is late",
+    "a message is duplicated",
+    "a message is delayed",
     "a link is cut one way",
     "a link is cut both ways",
     "a member is cut off",
@@ -112,9 +114,9 @@ pub const WANTED: &[&str] = &[
     "a process is killed",
     "a sync fails",
     "the disk is full",
-    "the disk stands still",
+    "the disk stalls",
     "the disk is slow",
-    "a process stands still",
+    "a process is paused",
     "a clock runs fast",
     "a clock runs slow",
     "a clock jumps",
@@ -125,10 +127,10 @@ pub const WANTED: &[&str] = &[
     "a voter is demoted",
     "a member is removed",
     "the leader is removed",
-    "a transfer is asked for",
+    "a leadership transfer is requested",
     "a checkpoint is written",
-    "a copy of the state is sent",
-    "a copy of the state is installed",
+    "a snapshot is sent",
+    "a snapshot is installed",
     "reads are lost",
     "a proposal is refused",
     "a leader steps down",
@@ -166,23 +168,24 @@ pub const WANTED: &[&str] = &[
     "heartbeat of newer term at leader",
     "heartbeat of older term at leader",
     "heartbeat of older term at follower",
-    "heartbeat answer of same term at leader",
-    "heartbeat answer of newer term at leader",
+    "heartbeat response of same term at leader",
+    "heartbeat response of newer term at leader",
     "timeout now of same term at follower",
     "snapshot of same term at follower",
     "snapshot of older term at follower",
     "read index of same term at leader",
-    "read index answer of same term at follower",
-    "read index answer of older term at follower",
+    "read index response of same term at follower",
+    "read index response of older term at follower",
     "removed of same term at leaderless",
 ];
 
-/// What runs of whole servers have to meet: each fault, and each way in which requests end.
-pub const WANTED_OF_SERVERS: [&str; 55] = [
-    "a clock runs at its own pace",
-    "a compaction is answered",
-    "a copy of the state is sent",
-    "a deletion is answered",
+/// Situations that a thousand runs of whole servers must reach: each fault, and each outcome of a
+/// request.
+pub const REQUIRED_OF_SERVERS: [&str; 55] = [
+    "a clock drifts",
+    "a compaction completes",
+    "a snapshot is sent",
+    "a deletion completes",
     "a disk is lost",
     "a leader is cut off",
     "a learner is added",
@@ -190,32 +193,32 @@ pub const WANTED_OF_SERVERS: [&str; 55] = [
     "a lease is granted",
     "a lease is renewed",
     "a lease is revoked",
-    "a lease's time is told",
+    "a lease TTL is queried",
     "a link is cut both ways",
     "a link is cut one way",
-    "a member asks another",
-    "a member ends because of its disk",
-    "a member holds the same as others in the end",
+    "a peer request is delivered",
+    "a member stops on a disk fault",
+    "a member converges",
     "a member is cut off",
     "a member is removed",
     "a member starts",
-    "a member stops in good order",
+    "a member shuts down cleanly",
     "a member that has lost its disk is refused",
-    "a message is doubled",
-    "a message is late",
+    "a message is duplicated",
+    "a message is delayed",
     "a message is lost",
     "a process is killed",
-    "a process stands still",
-    "a put is answered",
-    "a read is answered",
+    "a process is paused",
+    "a put completes",
+    "a read completes",
     "a removed member is refused",
-    "a serializable read is answered",
+    "a serializable read completes",
     "a sync is about to fail",
     "a transaction fails",
     "a transaction succeeds",
     "a voter is added",
-    "a watcher comes",
-    "a watcher finds its past compacted",
+    "a watcher connects",
+    "a watch is compacted",
     "power fails",
     "power is about to fail",
     "refused: BadLeaderTransferee",
@@ -229,9 +232,9 @@ pub const WANTED_OF_SERVERS: [&str; 55] = [
     "refused: TooManyLearners",
     "refused: TransferTimeout",
     "refused: Unhealthy",
-    "the checkpoint works",
+    "a checkpoint step runs",
     "the disk is full",
     "the disk is slow",
-    "the disk stands still",
-    "the office is handed on",
+    "the disk stalls",
+    "leadership is transferred",
 ];

@@ -1,63 +1,64 @@
-//! What goes wrong. Each run has its own mix: some kinds of faults and not others, so that one does not always hide another. Storms and
-//! calms take turns, for what a storm leaves behind has to meet a cluster that works.
+//! Fault injection. Each run enables a random subset of the fault kinds, so that one kind does not
+//! always mask another. Faulty and calm periods alternate, so that the state left by faults is
+//! exercised by a working cluster.
 
 use bramble::raft::Event;
 
-use super::judge::Verdict;
-use super::random::Dice;
-use super::world::{CHAOS, ELECTION, TICK, What, World};
+use super::checker::CheckResult;
+use super::random::Rng;
+use super::world::{ELECTION, FAULTS_END, SimEvent, TICK, World};
 
-/// How a run goes wrong.
-pub struct Plan {
-    /// Of a thousand messages.
+/// The fault mix of one run.
+pub struct FaultPlan {
+    /// Rates of lost, duplicated and delayed messages, per thousand.
     pub loss: u64,
-    pub doubles: u64,
+    pub duplicates: u64,
     pub late: u64,
-    /// Kinds of faults, one bit each.
+    /// Bit mask of the enabled fault kinds.
     kinds: u64,
-    /// Time between two faults, at the most.
+    /// Maximum time between two faults.
     pause: u64,
 }
 
-impl Plan {
-    pub fn new(dice: &mut Dice) -> Plan {
-        let some = |dice: &mut Dice, most| if dice.permille(600) { dice.below(most) } else { 0 };
-        Plan {
-            loss: some(dice, 150),
-            doubles: some(dice, 100),
-            late: some(dice, 100),
-            kinds: dice.next() | dice.next(),
-            pause: dice.between(2 * TICK, 3 * ELECTION),
+impl FaultPlan {
+    pub fn new(rng: &mut Rng) -> FaultPlan {
+        let some = |rng: &mut Rng, most| if rng.permille(600) { rng.below(most) } else { 0 };
+        FaultPlan {
+            loss: some(rng, 150),
+            duplicates: some(rng, 100),
+            late: some(rng, 100),
+            kinds: rng.next() | rng.next(),
+            pause: rng.between(2 * TICK, 3 * ELECTION),
         }
     }
 }
 
 impl World {
-    /// One fault, or one thing mended.
-    pub fn fault(&mut self) -> Verdict {
-        if self.now >= CHAOS {
+    /// Injects one fault, or heals one machine.
+    pub fn fault(&mut self) -> CheckResult {
+        if self.now >= FAULTS_END {
             return Ok(());
         }
-        let pause = self.dice.between(1, self.plan.pause);
-        self.after(pause, What::Fault);
+        let pause = self.rng.between(1, self.plan.pause);
+        self.after(pause, SimEvent::Fault);
         let machines: Vec<u64> = self.machines.keys().copied().collect();
-        let id = self.dice.pick(&machines).expect("there are machines");
-        let storm = (self.now / (7 * ELECTION)).is_multiple_of(2);
-        let kind = self.dice.below(16);
-        if !storm || self.plan.kinds >> kind & 1 == 0 {
-            self.mend(id);
+        let id = self.rng.pick(&machines).expect("there are machines");
+        let faulty_period = (self.now / (7 * ELECTION)).is_multiple_of(2);
+        let kind = self.rng.below(16);
+        if !faulty_period || self.plan.kinds >> kind & 1 == 0 {
+            self.heal(id);
             return Ok(());
         }
-        self.break_something(id, kind)
+        self.inject_fault(id, kind)
     }
 
-    fn break_something(&mut self, id: u64, kind: u64) -> Verdict {
+    fn inject_fault(&mut self, id: u64, kind: u64) -> CheckResult {
         let machines: Vec<u64> = self.machines.keys().copied().collect();
-        let other = self.dice.pick(&machines).expect("there are machines");
-        let changes = self.dice.below(8);
-        let some_time = self.dice.between(ELECTION / 2, 4 * ELECTION);
+        let other = self.rng.pick(&machines).expect("there are machines");
+        let changes = self.rng.below(8);
+        let duration = self.rng.between(ELECTION / 2, 4 * ELECTION);
         let (now, runs) = (self.now, self.machines[&id].running.is_some());
-        let machine = self.machines.get_mut(&id).expect("a machine");
+        let machine = self.machines.get_mut(&id).expect("the machine exists");
         let what = match kind {
             0 => {
                 self.cuts.insert((id, other));
@@ -84,7 +85,7 @@ impl World {
                 "a process is killed"
             }
             6 if runs => {
-                machine.sabotaged = true;
+                machine.disk_fault_armed = true;
                 machine.storage.disk.fail_syncs_after(changes);
                 "a sync is about to fail"
             }
@@ -95,15 +96,15 @@ impl World {
             }
             8 => {
                 machine.stalled = true;
-                "the disk stands still"
+                "the disk stalls"
             }
             9 => {
                 machine.slow = 30;
                 "the disk is slow"
             }
             10 if runs => {
-                machine.paused_until = now + some_time;
-                "a process stands still"
+                machine.paused_until = now + duration;
+                "a process is paused"
             }
             11 => {
                 machine.tick = TICK / 3;
@@ -120,7 +121,7 @@ impl World {
                 "a clock jumps"
             }
             14 if self.may_wipe(id) => {
-                let machine = self.machines.get_mut(&id).expect("a machine");
+                let machine = self.machines.get_mut(&id).expect("the machine exists");
                 (machine.running, machine.gone) = (None, true);
                 "a disk is wiped"
             }
@@ -132,35 +133,35 @@ impl World {
             }
             _ => return Ok(()),
         };
-        self.watch.coverage.hit(what);
+        self.observers.coverage.hit(what);
         Ok(())
     }
 
-    /// A member may lose its disk while the others can go on without it, also after the change that may be on its way. It comes back
-    /// under another id only.
+    /// A member may lose its disk only if the others keep a quorum without it, even after a pending
+    /// configuration change. It never returns under the same id.
     fn may_wipe(&self, id: u64) -> bool {
-        let conf = self.watch.judge.conf();
-        let whole = conf.members().all(|member| !self.machines[&member.0].gone);
-        whole && conf.voters.len() >= 4 && conf.is_voter(bramble::raft::MemberId(id))
+        let conf = self.observers.checker.conf();
+        let intact = conf.members().all(|member| !self.machines[&member.0].gone);
+        intact && conf.voters.len() >= 4 && conf.is_voter(bramble::raft::MemberId(id))
     }
 
-    fn mend(&mut self, id: u64) {
+    fn heal(&mut self, id: u64) {
         self.cuts.retain(|&(from, to)| from != id && to != id);
-        let machine = self.machines.get_mut(&id).expect("a machine");
+        let machine = self.machines.get_mut(&id).expect("the machine exists");
         machine.storage.disk.set_capacity(None);
         (machine.stalled, machine.slow, machine.tick) = (false, 1, TICK);
         if machine.running.is_none() {
-            self.after(0, What::Start(id));
+            self.after(0, SimEvent::Start(id));
         }
     }
 
-    /// No more faults.
-    pub fn mend_all(&mut self) -> Verdict {
-        (self.plan.loss, self.plan.doubles, self.plan.late) = (0, 0, 0);
+    /// Ends all faults.
+    pub fn heal_all(&mut self) -> CheckResult {
+        (self.plan.loss, self.plan.duplicates, self.plan.late) = (0, 0, 0);
         self.cuts.clear();
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
-            self.mend(id);
-            let machine = self.machines.get_mut(&id).expect("a machine");
+            self.heal(id);
+            let machine = self.machines.get_mut(&id).expect("the machine exists");
             machine.paused_until = 0;
             machine.storage.disk.call_off_crash();
             machine.storage.disk.fail_syncs_after(u64::MAX);

@@ -1,10 +1,10 @@
-//! What a member's log should be, kept beside it: ids only.
+//! A model of a member's log that holds entry ids only.
 
 use bramble::raft::{Entry, HardState, LogId, Unsynced};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogModel {
-    /// What is before the first of `ids`.
+    /// The entry that precedes `ids`.
     base: LogId,
     ids: Vec<LogId>,
     pub hard_state: HardState,
@@ -15,7 +15,7 @@ impl LogModel {
         LogModel { base, ids: entries.iter().map(|entry| entry.id).collect(), hard_state }
     }
 
-    /// Takes over what is to be persisted; returns what stands before the first entry.
+    /// Applies a persist, and returns the id of the entry that precedes its first entry.
     pub fn append(&mut self, unsynced: &Unsynced) -> LogId {
         if let Some(first) = unsynced.entries.first() {
             self.ids.retain(|id| id.index < first.id.index);
@@ -26,12 +26,12 @@ impl LogModel {
         before
     }
 
-    /// A copy of the state takes the place of everything.
+    /// Replaces the log with a snapshot that ends at `base`.
     pub fn restore(&mut self, base: LogId) {
         (self.base, self.ids) = (base, Vec::new());
     }
 
-    /// A checkpoint covers everything up to `base`.
+    /// Discards the entries up to `base`.
     pub fn compact(&mut self, base: LogId) {
         if base.index > self.base.index {
             self.base = base;
@@ -43,12 +43,12 @@ impl LogModel {
         self.ids.last().copied().unwrap_or(self.base)
     }
 
-    /// Whether an entry is in it, or behind its base.
+    /// Whether the entry is in the log, or at or below its base.
     pub fn holds(&self, id: LogId) -> bool {
         id.index <= self.base.index || self.ids.contains(&id)
     }
 
-    /// Whether everything that is durable in `durable` is in this one, which a start has found.
+    /// Whether this log, recovered at startup, contains all of `durable`.
     pub fn has_all_of(&self, durable: &LogModel) -> bool {
         let (ours, theirs) = (self.hard_state, durable.hard_state);
         let voted = (ours.term, ours.vote) == (theirs.term, theirs.vote) || theirs.term == bramble::raft::Term(0);

@@ -1,24 +1,29 @@
-//! A simulator of whole clusters: the real Raft core and the real WAL on simulated disks, clocks and a simulated network, in one thread. In
-//! `whole` it is all of the server.
-//! A seed determines a run to its last byte; a thousand of them take seconds.
+//! Deterministic cluster simulation. The real Raft core and WAL run in one thread on simulated
+//! disks, clocks and network; `servers` does the same with whole servers. A seed determines a run
+//! exactly, and a thousand runs take seconds.
 //!
-//! `make sim SEEDS=10000 SEED=1` plays that many on all cores, the first determined by SEED. A run that breaks something prints the
-//! command that plays it again, and its last events.
+//! The ignored tests `soak_raft` and `soak_servers` run `SEEDS` seeds, starting at `SEED`, on all
+//! cores. A failing run prints its last events and how to replay it.
 //!
-//! `world.rs` is the queue of events, `member.rs` the shell of a member, `storage.rs` its disk, `machine.rs` what is replicated,
-//! `clients.rs` and `faults.rs` what happens to it, `judge.rs` what must hold all the same, `coverage.rs` what was met on the way.
+//! | File | Contents |
+//! |---|---|
+//! | `world.rs` | The event queue and the network |
+//! | `member.rs`, `storage.rs`, `state_machine.rs` | One member, its disk and its replicated state |
+//! | `clients.rs`, `faults.rs` | The workload and the injected faults |
+//! | `checker.rs` | The safety properties |
+//! | `coverage.rs` | Counts of the situations reached |
 
+mod checker;
 mod clients;
 mod coverage;
 mod faults;
-mod judge;
+mod log_capture;
 mod log_model;
-mod machine;
 mod member;
 mod random;
+mod servers;
+mod state_machine;
 mod storage;
-mod whole;
-mod words;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,79 +31,80 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use coverage::{Coverage, WANTED, WANTED_OF_SERVERS};
-use judge::Verdict;
+use checker::CheckResult;
+use coverage::{Coverage, REQUIRED, REQUIRED_OF_SERVERS};
 use world::World;
 
-/// A seed, and what it breaks.
-type Broken = (u64, String);
+/// A failing seed and its error.
+type Failure = (u64, String);
 
-/// A run, as its seed has it.
-trait Play {
+/// One simulation run, determined by its seed.
+trait Simulation {
     fn new(seed: u64, traced: bool) -> Self;
-    fn run(&mut self) -> Verdict;
-    /// What it met, what happened in it, and a number that stands for all of it.
-    fn leave(self) -> (Coverage, Vec<String>, u64);
+    fn run(&mut self) -> CheckResult;
+    /// Returns the run's coverage, its trace and a digest of its events.
+    fn finish(self) -> (Coverage, Vec<String>, u64);
 }
 
-impl Play for World {
+impl Simulation for World {
     fn new(seed: u64, traced: bool) -> World {
         World::new(seed, traced)
     }
 
-    fn run(&mut self) -> Verdict {
+    fn run(&mut self) -> CheckResult {
         World::run(self)
     }
 
-    fn leave(self) -> (Coverage, Vec<String>, u64) {
-        (self.watch.coverage, self.trace.unwrap_or_default(), self.sum)
+    fn finish(self) -> (Coverage, Vec<String>, u64) {
+        (self.observers.coverage, self.trace.unwrap_or_default(), self.sum)
     }
 }
 
-impl Play for whole::World {
-    fn new(seed: u64, traced: bool) -> whole::World {
-        whole::World::new(seed, traced)
+impl Simulation for servers::World {
+    fn new(seed: u64, traced: bool) -> servers::World {
+        servers::World::new(seed, traced)
     }
 
-    fn run(&mut self) -> Verdict {
-        whole::World::run(self)
+    fn run(&mut self) -> CheckResult {
+        servers::World::run(self)
     }
 
-    fn leave(self) -> (Coverage, Vec<String>, u64) {
+    fn finish(self) -> (Coverage, Vec<String>, u64) {
         (self.facts.coverage, self.trace.unwrap_or_default(), self.sum)
     }
 }
 
-/// Plays a run. A panic of the product counts as broken too.
-fn play<P: Play>(seed: u64, traced: bool) -> (P, Option<String>) {
+/// Runs one seed. A panic in the product counts as a failure.
+fn run_seed<P: Simulation>(seed: u64, traced: bool) -> (P, Option<String>) {
     let mut world = P::new(seed, traced);
     let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
-    let broken = match outcome {
-        Ok(verdict) => verdict.err(),
-        Err(panic) => Some(format!("panic: {}", words_of(&*panic))),
+    let failed = match outcome {
+        Ok(result) => result.err(),
+        Err(panic) => Some(format!("panic: {}", panic_message(&*panic))),
     };
-    (world, broken)
+    (world, failed)
 }
 
-fn words_of(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }
 
-/// Plays `seeds` runs on all cores, until `most` have broken something. Returns these, the first seed first.
-fn play_many<P: Play>(first: u64, seeds: u64, most: u64) -> (Coverage, Vec<Broken>) {
+/// Runs `seeds` seeds on all cores, stopping after `max_failures` failures. Returns the failures sorted by
+/// seed.
+fn run_seeds<P: Simulation>(first: u64, seeds: u64, max_failures: u64) -> (Coverage, Vec<Failure>) {
     let next = AtomicU64::new(first);
-    let result = Mutex::new((Coverage::default(), Vec::<Broken>::new()));
+    let result = Mutex::new((Coverage::default(), Vec::<Failure>::new()));
     let work = || {
         let mut coverage = Coverage::default();
-        while (result.lock().expect("a run's panic is caught").1.len() as u64) < most {
+        while (result.lock().expect("a run's panic is caught").1.len() as u64) < max_failures {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= first + seeds {
                 break;
             }
-            let (world, broken) = play::<P>(seed, false);
-            coverage.merge(&world.leave().0);
-            if let Some(why) = broken {
+            let (world, failed) = run_seed::<P>(seed, false);
+            coverage.merge(&world.finish().0);
+            if let Some(why) = failed {
                 result.lock().expect("a run's panic is caught").1.push((seed, why));
             }
         }
@@ -106,78 +112,81 @@ fn play_many<P: Play>(first: u64, seeds: u64, most: u64) -> (Coverage, Vec<Broke
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..cores).for_each(|_| drop(scope.spawn(work))));
-    let (coverage, mut broken) = result.into_inner().expect("a run's panic is caught");
-    broken.sort();
-    (coverage, broken)
+    let (coverage, mut failed) = result.into_inner().expect("a run's panic is caught");
+    failed.sort();
+    (coverage, failed)
 }
 
-/// `BROKEN` says how many broken runs are wanted before it gives up; all are named, and the first is told.
+/// Runs `seeds` seeds, starting at `first`. `BROKEN` sets the number of failures to collect before
+/// stopping. All are listed, and the last `TRACE` events of the first are printed.
 ///
 /// # Panics
-/// With the seed, if a run breaks something.
-fn prove<P: Play>(first: u64, seeds: u64) -> Coverage {
-    let (coverage, broken) = play_many::<P>(first, seeds, number("BROKEN", 1));
-    broken.iter().skip(1).for_each(|(seed, why)| println!("seed {seed}: {why}"));
-    if let Some((seed, why)) = broken.first() {
+/// If a run fails. The message names the seed.
+fn check_seeds<P: Simulation>(first: u64, seeds: u64) -> Coverage {
+    let (coverage, failed) = run_seeds::<P>(first, seeds, env_number("BROKEN", 1));
+    failed.iter().skip(1).for_each(|(seed, why)| println!("seed {seed}: {why}"));
+    if let Some((seed, why)) = failed.first() {
         let seed = *seed;
-        words::listen();
-        let (_, trace, _) = play::<P>(seed, true).0.leave();
-        trace[trace.len().saturating_sub(number("TRACE", 200) as usize)..].iter().for_each(|line| println!("{line}"));
-        panic!("seed {seed}: {why}\n`make sim SEED={seed} SEEDS=1` plays it again (seeds from {first} on were played)");
+        log_capture::listen();
+        let (_, trace, _) = run_seed::<P>(seed, true).0.finish();
+        trace[trace.len().saturating_sub(env_number("TRACE", 200) as usize)..].iter().for_each(|line| println!("{line}"));
+        panic!(
+            "seed {seed}: {why}\nreplay it with `SEED={seed} SEEDS=1 cargo test --test sim -- --ignored --nocapture` (the first seed was {first})"
+        );
     }
     coverage
 }
 
-fn number(variable: &str, default: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 #[test]
-fn no_faults_break_what_is_promised() {
-    prove::<World>(1, number("SEEDS", 60));
+fn raft_survives_faults() {
+    check_seeds::<World>(1, env_number("SEEDS", 60));
 }
 
 #[test]
-fn no_faults_break_what_servers_promise() {
-    prove::<whole::World>(1, number("SEEDS", 30));
+fn servers_survive_faults() {
+    check_seeds::<servers::World>(1, env_number("SEEDS", 30));
 }
 
 #[test]
-fn a_seed_is_a_run_to_its_last_byte() {
-    fn look<P: Play>() {
+fn same_seed_replays_the_same_run() {
+    fn check<P: Simulation>() {
         let trace = |seed| {
-            let (world, verdict) = play::<P>(seed, true);
-            let (_, trace, sum) = world.leave();
-            (verdict, sum, trace)
+            let (world, result) = run_seed::<P>(seed, true);
+            let (_, trace, sum) = world.finish();
+            (result, sum, trace)
         };
         for seed in [1, 2, 3] {
             let (one, other) = (trace(seed), trace(seed));
             let differs = one.2.iter().zip(&other.2).find(|(one, other)| one != other);
-            assert!(one == other, "seed {seed} is not one run: {differs:#?}");
+            assert!(one == other, "seed {seed} is not deterministic: {differs:#?}");
         }
-        assert!(trace(1).1 != trace(2).1, "two seeds are two runs");
+        assert!(trace(1).1 != trace(2).1, "different seeds must give different runs");
     }
-    look::<World>();
-    look::<whole::World>();
+    check::<World>();
+    check::<servers::World>();
 }
 
-/// `SEED` is the first, `SEEDS` how many.
+/// `SEED` is the first seed and `SEEDS` the number of runs.
 #[test]
-#[ignore = "as long as one likes: make sim SEEDS="]
-fn no_faults_in_many_runs_break_what_is_promised() {
-    many::<World>(WANTED);
+#[ignore = "long-running; set SEED and SEEDS"]
+fn soak_raft() {
+    soak::<World>(REQUIRED);
 }
 
 #[test]
-#[ignore = "as long as one likes: make sim SEEDS="]
-fn no_faults_in_many_runs_break_what_servers_promise() {
-    many::<whole::World>(&WANTED_OF_SERVERS);
+#[ignore = "long-running; set SEED and SEEDS"]
+fn soak_servers() {
+    soak::<servers::World>(&REQUIRED_OF_SERVERS);
 }
 
-fn many<P: Play>(wanted: &[&str]) {
-    let (first, seeds) = (number("SEED", 1), number("SEEDS", 1000));
-    let coverage = prove::<P>(first, seeds);
-    println!("{coverage}{seeds} runs, seeds from {first} on: nothing broken");
-    let missing = coverage.missing(wanted);
-    assert!(seeds < 1000 || missing.is_empty(), "never met: {missing:#?}");
+fn soak<P: Simulation>(required: &[&str]) {
+    let (first, seeds) = (env_number("SEED", 1), env_number("SEEDS", 1000));
+    let coverage = check_seeds::<P>(first, seeds);
+    println!("{coverage}{seeds} runs from seed {first} passed");
+    let missing = coverage.missing(required);
+    assert!(seeds < 1000 || missing.is_empty(), "situations never reached: {missing:#?}");
 }

@@ -1,5 +1,5 @@
-//! The shell of one member: it does what the room's doc of `raft` asks for, in that order, on the real WAL. In: what happens to it. Out:
-//! packets, and answers to clients.
+//! The I/O shell of one member. It carries out the core's effects on the real WAL, in the order
+//! that the `raft` module requires, and outputs packets and client responses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,51 +10,51 @@ use bramble::raft::{
 };
 use bramble::wal::Wal;
 
+use super::checker::{CheckResult, Checker};
 use super::coverage::Coverage;
-use super::judge::{Judge, Verdict};
 use super::log_model::LogModel;
-use super::machine::{Checkpoint, Machine, Write, decode_conf, encode_conf};
-use super::storage::{Found, Storage, Unwritten};
+use super::state_machine::{Checkpoint, StateMachine, Write, decode_conf, encode_conf};
+use super::storage::{Recovered, Storage, WriteError};
 
 pub const ELECTION_TICKS: u32 = 10;
 pub const HEARTBEAT_TICKS: u32 = 2;
-/// Applied entries that a checkpoint waits for.
+/// The number of applied entries between checkpoints.
 const CHECKPOINT_EVERY: u64 = 20;
 
-/// What goes from member to member. A copy of the state travels with the message that tells of it.
+/// A network packet. A snapshot's data travels with the message that announces it.
 #[derive(Clone, Debug)]
 pub struct Packet {
     pub message: Message,
-    pub copy: Option<Arc<Checkpoint>>,
+    pub image: Option<Arc<Checkpoint>>,
 }
 
-/// Who waits for an answer.
+/// A client operation that awaits its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asker {
+pub struct Caller {
     pub client: usize,
     pub operation: u64,
-    /// What was told to any client before this one asked.
+    /// The highest revision returned to any client before this operation started.
     pub floor: u64,
 }
 
-/// Those who look on.
+/// The checker and the coverage counters.
 #[derive(Default)]
-pub struct Watchers {
-    pub judge: Judge,
+pub struct Observers {
+    pub checker: Checker,
     pub coverage: Coverage,
 }
 
-/// What a member wants of the world.
+/// A member's output, for the world to dispatch.
 #[derive(Default)]
-pub struct Wishes {
+pub struct Output {
     pub packets: Vec<Packet>,
-    /// Answered, one way or the other.
-    pub answered: Vec<Asker>,
-    /// It has learned that it is removed.
+    /// Operations that completed, successfully or not.
+    pub completed: Vec<Caller>,
+    /// The member learned that it was removed.
     pub removed: bool,
 }
 
-/// What has to become durable, in order.
+/// A queued write to the disk, with the messages that wait for it.
 struct Persist {
     seq: PersistSeq,
     install: Option<(Snapshot, Checkpoint)>,
@@ -62,36 +62,37 @@ struct Persist {
     send_then: Vec<Message>,
 }
 
-/// A member while it runs.
+/// A running member.
 pub struct Member {
     id: u64,
     pub core: Core,
     wal: Wal,
-    machine: Machine,
+    machine: StateMachine,
     applied: LogId,
     conf: ConfState,
-    /// What the log was given.
+    /// The log, including writes that are not durable yet.
     log: LogModel,
     persists: VecDeque<Persist>,
-    /// The last that is durable, and the number of the log in use.
+    /// The latest durable checkpoint, and the number of the WAL in use.
     checkpoint: Checkpoint,
     log_number: u64,
     next_log: u64,
-    /// A copy that has come, until the core says what becomes of it.
+    /// A received snapshot, kept until the core decides whether to install it.
     received: Option<Arc<Checkpoint>>,
-    proposed: BTreeMap<u64, (u64, Asker)>,
+    proposed: BTreeMap<u64, (u64, Caller)>,
     next_read: u64,
-    reads: BTreeMap<u64, Asker>,
-    confirmed: Vec<(Index, Asker)>,
-    led: bool,
+    reads: BTreeMap<u64, Caller>,
+    confirmed: Vec<(Index, Caller)>,
+    was_leader: bool,
 }
 
 impl Member {
-    /// Starts from what is on disk. `durable` is what has to be there.
-    pub fn start(id: u64, seed: u64, found: Found, durable: &LogModel, sure: bool) -> Result<Member, String> {
-        let Found { checkpoint, wal, hard_state, last, entries } = found;
+    /// Starts from the recovered state, which must contain `durable` unless `expect_all` is false because
+    /// a write was interrupted.
+    pub fn start(id: u64, seed: u64, found: Recovered, durable: &LogModel, expect_all: bool) -> Result<Member, String> {
+        let Recovered { checkpoint, wal, hard_state, last, entries } = found;
         let log = LogModel::new(checkpoint.applied, &entries, hard_state);
-        if !log.has_all_of(durable) && sure {
+        if !log.has_all_of(durable) && expect_all {
             return Err(format!("member {id} starts with {log:?}, but {durable:?} was durable"));
         }
         if log.last() != last {
@@ -125,30 +126,30 @@ impl Member {
             next_read: 0,
             reads: BTreeMap::new(),
             confirmed: Vec::new(),
-            led: false,
+            was_leader: false,
         })
     }
 
-    pub fn receive(&mut self, packet: Packet, watch: &mut Watchers) -> Verdict {
-        watch.coverage.message(&packet.message, &self.core);
-        self.received = packet.copy;
+    pub fn receive(&mut self, packet: Packet, observers: &mut Observers) -> CheckResult {
+        observers.coverage.message(&packet.message, &self.core);
+        self.received = packet.image;
         self.step(Event::Recv(packet.message))
     }
 
-    pub fn step(&mut self, event: Event) -> Verdict {
-        self.core.step(event).map_err(|fault| format!("member {} ends: {fault}", self.id))
+    pub fn step(&mut self, event: Event) -> CheckResult {
+        self.core.step(event).map_err(|fault| format!("member {} stopped: {fault}", self.id))
     }
 
-    pub fn write(&mut self, write: Write, padding: u64, asker: Asker) -> Result<(), ProposeError> {
+    pub fn write(&mut self, write: Write, padding: u64, caller: Caller) -> Result<(), ProposeError> {
         let id = self.core.propose(EntryKind::Normal, write.encode(padding))?;
-        self.proposed.insert(id.index.0, (id.term.0, asker));
+        self.proposed.insert(id.index.0, (id.term.0, caller));
         Ok(())
     }
 
-    pub fn read(&mut self, asker: Asker) -> Verdict {
+    pub fn read(&mut self, caller: Caller) -> CheckResult {
         let number = self.next_read;
         self.next_read += 1;
-        self.reads.insert(number, asker);
+        self.reads.insert(number, caller);
         self.step(Event::ReadIndex(number))
     }
 
@@ -156,118 +157,119 @@ impl Member {
         self.core.propose(EntryKind::ConfChange, encode_conf(conf)).map(|_| ())
     }
 
-    /// Does all that the core wants done, until it wants nothing more.
-    pub fn turn(&mut self, wishes: &mut Wishes, watch: &mut Watchers) -> Verdict {
+    /// Carries out the core's effects until there are none.
+    pub fn turn(&mut self, output: &mut Output, observers: &mut Observers) -> CheckResult {
         loop {
             let effects = self.core.effects();
             if effects == (Effects { seq: effects.seq, ..Effects::default() }) {
-                return self.serve(wishes, watch);
+                return self.serve(output, observers);
             }
-            self.carry_out(effects, wishes, watch)?;
+            self.carry_out(effects, output, observers)?;
         }
     }
 
-    fn carry_out(&mut self, effects: Effects, wishes: &mut Wishes, watch: &mut Watchers) -> Verdict {
+    fn carry_out(&mut self, effects: Effects, output: &mut Output, observers: &mut Observers) -> CheckResult {
         let Effects { send_now, install, persist, seq, send_then, commit, reads, lost_reads, snapshots, leadership, removed } =
             effects;
-        let install = install.map(|snapshot| self.install(snapshot, watch)).transpose()?;
+        let install = install.map(|snapshot| self.install(snapshot, observers)).transpose()?;
         let unsynced = persist.unwrap_or_default();
         self.log.append(&unsynced);
         for message in &send_now {
             if let Body::Append { prev, entries, .. } = &message.body {
-                watch.judge.logged(self.id, *prev, entries)?;
+                observers.checker.logged(self.id, *prev, entries)?;
             }
         }
         if leadership.is_some() && self.core.is_leader() {
-            watch.judge.elected(self.id, self.core.term().0, &self.log)?;
+            observers.checker.elected(self.id, self.core.term().0, &self.log)?;
         }
-        if self.led && !self.core.is_leader() {
-            watch.coverage.hit("a leader steps down");
+        if self.was_leader && !self.core.is_leader() {
+            observers.coverage.hit("a leader steps down");
         }
-        self.led = self.core.is_leader();
-        wishes.packets.extend(send_now.into_iter().map(|message| Packet { message, copy: None }));
-        let something = install.is_some() || unsynced != Unsynced::default() || !send_then.is_empty();
-        if something {
+        self.was_leader = self.core.is_leader();
+        output.packets.extend(send_now.into_iter().map(|message| Packet { message, image: None }));
+        let has_work = install.is_some() || unsynced != Unsynced::default() || !send_then.is_empty();
+        if has_work {
             self.persists.push_back(Persist { seq, install, unsynced, send_then });
         }
         for entry in commit {
-            self.apply(&entry, wishes, watch)?;
+            self.apply(&entry, output, observers)?;
         }
         for read in reads {
-            let asker = self.reads.remove(&read.id).ok_or_else(|| format!("member {}: read {} is no read", self.id, read.id))?;
-            self.confirmed.push((read.index, asker));
+            let caller = self.reads.remove(&read.id).ok_or_else(|| format!("member {}: unknown read {}", self.id, read.id))?;
+            self.confirmed.push((read.index, caller));
         }
         for id in lost_reads {
-            watch.coverage.hit("reads are lost");
-            wishes.answered.extend(self.reads.remove(&id));
+            observers.coverage.hit("reads are lost");
+            output.completed.extend(self.reads.remove(&id));
         }
         for member in snapshots {
-            self.send_copy(member, wishes, watch)?;
+            self.send_snapshot(member, output, observers)?;
         }
         if removed {
-            watch.coverage.hit("a member learns that it is removed");
-            watch.judge.removed(self.id)?;
-            wishes.removed = true;
+            observers.coverage.hit("a member learns that it is removed");
+            observers.checker.removed(self.id)?;
+            output.removed = true;
         }
         Ok(())
     }
 
-    /// The copy is the state from now on; it is durable later.
-    fn install(&mut self, snapshot: Snapshot, watch: &mut Watchers) -> Result<(Snapshot, Checkpoint), String> {
-        watch.coverage.hit("a copy of the state is installed");
-        let copy = self.received.take().ok_or_else(|| format!("member {} installs what never came", self.id))?;
-        if (copy.applied, &copy.conf) != (snapshot.last, &snapshot.conf) || &snapshot.conf != self.core.conf() {
-            return Err(format!("member {} installs something else than what came", self.id));
+    /// Switches to the received snapshot in memory. It becomes durable with its persist.
+    fn install(&mut self, snapshot: Snapshot, observers: &mut Observers) -> Result<(Snapshot, Checkpoint), String> {
+        observers.coverage.hit("a snapshot is installed");
+        let image =
+            self.received.take().ok_or_else(|| format!("member {} installs a snapshot that it never received", self.id))?;
+        if (image.applied, &image.conf) != (snapshot.last, &snapshot.conf) || &snapshot.conf != self.core.conf() {
+            return Err(format!("member {} installs a different snapshot from the one received", self.id));
         }
-        let copy = Checkpoint { log: self.next_log, ..(*copy).clone() };
+        let image = Checkpoint { log: self.next_log, ..(*image).clone() };
         self.next_log += 1;
-        (self.machine, self.applied, self.conf) = (copy.machine.clone(), copy.applied, copy.conf.clone());
-        self.log.restore(copy.applied);
-        Ok((snapshot, copy))
+        (self.machine, self.applied, self.conf) = (image.machine.clone(), image.applied, image.conf.clone());
+        self.log.restore(image.applied);
+        Ok((snapshot, image))
     }
 
-    fn apply(&mut self, entry: &Entry, wishes: &mut Wishes, watch: &mut Watchers) -> Verdict {
+    fn apply(&mut self, entry: &Entry, output: &mut Output, observers: &mut Observers) -> CheckResult {
         if entry.id.index.0 != self.applied.index.0 + 1 {
             return Err(format!("member {} applies {} after {}", self.id, entry.id, self.applied));
         }
         let write = self.machine.apply(entry);
-        watch.judge.applied(self.id, self.core.term().0, entry, write, &self.machine)?;
+        observers.checker.applied(self.id, self.core.term().0, entry, write, &self.machine)?;
         self.applied = entry.id;
         if entry.kind == EntryKind::ConfChange {
-            self.conf = decode_conf(&entry.data).ok_or("a configuration that nobody can read")?;
+            self.conf = decode_conf(&entry.data).ok_or("undecodable configuration")?;
             let changed = self.core.apply_conf_change(self.conf.clone());
-            changed.map_err(|fault| format!("member {} ends: {fault}", self.id))?;
+            changed.map_err(|fault| format!("member {} stopped: {fault}", self.id))?;
         }
         self.step(Event::Applied(entry.id.index))?;
-        if let Some((term, asker)) = self.proposed.remove(&entry.id.index.0) {
+        if let Some((term, caller)) = self.proposed.remove(&entry.id.index.0) {
             if term == entry.id.term.0 {
-                watch.judge.acknowledge(asker.operation, self.machine.revision, asker.floor)?;
+                observers.checker.acknowledge(caller.operation, self.machine.revision, caller.floor)?;
             }
-            wishes.answered.push(asker);
+            output.completed.push(caller);
         }
         Ok(())
     }
 
-    fn serve(&mut self, wishes: &mut Wishes, watch: &mut Watchers) -> Verdict {
+    fn serve(&mut self, output: &mut Output, observers: &mut Observers) -> CheckResult {
         let applied = self.applied.index;
-        for (_, asker) in self.confirmed.extract_if(.., |(index, _)| *index <= applied) {
-            watch.judge.read(self.id, &self.machine, asker.floor)?;
-            wishes.answered.push(asker);
+        for (_, caller) in self.confirmed.extract_if(.., |(index, _)| *index <= applied) {
+            observers.checker.read(self.id, &self.machine, caller.floor)?;
+            output.completed.push(caller);
         }
         Ok(())
     }
 
-    fn send_copy(&mut self, to: MemberId, wishes: &mut Wishes, watch: &mut Watchers) -> Verdict {
-        watch.coverage.hit("a copy of the state is sent");
-        let copy = Arc::new(self.checkpoint.clone());
-        let body = Body::Snapshot { last: copy.applied, conf: copy.conf.clone() };
+    fn send_snapshot(&mut self, to: MemberId, output: &mut Output, observers: &mut Observers) -> CheckResult {
+        observers.coverage.hit("a snapshot is sent");
+        let image = Arc::new(self.checkpoint.clone());
+        let body = Body::Snapshot { last: image.applied, conf: image.conf.clone() };
         let message = Message { from: MemberId(self.id), to, term: self.core.term(), body };
-        wishes.packets.push(Packet { message, copy: Some(copy) });
+        output.packets.push(Packet { message, image: Some(image) });
         self.step(Event::SnapshotDone(to))
     }
 
-    /// What waits first is messages alone: everything before them is durable.
-    pub fn next_is_free(&self) -> bool {
+    /// Whether the oldest queued persist holds only messages, and so needs no disk write.
+    pub fn next_needs_no_write(&self) -> bool {
         let free = |persist: &Persist| persist.install.is_none() && persist.unsynced == Unsynced::default();
         self.persists.front().is_some_and(free)
     }
@@ -276,42 +278,42 @@ impl Member {
         !self.persists.is_empty()
     }
 
-    /// Makes the oldest of what waits durable; `durable` remembers what is.
+    /// Makes the oldest queued persist durable and records it in `durable`.
     pub fn persist(
         &mut self,
         storage: &Storage,
         durable: &mut LogModel,
-        wishes: &mut Wishes,
-        watch: &mut Watchers,
-    ) -> Result<Verdict, Unwritten> {
+        output: &mut Output,
+        observers: &mut Observers,
+    ) -> Result<CheckResult, WriteError> {
         let Some(Persist { install, unsynced, .. }) = self.persists.front_mut() else { return Ok(Ok(())) };
-        if let Some((snapshot, copy)) = install {
+        if let Some((snapshot, image)) = install {
             let hard_state = unsynced.hard_state.unwrap_or(durable.hard_state);
-            self.wal = storage.install(copy, snapshot, hard_state, self.log_number)?;
-            self.log_number = copy.log;
+            self.wal = storage.install(image, snapshot, hard_state, self.log_number)?;
+            self.log_number = image.log;
             durable.restore(snapshot.last);
             durable.hard_state = HardState { commit: hard_state.commit.min(snapshot.last.index), ..hard_state };
-            self.checkpoint = copy.clone();
+            self.checkpoint = image.clone();
             *install = None;
         }
         storage.append(&mut self.wal, unsynced)?;
         let before = durable.append(unsynced);
-        let verdict = watch.judge.logged(self.id, before, &unsynced.entries);
+        let result = observers.checker.logged(self.id, before, &unsynced.entries);
         durable.hard_state.commit = durable.hard_state.commit.min(durable.last().index);
         let Some(Persist { seq, send_then, .. }) = self.persists.pop_front() else { return Ok(Ok(())) };
-        wishes.packets.extend(send_then.into_iter().map(|message| Packet { message, copy: None }));
-        Ok(verdict.and_then(|()| self.step(Event::Persisted(seq))))
+        output.packets.extend(send_then.into_iter().map(|message| Packet { message, image: None }));
+        Ok(result.and_then(|()| self.step(Event::Persisted(seq))))
     }
 
-    /// Writes a checkpoint if one is due, and lets the log go of what it covers, but for the last `keep` entries. A copy that waits to
-    /// be installed comes first.
+    /// Writes a checkpoint if one is due, and compacts the log except for the last `keep` entries.
+    /// Does nothing while a snapshot waits to be persisted.
     pub fn checkpoint(
         &mut self,
         storage: &Storage,
         durable: &mut LogModel,
         keep: u64,
         coverage: &mut Coverage,
-    ) -> Result<(), Unwritten> {
+    ) -> Result<(), WriteError> {
         let due = self.applied.index.0 >= self.checkpoint.applied.index.0 + CHECKPOINT_EVERY;
         if !due || self.persists.iter().any(|persist| persist.install.is_some()) {
             return Ok(());
@@ -332,12 +334,12 @@ impl Member {
         self.applied
     }
 
-    /// What its log was given.
+    /// The log, including writes that are not durable yet.
     pub fn log(&self) -> &LogModel {
         &self.log
     }
 
-    /// How much it holds: entries in memory, persists that wait, and messages that wait with them.
+    /// The numbers of entries in memory, queued persists, and messages that wait for them.
     pub fn load(&self) -> (u64, u64, u64) {
         let entries = self.core.last().index.0 - self.core.base().index.0;
         let messages = self.persists.iter().map(|persist| persist.send_then.len() as u64).sum();

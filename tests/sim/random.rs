@@ -1,11 +1,11 @@
-//! The one source of chance in a run.
+//! The only source of randomness in a run.
 
-/// SplitMix64: the same seed, the same numbers.
-pub struct Dice(u64);
+/// A SplitMix64 generator.
+pub struct Rng(u64);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        Rng(seed)
     }
 
     pub fn next(&mut self) -> u64 {
@@ -18,12 +18,12 @@ impl Dice {
         self.next() % limit
     }
 
-    /// A number from `from` on and below `to`.
+    /// A number in `from..to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.below(to - from)
     }
 
-    /// True so many times in a thousand.
+    /// True with a probability of `times` in a thousand.
     pub fn permille(&mut self, times: u64) -> bool {
         self.below(1000) < times
     }
@@ -33,14 +33,14 @@ impl Dice {
     }
 }
 
-/// Spreads a number over all bits.
+/// SplitMix64's output function.
 pub fn mix(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)
 }
 
-/// What words together come to.
+/// Hashes a sequence of words.
 pub fn digest(words: &[u64]) -> u64 {
     words.iter().fold(0x5eed, |sum, &word| mix(sum ^ mix(word)))
 }

@@ -1,8 +1,8 @@
-//! What a member has on its disk: the real WAL, and a checkpoint file in place of LMDB's.
+//! A member's disk: the real WAL, and a plain checkpoint file in place of LMDB.
 //!
-//! The checkpoint names its log, `wal-<n>`. A copy of the state that comes from another member brings an empty log: that is made first,
-//! with the term and the vote in it, and the checkpoint that names it is put in place by a rename. So a crash finds the old state and log,
-//! or the copy, and never a member that has forgotten its vote.
+//! The checkpoint names its WAL directory, `wal-<n>`. Installing a snapshot first creates an empty
+//! WAL with the term and vote, then renames a checkpoint that names it into place. A crash
+//! therefore leaves either the old state and log or the snapshot, and never loses a vote.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,21 +13,21 @@ use bramble::host::{Disk, Host};
 use bramble::raft::{Entry, HardState, LogId, Snapshot, Unsynced};
 use bramble::wal::{AppendError, Identity, Options, Wal};
 
-use super::machine::Checkpoint;
+use super::state_machine::Checkpoint;
 
 const CLUSTER: u64 = 1;
 const OPTIONS: Options =
     Options { segment_bytes: 8 << 10, max_spares: 2, buffer_bytes: 4 << 10, no_fsync: false, max_unsynced: 0 };
 
-/// A disk, between the lives of its member.
+/// A member's disk, which outlives restarts.
 pub struct Storage {
     member: u64,
     host: Host,
     pub disk: SimDisk,
 }
 
-/// What a start found.
-pub struct Found {
+/// The state recovered at startup.
+pub struct Recovered {
     pub checkpoint: Checkpoint,
     pub wal: Wal,
     pub hard_state: HardState,
@@ -35,34 +35,34 @@ pub struct Found {
     pub entries: Vec<Entry>,
 }
 
-/// Why something was not written.
-pub enum Unwritten {
-    /// Nothing has changed; it may be tried again.
+/// Why a write failed.
+pub enum WriteError {
+    /// The disk is full. Nothing changed, so the write may be retried.
     Full,
-    /// The process ends.
+    /// The process must stop.
     Fault(String),
 }
 
-impl From<AppendError> for Unwritten {
-    fn from(error: AppendError) -> Unwritten {
+impl From<AppendError> for WriteError {
+    fn from(error: AppendError) -> WriteError {
         match error {
-            AppendError::Full => Unwritten::Full,
-            AppendError::Fault(fault) => Unwritten::Fault(fault.to_string()),
+            AppendError::Full => WriteError::Full,
+            AppendError::Fault(fault) => WriteError::Fault(fault.to_string()),
         }
     }
 }
 
-impl From<Fault> for Unwritten {
-    fn from(fault: Fault) -> Unwritten {
-        Unwritten::Fault(fault.to_string())
+impl From<Fault> for WriteError {
+    fn from(fault: Fault) -> WriteError {
+        WriteError::Fault(fault.to_string())
     }
 }
 
-impl From<io::Error> for Unwritten {
-    fn from(error: io::Error) -> Unwritten {
+impl From<io::Error> for WriteError {
+    fn from(error: io::Error) -> WriteError {
         match error.kind() {
-            io::ErrorKind::StorageFull => Unwritten::Full,
-            _ => Unwritten::Fault(error.to_string()),
+            io::ErrorKind::StorageFull => WriteError::Full,
+            _ => WriteError::Fault(error.to_string()),
         }
     }
 }
@@ -73,11 +73,11 @@ impl Storage {
         Storage { member, host, disk }
     }
 
-    /// Opens what is there, or begins with `first`.
-    pub fn start(&self, first: &Checkpoint) -> Result<Found, Unwritten> {
+    /// Recovers the stored state, or initializes the disk with `first`.
+    pub fn start(&self, first: &Checkpoint) -> Result<Recovered, WriteError> {
         self.disk.create_dir(Path::new("/m"))?;
         let checkpoint = match self.read(Path::new("/m/checkpoint")) {
-            Ok(bytes) => Checkpoint::decode(&bytes).ok_or_else(|| Unwritten::Fault("the checkpoint is damaged".into()))?,
+            Ok(bytes) => Checkpoint::decode(&bytes).ok_or_else(|| WriteError::Fault("the checkpoint is corrupt".into()))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.disk.sync_dir(Path::new("/"))?;
                 self.put(first)?;
@@ -88,12 +88,12 @@ impl Storage {
         let dir = log_dir(checkpoint.log);
         let mut hard_state = HardState { term: checkpoint.applied.term, vote: None, commit: checkpoint.applied.index };
         if !Wal::exists(&self.host, &dir)? {
-            // Only the first log is made after its checkpoint.
+            // Only the first WAL is created after its checkpoint.
             if checkpoint != *first {
-                return Err(Unwritten::Fault("the log is gone".into()));
+                return Err(WriteError::Fault("the log is gone".into()));
             }
             let wal = self.begin_log(checkpoint.log, checkpoint.applied)?;
-            return Ok(Found { last: checkpoint.applied, checkpoint, wal, hard_state, entries: Vec::new() });
+            return Ok(Recovered { last: checkpoint.applied, checkpoint, wal, hard_state, entries: Vec::new() });
         }
         let (wal, recovered) = Wal::open(&self.host, &dir, Some(self.identity()), checkpoint.applied.index, OPTIONS)?;
         hard_state.term = hard_state.term.max(recovered.hard_state.term);
@@ -102,36 +102,36 @@ impl Storage {
         }
         hard_state.commit = hard_state.commit.max(recovered.hard_state.commit);
         if recovered.last.index < checkpoint.applied.index {
-            return Err(Unwritten::Fault(format!("the log ends at {} below its checkpoint", recovered.last)));
+            return Err(WriteError::Fault(format!("the log ends at {} below its checkpoint", recovered.last)));
         }
-        Ok(Found { checkpoint, wal, hard_state, last: recovered.last, entries: recovered.entries })
+        Ok(Recovered { checkpoint, wal, hard_state, last: recovered.last, entries: recovered.entries })
     }
 
-    /// Makes something durable, as the WAL's thread does.
-    pub fn append(&self, wal: &mut Wal, unsynced: &Unsynced) -> Result<(), Unwritten> {
+    /// Appends durably and runs the pending file jobs, as the WAL thread does.
+    pub fn append(&self, wal: &mut Wal, unsynced: &Unsynced) -> Result<(), WriteError> {
         wal.append(unsynced.hard_state, &unsynced.entries)?;
-        while let Some(chore) = wal.next_chore() {
-            wal.finish_chore(chore.run())?;
+        while let Some(job) = wal.next_chore() {
+            wal.finish_chore(job.run())?;
         }
         Ok(())
     }
 
-    /// Puts a copy of the state in the place of state and log. Returns the log that begins behind it.
+    /// Replaces the state and log with a snapshot. Returns the new WAL, which starts after it.
     pub fn install(
         &self,
-        copy: &Checkpoint,
+        image: &Checkpoint,
         Snapshot { last, .. }: &Snapshot,
         hard_state: HardState,
         old: u64,
-    ) -> Result<Wal, Unwritten> {
-        let dir = log_dir(copy.log);
+    ) -> Result<Wal, WriteError> {
+        let dir = log_dir(image.log);
         for name in self.disk.list(&dir).unwrap_or_default() {
-            // An attempt before this one found the disk full.
+            // Left by an earlier attempt that found the disk full.
             self.disk.remove(&dir.join(name))?;
         }
-        let mut wal = self.begin_log(copy.log, *last)?;
+        let mut wal = self.begin_log(image.log, *last)?;
         wal.append(Some(hard_state), &[])?;
-        self.put(copy)?;
+        self.put(image)?;
         let dir = log_dir(old);
         for name in self.disk.list(&dir).unwrap_or_default() {
             self.disk.remove(&dir.join(name))?;
@@ -139,35 +139,35 @@ impl Storage {
         Ok(wal)
     }
 
-    /// Replaces the checkpoint, in one step.
-    pub fn put(&self, checkpoint: &Checkpoint) -> Result<(), Unwritten> {
-        let (new, place) = (Path::new("/m/new"), Path::new("/m/checkpoint"));
+    /// Replaces the checkpoint atomically.
+    pub fn put(&self, checkpoint: &Checkpoint) -> Result<(), WriteError> {
+        let (new, target) = (Path::new("/m/new"), Path::new("/m/checkpoint"));
         if let Ok(names) = self.disk.list(Path::new("/m"))
             && names.iter().any(|name| name == "new")
         {
-            // Else a rename that outlives this could give the place to what is removed here.
+            // Sync the removal, or after a crash the rename could install the removed file.
             self.disk.remove(new)?;
             self.disk.sync_dir(Path::new("/m"))?;
         }
         let file = self.disk.create(new)?;
         file.write_at(&checkpoint.encode(), 0)?;
         file.sync_data()?;
-        self.disk.rename(new, place)?;
+        self.disk.rename(new, target)?;
         self.disk.sync_dir(Path::new("/m"))?;
         Ok(())
     }
 
-    fn begin_log(&self, number: u64, base: LogId) -> Result<Wal, Unwritten> {
+    fn begin_log(&self, number: u64, base: LogId) -> Result<Wal, WriteError> {
         if self.disk.free_bytes(Path::new("/m"))? < 2 * OPTIONS.segment_bytes {
-            return Err(Unwritten::Full);
+            return Err(WriteError::Full);
         }
         let wal = Wal::create(&self.host, &log_dir(number), self.identity(), base, OPTIONS)?;
         self.disk.sync_dir(Path::new("/m"))?;
         Ok(wal)
     }
 
-    /// Reads a file, and makes certain that it stays: a process that was killed may have left what only the page cache has, and a log
-    /// that lets go of entries because of it cannot bring them back.
+    /// Reads a file and makes it durable first. A killed process may have left it only in the page
+    /// cache, and WAL entries released because of it could not be recovered after a power cut.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.disk.open(path)?;
         file.sync_data()?;
@@ -181,7 +181,7 @@ impl Storage {
         Identity { cluster_id: CLUSTER, member_id: self.member }
     }
 
-    /// Bytes in all files.
+    /// The total size of all files, in bytes.
     pub fn used(&self) -> u64 {
         self.disk.set_capacity(Some(1 << 40));
         let free = self.disk.free_bytes(Path::new("/m")).unwrap_or(0);

@@ -1,33 +1,35 @@
-//! A cluster, its network, its disks and its clocks, in one thread: a queue of events in the order of their moments. One seed, one run.
+//! A simulated cluster with its network, disks and clocks, driven by one queue of events in time
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bramble::raft::{ConfState, Event, MemberId};
 
+use super::checker::CheckResult;
 use super::clients::Client;
-use super::faults::Plan;
-use super::judge::Verdict;
+use super::faults::FaultPlan;
 use super::log_model::LogModel;
-use super::machine::Checkpoint;
-use super::member::{Asker, ELECTION_TICKS, Member, Packet, Watchers, Wishes};
-use super::random::{Dice, digest};
-use super::storage::{Storage, Unwritten};
+use super::member::{Caller, ELECTION_TICKS, Member, Observers, Output, Packet};
+use super::random::{Rng, digest};
+use super::state_machine::Checkpoint;
+use super::storage::{Storage, WriteError};
 
-/// Time that a tick takes on a clock that runs right.
+/// The length of a tick on an accurate clock, in simulated time units.
 pub const TICK: u64 = 10;
 pub const ELECTION: u64 = TICK * ELECTION_TICKS as u64;
-/// Faults come until then.
-pub const CHAOS: u64 = 60 * ELECTION;
-/// So long after the last fault, a leader is there and every request that is made to it finishes in time.
-pub const SETTLED: u64 = CHAOS + 20 * ELECTION;
-/// Clients stop, and within ten more election timeouts all members hold the same.
+/// Faults are injected until this time.
+pub const FAULTS_END: u64 = 60 * ELECTION;
+/// By this time there must be a leader, and every request to it must finish in time.
+pub const SETTLED: u64 = FAULTS_END + 20 * ELECTION;
+/// Clients stop at this time. All members must converge within ten more election timeouts.
 pub const QUIET: u64 = SETTLED + 10 * ELECTION;
 const END: u64 = QUIET + 10 * ELECTION;
 const CLIENTS: usize = 3;
-const MOST_HOSTS: u64 = 16;
+const MAX_MACHINES: u64 = 16;
 
+/// A scheduled event. A pair of numbers is a machine's id and incarnation.
 #[derive(Debug)]
-pub enum What {
+pub enum SimEvent {
     Tick(u64, u64),
     Deliver(Packet),
     Disk(u64, u64),
@@ -39,94 +41,97 @@ pub enum What {
     Settle,
 }
 
-/// A machine, with or without its member running.
+/// A machine, whose member may or may not be running.
 pub struct Machine {
     pub storage: Storage,
-    /// What is durable, if the WAL keeps its word.
+    /// The state that the WAL has reported as durable.
     pub durable: LogModel,
     pub running: Option<Member>,
-    pub life: u64,
-    /// What it begins with.
+    /// The number of starts. Events scheduled for an earlier incarnation are dropped.
+    pub incarnation: u64,
+    /// The checkpoint for the first start.
     first: Checkpoint,
-    /// A write was under way when it ended: it may be there in part.
+    /// The member stopped during a write, which may be partly on disk.
     mid_write: bool,
-    /// A fault of the disk is on its way, so that a failed write is no surprise.
-    pub sabotaged: bool,
+    /// A disk fault is armed, so a failed write is expected.
+    pub disk_fault_armed: bool,
     pub stalled: bool,
     pub slow: u64,
     pub tick: u64,
     pub paused_until: u64,
-    /// It never comes back.
+    /// The machine is permanently down.
     pub gone: bool,
     disk_is_busy: bool,
 }
 
 pub struct World {
     pub seed: u64,
-    pub dice: Dice,
+    pub rng: Rng,
     pub now: u64,
-    /// By moment, and then by the order in which they were made.
-    queue: BTreeMap<(u64, u64), What>,
-    made: u64,
+    /// Keyed by time, then by insertion order.
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    sequence: u64,
     pub machines: BTreeMap<u64, Machine>,
     pub cuts: BTreeSet<(u64, u64)>,
-    pub watch: Watchers,
-    pub plan: Plan,
+    pub observers: Observers,
+    pub plan: FaultPlan,
     pub clients: Vec<Client>,
     pub next_operation: u64,
-    /// Answered since the faults stopped.
-    pub late_answers: u64,
+    /// The number of requests completed after [`SETTLED`].
+    pub settled_responses: u64,
     pub trace: Option<Vec<String>>,
+    /// A digest of all events so far, for the determinism test.
     pub sum: u64,
 }
 
 impl World {
     pub fn new(seed: u64, traced: bool) -> World {
-        let mut dice = Dice::new(seed);
-        let plan = Plan::new(&mut dice);
+        let mut rng = Rng::new(seed);
+        let plan = FaultPlan::new(&mut rng);
         let mut world = World {
             seed,
-            dice,
+            rng,
             now: 0,
             queue: BTreeMap::new(),
-            made: 0,
+            sequence: 0,
             machines: BTreeMap::new(),
             cuts: BTreeSet::new(),
-            watch: Watchers::default(),
+            observers: Observers::default(),
             plan,
             clients: (0..CLIENTS).map(|_| Client::default()).collect(),
             next_operation: 1,
-            late_answers: 0,
+            settled_responses: 0,
             trace: traced.then(Vec::new),
             sum: seed,
         };
-        let voters = 1 + world.dice.below(5);
+        let voters = 1 + world.rng.below(5);
         let conf = ConfState { voters: (1..=voters).map(MemberId).collect(), learners: Vec::new() };
-        world.watch.judge.begin(&conf);
+        world.observers.checker.begin(&conf);
         for _ in 0..voters {
             world.build(conf.clone());
         }
-        (0..CLIENTS).for_each(|client| world.at(ELECTION + client as u64, What::Client(client)));
-        world.at(2 * ELECTION, What::Admin);
-        world.at(ELECTION, What::Fault);
-        world.at(CHAOS, What::Settle);
+        (0..CLIENTS).for_each(|client| world.at(ELECTION + client as u64, SimEvent::Client(client)));
+        world.at(2 * ELECTION, SimEvent::Admin);
+        world.at(ELECTION, SimEvent::Fault);
+        world.at(FAULTS_END, SimEvent::Settle);
         world
     }
 
-    /// A new machine; its member starts at once. With an empty configuration it waits to be added.
+    /// Adds a machine and starts its member. With an empty configuration, the member waits to be
+    /// added to the cluster.
     pub fn build(&mut self, conf: ConfState) -> Option<u64> {
         let id = self.machines.len() as u64 + 1;
-        if id > MOST_HOSTS {
+        if id > MAX_MACHINES {
             return None;
         }
         let machine = Machine {
             storage: Storage::new(id, digest(&[self.seed, id])),
             durable: LogModel::default(),
             running: None,
-            life: 0,
+            incarnation: 0,
             first: Checkpoint { conf, log: 1, ..Checkpoint::default() },
             mid_write: false,
-            sabotaged: false,
+            disk_fault_armed: false,
             stalled: false,
             slow: 1,
             tick: TICK,
@@ -135,53 +140,54 @@ impl World {
             disk_is_busy: false,
         };
         self.machines.insert(id, machine);
-        self.after(0, What::Start(id));
+        self.after(0, SimEvent::Start(id));
         Some(id)
     }
 
-    pub fn at(&mut self, when: u64, what: What) {
-        self.made += 1;
-        self.queue.insert((when, self.made), what);
+    pub fn at(&mut self, when: u64, what: SimEvent) {
+        self.sequence += 1;
+        self.queue.insert((when, self.sequence), what);
     }
 
-    pub fn after(&mut self, delay: u64, what: What) {
+    pub fn after(&mut self, delay: u64, what: SimEvent) {
         self.at(self.now + delay, what);
     }
 
-    /// Plays until the end, or until something is broken.
-    pub fn run(&mut self) -> Verdict {
-        while let Some(((when, made), what)) = self.queue.pop_first() {
+    /// Runs to the end, or until a check fails.
+    pub fn run(&mut self) -> CheckResult {
+        while let Some(((when, sequence), what)) = self.queue.pop_first() {
             if when > END {
                 break;
             }
             self.now = when;
-            self.sum = digest(&[self.sum, when, made]);
+            self.sum = digest(&[self.sum, when, sequence]);
             if let Some(trace) = &mut self.trace {
                 trace.push(format!("{when:>6} {what:?}"));
             }
-            self.happen(what)?;
+            self.handle(what)?;
         }
-        self.judge_end()
+        self.check_end()
     }
 
-    fn happen(&mut self, what: What) -> Verdict {
+    fn handle(&mut self, what: SimEvent) -> CheckResult {
         match what {
-            What::Tick(id, life) => self.tick(id, life),
-            What::Deliver(packet) => self.deliver(packet),
-            What::Disk(id, life) => self.disk(id, life),
-            What::Checkpoint(id, life) => self.checkpoint(id, life),
-            What::Start(id) => self.start(id),
-            What::Client(client) => self.client(client),
-            What::Admin => self.admin(),
-            What::Fault => self.fault(),
-            What::Settle => self.mend_all(),
+            SimEvent::Tick(id, incarnation) => self.tick(id, incarnation),
+            SimEvent::Deliver(packet) => self.deliver(packet),
+            SimEvent::Disk(id, incarnation) => self.disk(id, incarnation),
+            SimEvent::Checkpoint(id, incarnation) => self.checkpoint(id, incarnation),
+            SimEvent::Start(id) => self.start(id),
+            SimEvent::Client(client) => self.client(client),
+            SimEvent::Admin => self.admin(),
+            SimEvent::Fault => self.fault(),
+            SimEvent::Settle => self.heal_all(),
         }
     }
 
-    /// The member, if it is in that life and does not stand still; what happens to it then is put off.
-    fn awake(&mut self, id: u64, life: Option<u64>, what: impl FnOnce() -> What) -> bool {
+    /// Whether the member is running in that incarnation and not paused. If it is paused, the event
+    /// is rescheduled for when it resumes.
+    fn awake(&mut self, id: u64, incarnation: Option<u64>, what: impl FnOnce() -> SimEvent) -> bool {
         let Some(machine) = self.machines.get(&id) else { return false };
-        if machine.running.is_none() || life.is_some_and(|life| life != machine.life) {
+        if machine.running.is_none() || incarnation.is_some_and(|incarnation| incarnation != machine.incarnation) {
             return false;
         }
         if machine.paused_until > self.now {
@@ -191,31 +197,31 @@ impl World {
         true
     }
 
-    fn tick(&mut self, id: u64, life: u64) -> Verdict {
-        if !self.awake(id, Some(life), || What::Tick(id, life)) {
+    fn tick(&mut self, id: u64, incarnation: u64) -> CheckResult {
+        if !self.awake(id, Some(incarnation), || SimEvent::Tick(id, incarnation)) {
             return Ok(());
         }
-        self.after(self.machines[&id].tick, What::Tick(id, life));
+        self.after(self.machines[&id].tick, SimEvent::Tick(id, incarnation));
         self.step(id, Event::Tick)
     }
 
-    pub fn step(&mut self, id: u64, event: Event) -> Verdict {
+    pub fn step(&mut self, id: u64, event: Event) -> CheckResult {
         self.with(id, |member, _| member.step(event))
     }
 
-    /// Does something to a running member, and then all that follows.
-    pub fn with(&mut self, id: u64, act: impl FnOnce(&mut Member, &mut Watchers) -> Verdict) -> Verdict {
+    /// Calls `act` on a running member and processes the resulting effects.
+    pub fn with(&mut self, id: u64, act: impl FnOnce(&mut Member, &mut Observers) -> CheckResult) -> CheckResult {
         let Some(member) = self.machines.get_mut(&id).and_then(|machine| machine.running.as_mut()) else { return Ok(()) };
-        let mut wishes = Wishes::default();
-        act(member, &mut self.watch)?;
-        member.turn(&mut wishes, &mut self.watch)?;
-        self.grant(id, wishes);
+        let mut output = Output::default();
+        act(member, &mut self.observers)?;
+        member.turn(&mut output, &mut self.observers)?;
+        self.dispatch(id, output);
         Ok(())
     }
 
-    fn grant(&mut self, id: u64, Wishes { packets, answered, removed }: Wishes) {
+    fn dispatch(&mut self, id: u64, Output { packets, completed, removed }: Output) {
         packets.into_iter().for_each(|packet| self.send(packet));
-        answered.into_iter().for_each(|asker| self.answer(asker));
+        completed.into_iter().for_each(|caller| self.complete_request(caller));
         let Some(machine) = self.machines.get_mut(&id) else { return };
         if removed {
             machine.running = None;
@@ -225,109 +231,110 @@ impl World {
         let waits = machine.running.as_ref().is_some_and(Member::wants_disk);
         if waits && !machine.disk_is_busy {
             machine.disk_is_busy = true;
-            let (life, slow) = (machine.life, machine.slow);
-            let delay = self.dice.between(1, 6) * slow;
-            self.after(delay, What::Disk(id, life));
+            let (incarnation, slow) = (machine.incarnation, machine.slow);
+            let delay = self.rng.between(1, 6) * slow;
+            self.after(delay, SimEvent::Disk(id, incarnation));
         }
         if let Some(member) = self.machines[&id].running.as_ref() {
             let (entries, persists, messages) = member.load();
-            let coverage = &mut self.watch.coverage;
+            let coverage = &mut self.observers.coverage;
             coverage.most("entries in memory", entries);
             coverage.most("persists that wait", persists);
             coverage.most("messages that wait for the disk", messages);
         }
     }
 
-    fn answer(&mut self, asker: Asker) {
-        let client = &mut self.clients[asker.client];
-        if client.waiting.is_some_and(|(waiting, _)| waiting.operation == asker.operation) {
+    fn complete_request(&mut self, caller: Caller) {
+        let client = &mut self.clients[caller.client];
+        if client.waiting.is_some_and(|(waiting, _)| waiting.operation == caller.operation) {
             client.waiting = None;
-            self.late_answers += u64::from(self.now > SETTLED);
+            self.settled_responses += u64::from(self.now > SETTLED);
         }
     }
 
     fn send(&mut self, packet: Packet) {
-        if self.dice.permille(self.plan.loss) {
-            return self.watch.coverage.hit("a message is lost");
+        if self.rng.permille(self.plan.loss) {
+            return self.observers.coverage.hit("a message is lost");
         }
-        if self.dice.permille(self.plan.doubles) {
-            self.watch.coverage.hit("a message is doubled");
-            let delay = self.dice.between(1, 3 * ELECTION);
-            self.after(delay, What::Deliver(packet.clone()));
+        if self.rng.permille(self.plan.duplicates) {
+            self.observers.coverage.hit("a message is duplicated");
+            let delay = self.rng.between(1, 3 * ELECTION);
+            self.after(delay, SimEvent::Deliver(packet.clone()));
         }
-        let mut delay = self.dice.between(1, 8);
-        if self.dice.permille(self.plan.late) {
-            self.watch.coverage.hit("a message is late");
-            delay = self.dice.between(20, 4 * ELECTION);
+        let mut delay = self.rng.between(1, 8);
+        if self.rng.permille(self.plan.late) {
+            self.observers.coverage.hit("a message is delayed");
+            delay = self.rng.between(20, 4 * ELECTION);
         }
-        self.after(delay, What::Deliver(packet));
+        self.after(delay, SimEvent::Deliver(packet));
     }
 
-    fn deliver(&mut self, packet: Packet) -> Verdict {
+    fn deliver(&mut self, packet: Packet) -> CheckResult {
         let (from, to) = (packet.message.from.0, packet.message.to.0);
-        if self.cuts.contains(&(from, to)) || !self.awake(to, None, || What::Deliver(packet.clone())) {
+        if self.cuts.contains(&(from, to)) || !self.awake(to, None, || SimEvent::Deliver(packet.clone())) {
             return Ok(());
         }
-        self.with(to, |member, watch| member.receive(packet, watch))
+        self.with(to, |member, observers| member.receive(packet, observers))
     }
 
-    fn disk(&mut self, id: u64, life: u64) -> Verdict {
-        if !self.awake(id, Some(life), || What::Disk(id, life)) {
+    fn disk(&mut self, id: u64, incarnation: u64) -> CheckResult {
+        if !self.awake(id, Some(incarnation), || SimEvent::Disk(id, incarnation)) {
             return Ok(());
         }
         if self.machines[&id].stalled {
-            self.after(TICK, What::Disk(id, life));
+            self.after(TICK, SimEvent::Disk(id, incarnation));
             return Ok(());
         }
-        let count = 1 + self.dice.below(4);
-        let mut wishes = Wishes::default();
+        let count = 1 + self.rng.below(4);
+        let mut output = Output::default();
         let machine = self.machines.get_mut(&id).expect("awake");
         let Some(member) = machine.running.as_mut() else { return Ok(()) };
         machine.disk_is_busy = false;
         let mut written = 0;
-        while written < count || member.next_is_free() {
-            written += u64::from(!member.next_is_free());
-            match member.persist(&machine.storage, &mut machine.durable, &mut wishes, &mut self.watch) {
-                Ok(verdict) => verdict?,
-                Err(unwritten) => {
-                    wishes.packets.into_iter().for_each(|packet| self.send(packet));
-                    return self.failed(id, unwritten, Some(What::Disk(id, life)));
+        while written < count || member.next_needs_no_write() {
+            written += u64::from(!member.next_needs_no_write());
+            match member.persist(&machine.storage, &mut machine.durable, &mut output, &mut self.observers) {
+                Ok(result) => result?,
+                Err(write_error) => {
+                    output.packets.into_iter().for_each(|packet| self.send(packet));
+                    return self.failed(id, write_error, Some(SimEvent::Disk(id, incarnation)));
                 }
             }
         }
-        member.turn(&mut wishes, &mut self.watch)?;
-        self.grant(id, wishes);
+        member.turn(&mut output, &mut self.observers)?;
+        self.dispatch(id, output);
         Ok(())
     }
 
-    /// A write was not done: the disk is full, or a fault that we planned ends the process or the machine.
-    fn failed(&mut self, id: u64, unwritten: Unwritten, again: Option<What>) -> Verdict {
-        let machine = self.machines.get_mut(&id).expect("a machine");
-        match unwritten {
-            Unwritten::Full => {
+    /// Handles a failed write: the disk is full, or an injected fault stops the process or the
+    /// machine.
+    fn failed(&mut self, id: u64, write_error: WriteError, again: Option<SimEvent>) -> CheckResult {
+        let machine = self.machines.get_mut(&id).expect("the machine exists");
+        match write_error {
+            WriteError::Full => {
                 machine.disk_is_busy = again.is_some();
                 again.into_iter().for_each(|what| self.after(5 * TICK, what));
                 Ok(())
             }
-            Unwritten::Fault(_) if machine.storage.disk.has_crashed() => {
+            WriteError::Fault(_) if machine.storage.disk.has_crashed() => {
                 machine.mid_write = true;
-                self.watch.coverage.hit("power fails in the middle of a write");
+                self.observers.coverage.hit("power fails in the middle of a write");
                 self.end(id, true);
                 Ok(())
             }
-            Unwritten::Fault(_) if machine.sabotaged => {
+            WriteError::Fault(_) if machine.disk_fault_armed => {
                 machine.mid_write = true;
-                self.watch.coverage.hit("a sync fails");
+                self.observers.coverage.hit("a sync fails");
                 self.end(id, false);
                 Ok(())
             }
-            Unwritten::Fault(why) => Err(format!("member {id} ends of a fault that nobody planned: {why}")),
+            WriteError::Fault(why) => Err(format!("member {id} stopped with an unexpected fault: {why}")),
         }
     }
 
-    /// The process ends, or the machine with it. It starts again some time later.
+    /// Kills the process, or with `power` cuts the machine's power, and schedules a restart.
     pub fn end(&mut self, id: u64, power: bool) {
-        let machine = self.machines.get_mut(&id).expect("a machine");
+        let machine = self.machines.get_mut(&id).expect("the machine exists");
         if machine.running.take().is_none() {
             return;
         }
@@ -336,27 +343,27 @@ impl World {
         } else {
             machine.storage.disk.kill()
         }
-        machine.sabotaged = false;
-        let delay = self.dice.between(TICK, 6 * ELECTION);
-        self.after(delay, What::Start(id));
+        machine.disk_fault_armed = false;
+        let delay = self.rng.between(TICK, 6 * ELECTION);
+        self.after(delay, SimEvent::Start(id));
     }
 
-    fn start(&mut self, id: u64) -> Verdict {
-        let machine = self.machines.get_mut(&id).expect("a machine");
+    fn start(&mut self, id: u64) -> CheckResult {
+        let machine = self.machines.get_mut(&id).expect("the machine exists");
         if machine.gone || machine.running.is_some() {
             return Ok(());
         }
         let found = match machine.storage.start(&machine.first) {
             Ok(found) => found,
-            Err(Unwritten::Full) => {
-                self.after(ELECTION, What::Start(id));
+            Err(WriteError::Full) => {
+                self.after(ELECTION, SimEvent::Start(id));
                 return Ok(());
             }
-            Err(Unwritten::Fault(why)) => return Err(format!("member {id} does not start: {why}")),
+            Err(WriteError::Fault(why)) => return Err(format!("member {id} does not start: {why}")),
         };
-        machine.life += 1;
-        let (sure, life) = (!std::mem::take(&mut machine.mid_write), machine.life);
-        let core_seed = digest(&[self.seed, id, life]);
+        machine.incarnation += 1;
+        let (sure, incarnation) = (!std::mem::take(&mut machine.mid_write), machine.incarnation);
+        let core_seed = digest(&[self.seed, id, incarnation]);
         machine.durable = match Member::start(id, core_seed, found, &machine.durable, sure) {
             Ok(member) => {
                 let model = member.log().clone();
@@ -366,52 +373,52 @@ impl World {
             Err(why) => return Err(why),
         };
         machine.disk_is_busy = false;
-        let (tick, checkpoint) = (1 + self.dice.below(TICK), self.dice.between(TICK, ELECTION));
-        self.after(tick, What::Tick(id, life));
-        self.after(checkpoint, What::Checkpoint(id, life));
+        let (tick, checkpoint) = (1 + self.rng.below(TICK), self.rng.between(TICK, ELECTION));
+        self.after(tick, SimEvent::Tick(id, incarnation));
+        self.after(checkpoint, SimEvent::Checkpoint(id, incarnation));
         self.with(id, |_, _| Ok(()))
     }
 
-    fn checkpoint(&mut self, id: u64, life: u64) -> Verdict {
-        if !self.awake(id, Some(life), || What::Checkpoint(id, life)) {
+    fn checkpoint(&mut self, id: u64, incarnation: u64) -> CheckResult {
+        if !self.awake(id, Some(incarnation), || SimEvent::Checkpoint(id, incarnation)) {
             return Ok(());
         }
-        let (next, keep) = (self.dice.between(3 * TICK, ELECTION), self.dice.below(12));
-        self.after(next, What::Checkpoint(id, life));
+        let (next, keep) = (self.rng.between(3 * TICK, ELECTION), self.rng.below(12));
+        self.after(next, SimEvent::Checkpoint(id, incarnation));
         let machine = self.machines.get_mut(&id).expect("awake");
         let Some(member) = machine.running.as_mut().filter(|_| !machine.stalled) else { return Ok(()) };
-        match member.checkpoint(&machine.storage, &mut machine.durable, keep, &mut self.watch.coverage) {
+        match member.checkpoint(&machine.storage, &mut machine.durable, keep, &mut self.observers.coverage) {
             Ok(()) => Ok(()),
-            Err(Unwritten::Full) => Ok(()),
-            Err(unwritten) => self.failed(id, unwritten, None),
+            Err(WriteError::Full) => Ok(()),
+            Err(write_error) => self.failed(id, write_error, None),
         }
     }
 
-    /// Those who believe that they lead.
+    /// The members that believe they are the leader.
     pub fn leaders(&self) -> Vec<u64> {
         let leads = |machine: &Machine| machine.running.as_ref().is_some_and(|member| member.core.is_leader());
         self.machines.iter().filter(|(_, machine)| leads(machine)).map(|(&id, _)| id).collect()
     }
 
-    /// Those that run.
+    /// The running members.
     pub fn running(&self) -> Vec<u64> {
         self.machines.iter().filter(|(_, machine)| machine.running.is_some()).map(|(&id, _)| id).collect()
     }
 
-    /// Liveness, and bounds: there is a leader, everything is committed, all hold the same, and nothing that was needed for the faults
-    /// is kept.
-    fn judge_end(&mut self) -> Verdict {
-        let conf = self.watch.judge.conf().clone();
+    /// Checks liveness and resource bounds: there is a leader, everything is committed, all members
+    /// agree, and no backlog from the faults remains.
+    fn check_end(&mut self) -> CheckResult {
+        let conf = self.observers.checker.conf().clone();
         let leader = self.leaders().into_iter().filter(|&id| conf.is_voter(MemberId(id)));
         let leader = leader.max_by_key(|id| self.machines[id].running.as_ref().map(|member| member.core.term()));
-        let Some(leader) = leader else { return Err(format!("nobody leads at the end; the configuration is {conf:?}")) };
-        let core = &self.machines[&leader].running.as_ref().expect("it leads").core;
+        let Some(leader) = leader else { return Err(format!("no leader at the end; the configuration is {conf:?}")) };
+        let core = &self.machines[&leader].running.as_ref().expect("the leader is running").core;
         let (last, applied) = (core.last(), core.applied());
-        if applied != last.index || applied.0 != self.watch.judge.applied_to() {
+        if applied != last.index || applied.0 != self.observers.checker.applied_to() {
             return Err(format!("leader {leader} has applied {applied} of a log that ends at {last}"));
         }
-        if self.late_answers == 0 {
-            return Err("no request was answered after the faults".into());
+        if self.settled_responses == 0 {
+            return Err("no request completed after the faults".into());
         }
         for member in conf.members() {
             let machine = &self.machines[&member.0];
@@ -433,7 +440,7 @@ impl World {
                 return Err(format!("member {member} has {used} bytes of files at the end"));
             }
         }
-        self.watch.judge.count(&mut self.watch.coverage);
+        self.observers.checker.count(&mut self.observers.coverage);
         Ok(())
     }
 }

@@ -1,31 +1,31 @@
-//! What clients were promised of their leases. A lease lives as long as its last answered renewal has said, on the fastest clock there is;
-//! its end shows in the keys that go with it.
+//! Checks that no lease expires early. A lease must last for the TTL of its last acknowledged
+//! renewal, measured on the fastest clock. The deletion of its keys reveals its expiry.
 
 use std::collections::BTreeMap;
 
 use super::history::Value;
 use super::machine::FASTEST;
 use super::world::SECOND;
-use crate::judge::Verdict;
+use crate::checker::CheckResult;
 
 #[derive(Default)]
 pub struct Leases(BTreeMap<i64, Lease>);
 
 #[derive(Default)]
 struct Lease {
-    /// It may not end before.
+    /// The earliest time at which the lease may expire.
     until: u64,
-    /// A client has asked for its end.
+    /// A client has requested its revocation.
     revoked: bool,
-    /// When it ended.
+    /// When the lease was first seen to be gone.
     ended: Option<u64>,
 }
 
 impl Leases {
-    /// A client is told that a lease, for which it asked at `asked`, lives so long from then on.
-    pub fn promised(&mut self, id: i64, ttl_secs: i64, asked: u64) -> Verdict {
+    /// Records a grant or renewal, requested at `started`, that returned `ttl_secs`.
+    pub fn promised(&mut self, id: i64, ttl_secs: i64, started: u64) -> CheckResult {
         let lease = self.0.entry(id).or_default();
-        let until = asked + ttl_secs.unsigned_abs() * SECOND * 1000 / FASTEST;
+        let until = started + ttl_secs.unsigned_abs() * SECOND * 1000 / FASTEST;
         lease.until = lease.until.max(until);
         match lease.ended {
             Some(ended) if ended < until && !lease.revoked => {
@@ -35,18 +35,18 @@ impl Leases {
         }
     }
 
-    /// A client asks for its end.
+    /// Records that a client requested the lease's revocation.
     pub fn revoke(&mut self, id: i64) {
         self.0.entry(id).or_default().revoked = true;
     }
 
-    /// A key is gone that only a lease could take.
-    pub fn took(&mut self, value: &Value, now: u64) -> Verdict {
+    /// Records the deletion of a key that only the end of its lease can delete.
+    pub fn key_deleted(&mut self, value: &Value, now: u64) -> CheckResult {
         self.ended(value.lease, now).map_err(|why| format!("{} is gone: {why}", value.key))
     }
 
-    /// A lease is known to have ended.
-    pub fn ended(&mut self, id: i64, now: u64) -> Verdict {
+    /// Records that a lease is gone, and checks that this is not too early.
+    pub fn ended(&mut self, id: i64, now: u64) -> CheckResult {
         let lease = self.0.entry(id).or_default();
         lease.ended.get_or_insert(now);
         if now < lease.until && !lease.revoked {
@@ -55,12 +55,12 @@ impl Leases {
         Ok(())
     }
 
-    /// Leases that somebody may still believe to live.
+    /// Leases that a client may still believe to exist.
     pub fn renewed(&self) -> Vec<i64> {
         self.0.iter().filter(|(_, lease)| lease.until > 0 && !lease.revoked).map(|(id, _)| *id).collect()
     }
 
-    /// Leases that clients know of, and have not ended.
+    /// Granted leases that are not known to be gone.
     pub fn known(&self) -> Vec<i64> {
         self.0.iter().filter(|(_, lease)| lease.until > 0 && !lease.revoked && lease.ended.is_none()).map(|(id, _)| *id).collect()
     }

@@ -1,69 +1,70 @@
-//! What goes wrong. Each run has its own mix, and storms and calms take turns: see the core's `faults.rs`.
+//! Fault injection. As in the core simulation's `faults.rs`, each run has its own mix, and faulty
+//! and calm periods alternate.
 
 use super::machine::{FASTEST, SLOWEST};
-use super::world::{CHAOS, ELECTION, What, World};
-use crate::judge::Verdict;
-use crate::random::Dice;
+use super::world::{ELECTION, FAULTS_END, SimEvent, World};
+use crate::checker::CheckResult;
+use crate::random::Rng;
 
-/// How a run goes wrong.
-pub struct Plan {
-    /// Of a thousand messages.
+/// The fault mix of one run.
+pub struct FaultPlan {
+    /// Rates of lost, duplicated and delayed messages, per thousand.
     pub loss: u64,
-    pub doubles: u64,
+    pub duplicates: u64,
     pub late: u64,
-    /// Members come and go.
+    /// Whether the membership changes.
     pub changes: bool,
-    /// Kinds of faults, one bit each.
+    /// Bit mask of the enabled fault kinds.
     kinds: u64,
-    /// Time between two faults, at the most.
+    /// Maximum time between two faults.
     pause: u64,
 }
 
-impl Plan {
-    pub fn new(dice: &mut Dice) -> Plan {
-        let some = |dice: &mut Dice, most| if dice.permille(500) { dice.below(most) } else { 0 };
-        Plan {
-            loss: some(dice, 100),
-            doubles: some(dice, 100),
-            late: some(dice, 60),
-            changes: dice.permille(500),
-            kinds: dice.next() | dice.next(),
-            pause: dice.between(ELECTION / 4, 4 * ELECTION),
+impl FaultPlan {
+    pub fn new(rng: &mut Rng) -> FaultPlan {
+        let some = |rng: &mut Rng, most| if rng.permille(500) { rng.below(most) } else { 0 };
+        FaultPlan {
+            loss: some(rng, 100),
+            duplicates: some(rng, 100),
+            late: some(rng, 60),
+            changes: rng.permille(500),
+            kinds: rng.next() | rng.next(),
+            pause: rng.between(ELECTION / 4, 4 * ELECTION),
         }
     }
 }
 
 impl World {
-    /// One fault, or one thing mended.
-    pub fn fault(&mut self) -> Verdict {
-        if self.now >= CHAOS {
+    /// Injects one fault, or heals one machine.
+    pub fn fault(&mut self) -> CheckResult {
+        if self.now >= FAULTS_END {
             return Ok(());
         }
-        let pause = self.dice.between(1, self.plan.pause);
-        self.after(pause, What::Fault);
+        let pause = self.rng.between(1, self.plan.pause);
+        self.after(pause, SimEvent::Fault);
         let machines: Vec<u64> = self.machines.keys().copied().collect();
-        let id = self.dice.pick(&machines).expect("there are machines");
-        let storm = (self.now / (7 * ELECTION)).is_multiple_of(2);
-        let kind = self.dice.below(17);
-        if !storm || self.plan.kinds >> kind & 1 == 0 {
-            self.mend(id);
+        let id = self.rng.pick(&machines).expect("there are machines");
+        let faulty_period = (self.now / (7 * ELECTION)).is_multiple_of(2);
+        let kind = self.rng.below(17);
+        if !faulty_period || self.plan.kinds >> kind & 1 == 0 {
+            self.heal(id);
             return Ok(());
         }
-        if let Some(what) = self.break_something(id, kind) {
+        if let Some(what) = self.inject_fault(id, kind) {
             self.note(|| format!("{what}: {id}"));
             self.facts.coverage.hit(what);
         }
         Ok(())
     }
 
-    fn break_something(&mut self, id: u64, kind: u64) -> Option<&'static str> {
+    fn inject_fault(&mut self, id: u64, kind: u64) -> Option<&'static str> {
         let machines: Vec<u64> = self.machines.keys().copied().collect();
-        let other = self.dice.pick(&machines).expect("there are machines");
-        let changes = self.dice.below(12);
-        let some_time = self.dice.between(ELECTION / 2, 8 * ELECTION);
-        let pace = self.dice.between(SLOWEST, FASTEST + 1);
+        let other = self.rng.pick(&machines).expect("there are machines");
+        let changes = self.rng.below(12);
+        let duration = self.rng.between(ELECTION / 2, 8 * ELECTION);
+        let clock_rate = self.rng.between(SLOWEST, FASTEST + 1);
         let (now, runs) = (self.now, self.machines[&id].running.is_some());
-        let machine = self.machines.get_mut(&id).expect("a machine");
+        let machine = self.machines.get_mut(&id).expect("the machine exists");
         let what = match kind {
             0 => {
                 self.cuts.insert((id, other));
@@ -90,7 +91,7 @@ impl World {
                 "a process is killed"
             }
             6 if runs => {
-                machine.sabotaged = true;
+                machine.disk_fault_armed = true;
                 machine.disk.fail_syncs_after(changes);
                 "a sync is about to fail"
             }
@@ -101,33 +102,33 @@ impl World {
             }
             8 => {
                 machine.stalled = true;
-                "the disk stands still"
+                "the disk stalls"
             }
             9 => {
                 machine.slow = 30;
                 "the disk is slow"
             }
             10 if runs => {
-                machine.paused_until = now + some_time;
-                self.first_at(now + some_time, What::Wake(id));
-                "a process stands still"
+                machine.paused_until = now + duration;
+                self.first_at(now + duration, SimEvent::Wake(id));
+                "a process is paused"
             }
             11 | 12 => {
-                machine.wind(now);
-                machine.pace = pace;
-                "a clock runs at its own pace"
+                machine.advance_clock(now);
+                machine.clock_rate = clock_rate;
+                "a clock drifts"
             }
             13 if runs => {
-                machine.running.as_ref().expect("it runs").server.stop();
+                machine.running.as_ref().expect("the member is running").server.stop();
                 self.turn_soon(id);
-                "a member stops in good order"
+                "a member shuts down cleanly"
             }
             16 if self.plan.changes && self.may_wipe(id) => {
                 self.end(id, true);
-                let seed = self.dice.next();
-                let machine = self.machines.get_mut(&id).expect("a machine");
+                let seed = self.rng.next();
+                let machine = self.machines.get_mut(&id).expect("the machine exists");
                 *machine = machine.wiped(id, seed);
-                // Its flags name nobody who could tell it that it has begun once.
+                // Its flags name no peer that could know that it ran before.
                 machine.gone = machine.others(id).is_empty();
                 "a disk is lost"
             }
@@ -140,10 +141,11 @@ impl World {
         Some(what)
     }
 
-    /// A member may lose its disk while the others can go on without it. It comes back under another id only.
+    /// A member may lose its disk only if the others keep a quorum without it. It never returns
+    /// under the same id.
     fn may_wipe(&self, id: u64) -> bool {
         let Some(leader) = self.leaders().first().copied() else { return false };
-        let members = self.machines[&leader].running.as_ref().expect("it leads").server.handle().members();
+        let members = self.machines[&leader].running.as_ref().expect("the leader is running").server.handle().members();
         let voters: Vec<u64> =
             members.iter().filter(|member| !member.learner).filter_map(|member| self.number_of(member.id)).collect();
         voters.len() >= 4
@@ -156,28 +158,28 @@ impl World {
         self.cuts.extend(others.into_iter().flat_map(|other| [(id, other), (other, id)]));
     }
 
-    fn mend(&mut self, id: u64) {
+    fn heal(&mut self, id: u64) {
         self.cuts.retain(|&(from, to)| from != id && to != id);
         let now = self.now;
-        let machine = self.machines.get_mut(&id).expect("a machine");
+        let machine = self.machines.get_mut(&id).expect("the machine exists");
         machine.disk.set_capacity(None);
-        machine.wind(now);
+        machine.advance_clock(now);
         if machine.stalled || machine.slow > 1 || machine.paused_until > 0 {
-            machine.hindered = now;
+            machine.last_degraded = now;
         }
-        (machine.stalled, machine.slow, machine.pace) = (false, 1, 1000);
+        (machine.stalled, machine.slow, machine.clock_rate) = (false, 1, 1000);
         if machine.running.is_none() {
-            self.after(0, What::Start(id));
+            self.after(0, SimEvent::Start(id));
         }
     }
 
-    /// No more faults.
-    pub fn mend_all(&mut self) {
-        (self.plan.loss, self.plan.doubles, self.plan.late) = (0, 0, 0);
+    /// Ends all faults.
+    pub fn heal_all(&mut self) {
+        (self.plan.loss, self.plan.duplicates, self.plan.late) = (0, 0, 0);
         self.cuts.clear();
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
-            self.mend(id);
-            let machine = self.machines.get_mut(&id).expect("a machine");
+            self.heal(id);
+            let machine = self.machines.get_mut(&id).expect("the machine exists");
             machine.paused_until = 0;
             machine.disk.call_off_crash();
             machine.disk.fail_syncs_after(u64::MAX);

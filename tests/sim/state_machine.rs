@@ -1,5 +1,5 @@
-//! The replicated state machine: a few registers, a revision that counts writes as etcd's does, and a sum of all that was ever applied,
-//! so that two machines are equal only if they applied the same in the same order.
+//! The replicated state machine: a few registers, a revision that counts writes as etcd's does, and
+//! a running hash. Two instances are equal only if they applied the same entries in the same order.
 
 use bramble::raft::{ConfState, Entry, EntryKind, LogId, MemberId};
 use bytes::Bytes;
@@ -9,16 +9,16 @@ use super::random::digest;
 pub const KEYS: u64 = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Machine {
-    /// How many writes were applied.
+pub struct StateMachine {
+    /// The number of writes applied.
     pub revision: u64,
-    /// The operation that wrote each register last.
+    /// The operation that last wrote each register.
     values: [u64; KEYS as usize],
-    /// Of all entries, in order.
+    /// A hash of all applied entries, in order.
     sum: u64,
 }
 
-/// A client's write: its number, which no other has, and the register.
+/// A client's write: a unique operation number and a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write {
     pub operation: u64,
@@ -26,7 +26,7 @@ pub struct Write {
 }
 
 impl Write {
-    /// An entry's data, of some length.
+    /// Encodes the write as entry data with `padding` extra bytes.
     pub fn encode(self, padding: u64) -> Bytes {
         let mut data = bytes_of(&[self.operation, self.key]);
         data.resize(data.len() + padding as usize, b'.');
@@ -39,8 +39,8 @@ impl Write {
     }
 }
 
-impl Machine {
-    /// Applies an entry. The write, if it was one.
+impl StateMachine {
+    /// Applies an entry, and returns the write if it is one.
     pub fn apply(&mut self, entry: &Entry) -> Option<Write> {
         self.sum = digest(&[self.sum, entry.id.term.0, entry.id.index.0, digest_of(&entry.data)]);
         let write = Write::decode(&entry.data).filter(|_| entry.kind == EntryKind::Normal)?;
@@ -49,24 +49,24 @@ impl Machine {
         Some(write)
     }
 
-    /// Of what clients see. It does not change with entries that are no writes.
+    /// A hash of the state that clients see. Only writes change it.
     pub fn values_fingerprint(&self) -> u64 {
         digest(&[self.revision, digest(&self.values)])
     }
 
-    /// Equal on machines that are equal.
+    /// A hash of the whole state.
     pub fn fingerprint(&self) -> u64 {
         digest(&[self.revision, self.sum, digest(&self.values)])
     }
 }
 
-/// Everything at one moment, as it is stored and sent to others.
+/// The applied state, as stored on disk and sent as a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoint {
     pub applied: LogId,
     pub conf: ConfState,
-    pub machine: Machine,
-    /// The log that belongs to it: see `storage.rs`.
+    pub machine: StateMachine,
+    /// The number of the WAL directory that belongs to it; see `storage.rs`.
     pub log: u64,
 }
 
@@ -79,7 +79,7 @@ impl Checkpoint {
         bytes_of(&words)
     }
 
-    /// Nothing if the bytes are not whole.
+    /// Returns `None` if the bytes are truncated or corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Checkpoint> {
         let words: Vec<u64> = words_of(bytes).collect();
         let (&sum, rest) = words.split_last()?;
@@ -89,12 +89,12 @@ impl Checkpoint {
         }
         let applied = LogId { term: bramble::raft::Term(rest[0]), index: bramble::raft::Index(rest[1]) };
         let values = rest[5..fixed].try_into().ok()?;
-        let machine = Machine { revision: rest[3], sum: rest[4], values };
+        let machine = StateMachine { revision: rest[3], sum: rest[4], values };
         Some(Checkpoint { applied, log: rest[2], machine, conf: conf_of_words(&rest[fixed..])? })
     }
 }
 
-/// The data of an entry that changes the configuration: all of the next one.
+/// Encodes a configuration change as the complete new configuration.
 pub fn encode_conf(conf: &ConfState) -> Bytes {
     bytes_of(&words_of_conf(conf)).into()
 }

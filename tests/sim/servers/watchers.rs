@@ -1,5 +1,5 @@
-//! Watchers. What each is told has to be the history, from where it began: nothing left out, nothing twice, nothing out of order, and the
-//! changes of one revision together.
+//! Watchers. Each must receive the history from its start revision: with no gaps or duplicates, in
+//! order, and with the changes of one revision together.
 
 use std::sync::Arc;
 
@@ -10,26 +10,26 @@ use bytes::Bytes;
 
 use super::history::{Change, History, Value};
 
-/// A watch, and what it knows.
+/// A watch and its position.
 pub struct Watcher {
     stream: WatchStream,
-    /// Keys that begin so.
+    /// The watched key prefix.
     prefix: &'static str,
-    /// No event below this is still to come.
+    /// The lowest revision that may still be delivered.
     next: i64,
 }
 
-/// What came of looking at a watch.
+/// The result of draining a watch.
 #[derive(Default)]
 pub struct Seen {
-    /// What revisions have deleted of which nobody had told before.
+    /// Values deleted by revisions that this watch was the first to report.
     pub deleted: Vec<Value>,
-    /// It has ended: everything before this revision is compacted.
+    /// The watch was cancelled because revisions before this one are compacted.
     pub compacted: Option<i64>,
 }
 
 impl Watcher {
-    /// Goes on from `next` at this member.
+    /// Opens a watch on this member, starting at revision `next`.
     pub fn new(handle: &Handle, prefix: &'static str, next: i64) -> Watcher {
         let mut stream = handle.open_watch_stream();
         let (key, range_end) = range_of(prefix);
@@ -42,8 +42,8 @@ impl Watcher {
         self.next
     }
 
-    /// Takes all that it is told.
-    pub fn look(&mut self, history: &mut History) -> Result<Seen, String> {
+    /// Drains and checks all pending deliveries.
+    pub fn poll(&mut self, history: &mut History) -> Result<Seen, String> {
         let mut seen = Seen::default();
         loop {
             while let Some(delivery) = self.stream.pop() {
@@ -69,7 +69,7 @@ impl Watcher {
                 }
                 seen.compacted = Some(compact_revision);
             }
-            other => return Err(format!("a watcher is told {other:?}")),
+            other => return Err(format!("a watcher unexpectedly received {other:?}")),
         }
         Ok(())
     }
@@ -83,34 +83,34 @@ impl Watcher {
         self.passed(revision - 1, history)?;
         let wanted = history.changes(revision).iter().filter(|change| change.key.starts_with(self.prefix));
         if !wanted.eq(&changes) || revision < self.next {
-            return Err(format!("a watch from {} on is told {changes:?} of revision {revision}", self.next));
+            return Err(format!("a watch from {} on received {changes:?} for revision {revision}", self.next));
         }
         for event in events {
-            self.check_before(event, history)?;
+            self.check_prev_value(event, history)?;
         }
         self.next = revision + 1;
         Ok(())
     }
 
-    /// Everything up to `revision` is told.
+    /// Checks that no event up to `revision` was skipped, and advances past it.
     fn passed(&mut self, revision: i64, history: &History) -> Result<(), String> {
         let of_ours = |revision: &i64| history.changes(*revision).iter().any(|change| change.key.starts_with(self.prefix));
         if let Some(missed) = (self.next..=revision).find(of_ours) {
-            return Err(format!("a watch of {:?} misses revision {missed}: it is told of {revision}", self.prefix));
+            return Err(format!("a watch of {:?} skipped revision {missed} on its way to {revision}", self.prefix));
         }
         self.next = self.next.max(revision + 1);
         Ok(())
     }
 
-    /// What the key held before, unless that is compacted.
-    fn check_before(&self, event: &Event, history: &History) -> Result<(), String> {
+    /// Checks the event's previous value, unless that is compacted.
+    fn check_prev_value(&self, event: &Event, history: &History) -> Result<(), String> {
         let row = self.stream.history().prev_row(event).map_err(|fault| fault.to_string())?;
         let (key, revision) = (String::from_utf8_lossy(&event.key), event.revision.main);
         let before = history.at(&key, revision - 1);
         match row.map(|row| Value::of(&row)).transpose()? {
             None if before.is_none() || revision <= history.compactable => Ok(()),
-            told if told.as_ref() == before => Ok(()),
-            told => Err(format!("before revision {revision} {key} held {before:?}, and a watcher is told {told:?}")),
+            actual if actual.as_ref() == before => Ok(()),
+            actual => Err(format!("before revision {revision} {key} held {before:?}, but a watcher received {actual:?}")),
         }
     }
 }
@@ -123,7 +123,7 @@ fn change_of(event: &Event) -> Result<Change, String> {
     Ok(Change { key: String::from_utf8_lossy(&event.key).into_owned(), value })
 }
 
-/// All keys that begin so, as a request names them.
+/// The `key` and `range_end` that select a prefix.
 pub fn range_of(prefix: &str) -> (Bytes, Bytes) {
     let Some(last) = prefix.as_bytes().last() else { return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")) };
     let mut end = prefix.as_bytes().to_vec();

@@ -1,4 +1,4 @@
-//! A machine: a disk, a clock, and a member that runs on them or does not.
+//! A simulated machine: a disk, a clock, and a member that may be running.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,62 +13,63 @@ use bramble::server::Tuning;
 use bramble::server::stepped::{Outside, Stepped};
 
 use super::clients::Request;
-use super::network::{Asked, Inquiry};
+use super::network::{BootstrapQuery, PeerRequest};
 use super::watchers::Watcher;
 use super::world::{ELECTION, MILLI, NEVER};
 
-/// How fast a clock may run, in thousandths.
+/// The range of clock rates, in thousandths of the true rate.
 pub const FASTEST: u64 = 1100;
 pub const SLOWEST: u64 = 900;
 
-/// LMDB's file is on a real file system, in memory. What it has committed is what a crash leaves; of the log, the simulated disk knows.
+/// The WAL is on the simulated disk. LMDB's file is on a real in-memory file system, and a crash
+/// leaves its last commit.
 pub struct Machine {
     pub disk: SimDisk,
     pub running: Option<Running>,
-    /// How often it has started: what was planned for an earlier life does not happen.
-    pub life: u64,
-    /// A fault of the disk is on its way, so that the member's end is no surprise.
-    pub sabotaged: bool,
+    /// The number of starts. Events scheduled for an earlier incarnation are dropped.
+    pub incarnation: u64,
+    /// A disk fault is armed, so the member is expected to fail.
+    pub disk_fault_armed: bool,
     pub stalled: bool,
-    /// It never comes back.
+    /// The machine is permanently down.
     pub gone: bool,
-    /// It has lost its disk, and will begin as if it were new.
+    /// The machine has lost its disk, and its member will try to bootstrap as a new one.
     pub wiped: bool,
-    /// It has started from what its disk holds, and asks nobody who it is.
+    /// The disk holds a member's state, so a start does not query the peers.
     pub has_state: bool,
-    /// What it asks others before it begins.
-    pub inquiry: Option<Inquiry>,
+    /// The bootstrap query in progress.
+    pub bootstrap_query: Option<BootstrapQuery>,
     pub slow: u64,
     pub paused_until: u64,
-    /// When it last was slow, or stood still.
-    pub hindered: u64,
-    /// Thousandths of the right pace.
-    pub pace: u64,
+    /// When the machine was last slow, stalled or paused.
+    pub last_degraded: u64,
+    /// The clock rate, in thousandths of the true rate.
+    pub clock_rate: u64,
     host: Host,
     clock: Arc<SimClock>,
-    /// When the clock was last set.
+    /// The simulated time at which the clock was last advanced.
     seen: u64,
     config: Config,
-    /// The cluster as it was made for, and whether that was there already.
+    /// The initial cluster in its flags, and whether it joins an existing cluster.
     joined: (Vec<u64>, bool),
-    /// The id that its member goes by, once it has begun.
+    /// The member's id, once it has started.
     pub member: Option<MemberId>,
     dir: tempfile::TempDir,
 }
 
 pub struct Running {
     pub server: Stepped,
-    /// Sees all that is applied here.
-    pub spy: Watcher,
+    /// Watches every revision that this member applies.
+    pub full_watch: Watcher,
     pub requests: Vec<Request>,
-    /// What other members have asked it.
-    pub asked: Vec<Asked>,
-    /// The term that it leads in.
+    /// Peer requests that the member is handling.
+    pub peer_requests: Vec<PeerRequest>,
+    /// The term in which the member is the leader.
     pub leads: Option<u64>,
     pub due: Due,
 }
 
-/// When each part comes to its work next.
+/// The next event loop iteration's time, and whether a WAL or checkpoint step is scheduled.
 pub struct Due {
     pub turn: u64,
     pub log: bool,
@@ -82,7 +83,8 @@ impl Default for Due {
 }
 
 impl Machine {
-    /// For a member of a cluster of these, which is new or is there already.
+    /// Creates the machine for member `id` of a new cluster of `members`, or with `joins` of an
+    /// existing one.
     pub fn new(id: u64, members: &[u64], joins: bool, seed: u64) -> Machine {
         let disk = SimDisk::new(seed);
         let clock = Arc::new(SimClock::default());
@@ -99,7 +101,7 @@ impl Machine {
             "--heartbeat-interval=200".to_owned(),
             format!("--election-timeout={}", ELECTION / MILLI),
             "--snapshot-catchup-entries=50".to_owned(),
-            // Members that compare what they hold find no difference where there is none.
+            // Corruption checks must not raise false alarms.
             "--corrupt-check-time=3s".to_owned(),
             "--compact-hash-check-time=2s".to_owned(),
             "--feature-gates=CompactHashCheck=true".to_owned(),
@@ -111,18 +113,18 @@ impl Machine {
         Machine {
             disk,
             running: None,
-            life: 0,
-            sabotaged: false,
+            incarnation: 0,
+            disk_fault_armed: false,
             stalled: false,
             gone: false,
             wiped: false,
             has_state: false,
-            inquiry: None,
+            bootstrap_query: None,
             joined: (members.to_vec(), joins),
             slow: 1,
             paused_until: 0,
-            hindered: 0,
-            pace: 1000,
+            last_degraded: 0,
+            clock_rate: 1000,
             host,
             clock,
             seen: 0,
@@ -132,36 +134,37 @@ impl Machine {
         }
     }
 
-    /// The same with an empty disk, and the flags that it always had.
+    /// The same machine and flags with an empty disk.
     pub fn wiped(&self, id: u64, seed: u64) -> Machine {
         let (members, joins) = &self.joined;
-        Machine { wiped: true, member: self.member, life: self.life, ..Machine::new(id, members, *joins, seed) }
+        Machine { wiped: true, member: self.member, incarnation: self.incarnation, ..Machine::new(id, members, *joins, seed) }
     }
 
-    /// The URLs of the other members that its flags name.
+    /// The peer URLs of the other members in its flags.
     pub fn others(&self, id: u64) -> Vec<String> {
         self.joined.0.iter().filter(|other| **other != id).map(|other| url(*other)).collect()
     }
 
-    /// Whether others have told it for certain whether it may begin.
-    pub fn is_told(&self, told: Option<&ClusterState>) -> bool {
+    /// Whether the peers' responses settle whether the member may bootstrap.
+    pub fn is_conclusive(&self, reported: Option<&ClusterState>) -> bool {
         let knows_it = |ids: &[u64]| self.member.is_some_and(|own| ids.contains(&own.0));
-        told.is_some_and(|cluster| cluster.is_certain || knows_it(&cluster.started) || knows_it(&cluster.removed))
+        reported.is_some_and(|cluster| cluster.is_certain || knows_it(&cluster.started) || knows_it(&cluster.removed))
     }
 
-    /// What it has said, without the name of its directory, which no seed determines.
-    pub fn words(&self, said: &str) -> String {
-        said.replace(&*self.dir.path().to_string_lossy(), "")
+    /// Removes the data directory's name from `text`, because it is not determined by the seed.
+    pub fn redact(&self, text: &str) -> String {
+        text.replace(&*self.dir.path().to_string_lossy(), "")
     }
 
-    /// Sets its clock.
-    pub fn wind(&mut self, now: u64) {
+    /// Advances the machine's clock to the simulated time `now`.
+    pub fn advance_clock(&mut self, now: u64) {
         let passed = now - std::mem::replace(&mut self.seen, now);
-        self.clock.advance(Duration::from_nanos(passed * self.pace));
+        self.clock.advance(Duration::from_nanos(passed * self.clock_rate));
     }
 
-    /// Starts its member, which has been `told` of the cluster if it has no state. The watch of all that is applied goes on from `next`.
-    pub fn start(&mut self, next: i64, told: Option<ClusterState>) -> Result<(), String> {
+    /// Starts the member. Without state, it bootstraps from `reported`. Its watch of all keys resumes
+    /// at revision `next`.
+    pub fn start(&mut self, next: i64, reported: Option<ClusterState>) -> Result<(), String> {
         let tuning = Tuning {
             checkpoint_recent_bytes: 4 << 10,
             checkpoint_wal_bytes: 24 << 10,
@@ -169,30 +172,38 @@ impl Machine {
             wal_segment_bytes: 8 << 10,
             ..Tuning::default()
         };
-        let outside = Outside { ask: &|_| told.clone(), ..Outside::EMPTY };
+        let outside = Outside { ask: &|_| reported.clone(), ..Outside::EMPTY };
         let server = Stepped::start(&self.config, &self.host, tuning, outside).map_err(|fault| fault.to_string())?;
-        // It has synced the beginning of its log, and asks nobody who it is when it comes back.
+        // The WAL's creation is synced, so a restart does not query the peers.
         self.has_state = true;
-        let spy = Watcher::new(&server.handle(), "", next);
+        let full_watch = Watcher::new(&server.handle(), "", next);
         self.member = Some(server.handle().member_id());
-        self.running = Some(Running { server, spy, requests: Vec::new(), asked: Vec::new(), leads: None, due: Due::default() });
-        self.life += 1;
+        self.running = Some(Running {
+            server,
+            full_watch,
+            requests: Vec::new(),
+            peer_requests: Vec::new(),
+            leads: None,
+            due: Due::default(),
+        });
+        self.incarnation += 1;
         Ok(())
     }
 
-    /// The process ends, or the power. Returns the requests that it leaves open, and what others have asked it.
-    pub fn end(&mut self, power: bool) -> (Vec<Request>, Vec<Asked>) {
-        let left = self.running.take().map_or_else(Default::default, |running| (running.requests, running.asked));
+    /// Kills the process, or with `power` cuts the power. Returns the unfinished client and peer
+    /// requests.
+    pub fn end(&mut self, power: bool) -> (Vec<Request>, Vec<PeerRequest>) {
+        let left = self.running.take().map_or_else(Default::default, |running| (running.requests, running.peer_requests));
         if power {
             self.disk.power_cut()
         } else {
             self.disk.kill()
         }
-        (self.sabotaged, self.paused_until) = (false, 0);
+        (self.disk_fault_armed, self.paused_until) = (false, 0);
         left
     }
 
-    /// Bytes in all files of its log.
+    /// The total size of the WAL's files, in bytes.
     pub fn used(&self) -> u64 {
         self.disk.set_capacity(Some(1 << 40));
         let free = self.disk.free_bytes(Path::new("/")).unwrap_or(0);
@@ -200,10 +211,10 @@ impl Machine {
         (1 << 40) - free
     }
 
-    /// The world's time for a time of its clock.
+    /// Converts a duration on this machine's clock to simulated time.
     pub fn real(&self, time: Duration) -> u64 {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(NEVER);
-        nanos.div_ceil(self.pace).min(3600 * 1000 * MILLI)
+        nanos.div_ceil(self.clock_rate).min(3600 * 1000 * MILLI)
     }
 }
 

@@ -1,13 +1,14 @@
-//! The one history of all revisions, as the first member that applied each has told it. Every later telling, on whichever member, has to
-//! be the same. Revisions order all writes, so whether answers are linearizable is to compare numbers.
+//! The history of all revisions, each as reported by the first member to apply it. Every later
+//! report, from any member, must match. Revisions totally order the writes, so checking
+//! linearizability means comparing revision numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bramble::mvcc::RowHead;
 
-use crate::judge::Verdict;
+use crate::checker::CheckResult;
 
-/// What a key holds.
+/// A key's value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     pub key: String,
@@ -28,17 +29,17 @@ pub struct Change {
 
 #[derive(Default)]
 pub struct History {
-    /// What each revision changed, from [`FIRST`] on.
+    /// The changes of each revision, starting at [`FIRST`].
     revisions: Vec<Vec<Change>>,
-    /// Of each key: when it changed, and to what.
+    /// Each key's revisions and values.
     keys: BTreeMap<String, Vec<(i64, Option<Value>)>>,
-    /// The revision that each operation has made.
+    /// The revision that each operation created.
     operations: BTreeMap<u64, i64>,
-    /// Operations that were refused for certain.
+    /// Operations that definitely failed.
     refused: BTreeSet<u64>,
-    /// Deletions that an answer has told of.
+    /// Revisions that a delete response has claimed.
     claimed: BTreeSet<i64>,
-    /// No compaction was asked for above this.
+    /// The highest revision for which compaction was requested.
     pub compactable: i64,
 }
 
@@ -48,46 +49,46 @@ const FIRST: i64 = 2;
 impl Value {
     /// Reads a row.
     pub fn of(row: &[u8]) -> Result<Value, String> {
-        let head = RowHead::parse(row).ok_or("a row that cannot be read")?;
+        let head = RowHead::parse(row).ok_or("undecodable row")?;
         let digits: String = head.value.iter().map(|byte| char::from(*byte)).take_while(char::is_ascii_digit).collect();
         Ok(Value {
             key: String::from_utf8_lossy(head.key).into_owned(),
             created: head.create_revision,
             modified: head.mod_revision,
             version: head.version,
-            operation: digits.parse().map_err(|_| format!("a value that nobody has put: {:?}", head.value))?,
+            operation: digits.parse().map_err(|_| format!("no client put the value {:?}", head.value))?,
             lease: head.lease,
         })
     }
 }
 
 impl History {
-    /// The last revision that was applied anywhere.
+    /// The latest revision applied on any member.
     pub fn current(&self) -> i64 {
         FIRST - 1 + self.revisions.len() as i64
     }
 
-    /// What a revision changed.
+    /// The changes of one revision.
     pub fn changes(&self, revision: i64) -> &[Change] {
         usize::try_from(revision - FIRST).ok().and_then(|at| self.revisions.get(at)).map_or(&[], Vec::as_slice)
     }
 
-    /// What a key held once this revision was applied.
+    /// A key's value at a revision.
     pub fn at(&self, key: &str, revision: i64) -> Option<&Value> {
         let changes = self.keys.get(key)?;
         let before = changes.partition_point(|(changed, _)| *changed <= revision);
         changes[..before].last()?.1.as_ref()
     }
 
-    /// All keys that were there at a revision.
+    /// All keys that exist at a revision.
     pub fn all_at(&self, revision: i64) -> Vec<Value> {
         self.keys.keys().filter_map(|key| self.at(key, revision)).cloned().collect()
     }
 
-    /// A member tells what the next revision has changed. Returns the deletions in it, with what was deleted.
+    /// Records the next revision's changes. Returns the values that it deleted.
     pub fn extend(&mut self, revision: i64, changes: Vec<Change>) -> Result<Vec<Value>, String> {
         if revision != self.current() + 1 {
-            return Err(format!("revision {revision} is told of before {}", self.current() + 1));
+            return Err(format!("revision {revision} is reported before {}", self.current() + 1));
         }
         let mut deleted = Vec::new();
         for change in &changes {
@@ -111,7 +112,7 @@ impl History {
         Ok(deleted)
     }
 
-    fn check_put(&self, revision: i64, value: &Value, before: Option<&Value>) -> Verdict {
+    fn check_put(&self, revision: i64, value: &Value, before: Option<&Value>) -> CheckResult {
         let (created, version) = before.map_or((revision, 1), |before| (before.created, before.version + 1));
         if (value.modified, value.created, value.version) == (revision, created, version) {
             return Ok(());
@@ -119,19 +120,19 @@ impl History {
         Err(format!("revision {revision} puts {value:?} over {before:?}"))
     }
 
-    /// A client is told that its operation was done in `revision`, and `floor` was there before it began.
-    pub fn acknowledged(&self, operation: u64, revision: i64, floor: i64) -> Verdict {
+    /// Checks a write acknowledged at `revision`. `floor` is the latest revision at its start.
+    pub fn acknowledged(&self, operation: u64, revision: i64, floor: i64) -> CheckResult {
         if self.operations.get(&operation) != Some(&revision) {
-            let made = self.operations.get(&operation);
-            return Err(format!("operation {operation} is acknowledged in revision {revision}, and is in {made:?}"));
+            let actual = self.operations.get(&operation);
+            return Err(format!("operation {operation} is acknowledged in revision {revision}, but was applied at {actual:?}"));
         }
         self.not_older(operation, revision, floor + 1)
     }
 
-    /// A client is told that its operation has deleted `key` in `revision`.
-    pub fn deleted(&mut self, operation: u64, key: &str, revision: i64, floor: i64) -> Verdict {
+    /// Checks a response that reports the deletion of `key` at `revision`.
+    pub fn deleted(&mut self, operation: u64, key: &str, revision: i64, floor: i64) -> CheckResult {
         if !self.changes(revision).iter().any(|change| change.key == key && change.value.is_none()) {
-            return Err(format!("operation {operation} is told that revision {revision} deletes {key}, and it does not"));
+            return Err(format!("operation {operation} reports that revision {revision} deletes {key}, but it does not"));
         }
         if !self.claimed.insert(revision) {
             return Err(format!("two operations have deleted {key} in revision {revision}"));
@@ -139,19 +140,19 @@ impl History {
         self.not_older(operation, revision, floor + 1)
     }
 
-    /// An answer may not be older than what was there when its operation began.
-    pub fn not_older(&self, operation: u64, revision: i64, floor: i64) -> Verdict {
+    /// Checks that a response's revision is at least `floor`, and has been applied.
+    pub fn not_older(&self, operation: u64, revision: i64, floor: i64) -> CheckResult {
         if revision < floor {
-            return Err(format!("operation {operation} is answered with revision {revision}, but {floor} was there before"));
+            return Err(format!("operation {operation} returned revision {revision}, but must return at least {floor}"));
         }
         if revision > self.current() {
-            return Err(format!("operation {operation} is answered with revision {revision}, which nobody has applied"));
+            return Err(format!("operation {operation} returned revision {revision}, which no member has applied"));
         }
         Ok(())
     }
 
-    /// A client is told that its operation was not done.
-    pub fn refuse(&mut self, operation: u64) -> Verdict {
+    /// Records that an operation definitely failed, and checks that it was not applied.
+    pub fn refuse(&mut self, operation: u64) -> CheckResult {
         self.refused.insert(operation);
         match self.operations.get(&operation) {
             Some(revision) => Err(format!("operation {operation} is refused, and in revision {revision}")),

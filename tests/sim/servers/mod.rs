@@ -1,0 +1,23 @@
+//! Simulation of whole servers: everything in a real member except its sockets, on simulated disks,
+//! clocks and network. It checks what the core simulation cannot see: the responses to clients and
+//! watchers.
+//!
+//! | File | Contents |
+//! |---|---|
+//! | `world.rs` | The event queue |
+//! | `machine.rs`, `network.rs` | A member with its disk and clock; the traffic between members |
+//! | `clients.rs`, `watchers.rs`, `admin.rs` | The workload |
+//! | `faults.rs` | The injected faults |
+//! | `history.rs`, `leases.rs` | The checks |
+
+mod admin;
+mod clients;
+mod faults;
+mod history;
+mod leases;
+mod machine;
+mod network;
+mod watchers;
+mod world;
+
+pub use world::World;
