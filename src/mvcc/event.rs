@@ -1,4 +1,4 @@
-//! What a revision changed, as watchers see it.
+//! Watch events, and the trait through which unsynced watchers read past events.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Revision;
 use crate::error::Fault;
 
-/// Put or delete.
+/// The type of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EventKind {
     /// `mvccpb.Event.PUT`
@@ -17,28 +17,30 @@ pub enum EventKind {
     Delete,
 }
 
-/// One change of one key. Shared by all watchers that see it.
+/// One change to one key, shared by all watchers that receive it.
 #[derive(Debug, Default)]
 pub struct Event {
-    /// When. All events of one `main` belong to one transaction and reach a watcher together.
+    /// The revision of the change. Events with the same `main` belong to one transaction and are
+    /// delivered together.
     pub revision: Revision,
-    /// What.
+    /// Put or delete.
     pub kind: EventKind,
-    /// Which key.
+    /// The key that changed.
     pub key: Bytes,
-    /// The `kv` field, encoded: the new row, or of a deletion the key and its revision.
+    /// The encoded `kv` field: the new row for a put, or the key and `mod_revision` for a delete.
     pub kv: Bytes,
-    /// What the key held before.
+    /// The source of the `prev_kv` field.
     pub prev: Prev,
 }
 
-/// What a key held before an event.
+/// The key's previous row, from which an event's `prev_kv` is filled.
 #[derive(Debug, Default)]
 pub struct Prev {
-    /// Where the old row stands; none if the event created the key.
+    /// The revision of the previous row; `None` if the event created the key.
     pub revision: Option<Revision>,
-    /// The old row, if it was in memory when the event was made. One that is looked up later is not kept here: each queue in which the event
-    /// waits would keep it in memory, and none has counted it.
+    /// The previous row, if it was in memory when the event was created. A row looked up later is
+    /// not cached here: every queue holding the event would keep the row alive without having
+    /// charged it to its memory budget.
     pub row: Option<Bytes>,
 }
 
@@ -47,34 +49,38 @@ pub struct Prev {
 pub struct HistoryPage {
     /// Matching events in revision order. A transaction is never split between two pages.
     pub events: Vec<Arc<Event>>,
-    /// The main revision at which the next page starts. Past `current`: the reader has met the present.
+    /// The main revision at which the next page starts. Greater than `current` once the reader has
+    /// caught up.
     pub next: i64,
     /// The store's main revision when the page was read.
     pub current: i64,
 }
 
-/// Why a page of history was not read.
+/// The reason a page of history could not be read.
 #[derive(Debug)]
 pub enum HistoryError {
-    /// `from` is below this compacted revision.
+    /// The requested revision is below the compacted revision, which this variant carries.
     Compacted(i64),
     /// The checkpoint cannot be read.
     Fault(Fault),
 }
 
-/// The store as the watch hub sees it.
+/// The store's history, as the watch hub reads it.
 pub trait History: Send + Sync {
-    /// The main revision where the store stands. Whoever reads may have seen it before its events are published.
+    /// The store's current main revision. Clients can read this revision before the hub has
+    /// published its events.
     fn current(&self) -> i64;
 
-    /// Events with `from <= main`, of keys that `wanted` accepts, read in one short pass that looks at a bounded number of rows
-    /// and stops early once about `max_bytes` of events are found.
+    /// Reads one page of events with a main revision of at least `from`, for the keys that `wanted`
+    /// accepts. Scans a bounded number of rows, and stops early after about `max_bytes` of events.
     fn page(&self, from: i64, max_bytes: usize, wanted: &dyn Fn(&[u8]) -> bool) -> Result<HistoryPage, HistoryError>;
 
-    /// What the key held before the event; none if nothing, or if that has been compacted away.
+    /// Returns the event's `prev_kv` row; `None` if the key did not exist or the row has been
+    /// compacted.
     fn prev_row(&self, event: &Event) -> Result<Option<Bytes>, Fault>;
 
-    /// Whether [`History::prev_row`] would answer `event` without waiting for the disk. A store may look a little first.
+    /// Whether [`History::prev_row`] can return for `event` without disk I/O. An implementation may
+    /// do a cheap lookup to decide.
     fn prev_is_at_hand(&self, event: &Event) -> bool {
         event.prev.revision.is_none() || event.prev.row.is_some()
     }

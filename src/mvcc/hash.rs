@@ -1,47 +1,53 @@
-//! HashKV: a checksum of history that is equal on every member, and equal to etcd's for the same revisions.
+//! HashKV: a checksum of the history that is the same on every member, and the same as etcd's for
+//! the same revisions.
 //!
-//! CRC-32C over the three bytes `key`, then over each row that counts, in revision order: the key that etcd's file has for it,
-//! then its encoded `KeyValue`. That key is `main` and `sub`, eight bytes big-endian each with `_` between, and a `t` behind that
-//! of a deletion. With C the compacted revision and R the one asked for, a row at `main` counts if C < main <= R, or if it is
-//! what a read at R sees. A deletion at C does not count. If a read at R sees no key at all, rows at or below C count if a
-//! read at C sees them: etcd then counts whatever it has not removed, and this is what is left when it has removed its fill.
+//! The hash is CRC-32C over the bucket name `key`, then over each included row in revision order:
+//! its key in etcd's database, then its encoded `KeyValue`. That key is `main` and `sub`, eight
+//! big-endian bytes each, separated by `_` and followed by `t` for a tombstone.
 //!
-//! For the last ten revisions that it was asked to compact to, etcd answers from a cache with the hash made under the
-//! compaction before. Restarted, it answers as we do.
+//! With compacted revision C and requested revision R, a row is included if C < main <= R or if it
+//! is visible to a read at R. A tombstone at C is not included. If no key exists at R, a row at or
+//! below C is included if it is visible to a read at C: in that case etcd hashes every row it has
+//! not removed, and these are the rows that remain once its compaction has finished.
+//!
+//! For its last ten compaction revisions, etcd returns a cached hash that it computed under the
+//! previous compaction. After a restart it returns the same hash as this module.
 
 use crc32c::crc32c_append;
 
 use super::Revision;
 use super::key_index::KeyIndex;
-use super::read::{Answer, head};
+use super::read::{Answer, parse_row};
 use super::state::State;
 use super::store::{STEP_ROWS, Store, StoredRows};
 use crate::error::Error;
 
-/// Bytes of rows hashed per hold of the lock, but for one.
+/// Bytes of stored rows hashed per lock acquisition. The last row may exceed the limit.
 const STEP_BYTES: usize = 256 << 10;
 
-/// A hash and what it is of.
+/// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     /// The checksum.
     pub hash: u32,
-    /// The compacted revision it was made under.
+    /// The compacted revision when the hash was computed.
     pub compact_revision: i64,
-    /// The newest revision in it.
+    /// The highest revision that the hash covers.
     pub revision: i64,
     /// The store's current revision.
     pub current: i64,
 }
 
 impl Store {
-    /// Hashes history up to `revision`; 0 for the current one. Runs in short steps: nobody waits for all of it.
+    /// Hashes the history up to `revision`, or up to the current revision if it is 0. Releases the
+    /// lock between short steps, so writes continue.
     ///
     /// # Errors
-    /// `Compacted`, also if that happens meanwhile, or `FutureRevision` to the client; a fault if the checkpoint cannot be read.
+    /// `Compacted` (also if a compaction overtakes the hash) or `FutureRevision` for the client; a
+    /// fault if the checkpoint cannot be read.
     pub fn hash_kv(&self, revision: i64) -> Answer<HashKv> {
         let state = self.state();
-        let (compacted, current, replaced) = (state.compacted, state.current, state.replaced);
+        let (compacted, current, snapshots_installed) = (state.compacted, state.current, state.snapshots_installed);
         if revision > 0 && revision < compacted {
             return Ok(Err(Error::Compacted));
         }
@@ -49,19 +55,23 @@ impl Store {
             return Ok(Err(Error::FutureRevision));
         }
         let upto = if revision == 0 { current } else { revision };
-        // What counts is there now and above what later compactions may remove, once this is pinned.
+        // The pin keeps later compactions from removing rows that the hash includes.
         let _pin = self.pin(compacted);
         let keep_all = state.index.values().all(|index| index.at(upto).is_none());
         drop(state);
         let mut hasher = Hasher { hash: crc32c_append(0, b"key"), compacted, upto, keep_all };
-        // Nothing is older than a negative revision, which etcd lets pass.
+        // etcd accepts a negative revision and hashes no rows for it.
         let mut from = (upto > 0).then(Revision::default);
-        // The index has forgotten what counts below, or is about to. A copy from elsewhere may never have had it.
-        let knows =
-            |state: &State| state.replaced == replaced && state.compacted <= upto && !(keep_all && state.compacted > compacted);
+        // A later compaction prunes index entries that the hash depends on, and an installed
+        // snapshot may never have had them.
+        let is_still_valid = |state: &State| {
+            state.snapshots_installed == snapshots_installed
+                && state.compacted <= upto
+                && !(keep_all && state.compacted > compacted)
+        };
         while let Some(at) = from {
             let state = self.state();
-            if !knows(&state) {
+            if !is_still_valid(&state) {
                 return Ok(Err(Error::Compacted));
             }
             if state.recent.covers(at) {
@@ -69,11 +79,11 @@ impl Store {
                 continue;
             }
             let (backend, boundary) = (state.backend.clone(), state.recent.first());
-            // Nobody who needs the store waits for the disk.
+            // Do not hold the lock during disk I/O.
             drop(state);
             let StoredRows { rows, next } = StoredRows::read(backend.reader()?, at, boundary, STEP_BYTES)?;
             let state = self.state();
-            if !knows(&state) {
+            if !is_still_valid(&state) {
                 return Ok(Err(Error::Compacted));
             }
             rows.iter().for_each(|(revision, row)| hasher.add(&state, *revision, row));
@@ -92,7 +102,8 @@ struct Hasher {
 }
 
 impl Hasher {
-    /// Hashes some recent rows from `from` on; returns where to go on.
+    /// Hashes up to [`STEP_ROWS`] in-memory rows starting at `from`. Returns the revision to
+    /// continue from.
     fn step(&mut self, state: &State, from: Revision) -> Option<Revision> {
         let mut rows = state.recent.from(from);
         rows.by_ref().take(STEP_ROWS).for_each(|(revision, row)| self.add(state, revision, row));
@@ -100,9 +111,9 @@ impl Hasher {
     }
 
     fn add(&mut self, state: &State, revision: Revision, row: &[u8]) {
-        let head = head(row);
-        let tombstone = head.is_tombstone();
-        if revision.main > self.upto || !self.counts(state.index.get(head.key), revision) {
+        let fields = parse_row(row);
+        let tombstone = fields.is_tombstone();
+        if revision.main > self.upto || !self.includes(state.index.get(fields.key), revision) {
             return;
         }
         let mut buffer = [0; 18];
@@ -110,9 +121,10 @@ impl Hasher {
         self.hash = crc32c_append(crc32c_append(self.hash, key), row);
     }
 
-    /// Whether a row is part of the history that every member has, however far its scrubbing has come. At or below the compacted
-    /// revision those are what a read sees, and no read sees a deletion.
-    fn counts(&self, index: Option<&KeyIndex>, revision: Revision) -> bool {
+    /// Whether the hash includes a row. The result must not depend on how far this member has got
+    /// with removing compacted rows. At or below the compacted revision only visible rows are
+    /// included, and a tombstone is never visible.
+    fn includes(&self, index: Option<&KeyIndex>, revision: Revision) -> bool {
         if revision.main > self.compacted {
             return true;
         }

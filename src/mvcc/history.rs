@@ -1,4 +1,4 @@
-//! History for watchers that lag: bounded pages in revision order.
+//! Reads history for unsynced watchers, in bounded pages in revision order.
 
 use std::sync::Arc;
 
@@ -8,39 +8,42 @@ use super::Revision;
 use super::event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
 use super::row::encode_delete;
 use super::state::State;
-use super::store::{Store, sound_row};
+use super::store::{Store, validate_row};
 use crate::backend::Table;
 use crate::error::Fault;
 
-/// Rows looked at per page, so that a page of a quiet range in a busy store ends too.
-const PAGE_ROWS: usize = 10_000;
-/// And bytes of them: they may come from a slow card, and a defragmentation waits for who reads, and everybody else for that.
-const PAGE_READ: usize = 4 << 20;
+/// Maximum rows scanned per page. Bounds the work for a quiet key range in a busy store.
+const MAX_SCANNED_ROWS: usize = 10_000;
+/// Maximum bytes scanned per page. The rows may come from a slow SD card, and a pending
+/// defragmentation blocks new readers until this one has finished.
+const MAX_SCANNED_BYTES: usize = 4 << 20;
 
-/// A page as it grows.
+/// A page under construction.
 struct Page<'a> {
     wanted: &'a dyn Fn(&[u8]) -> bool,
     found: Vec<(Revision, Bytes)>,
     bytes: usize,
     max_bytes: usize,
-    looked_at: usize,
-    /// Bytes of the rows looked at.
-    read: usize,
-    /// The transaction last looked at. A page ends only before the next one.
+    scanned_rows: usize,
+    /// Bytes of all scanned rows, whether or not they matched.
+    scanned_bytes: usize,
+    /// The main revision of the last scanned row. A page ends only at a transaction boundary.
     last_main: i64,
 }
 
 impl Page<'_> {
-    /// Takes a row in, or says that the page is full.
+    /// Scans one row and keeps it if its key is wanted. Returns false, without scanning the row, if
+    /// the page is full.
     fn offer(&mut self, revision: Revision, row: &[u8], copy: impl FnOnce() -> Bytes) -> bool {
-        let full = self.bytes >= self.max_bytes || self.looked_at >= PAGE_ROWS || self.read >= PAGE_READ;
+        let full =
+            self.bytes >= self.max_bytes || self.scanned_rows >= MAX_SCANNED_ROWS || self.scanned_bytes >= MAX_SCANNED_BYTES;
         if full && revision.main != self.last_main {
             return false;
         }
         self.last_main = revision.main;
-        self.looked_at += 1;
-        self.read += row.len();
-        if (self.wanted)(super::read::head(row).key) {
+        self.scanned_rows += 1;
+        self.scanned_bytes += row.len();
+        if (self.wanted)(super::read::parse_row(row).key) {
             self.bytes += row.len();
             self.found.push((revision, copy()));
         }
@@ -55,7 +58,8 @@ impl History for Store {
 
     fn page(&self, from: i64, max_bytes: usize, wanted: &dyn Fn(&[u8]) -> bool) -> Result<HistoryPage, HistoryError> {
         let start = Revision::first_of(from.max(0));
-        let mut page = Page { wanted, found: Vec::new(), bytes: 0, max_bytes, looked_at: 0, read: 0, last_main: from };
+        let mut page =
+            Page { wanted, found: Vec::new(), bytes: 0, max_bytes, scanned_rows: 0, scanned_bytes: 0, last_main: from };
         let mut done = true;
         let state = self.state();
         let current = state.current;
@@ -63,12 +67,13 @@ impl History for Store {
             return Err(HistoryError::Compacted(state.compacted));
         }
         if !state.recent.covers(start) && from <= current {
-            // Rows of the checkpoint end where the recent ones begin. A later reader may see more, and nothing less that is still history.
+            // Scan the checkpoint up to the first in-memory row. The reader opens after the lock is
+            // released: it may see newer rows, but can only miss compacted ones.
             let (backend, end) = (state.backend.clone(), state.recent.first().unwrap_or(Revision::first_of(current + 1)));
             drop(state);
             let reader = backend.reader().map_err(HistoryError::Fault)?;
             let scanned = reader.scan(Table::Row, &start.to_key(), |key, row| {
-                let (revision, _) = sound_row(key, row)?;
+                let (revision, _) = validate_row(key, row)?;
                 if revision >= end {
                     return Ok(false);
                 }
@@ -81,9 +86,10 @@ impl History for Store {
             if from < state.compacted {
                 return Err(HistoryError::Compacted(state.compacted));
             }
-            // Had a checkpoint moved the boundary meanwhile, the recent rows read now would leave a gap: next page, then.
+            // A checkpoint may have moved the boundary during the scan. Continuing with the
+            // in-memory rows could then leave a gap, so they go in the next page.
             let next = if done { end.main } else { page.last_main + 1 };
-            // No transaction has rows on both sides of the boundary, because no checkpoint cuts one.
+            // A checkpoint never splits a transaction, so none straddles the boundary.
             return Ok(finish(&state, page, next.min(current + 1), state.current));
         }
         for (revision, row) in state.recent.from(start) {
@@ -92,7 +98,7 @@ impl History for Store {
                 break;
             }
         }
-        // A reader that waits for the future is not sent back.
+        // A watcher that starts at a future revision must not be moved backwards.
         let next = if done { from.max(current + 1) } else { page.last_main + 1 };
         Ok(finish(&state, page, next, current))
     }
@@ -120,14 +126,14 @@ fn finish(state: &State, page: Page<'_>, next: i64, current: i64) -> HistoryPage
 }
 
 fn event(state: &State, revision: Revision, row: Bytes) -> Arc<Event> {
-    let head = super::read::head(&row);
-    let key = row.slice_ref(head.key);
-    // A key that its transaction had first deleted is created anew. What was there before the compacted revision is history no more,
-    // wherever its pruning stands.
-    let follows = head.create_revision != revision.main && revision.main > state.compacted;
-    let index = if follows { state.index.get(&key[..]) } else { None };
+    let fields = super::read::parse_row(&row);
+    let key = row.slice_ref(fields.key);
+    // There is no prev_kv if this transaction created the key, even after deleting it first. Nor is
+    // there one at the compacted revision, whether or not the index is pruned yet.
+    let has_prev = fields.create_revision != revision.main && revision.main > state.compacted;
+    let index = if has_prev { state.index.get(&key[..]) } else { None };
     let prev = Prev { revision: index.and_then(|index| index.before(revision.main)), row: None };
-    let (kind, kv) = match head.is_tombstone() {
+    let (kind, kv) = match fields.is_tombstone() {
         false => (EventKind::Put, row.clone()),
         true => (EventKind::Delete, encode_delete(&key, revision.main)),
     };

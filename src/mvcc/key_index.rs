@@ -1,146 +1,152 @@
-//! The history of one key in memory: where each of its revisions stands. Values are elsewhere.
+//! The key index: the revisions of one key, without values. The counterpart of etcd's `keyIndex`.
+//!
+//! A generation is the life of a key from the put that creates it to the tombstone that deletes it.
 
 use super::Revision;
 
-/// One revision of a key, and whether it deleted the key. Sixteen bytes, because there is one for every revision kept.
+/// One revision of a key, with a tombstone flag. Packed into 16 bytes, because every retained
+/// revision has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct IndexEntry {
     main: i64,
     sub_and_kind: u32,
 }
 
 const TOMBSTONE: u32 = Revision::SUB_END;
 
-impl Stamp {
-    fn new(revision: Revision, tombstone: bool) -> Stamp {
+impl IndexEntry {
+    fn new(revision: Revision, tombstone: bool) -> IndexEntry {
         assert!(revision.sub < TOMBSTONE, "more than 2^31 writes in one transaction");
-        Stamp { main: revision.main, sub_and_kind: revision.sub | if tombstone { TOMBSTONE } else { 0 } }
+        IndexEntry { main: revision.main, sub_and_kind: revision.sub | if tombstone { TOMBSTONE } else { 0 } }
     }
 
-    /// Where the row stands.
+    /// The revision of the row.
     pub fn revision(self) -> Revision {
         Revision { main: self.main, sub: self.sub_and_kind & !TOMBSTONE }
     }
 
-    /// Whether the row is a deletion.
+    /// Whether the row is a tombstone.
     pub fn is_tombstone(self) -> bool {
         self.sub_and_kind & TOMBSTONE != 0
     }
 }
 
-/// Most keys have one revision between compactions; those need no allocation of their own.
+/// Most keys have a single revision between compactions. `One` saves them an allocation.
 #[derive(Clone, Debug)]
-enum Stamps {
-    One(Stamp),
-    Many(Vec<Stamp>),
+enum Entries {
+    One(IndexEntry),
+    Many(Vec<IndexEntry>),
 }
 
-/// All revisions of one key above the compacted one, and the newest below it if a read may still ask for it. Never empty.
+/// All revisions of one key above the compacted revision, plus the newest one at or below it if
+/// that is still visible. Never empty.
 #[derive(Clone, Debug)]
 pub struct KeyIndex {
-    stamps: Stamps,
-    /// Of the newest generation: the put that created it ...
+    entries: Entries,
+    /// The revision of the put that created the newest generation.
     create_revision: i64,
-    /// ... and how many puts it has had.
+    /// The number of puts in the newest generation.
     version: i64,
 }
 
-/// The newest row of a key that exists.
+/// The metadata of a put, as far as the key index records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Live {
-    /// Where the row stands; its `main` is the `mod_revision`.
+pub struct KeyMetadata {
+    /// The revision of the row; its `main` is the `mod_revision`.
     pub revision: Revision,
-    /// As in the row.
+    /// The row's `create_revision`.
     pub create_revision: i64,
-    /// As in the row.
+    /// The row's `version`.
     pub version: i64,
 }
 
 impl KeyIndex {
-    /// A key whose first known revision is this put.
-    pub fn of_put(revision: Revision, create_revision: i64, version: i64) -> KeyIndex {
-        KeyIndex { stamps: Stamps::One(Stamp::new(revision, false)), create_revision, version }
+    /// Creates an index whose first known revision is a put.
+    pub fn from_put(revision: Revision, create_revision: i64, version: i64) -> KeyIndex {
+        KeyIndex { entries: Entries::One(IndexEntry::new(revision, false)), create_revision, version }
     }
 
-    /// A key whose first known revision is a deletion: what a compaction at that very revision leaves.
-    pub fn of_tombstone(revision: Revision) -> KeyIndex {
-        KeyIndex { stamps: Stamps::One(Stamp::new(revision, true)), create_revision: 0, version: 0 }
+    /// Creates an index whose first known revision is a tombstone, as left by a compaction at
+    /// exactly that revision.
+    pub fn from_tombstone(revision: Revision) -> KeyIndex {
+        KeyIndex { entries: Entries::One(IndexEntry::new(revision, true)), create_revision: 0, version: 0 }
     }
 
-    /// All stamps, oldest first.
-    pub fn stamps(&self) -> &[Stamp] {
-        match &self.stamps {
-            Stamps::One(stamp) => std::slice::from_ref(stamp),
-            Stamps::Many(stamps) => stamps,
+    /// All entries, oldest first.
+    pub fn entries(&self) -> &[IndexEntry] {
+        match &self.entries {
+            Entries::One(entry) => std::slice::from_ref(entry),
+            Entries::Many(entries) => entries,
         }
     }
 
-    fn newest(&self) -> Stamp {
-        *self.stamps().last().expect("a key index is never empty")
+    fn newest(&self) -> IndexEntry {
+        *self.entries().last().expect("a key index is never empty")
     }
 
-    /// Adds a put, newer than all before.
+    /// Appends a put. `revision` must be higher than all existing ones.
     pub fn put(&mut self, revision: Revision, create_revision: i64, version: i64) {
-        self.push(Stamp::new(revision, false));
+        self.push(IndexEntry::new(revision, false));
         self.create_revision = create_revision;
         self.version = version;
     }
 
-    /// Adds a deletion, newer than all before.
+    /// Appends a tombstone. `revision` must be higher than all existing ones.
     pub fn delete(&mut self, revision: Revision) {
-        self.push(Stamp::new(revision, true));
+        self.push(IndexEntry::new(revision, true));
     }
 
-    fn push(&mut self, stamp: Stamp) {
-        assert!(stamp.revision() > self.newest().revision(), "a key's revisions only grow");
-        match &mut self.stamps {
-            Stamps::One(first) => self.stamps = Stamps::Many(vec![*first, stamp]),
-            Stamps::Many(stamps) => stamps.push(stamp),
+    fn push(&mut self, entry: IndexEntry) {
+        assert!(entry.revision() > self.newest().revision(), "a key's revisions must increase");
+        match &mut self.entries {
+            Entries::One(first) => self.entries = Entries::Many(vec![*first, entry]),
+            Entries::Many(entries) => entries.push(entry),
         }
     }
 
-    /// The key as it is now; none if it is deleted.
-    pub fn live(&self) -> Option<Live> {
+    /// The key's current metadata; `None` if the key is deleted.
+    pub fn live(&self) -> Option<KeyMetadata> {
         let newest = self.newest();
-        (!newest.is_tombstone()).then_some(Live {
+        (!newest.is_tombstone()).then_some(KeyMetadata {
             revision: newest.revision(),
             create_revision: self.create_revision,
             version: self.version,
         })
     }
 
-    /// Where the row stands that a read at `main` sees; none if the key did not exist then.
+    /// The revision of the row visible to a read at `main`; `None` if the key did not exist then.
     pub fn at(&self, main: i64) -> Option<Revision> {
-        let stamps = self.stamps();
+        let entries = self.entries();
         let newest = self.newest();
-        // Most reads ask for the present.
-        let seen = if newest.main <= main { newest } else { *stamps[..self.older_than(main + 1)].last()? };
+        // Fast path: most reads are at the current revision.
+        let seen = if newest.main <= main { newest } else { *entries[..self.older_than(main + 1)].last()? };
         (!seen.is_tombstone()).then(|| seen.revision())
     }
 
-    /// The row that a transaction at `main` found: what a watcher calls the previous value of all that the transaction did.
+    /// The revision of the row that was visible just before transaction `main`. It is the `prev_kv`
+    /// of all events of that transaction for this key.
     pub fn before(&self, main: i64) -> Option<Revision> {
         self.at(main - 1)
     }
 
-    /// Whether the row at `revision` is part of it.
-    pub fn names(&self, revision: Revision) -> bool {
-        self.stamps().binary_search_by_key(&revision, |stamp| stamp.revision()).is_ok()
+    /// Whether the index contains `revision`.
+    pub fn contains(&self, revision: Revision) -> bool {
+        self.entries().binary_search_by_key(&revision, |entry| entry.revision()).is_ok()
     }
 
     fn older_than(&self, main: i64) -> usize {
-        self.stamps().partition_point(|stamp| stamp.main < main)
+        self.entries().partition_point(|entry| entry.main < main)
     }
 
-    /// What the row of the put at `revision` says of its key, if it belongs to the newest generation; of older ones only the
-    /// rows know.
-    pub fn describe(&self, revision: Revision) -> Option<Live> {
+    /// The metadata of the put at `revision`, if it belongs to the newest generation. For an older
+    /// generation the caller has to read the row.
+    pub fn describe(&self, revision: Revision) -> Option<KeyMetadata> {
         let mut version = self.version;
-        for (newer, stamp) in self.stamps().iter().rev().enumerate() {
-            if stamp.revision() == revision {
-                return Some(Live { revision, create_revision: self.create_revision, version });
+        for (newer, entry) in self.entries().iter().rev().enumerate() {
+            if entry.revision() == revision {
+                return Some(KeyMetadata { revision, create_revision: self.create_revision, version });
             }
-            match stamp.is_tombstone() {
+            match entry.is_tombstone() {
                 false => version -= 1,
                 true if newer == 0 => {}
                 true => return None,
@@ -149,26 +155,27 @@ impl KeyIndex {
         None
     }
 
-    /// Forgets what no read at or above `main` can see, and pushes it to `dropped`. Returns whether anything is left.
+    /// Removes the revisions that no read at or above `main` can see, and appends them to
+    /// `dropped`. Returns false if none remains, in which case the caller must discard the index.
     ///
-    /// The newest revision up to `main` stays if it is a put. A deletion goes, but for one at `main` itself: a watch that starts
-    /// there still has to see it.
+    /// The newest revision up to `main` is kept if it is a put. A tombstone is kept only if it is
+    /// at exactly `main`, because a watch that starts there must still receive the delete event.
     pub fn compact(&mut self, main: i64, dropped: &mut Vec<Revision>) -> bool {
-        let stamps = self.stamps();
+        let entries = self.entries();
         let older = self.older_than(main + 1);
         let keep_newest = older > 0 && {
-            let newest = stamps[older - 1];
+            let newest = entries[older - 1];
             !newest.is_tombstone() || newest.main == main
         };
-        let gone = older - usize::from(keep_newest);
-        if gone == 0 {
+        let removed = older - usize::from(keep_newest);
+        if removed == 0 {
             return true;
         }
-        dropped.extend(stamps[..gone].iter().map(|stamp| stamp.revision()));
-        match &stamps[gone..] {
+        dropped.extend(entries[..removed].iter().map(|entry| entry.revision()));
+        match &entries[removed..] {
             [] => return false,
-            [one] => self.stamps = Stamps::One(*one),
-            rest => self.stamps = Stamps::Many(rest.to_vec()),
+            [one] => self.entries = Entries::One(*one),
+            rest => self.entries = Entries::Many(rest.to_vec()),
         }
         true
     }
@@ -184,7 +191,7 @@ mod tests {
 
     /// put 2, put 4, delete 6, put 8
     fn index() -> KeyIndex {
-        let mut index = KeyIndex::of_put(revision(2), 2, 1);
+        let mut index = KeyIndex::from_put(revision(2), 2, 1);
         index.put(revision(4), 2, 2);
         index.delete(revision(6));
         index.put(revision(8), 8, 1);
@@ -192,32 +199,32 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_the_newest_revision_up_to_its_own() {
+    fn read_sees_newest_revision_at_or_below_it() {
         let seen: Vec<_> = (1..=9).map(|main| index().at(main).map(|r| r.main)).collect();
         assert_eq!(seen, [None, Some(2), Some(2), Some(4), Some(4), None, None, Some(8), Some(8)]);
     }
 
     #[test]
-    fn the_previous_value_does_not_reach_over_a_deletion() {
+    fn prev_kv_does_not_cross_a_tombstone() {
         assert_eq!(index().before(4), Some(revision(2)));
         assert_eq!(index().before(6), Some(revision(4)));
         assert_eq!(index().before(8), None);
     }
 
     #[test]
-    fn the_previous_value_is_the_one_before_the_whole_transaction() {
-        let mut twice = KeyIndex::of_put(revision(2), 2, 1);
+    fn prev_kv_precedes_the_whole_transaction() {
+        let mut twice = KeyIndex::from_put(revision(2), 2, 1);
         twice.put(Revision { main: 5, sub: 0 }, 2, 2);
         twice.delete(Revision { main: 5, sub: 1 });
         assert_eq!(twice.before(5), Some(revision(2)));
     }
 
     #[test]
-    fn the_index_describes_the_rows_of_the_newest_generation() {
+    fn describes_only_the_newest_generation() {
         let described = |index: &KeyIndex, main| index.describe(revision(main)).map(|d| (d.create_revision, d.version));
         assert_eq!(described(&index(), 8), Some((8, 1)));
         assert_eq!(described(&index(), 4), None);
-        let mut deleted = KeyIndex::of_put(revision(2), 2, 1);
+        let mut deleted = KeyIndex::from_put(revision(2), 2, 1);
         deleted.put(revision(4), 2, 2);
         deleted.delete(revision(6));
         assert_eq!(described(&deleted, 4), Some((2, 2)));
@@ -225,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_keeps_what_a_read_at_it_sees() {
+    fn compaction_keeps_visible_revisions() {
         for main in 0..=9 {
             let mut compacted = index();
             let mut dropped = Vec::new();
@@ -233,18 +240,18 @@ mod tests {
             for later in main..=9 {
                 assert_eq!(compacted.at(later), index().at(later), "compacted at {main}, read at {later}");
             }
-            assert_eq!(dropped.len() + compacted.stamps().len(), 4);
+            assert_eq!(dropped.len() + compacted.entries().len(), 4);
         }
     }
 
     #[test]
-    fn compaction_keeps_a_deletion_only_at_its_own_revision() {
-        let mut deleted = KeyIndex::of_put(revision(2), 2, 1);
+    fn compaction_keeps_tombstone_only_at_its_revision() {
+        let mut deleted = KeyIndex::from_put(revision(2), 2, 1);
         deleted.delete(revision(6));
         let mut dropped = Vec::new();
         let mut at = deleted.clone();
         assert!(at.compact(6, &mut dropped));
-        assert_eq!((dropped.len(), at.stamps().len()), (1, 1));
+        assert_eq!((dropped.len(), at.entries().len()), (1, 1));
         assert!(!deleted.compact(7, &mut dropped));
     }
 }

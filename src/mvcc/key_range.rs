@@ -1,11 +1,11 @@
-//! The interval of keys that `key` and `range_end` mean on the wire.
+//! The set of keys that a request's `key` and `range_end` fields denote.
 
 use std::ops::Bound;
 
-/// A set of keys: one key, or all from a key up to an end.
+/// A single key or a half-open interval of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyRange<'a> {
-    /// `range_end` is empty.
+    /// `range_end` is empty: only `key`.
     One(&'a [u8]),
     /// `range_end` is a single zero byte: all keys from this one on.
     From(&'a [u8]),
@@ -14,7 +14,7 @@ pub enum KeyRange<'a> {
 }
 
 impl<'a> KeyRange<'a> {
-    /// Reads the two fields as every etcd request means them.
+    /// Interprets `key` and `range_end` as etcd does in every request.
     pub fn new(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<'a> {
         match range_end {
             [] => KeyRange::One(key),
@@ -23,7 +23,7 @@ impl<'a> KeyRange<'a> {
         }
     }
 
-    /// Whether the range can hold a key at all.
+    /// Whether no key can be in the range.
     pub fn is_empty(&self) -> bool {
         matches!(self, KeyRange::Between(key, end) if end <= key)
     }
@@ -37,7 +37,8 @@ impl<'a> KeyRange<'a> {
         }
     }
 
-    /// The range as bounds of an ordered map. Not for an empty range, which ordered maps refuse.
+    /// The range as `BTreeMap` bounds. Check [`KeyRange::is_empty`] first: `BTreeMap::range` panics
+    /// on inverted bounds.
     pub fn bounds(&self) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
         match self {
             KeyRange::One(one) => (Bound::Included(one), Bound::Included(one)),
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wire_forms_mean_what_etcd_means() {
+    fn range_end_is_interpreted_as_in_etcd() {
         assert_eq!(KeyRange::new(b"a", b""), KeyRange::One(b"a"));
         assert!(KeyRange::new(b"a", b"").contains(b"a") && !KeyRange::new(b"a", b"").contains(b"b"));
         assert!(KeyRange::new(b"a", b"\0").contains(b"zz"));

@@ -1,10 +1,20 @@
-//! etcd's revision model in memory, over an LMDB checkpoint. No sockets, no Raft words.
+//! etcd's multi-version key-value store: an in-memory key index over rows in an LMDB checkpoint. A
+//! row is one stored revision of a key. This module knows nothing of sockets or Raft.
 //!
-//! In: reads at a revision, and writes in log order from one caller. Out: rows, and the [`Event`]s of each revision.
-//! Always: one main revision per writing transaction; a revision once visible never changes; what is newer than the checkpoint is
-//! in memory, the rest in the backend, and nothing is in neither.
+//! Any thread may read at a revision. One caller applies writes in Raft log order, and receives the
+//! [`Event`]s of each revision to publish to the watch hub.
+//!
+//! Invariants:
+//! - Each transaction that writes creates exactly one main revision.
+//! - A revision never changes once it is visible.
+//! - Every retained row is readable: from memory if it is newer than the checkpoint, otherwise from
+//!   the backend.
+//!
+//! Compaction has three phases. [`Batch::compact`] rejects reads below the revision,
+//! [`Store::prune_step`] removes the entries from the key index, and later checkpoints delete the
+//! rows from disk.
 
-mod copy;
+mod budget;
 mod event;
 mod hash;
 mod history;
@@ -13,22 +23,22 @@ mod key_range;
 mod read;
 mod recent;
 mod revision;
-mod room;
 mod row;
+mod snapshot;
 mod state;
 mod store;
 mod txn;
 pub mod watch;
 mod write;
 
-pub use copy::StoreCopy;
+pub use budget::{Answered, Held, MOST_HELD};
 pub use event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
 pub use hash::HashKv;
 pub use key_range::KeyRange;
 pub use read::{Answer, RangeAnswer, Rows};
 pub use revision::Revision;
-pub use room::{Answered, Held, MOST_HELD};
 pub use row::{RowHead, encode_delete, encode_row};
+pub use snapshot::StoreCopy;
 pub use state::Change;
 pub(crate) use store::{COMPACTED as META_COMPACTED, REVISION as META_REVISION};
 pub use store::{Checkpoint, Stats, Store};

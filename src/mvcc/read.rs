@@ -1,4 +1,4 @@
-//! Ranges: choosing rows under the lock, and handing them out afterwards.
+//! Range reads. Rows are selected from the key index under the lock, and read after it is released.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,9 +8,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::Revision;
-use super::key_index::{KeyIndex, Live};
+use super::budget::{DECODED_ROW_OVERHEAD, ResponseMeter};
+use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
-use super::room::{DECODED_ROW, Room};
 use super::row::{RowHead, encode_row};
 use super::state::State;
 use super::store::{Pin, STEP_ROWS, Store};
@@ -21,135 +21,140 @@ use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::pb::mvccpb::KeyValue;
 
-/// The answer to a range: its numbers, and its rows to be taken one after the other.
+/// The result of a range request. The caller consumes its rows incrementally.
 pub struct RangeAnswer {
-    /// The store's current main revision, whatever revision was asked for.
+    /// The store's current main revision, regardless of the revision requested.
     pub revision: i64,
-    /// Keys in the range, before limit and filters.
+    /// The number of keys in the range, before the limit and filters are applied.
     pub count: i64,
     /// Whether rows were left out because of the limit.
     pub more: bool,
-    /// The rows.
+    /// The selected rows, in response order.
     pub rows: Rows,
 }
 
-/// A row chosen for an answer.
+/// A row selected for a response.
 #[derive(Clone, Debug)]
-enum Chosen {
-    /// Here already: recent, or made for `keys_only`.
-    Here(Bytes),
+enum SelectedRow {
+    /// In memory: newer than the checkpoint, or built from the key index for `keys_only`.
+    InMemory(Bytes),
     /// In the checkpoint.
     Stored(Revision),
 }
 
-impl Chosen {
-    /// What of a whole row the client gets, if it is here.
-    fn cut(self, part: Part) -> Chosen {
+impl SelectedRow {
+    /// Applies the projection to an in-memory row. Stored rows are projected when read.
+    fn project(self, projection: Projection) -> SelectedRow {
         match self {
-            Chosen::Here(row) => Chosen::Here(part.cut(&row).unwrap_or(row)),
-            Chosen::Stored(revision) => Chosen::Stored(revision),
+            SelectedRow::InMemory(row) => SelectedRow::InMemory(projection.project(&row).unwrap_or(row)),
+            SelectedRow::Stored(revision) => SelectedRow::Stored(revision),
         }
     }
 }
 
-/// How much of a row the client gets.
+/// The fields of a row that the response contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum Projection {
     Whole,
-    /// `keys_only`. Such answers come from the index in etcd, which knows no leases.
-    Head,
-    /// `keys_only` sorted by value: etcd reads the rows then, and their leases are told.
-    HeadAndLease,
+    /// `keys_only`. etcd serves these from its index, which has no leases, so `lease` is 0.
+    KeysOnly,
+    /// `keys_only` sorted by value. etcd reads the rows in this case and returns their leases.
+    KeysOnlyWithLease,
 }
 
-impl Part {
-    fn of(request: &RangeRequest, target: SortTarget) -> Part {
+impl Projection {
+    fn of(request: &RangeRequest, target: SortTarget) -> Projection {
         match (request.keys_only, target) {
-            (false, _) => Part::Whole,
-            (true, SortTarget::Value) => Part::HeadAndLease,
-            (true, _) => Part::Head,
+            (false, _) => Projection::Whole,
+            (true, SortTarget::Value) => Projection::KeysOnlyWithLease,
+            (true, _) => Projection::KeysOnly,
         }
     }
 
-    /// The part of `row`; none if it is the whole row.
-    fn cut(self, row: &[u8]) -> Option<Bytes> {
+    /// Re-encodes `row` with only the projected fields; `None` if the row is returned unchanged.
+    fn project(self, row: &[u8]) -> Option<Bytes> {
         match self {
-            Part::Whole => None,
-            Part::Head => Some(encode_row(&RowHead { value: b"", lease: 0, ..head(row) })),
-            Part::HeadAndLease => Some(encode_row(&RowHead { value: b"", ..head(row) })),
+            Projection::Whole => None,
+            Projection::KeysOnly => Some(encode_row(&RowHead { value: b"", lease: 0, ..parse_row(row) })),
+            Projection::KeysOnlyWithLease => Some(encode_row(&RowHead { value: b"", ..parse_row(row) })),
         }
     }
 }
 
-/// The rows of an answer. They stay readable as long as this lives, whatever is compacted meanwhile; no lock and, after
-/// [`Rows::park`], no read transaction is held.
+/// The rows of a range result. They are pinned, so they stay readable across compactions until this
+/// value is dropped. It holds no lock, and no read transaction after [`Rows::release_reader`].
 pub struct Rows {
-    /// Apart from the others, so that the answer for one key needs no list.
-    first: Option<Chosen>,
-    rest: std::vec::IntoIter<Chosen>,
-    part: Part,
+    /// Kept apart from `rest`, so that a single-key read allocates no list.
+    first: Option<SelectedRow>,
+    rest: std::vec::IntoIter<SelectedRow>,
+    projection: Projection,
     backend: Arc<Backend>,
     reader: Option<Reader>,
     _pin: Option<Pin>,
 }
 
 impl Rows {
-    /// Rows left.
+    /// The number of rows not yet consumed.
     pub fn len(&self) -> usize {
         usize::from(self.first.is_some()) + self.rest.len()
     }
 
-    /// Whether none is left.
+    /// Whether all rows have been consumed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes that they take in memory until they are taken: a list of all, and those that are not read from the checkpoint.
+    /// Bytes of memory that the remaining rows retain: the list itself and the rows that are not
+    /// read from the checkpoint.
     pub fn listed_bytes(&self) -> usize {
-        let here = |chosen: &Chosen| if let Chosen::Here(row) = chosen { row.len() } else { 0 };
-        self.first.iter().chain(self.rest.as_slice()).map(|chosen| size_of::<Chosen>() + here(chosen)).sum()
+        let in_memory = |selected: &SelectedRow| if let SelectedRow::InMemory(row) = selected { row.len() } else { 0 };
+        self.first.iter().chain(self.rest.as_slice()).map(|selected| size_of::<SelectedRow>() + in_memory(selected)).sum()
     }
 
-    /// Calls `each` with row after row until it returns false or none is left. The row it returned false for is taken too.
+    /// Passes each encoded row to `each` until it returns false or no row remains. The row for
+    /// which it returned false is consumed too.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
     pub fn take_while(&mut self, mut each: impl FnMut(&[u8]) -> bool) -> Result<(), Fault> {
         let mut source = RowSource { backend: &self.backend, reader: &mut self.reader };
-        for chosen in self.first.take().into_iter().chain(self.rest.by_ref()) {
-            let go_on = match chosen {
-                Chosen::Here(row) => each(&row),
-                Chosen::Stored(revision) => {
+        for selected in self.first.take().into_iter().chain(self.rest.by_ref()) {
+            let wants_more = match selected {
+                SelectedRow::InMemory(row) => each(&row),
+                SelectedRow::Stored(revision) => {
                     let row = source.stored_ref(revision)?;
-                    let part = self.part.cut(row);
-                    each(part.as_deref().unwrap_or(row))
+                    let projected = self.projection.project(row);
+                    each(projected.as_deref().unwrap_or(row))
                 }
             };
-            if !go_on {
+            if !wants_more {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Calls `each` with the length of every row left, without taking them.
+    /// Calls `each` with the encoded length of every remaining row, without consuming any.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
     pub fn lengths(&mut self, mut each: impl FnMut(usize)) -> Result<(), Fault> {
         let mut source = RowSource { backend: &self.backend, reader: &mut self.reader };
-        for (nth, chosen) in (1..).zip(self.first.iter().chain(self.rest.as_slice())) {
-            each(match chosen {
-                Chosen::Here(row) => row.len(),
-                Chosen::Stored(revision) if self.part == Part::Whole => source.stored_len(*revision)?,
-                Chosen::Stored(revision) => self.part.cut(source.stored_ref(*revision)?).map_or(0, |part| part.len()),
+        for (nth, selected) in (1..).zip(self.first.iter().chain(self.rest.as_slice())) {
+            each(match selected {
+                SelectedRow::InMemory(row) => row.len(),
+                SelectedRow::Stored(revision) if self.projection == Projection::Whole => source.stored_len(*revision)?,
+                SelectedRow::Stored(revision) => {
+                    self.projection.project(source.stored_ref(*revision)?).map_or(0, |row| row.len())
+                }
             });
-            source.has_read(nth);
+            source.on_row_read(nth);
         }
         Ok(())
     }
 
-    /// Lets go of the read transaction, before waiting for a client.
+    /// Closes the LMDB read transaction. Call this before waiting for a client, so that a slow
+    /// client cannot block defragmentation.
     pub fn park(&mut self) {
         self.reader = None;
     }
@@ -161,7 +166,7 @@ impl Rows {
     }
 }
 
-/// Where stored rows come from: a reader that is opened when the first one is asked for.
+/// Reads rows from the checkpoint. Opens its read transaction on first use.
 pub(super) struct RowSource<'a> {
     pub backend: &'a Backend,
     pub reader: &'a mut Option<Reader>,
@@ -186,9 +191,10 @@ impl RowSource<'_> {
         self.reader()?.value_len(Table::Row, &revision.to_key())?.ok_or_else(|| missing(revision))
     }
 
-    /// So many rows of a pass have been read. Once in a while the reader is let go of, for a defragmentation waits for all, and everybody else for
-    /// that. The next one sees the same rows: they are pinned, or the store is held.
-    pub fn has_read(&mut self, rows: usize) {
+    /// Closes the reader every [`STEP_ROWS`] rows; `rows` is the count so far in this pass.
+    /// Defragmentation waits for open readers and blocks new ones, so none may stay open for long.
+    /// The next reader sees the same rows, because they are pinned or the store is locked.
+    pub fn on_row_read(&mut self, rows: usize) {
         if rows.is_multiple_of(STEP_ROWS) {
             *self.reader = None;
         }
@@ -200,124 +206,132 @@ impl RowSource<'_> {
 }
 
 fn missing(revision: Revision) -> Fault {
-    Fault::corrupt(format!("the checkpoint lacks revision {}/{}, which the index names", revision.main, revision.sub))
+    Fault::corrupt(format!("revision {}/{} is in the key index but missing from the checkpoint", revision.main, revision.sub))
 }
 
-/// Outer: the answer to the client. Inner: a broken store.
+/// The result of a store operation. The outer [`Fault`] is fatal; the inner [`Error`] goes to the
+/// client.
 pub type Answer<T> = Result<Result<T, Error>, Fault>;
 
 impl Store {
-    /// Answers a range, at the revision asked for or the current one.
+    /// Serves a range request at the requested revision, or at the current one if none is given.
     ///
     /// # Errors
-    /// `Compacted`, `FutureRevision` or `InvalidSortOption` to the client, and `AnswerTooLarge` if values cannot be sorted in memory; a fault if
-    /// the checkpoint cannot be read.
+    /// For the client: `Compacted`, `FutureRevision`, `InvalidSortOption`, or `AnswerTooLarge` if
+    /// sorting the rows would exceed the response budget. A fault if the checkpoint cannot be read.
     pub fn range(&self, request: &RangeRequest) -> Answer<RangeAnswer> {
         metrics::MVCC_RANGES.inc();
         let state = self.state();
-        let mut choice = match choose(&state, request, state.current) {
-            Ok(choice) => choice,
+        let mut selection = match select_rows(&state, request, state.current) {
+            Ok(selection) => selection,
             Err(error) => return Ok(Err(error)),
         };
-        let (revision, backend, pin) = (state.current, state.backend.clone(), choice.pin(self));
+        let (revision, backend, pin) = (state.current, state.backend.clone(), selection.pin(self));
         drop(state);
-        let mut room = Room::of(&self.answers);
-        choice.judge(&mut RowSource { backend: &backend, reader: &mut None }, &mut room)?;
-        if let Err(error) = room.suffices() {
+        let mut meter = ResponseMeter::new(&self.budget);
+        selection.filter_and_sort(&mut RowSource { backend: &backend, reader: &mut None }, &mut meter)?;
+        if let Err(error) = meter.check_fits() {
             return Ok(Err(error));
         }
-        let Choice { first, rest, part, count, more, .. } = choice;
-        let rows = Rows { first, rest: rest.into_iter(), part, backend, reader: None, _pin: pin };
+        let Selection { first, rest, projection, count, more, .. } = selection;
+        let rows = Rows { first, rest: rest.into_iter(), projection, backend, reader: None, _pin: pin };
         Ok(Ok(RangeAnswer { revision, count: as_count(count), more, rows }))
     }
 }
 
 impl State {
-    /// The main revision to read at; `current` is the newest one the reader may see.
-    pub fn readable(&self, asked: i64, current: i64) -> Result<i64, Error> {
-        if asked > current {
+    /// Resolves a request's revision to the main revision to read at. `current` is the highest
+    /// revision visible to the reader.
+    pub fn readable(&self, requested: i64, current: i64) -> Result<i64, Error> {
+        if requested > current {
             Err(Error::FutureRevision)
-        } else if asked <= 0 {
+        } else if requested <= 0 {
             Ok(current)
-        } else if asked < self.compacted {
+        } else if requested < self.compacted {
             Err(Error::Compacted)
         } else {
-            Ok(asked)
+            Ok(requested)
         }
     }
 }
 
-/// The rows of a range, as far as the index knows them.
-pub(super) struct Choice {
+/// The rows of a range, as selected from the key index.
+pub(super) struct Selection {
     /// The main revision that is read.
     at: i64,
-    first: Option<Chosen>,
-    rest: Vec<Chosen>,
-    part: Part,
+    first: Option<SelectedRow>,
+    rest: Vec<SelectedRow>,
+    projection: Projection,
     count: usize,
     more: bool,
-    /// Who has still to decide about `rest`.
-    judge: Option<Judge>,
+    /// Set if `rest` still has to be filtered and sorted by fields that only the rows contain.
+    sorter: Option<RowSorter>,
 }
 
-impl Choice {
-    fn iter(&self) -> impl Iterator<Item = &Chosen> {
+impl Selection {
+    fn iter(&self) -> impl Iterator<Item = &SelectedRow> {
         self.first.iter().chain(&self.rest)
     }
 
-    /// As long as the lock is held, a row that is not recent is in the checkpoint. The pin keeps it there, so that nobody opens a reader under the
-    /// lock: a defragmentation may hold that up.
+    /// Pins the selected rows if any is in the checkpoint. Call this under the lock that selected
+    /// them. The pin lets the caller open a reader after releasing the lock, which matters because
+    /// defragmentation can block that.
     pub fn pin(&self, store: &Store) -> Option<Pin> {
-        self.iter().any(|row| matches!(row, Chosen::Stored(_))).then(|| store.pin(self.at))
+        self.iter().any(|row| matches!(row, SelectedRow::Stored(_))).then(|| store.pin(self.at))
     }
 
-    /// Reads the rows that have to say themselves whether they are wanted, and where they belong. They may be many, on a slow disk: whoever can
-    /// lets go of the lock before.
-    fn judge(&mut self, source: &mut RowSource<'_>, room: &mut Room<'_>) -> Result<(), Fault> {
-        let Some(judge) = self.judge.take() else { return Ok(()) };
-        let (mut best, mut passed, mut held) = (BTreeMap::new(), 0, 0);
-        for (nth, chosen) in (1..).zip(std::mem::take(&mut self.rest)) {
-            let rank = match &chosen {
-                Chosen::Here(row) => judge.rank(row, nth),
-                Chosen::Stored(revision) => judge.rank(source.stored_ref(*revision)?, nth),
+    /// Filters, sorts and limits the rows that the key index alone could not. This may read many
+    /// rows from a slow disk, so the caller should release the lock first if it can.
+    fn filter_and_sort(&mut self, source: &mut RowSource<'_>, meter: &mut ResponseMeter<'_>) -> Result<(), Fault> {
+        let Some(sorter) = self.sorter.take() else { return Ok(()) };
+        let (mut best, mut passed, mut sort_bytes) = (BTreeMap::new(), 0, 0);
+        for (nth, selected) in (1..).zip(std::mem::take(&mut self.rest)) {
+            let rank = match &selected {
+                SelectedRow::InMemory(row) => sorter.rank(row, nth),
+                SelectedRow::Stored(revision) => sorter.rank(source.stored_ref(*revision)?, nth),
             };
-            source.has_read(nth);
+            source.on_row_read(nth);
             let Some(rank) = rank else { continue };
             passed += 1;
-            held += rank.bytes();
-            best.insert((rank, nth), chosen);
-            if best.len() > judge.limit
+            sort_bytes += rank.bytes();
+            best.insert((rank, nth), selected);
+            if best.len() > sorter.limit
                 && let Some(((last, _), _)) = best.pop_last()
             {
-                held -= last.bytes();
+                sort_bytes -= last.bytes();
             }
-            if held > room.most() {
-                room.exceed();
+            if sort_bytes > meter.limit() {
+                meter.mark_exceeded();
                 return Ok(());
             }
-            if passed == judge.needed {
+            if passed == sorter.needed {
                 break;
             }
         }
-        self.more = passed > judge.limit;
-        self.rest = best.into_values().map(|chosen| chosen.cut(self.part)).collect();
+        self.more = passed > sorter.limit;
+        self.rest = best.into_values().map(|selected| selected.project(self.projection)).collect();
         Ok(())
     }
 
-    /// Makes the answer to a range inside a transaction, for which the store stands at `revision`.
-    pub fn tell(mut self, revision: i64, source: &mut RowSource<'_>, room: &mut Room<'_>) -> Result<RangeResponse, Fault> {
-        self.judge(source, room)?;
+    /// Builds the response to a range inside a transaction. `revision` goes in its header.
+    pub fn into_response(
+        mut self,
+        revision: i64,
+        source: &mut RowSource<'_>,
+        meter: &mut ResponseMeter<'_>,
+    ) -> Result<RangeResponse, Fault> {
+        self.filter_and_sort(source, meter)?;
         let mut kvs = Vec::with_capacity(self.rest.len() + 1);
         for (nth, row) in (1..).zip(self.iter()) {
             let row = match row {
-                Chosen::Here(row) => row.clone(),
-                Chosen::Stored(revision) => {
+                SelectedRow::InMemory(row) => row.clone(),
+                SelectedRow::Stored(revision) => {
                     let row = source.stored_ref(*revision)?;
-                    self.part.cut(row).unwrap_or_else(|| Bytes::copy_from_slice(row))
+                    self.projection.project(row).unwrap_or_else(|| Bytes::copy_from_slice(row))
                 }
             };
-            source.has_read(nth);
-            if !room.takes(&row) {
+            source.on_row_read(nth);
+            if !meter.try_charge(&row) {
                 break;
             }
             kvs.push(key_value(row));
@@ -326,34 +340,34 @@ impl Choice {
     }
 }
 
-/// Decides about rows by what they hold.
-struct Judge {
+/// Filters and orders rows by their contents.
+struct RowSorter {
     filter: Filter,
     target: SortTarget,
     descend: bool,
-    /// So many that pass are enough.
+    /// Scanning stops once this many rows have passed the filter.
     needed: usize,
     limit: usize,
 }
 
-/// Where a row belongs, by a number or by its value. Equal ones stay in key order.
+/// A row's sort key: a number or the value. Rows of equal rank stay in key order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    Up(i64, Box<[u8]>),
-    Down(Reverse<i64>, Reverse<Box<[u8]>>),
+    Ascending(i64, Box<[u8]>),
+    Descending(Reverse<i64>, Reverse<Box<[u8]>>),
 }
 
 impl Rank {
     fn bytes(&self) -> usize {
-        let (Rank::Up(_, value) | Rank::Down(_, Reverse(value))) = self;
-        value.len() + DECODED_ROW
+        let (Rank::Ascending(_, value) | Rank::Descending(_, Reverse(value))) = self;
+        value.len() + DECODED_ROW_OVERHEAD
     }
 }
 
-impl Judge {
-    /// The rank of the `nth` row in key order; none if it is not wanted.
+impl RowSorter {
+    /// The rank of the `nth` row in key order; `None` if the filter rejects it.
     fn rank(&self, row: &[u8], nth: usize) -> Option<Rank> {
-        let row = head(row);
+        let row = parse_row(row);
         if !self.filter.passes(row.mod_revision, || row.create_revision) {
             return None;
         }
@@ -365,25 +379,25 @@ impl Judge {
             SortTarget::Value => (0, row.value),
         };
         let value = value.into();
-        Some(if self.descend { Rank::Down(Reverse(number), Reverse(value)) } else { Rank::Up(number, value) })
+        Some(if self.descend { Rank::Descending(Reverse(number), Reverse(value)) } else { Rank::Ascending(number, value) })
     }
 }
 
-/// The header of an operation's response inside a transaction: the revision alone.
+/// A response header with only the revision set, as for operations inside a transaction.
 pub(super) fn revision_header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-/// A row as the message it encodes.
+/// Decodes a row.
 pub(super) fn key_value(row: Bytes) -> KeyValue {
     KeyValue::decode(row).expect("rows are encoded KeyValues")
 }
 
 fn as_count(count: usize) -> i64 {
-    i64::try_from(count).expect("fewer keys than memory has bytes")
+    i64::try_from(count).expect("the key count fits in i64")
 }
 
-/// A key of the range that exists at the revision asked for, and where its row stands.
+/// A key in the range that exists at the requested revision, with the revision of its row.
 struct Found<'s> {
     key: &'s [u8],
     index: &'s KeyIndex,
@@ -391,98 +405,102 @@ struct Found<'s> {
 }
 
 impl Found<'_> {
-    /// `create_revision` and `version`, if the row is of the key's newest generation. Of older ones only the rows know.
-    fn described(&self) -> Option<Live> {
+    /// `create_revision` and `version`, if the row belongs to the key's newest generation. The key
+    /// index does not record them for older generations.
+    fn described(&self) -> Option<KeyMetadata> {
         self.index.describe(self.revision)
     }
 
-    fn known(&self) -> Live {
-        self.described().expect("what the index does not know is read")
+    fn metadata(&self) -> KeyMetadata {
+        self.described().expect("rows of older generations go through RowSorter")
     }
 }
 
-/// Chooses the rows of a range by the index alone: nobody waits for the disk with the store's lock. `revision` is the newest one that is seen.
-pub(super) fn choose(state: &State, request: &RangeRequest, revision: i64) -> Result<Choice, Error> {
+/// Selects the rows of a range from the key index alone, so that no disk I/O happens under the
+/// lock. `revision` is the highest revision visible to the request.
+pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) -> Result<Selection, Error> {
     let at = state.readable(request.revision, revision)?;
     let (Ok(order), Ok(target)) = (SortOrder::try_from(request.sort_order), SortTarget::try_from(request.sort_target)) else {
         return Err(Error::InvalidSortOption);
     };
     let range = KeyRange::new(&request.key, &request.range_end);
-    let part = Part::of(request, target);
-    let mut choice = Choice { at, first: None, rest: Vec::new(), part, count: 0, more: false, judge: None };
+    let projection = Projection::of(request, target);
+    let mut selection = Selection { at, first: None, rest: Vec::new(), projection, count: 0, more: false, sorter: None };
     let found = || state.keys(&range).filter_map(move |(key, index)| Some(Found { key, index, revision: index.at(at)? }));
     if request.count_only {
-        choice.count = found().count();
-        return Ok(choice);
+        selection.count = found().count();
+        return Ok(selection);
     }
     let filter = Filter::of(request);
-    if filter.is_idle()
+    if filter.is_unset()
         && let KeyRange::One(_) = range
     {
-        choice.first = found().next().map(|found| pick(state, part, &found));
-        choice.count = usize::from(choice.first.is_some());
-        return Ok(choice);
+        selection.first = found().next().map(|found| select_row(state, projection, &found));
+        selection.count = usize::from(selection.first.is_some());
+        return Ok(selection);
     }
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-    // Rows that come in the order asked for are needed up to the limit, and one more to tell that there are more. So it is, as in
-    // etcd, when a sort target was given without an order and no filter; any other sort needs all before the limit cuts.
+    // If key order is the requested order, `limit + 1` rows suffice; the extra one sets `more`.
+    // etcd also truncates first for a sort target with no order and no filter. Any other sort needs
+    // all rows before the limit applies.
     let sorted = target != SortTarget::Key || order == SortOrder::Descend;
-    let cut_first = !sorted || (order == SortOrder::None && filter.is_idle());
-    let needed = limit.filter(|_| cut_first).map_or(usize::MAX, |limit| limit.saturating_add(1));
+    let truncate_first = !sorted || (order == SortOrder::None && filter.is_unset());
+    let needed = limit.filter(|_| truncate_first).map_or(usize::MAX, |limit| limit.saturating_add(1));
     let descend = order == SortOrder::Descend;
     let by_creation = filter.is_by_creation() || matches!(target, SortTarget::Create | SortTarget::Version);
-    let (mut filter_here, mut needed_here) = (filter, needed);
+    let (mut index_filter, mut index_needed) = (filter, needed);
     if target == SortTarget::Value || by_creation && found().any(|found| found.described().is_none()) {
-        choice.judge = Some(Judge { filter, target, descend, needed, limit: limit.unwrap_or(usize::MAX) });
-        if !filter.is_idle() {
-            (filter_here, needed_here) = (filter.without_creation(), usize::MAX);
+        selection.sorter = Some(RowSorter { filter, target, descend, needed, limit: limit.unwrap_or(usize::MAX) });
+        if !filter.is_unset() {
+            (index_filter, index_needed) = (filter.without_creation(), usize::MAX);
         }
     }
     let mut wanted = Vec::new();
     for found in found() {
-        choice.count += 1;
-        if wanted.len() < needed_here && filter_here.passes(found.revision.main, || found.known().create_revision) {
+        selection.count += 1;
+        if wanted.len() < index_needed && index_filter.passes(found.revision.main, || found.metadata().create_revision) {
             wanted.push(found);
         }
     }
-    if choice.judge.is_some() {
-        choice.rest = wanted.iter().map(|found| pick(state, Part::Whole, found)).collect();
-        return Ok(choice);
+    if selection.sorter.is_some() {
+        selection.rest = wanted.iter().map(|found| select_row(state, Projection::Whole, found)).collect();
+        return Ok(selection);
     }
     if sorted {
         sort(&mut wanted, descend, target);
     }
     if let Some(limit) = limit {
-        choice.more = wanted.len() > limit;
+        selection.more = wanted.len() > limit;
         wanted.truncate(limit);
     }
-    choice.rest = wanted.iter().map(|found| pick(state, part, found)).collect();
-    Ok(choice)
+    selection.rest = wanted.iter().map(|found| select_row(state, projection, found)).collect();
+    Ok(selection)
 }
 
-fn pick(state: &State, part: Part, found: &Found<'_>) -> Chosen {
-    if part == Part::Head
-        && let Some(known) = found.described()
+fn select_row(state: &State, projection: Projection, found: &Found<'_>) -> SelectedRow {
+    if projection == Projection::KeysOnly
+        && let Some(metadata) = found.described()
     {
-        return Chosen::Here(encode_row(&RowHead {
+        return SelectedRow::InMemory(encode_row(&RowHead {
             key: found.key,
-            create_revision: known.create_revision,
+            create_revision: metadata.create_revision,
             mod_revision: found.revision.main,
-            version: known.version,
+            version: metadata.version,
             ..RowHead::default()
         }));
     }
     match state.recent.get(found.revision) {
-        Some(row) => Chosen::Here(part.cut(row).unwrap_or_else(|| row.clone())),
-        None => Chosen::Stored(found.revision),
+        Some(row) => SelectedRow::InMemory(projection.project(row).unwrap_or_else(|| row.clone())),
+        None => SelectedRow::Stored(found.revision),
     }
 }
 
-pub(super) fn head(row: &[u8]) -> RowHead<'_> {
-    RowHead::parse(row).expect("rows are checked when they are written and when they are loaded")
+/// Parses a row that is known to be valid.
+pub(super) fn parse_row(row: &[u8]) -> RowHead<'_> {
+    RowHead::parse(row).expect("rows are validated when written and when loaded")
 }
 
-/// Bounds on a row's revisions; 0 is no bound.
+/// The request's bounds on `mod_revision` and `create_revision`; 0 means unbounded.
 #[derive(Clone, Copy)]
 struct Filter {
     min_mod: i64,
@@ -501,7 +519,7 @@ impl Filter {
         }
     }
 
-    fn is_idle(&self) -> bool {
+    fn is_unset(&self) -> bool {
         [self.min_mod, self.max_mod, self.min_create, self.max_create] == [0; 4]
     }
 
@@ -520,13 +538,13 @@ impl Filter {
     }
 }
 
-/// Sorts by what the index knows; equal rows stay in key order.
+/// Sorts by a field that the key index records. Equal rows stay in key order.
 fn sort(found: &mut [Found<'_>], descend: bool, target: SortTarget) {
     let rank = |found: &Found<'_>| match target {
         SortTarget::Mod => found.revision.main,
-        SortTarget::Create => found.known().create_revision,
-        SortTarget::Version => found.known().version,
-        SortTarget::Key | SortTarget::Value => unreachable!("they are sorted already, or when they are read"),
+        SortTarget::Create => found.metadata().create_revision,
+        SortTarget::Version => found.metadata().version,
+        SortTarget::Key | SortTarget::Value => unreachable!("keys are already sorted, and RowSorter sorts values"),
     };
     if target == SortTarget::Key {
         found.reverse();

@@ -1,4 +1,4 @@
-//! The revisions newer than the checkpoint, in revision order.
+//! The rows that are newer than the checkpoint, in revision order.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Revision;
 
-/// Bytes of bookkeeping per row, so that many small rows count too.
+/// Bytes of bookkeeping charged per row, so that many small rows add up too.
 const ROW_OVERHEAD: usize = 64;
 
 /// Rows that are in the WAL and in memory, but not yet in the checkpoint.
@@ -17,24 +17,25 @@ pub struct Recent {
 }
 
 impl Recent {
-    /// Adds a row, newer than all before.
+    /// Appends a row. `revision` must be higher than all existing ones.
     pub fn push(&mut self, revision: Revision, row: Bytes) {
-        assert!(self.rows.back().is_none_or(|(last, _)| *last < revision), "revisions only grow");
+        assert!(self.rows.back().is_none_or(|(last, _)| *last < revision), "revisions must increase");
         self.bytes += row.len() + ROW_OVERHEAD;
         self.rows.push_back((revision, row));
     }
 
-    /// The row at `revision`, if it is here.
+    /// The row at `revision`, if it is in memory.
     pub fn get(&self, revision: Revision) -> Option<&Bytes> {
         let at = self.find(revision)?;
         Some(&self.rows[at].1).filter(|row| !row.is_empty())
     }
 
-    /// Most transactions write one row, so the row is likely to be as far from the first as their revisions are.
+    /// Returns the row's position. Most transactions write one row, so the revision's distance from
+    /// the first row is tried before a binary search.
     fn find(&self, revision: Revision) -> Option<usize> {
         let (first, _) = self.rows.front()?;
         let ahead = u64::try_from(revision.main - first.main).ok()?;
-        // Revisions can skip more than a small board's `usize` holds.
+        // A revision bump can exceed `usize` on a 32-bit target.
         let likely = usize::try_from(ahead).unwrap_or(usize::MAX);
         match self.rows.get(likely) {
             Some((found, _)) if *found == revision => Some(likely),
@@ -42,12 +43,12 @@ impl Recent {
         }
     }
 
-    /// Whether rows of this revision would be here, rather than in the checkpoint.
+    /// Whether a row at `revision` would be in memory rather than in the checkpoint.
     pub fn covers(&self, revision: Revision) -> bool {
         self.rows.front().is_some_and(|(first, _)| *first <= revision)
     }
 
-    /// The first row: those before it are in the checkpoint.
+    /// The revision of the first row. Earlier rows are in the checkpoint.
     pub fn first(&self) -> Option<Revision> {
         self.from(Revision::default()).next().map(|(first, _)| first)
     }
@@ -58,7 +59,8 @@ impl Recent {
         self.rows.range(at..).filter(|(_, row)| !row.is_empty()).map(|(revision, row)| (*revision, row))
     }
 
-    /// Lets go of a compacted row, so that it need not be written at all.
+    /// Releases a compacted row, so that it is never written to the checkpoint. An empty
+    /// placeholder keeps its position.
     pub fn forget(&mut self, revision: Revision) {
         if let Some(at) = self.find(revision) {
             self.bytes -= self.rows[at].1.len();
@@ -66,8 +68,9 @@ impl Recent {
         }
     }
 
-    /// Lets go of all rows up to `revision`: the checkpoint has them. They are returned to be dropped where nobody waits for it.
-    /// With them goes the memory that a burst has taken.
+    /// Removes the rows up to and including `revision`, once the checkpoint has them. They are
+    /// returned so that the caller can free them outside the lock, along with any capacity that a
+    /// write burst added to the queue.
     #[must_use]
     pub fn split_through(&mut self, revision: Revision) -> VecDeque<(Revision, Bytes)> {
         let at = self.rows.partition_point(|(row, _)| *row <= revision);
@@ -77,7 +80,7 @@ impl Recent {
         older
     }
 
-    /// Memory held, roughly.
+    /// Approximate memory use in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -92,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_found_however_many_a_transaction_wrote() {
+    fn lookup_handles_multi_row_transactions_and_gaps() {
         const FAR: i64 = 1 << 40;
         let mut recent = Recent::default();
         let written = [(2, 0), (3, 0), (3, 1), (4, 0), (6, 0), (6, 1), (9, 0), (FAR, 0)].map(|(main, sub)| revision(main, sub));
@@ -109,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_found_until_they_are_dropped_or_forgotten() {
+    fn removed_rows_are_not_found() {
         let mut recent = Recent::default();
         for main in 2..6 {
             recent.push(revision(main, 0), Bytes::from(format!("row {main}")));

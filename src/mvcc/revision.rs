@@ -1,23 +1,24 @@
-//! Revisions, and their form as keys of the checkpoint.
+//! Revisions, and their encoding as checkpoint keys.
 
 /// A point in the store's history. `main` counts writing transactions, `sub` the writes within one. The first revision of an
 /// empty store is 1, so the first write is 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
-    /// Of the transaction.
+    /// The revision of the transaction, as clients see it.
     pub main: i64,
-    /// Of the write within it.
+    /// The position of the write within the transaction, from 0.
     pub sub: u32,
 }
 
 impl Revision {
-    /// One more than the largest `sub`: the index keeps a flag in the same 32 bits.
+    /// Exclusive upper bound of `sub`. The key index uses the top bit as its tombstone flag.
     pub const SUB_END: u32 = 1 << 31;
 
-    /// The largest `main` we read back. Nobody gets there by writing; beyond it, arithmetic on revisions could overflow.
+    /// The largest `main` accepted from disk. Writes never reach it, and above it revision
+    /// arithmetic could overflow.
     pub const MAIN_MAX: i64 = i64::MAX / 2;
 
-    /// Bytes of a revision as a key of the checkpoint.
+    /// Length of an encoded revision in bytes.
     pub const KEY_BYTES: usize = 12;
 
     /// The first revision with this `main`.
@@ -25,7 +26,7 @@ impl Revision {
         Revision { main, sub: 0 }
     }
 
-    /// Big-endian, so that byte order is revision order.
+    /// Encodes the revision as a checkpoint key: big-endian, so that byte order is revision order.
     pub fn to_key(self) -> [u8; Revision::KEY_BYTES] {
         let mut key = [0; Revision::KEY_BYTES];
         key[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -42,7 +43,8 @@ impl Revision {
         &buffer[..17 + usize::from(is_tombstone)]
     }
 
-    /// The reverse of [`Revision::to_key`]; none if no write can have had this revision.
+    /// The inverse of [`Revision::to_key`]; `None` if the key is not the revision of a possible
+    /// write.
     pub fn from_key(key: &[u8]) -> Option<Revision> {
         let (main, sub) = key.split_first_chunk::<8>()?;
         let revision = Revision { main: i64::from_be_bytes(*main), sub: u32::from_be_bytes(sub.try_into().ok()?) };
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_no_write_can_have_is_refused() {
+    fn invalid_key_is_rejected() {
         let good = Revision { main: 7, sub: Revision::SUB_END - 1 };
         assert_eq!(Revision::from_key(&good.to_key()), Some(good));
         for bad in [

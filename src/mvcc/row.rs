@@ -1,5 +1,6 @@
-//! Rows: what a revision holds, already in the form the wire wants. A row is an encoded `mvccpb.KeyValue`, so a range answer, an
-//! event and HashKV copy its bytes as they are. A deletion's row (tombstone) holds the key alone, as in etcd.
+//! Rows. A row is one revision of a key, stored as an encoded `mvccpb.KeyValue`, so that range
+//! responses, events and HashKV use its bytes without re-encoding. A tombstone holds only the key,
+//! as in etcd.
 
 use std::ops::Range;
 
@@ -26,14 +27,14 @@ pub struct RowHead<'a> {
     pub version: i64,
     /// The value.
     pub value: &'a [u8],
-    /// The lease the key hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: i64,
 }
 
 impl<'a> RowHead<'a> {
-    /// Reads a row. None if the bytes are not an encoded KeyValue.
+    /// Parses a row. Returns `None` if the bytes are not an encoded `KeyValue`.
     pub fn parse(row: &'a [u8]) -> Option<RowHead<'a>> {
-        let mut head = RowHead::default();
+        let mut fields = RowHead::default();
         let mut rest = row;
         while !rest.is_empty() {
             let (tag, wire) = decode_key(&mut rest).ok()?;
@@ -43,36 +44,37 @@ impl<'a> RowHead<'a> {
                     let (bytes, after) = rest.split_at_checked(len)?;
                     rest = after;
                     if tag == KEY {
-                        head.key = bytes;
+                        fields.key = bytes;
                     } else {
-                        head.value = bytes;
+                        fields.value = bytes;
                     }
                 }
                 (CREATE_REVISION | MOD_REVISION | VERSION | LEASE, WireType::Varint) => {
                     let number = decode_varint(&mut rest).ok()?.cast_signed();
                     match tag {
-                        CREATE_REVISION => head.create_revision = number,
-                        MOD_REVISION => head.mod_revision = number,
-                        VERSION => head.version = number,
-                        _ => head.lease = number,
+                        CREATE_REVISION => fields.create_revision = number,
+                        MOD_REVISION => fields.mod_revision = number,
+                        VERSION => fields.version = number,
+                        _ => fields.lease = number,
                     }
                 }
                 (KEY | CREATE_REVISION | MOD_REVISION | VERSION | VALUE | LEASE, _) => return None,
                 _ => skip_field(wire, tag, &mut rest, DecodeContext::default()).ok()?,
             }
         }
-        Some(head)
+        Some(fields)
     }
 
-    /// Whether a row read back can be what was written at `main`.
+    /// Whether these fields are a valid put or tombstone for main revision `main`. Used on rows
+    /// read from disk.
     pub fn is_sound(&self, main: i64) -> bool {
-        let of_put =
+        let is_put =
             self.mod_revision == main && (1..=main).contains(&self.create_revision) && (1..=main).contains(&self.version);
-        let of_delete = *self == RowHead { key: self.key, ..RowHead::default() };
-        !self.key.is_empty() && (of_put || of_delete)
+        let is_tombstone = *self == RowHead { key: self.key, ..RowHead::default() };
+        !self.key.is_empty() && (is_put || is_tombstone)
     }
 
-    /// Whether the row marks a deletion.
+    /// Whether the row is a tombstone.
     pub fn is_tombstone(&self) -> bool {
         self.create_revision == 0
     }
@@ -80,48 +82,49 @@ impl<'a> RowHead<'a> {
 
 /// Encodes a row (or, with the zeros of a tombstone, the key alone). Field order and omitted zeros are those of etcd's encoder, so
 /// that equal stores have equal hashes.
-pub fn encode_row(head: &RowHead<'_>) -> Bytes {
-    let mut row = BytesMut::with_capacity(encoded_len(head));
-    put_bytes(&mut row, KEY, head.key);
-    put_number(&mut row, CREATE_REVISION, head.create_revision);
-    put_number(&mut row, MOD_REVISION, head.mod_revision);
-    put_number(&mut row, VERSION, head.version);
-    put_bytes(&mut row, VALUE, head.value);
-    put_number(&mut row, LEASE, head.lease);
+pub fn encode_row(fields: &RowHead<'_>) -> Bytes {
+    let mut row = BytesMut::with_capacity(encoded_len(fields));
+    put_bytes(&mut row, KEY, fields.key);
+    put_number(&mut row, CREATE_REVISION, fields.create_revision);
+    put_number(&mut row, MOD_REVISION, fields.mod_revision);
+    put_number(&mut row, VERSION, fields.version);
+    put_bytes(&mut row, VALUE, fields.value);
+    put_number(&mut row, LEASE, fields.lease);
     row.freeze()
 }
 
-/// Encodes what an event says of a deleted key: the key and the revision that deleted it.
+/// Encodes the `kv` of a delete event: the key and the revision that deleted it.
 pub fn encode_delete(key: &[u8], mod_revision: i64) -> Bytes {
     encode_row(&RowHead { key, mod_revision, ..RowHead::default() })
 }
 
 /// The key of an encoded row: its first field. Empty if there is none.
 pub fn key_of(mut row: &[u8]) -> &[u8] {
-    // The tag: one byte, because the field's number is small.
+    // Skip the tag, which is one byte for field 1.
     row = row.get(1..).unwrap_or_default();
     let length = decode_varint(&mut row).ok().and_then(|length| usize::try_from(length).ok());
     length.and_then(|length| row.get(..length)).unwrap_or_default()
 }
 
-/// Where `key` lies in its encoded row: it is the first field, behind a tag byte and its length.
+/// The byte range of `key` in its encoded row. The key is the first field, after a tag byte and its
+/// length.
 pub fn key_in_row(key: &[u8]) -> Range<usize> {
     if key.is_empty() {
         return 0..0;
     }
-    let begin = 1 + encoded_len_varint(key.len() as u64);
-    begin..begin + key.len()
+    let start = 1 + encoded_len_varint(key.len() as u64);
+    start..start + key.len()
 }
 
-fn encoded_len(head: &RowHead<'_>) -> usize {
+fn encoded_len(fields: &RowHead<'_>) -> usize {
     let bytes = |b: &[u8]| if b.is_empty() { 0 } else { 1 + encoded_len_varint(b.len() as u64) + b.len() };
     let number = |n: i64| if n == 0 { 0 } else { 1 + encoded_len_varint(n.cast_unsigned()) };
-    bytes(head.key)
-        + number(head.create_revision)
-        + number(head.mod_revision)
-        + number(head.version)
-        + bytes(head.value)
-        + number(head.lease)
+    bytes(fields.key)
+        + number(fields.create_revision)
+        + number(fields.mod_revision)
+        + number(fields.version)
+        + bytes(fields.value)
+        + number(fields.lease)
 }
 
 fn put_bytes(row: &mut BytesMut, tag: u32, bytes: &[u8]) {
@@ -146,25 +149,25 @@ mod tests {
     use prost::Message;
 
     #[test]
-    fn a_row_is_an_encoded_key_value() {
+    fn row_is_an_encoded_key_value() {
         let row = encode_row(&RowHead { key: b"k", create_revision: 2, mod_revision: 300, version: 4, value: b"v", lease: -5 });
         let kv = KeyValue::decode(row.clone()).unwrap();
         assert_eq!(kv.encode_to_vec(), row);
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version, kv.lease), (2, 300, 4, -5));
-        let head = RowHead::parse(&row).unwrap();
-        assert_eq!((head.key, head.value, head.lease, head.is_tombstone()), (&b"k"[..], &b"v"[..], -5, false));
+        let fields = RowHead::parse(&row).unwrap();
+        assert_eq!((fields.key, fields.value, fields.lease, fields.is_tombstone()), (&b"k"[..], &b"v"[..], -5, false));
         assert_eq!((key_of(&row), key_of(b""), key_of(b"\n\xff")), (&b"k"[..], &b""[..], &b""[..]));
     }
 
     #[test]
-    fn a_tombstone_is_the_key_alone() {
+    fn tombstone_holds_only_the_key() {
         let row = encode_row(&RowHead { key: b"gone", ..RowHead::default() });
         assert_eq!(row[..], *b"\x0a\x04gone");
         assert!(RowHead::parse(&row).unwrap().is_tombstone());
     }
 
     #[test]
-    fn a_key_lies_where_it_was_written() {
+    fn key_in_row_locates_the_key() {
         for length in [0, 1, 127, 128, 20_000] {
             let key = vec![b'k'; length];
             let row = encode_row(&RowHead { key: &key, create_revision: 1, ..RowHead::default() });
@@ -173,22 +176,22 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_row_is_refused() {
+    fn malformed_row_is_rejected() {
         let row =
             encode_row(&RowHead { key: b"key", create_revision: 1, mod_revision: 1, version: 1, value: b"value", lease: 0 });
         assert_eq!(RowHead::parse(&row[..row.len() - 1]), None);
         assert_eq!(RowHead::parse(&row[..3]), None);
-        // What the message's own decoder refuses: a known field of another type.
+        // prost also rejects a known field with the wrong wire type.
         assert_eq!(RowHead::parse(&[(KEY << 3) as u8, 5]), None);
     }
 
     #[test]
-    fn a_row_that_was_never_written_is_not_sound() {
+    fn inconsistent_row_is_invalid() {
         let put = RowHead { key: b"k", create_revision: 2, mod_revision: 5, version: 3, value: b"v", lease: 1 };
         let delete = RowHead { key: b"k", ..RowHead::default() };
         assert!(put.is_sound(5) && delete.is_sound(5));
         assert!(!put.is_sound(6));
-        for head in [
+        for fields in [
             RowHead { key: b"", ..put },
             RowHead { create_revision: 6, ..put },
             RowHead { create_revision: -1, ..put },
@@ -197,7 +200,7 @@ mod tests {
             RowHead { key: b"", ..delete },
             RowHead { lease: 1, ..delete },
         ] {
-            assert!(!head.is_sound(5), "{head:?}");
+            assert!(!fields.is_sound(5), "{fields:?}");
         }
     }
 }

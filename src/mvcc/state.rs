@@ -1,4 +1,5 @@
-//! What the store holds in memory, and the one-row steps that every read and write is made of. No locks here.
+//! The store's in-memory state, and the single-row operations that reads and writes are built from.
+//! The caller does the locking.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -6,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::key_index::{KeyIndex, Live};
+use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
 use super::recent::Recent;
 use super::row::{RowHead, encode_row, key_in_row};
@@ -14,83 +15,87 @@ use super::{Revision, read::RowSource};
 use crate::backend::Backend;
 use crate::error::Fault;
 
-/// The index, the recent rows and the two revisions that bound history.
+/// The key index, the rows not yet checkpointed, and the revisions that bound the history.
 pub(super) struct State {
-    /// The checkpoint that has all other rows.
+    /// The checkpoint, which holds every row that is not in `recent`.
     pub backend: Arc<Backend>,
-    /// How often a copy from elsewhere has taken the place of everything here.
-    pub replaced: u64,
+    /// The number of snapshots installed since startup. Work that spans several lock acquisitions
+    /// uses it to detect that the state was replaced.
+    pub snapshots_installed: u64,
     pub index: BTreeMap<Box<[u8]>, KeyIndex>,
     pub recent: Recent,
     /// The newest main revision.
     pub current: i64,
-    /// Reads below it are refused; -1 before the first compaction.
+    /// The compacted revision; -1 before the first compaction. Reads below it are rejected.
     pub compacted: i64,
-    /// How far the index has been pruned for `compacted`.
+    /// The progress of pruning the index for `compacted`.
     pub pruning: Pruning,
-    /// What the walk under way has taken out of the index, step by step.
+    /// The revisions that the current pruning pass has removed from the index, one list per step.
     pub pruned: Vec<Vec<Revision>>,
-    /// What walks have taken out of the index and checkpoints have still to remove, the oldest walk first.
+    /// Pruned revisions whose rows a checkpoint still has to delete, oldest pass first.
     pub garbage: VecDeque<Garbage>,
-    /// Keys that exist now.
+    /// The number of keys at the current revision.
     pub live_keys: usize,
-    /// `current` and `compacted` as the checkpoint has them; none before the first.
+    /// `current` and `compacted` as of the last checkpoint; `None` before the first one.
     pub checkpointed: Option<(i64, i64)>,
 }
 
-/// Pruning walks the index in steps, so that nobody waits for a whole walk.
+/// The progress of a pruning pass over the key index. A pass runs in steps, so that it never holds
+/// the lock for long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Pruning {
-    /// The index holds nothing below the compacted revision.
+    /// The index contains no compacted revisions.
     Done,
-    /// Keys before this one are done.
+    /// The pass resumes at this key.
     From(Box<[u8]>),
-    /// All keys are done, and what was taken out is not yet among the garbage.
+    /// The pass has visited every key, but its revisions have not yet moved to `garbage`.
     Walked,
 }
 
-/// Revisions that one walk took out of the index and that still have rows.
+/// Revisions that one pruning pass removed from the key index and whose rows still exist.
 ///
-/// They are in their own order, because that is the order of rows on disk: those of a page go together, and the page is written once.
-/// In the order of keys each would be on another page. It also removes a key's rows oldest first: were a deletion removed before a put
-/// that is older, and the process died between, the put would be a key that exists again.
+/// They are sorted by revision, for two reasons. First, that is the order of rows on disk, so each
+/// LMDB page is rewritten once; in key order every row would be on a different page. Second, it
+/// deletes each key's rows oldest first. If a tombstone were deleted before an older put, a crash
+/// between the two would resurrect the key.
 pub(super) struct Garbage {
-    /// The compaction that the walk was for.
+    /// The compacted revision that the pass pruned for.
     pub compacted: i64,
     revisions: Vec<Revision>,
-    /// So many of them have been removed.
+    /// The number of leading `revisions` whose rows have been deleted.
     removed: usize,
 }
 
 impl Garbage {
-    /// Of a walk's steps. Sorts: not for a hold of the store.
-    pub fn of(compacted: i64, pruned: Vec<Vec<Revision>>) -> Garbage {
+    /// Merges the steps of a pass. This sorts, so do not call it under the store's lock.
+    pub fn new(compacted: i64, pruned: Vec<Vec<Revision>>) -> Garbage {
         let mut revisions = Vec::with_capacity(pruned.iter().map(Vec::len).sum());
         pruned.into_iter().for_each(|step| revisions.extend(step));
         revisions.sort_unstable();
         Garbage { compacted, revisions, removed: 0 }
     }
 
-    /// What has still to be removed.
+    /// The revisions whose rows still have to be deleted.
     pub fn left(&self) -> &[Revision] {
         &self.revisions[self.removed..]
     }
 }
 
-/// What a write did to one key.
+/// The effect of a write on one key.
 #[derive(Debug)]
 pub struct Change {
-    /// Where the new row stands.
+    /// The revision of the new row.
     pub revision: Revision,
     /// The key, a slice of `row`.
     pub key: Bytes,
     /// The new row; a tombstone for a deletion.
     pub row: Bytes,
-    /// The lease the key now hangs on; 0 for none or a deletion.
+    /// The lease that the key is now attached to; 0 for none or a deletion.
     pub lease: i64,
     /// Whether the key was deleted.
     pub deleted: bool,
-    /// Where the row stands that the transaction found, if the key existed then. None for a put that creates its key.
+    /// The revision of the key's row before the transaction; `None` if the key did not exist then,
+    /// or if this put creates it.
     pub prev: Option<Revision>,
 }
 
@@ -98,7 +103,7 @@ impl State {
     pub fn new(backend: Arc<Backend>) -> State {
         State {
             backend,
-            replaced: 0,
+            snapshots_installed: 0,
             index: BTreeMap::new(),
             recent: Recent::default(),
             current: 1,
@@ -111,8 +116,8 @@ impl State {
         }
     }
 
-    /// Revisions that compactions have taken out of the index, and no checkpoint has removed yet.
-    pub fn left_behind(&self) -> usize {
+    /// The number of pruned revisions whose rows no checkpoint has deleted yet.
+    pub fn garbage_len(&self) -> usize {
         self.garbage.iter().map(|garbage| garbage.left().len()).sum()
     }
 
@@ -126,12 +131,12 @@ impl State {
         one.into_iter().chain(many.into_iter().flatten()).map(|(key, index)| (&key[..], index))
     }
 
-    /// The key as it is now.
-    pub fn live(&self, key: &[u8]) -> Option<Live> {
+    /// The key's current metadata; `None` if the key does not exist.
+    pub fn live(&self, key: &[u8]) -> Option<KeyMetadata> {
         self.index.get(key).and_then(KeyIndex::live)
     }
 
-    /// The row at a revision that the index names.
+    /// Reads the row at `revision`, which must be in the key index.
     pub fn row(&self, revision: Revision, source: &mut RowSource<'_>) -> Result<Bytes, Fault> {
         match self.recent.get(revision) {
             Some(row) => Ok(row.clone()),
@@ -141,20 +146,21 @@ impl State {
 
     /// Writes `key` at `revision`.
     pub fn put(&mut self, revision: Revision, key: &[u8], value: &[u8], lease: i64) -> Change {
-        // One search of the index, new key or not: a search costs many times what a copy of the key does.
-        let known = self.index.entry(key.into());
-        let index = match &known {
-            Entry::Occupied(known) => Some(known.get()),
+        // The entry API copies the key even if it exists, but a second index search would cost many
+        // times more than the copy.
+        let entry = self.index.entry(key.into());
+        let index = match &entry {
+            Entry::Occupied(entry) => Some(entry.get()),
             Entry::Vacant(_) => None,
         };
         let live = index.and_then(KeyIndex::live);
-        // A key that its transaction has deleted first is created anew, with nothing before.
+        // A put after a delete in the same transaction starts a new generation and has no prev_kv.
         let prev = index.filter(|_| live.is_some()).and_then(|index| index.before(revision.main));
         let (create_revision, version) = live.map_or((revision.main, 1), |live| (live.create_revision, live.version + 1));
-        match known {
-            Entry::Occupied(mut known) => known.get_mut().put(revision, create_revision, version),
+        match entry {
+            Entry::Occupied(mut entry) => entry.get_mut().put(revision, create_revision, version),
             Entry::Vacant(new) => {
-                new.insert(KeyIndex::of_put(revision, create_revision, version));
+                new.insert(KeyIndex::from_put(revision, create_revision, version));
             }
         }
         self.live_keys += usize::from(live.is_none());
@@ -165,8 +171,8 @@ impl State {
 
     /// Deletes `key`, which must exist, at `revision`.
     pub fn delete(&mut self, revision: Revision, key: &[u8]) -> Change {
-        let index = self.index.get_mut(key).expect("only a key that exists is deleted");
-        assert!(index.live().is_some(), "only a key that exists is deleted");
+        let index = self.index.get_mut(key).expect("the key to delete must exist");
+        assert!(index.live().is_some(), "the key to delete must exist");
         let prev = index.before(revision.main);
         index.delete(revision);
         self.live_keys -= 1;
@@ -175,26 +181,27 @@ impl State {
         Change { revision, key: key_of(&row, key), row, lease: 0, deleted: true, prev }
     }
 
-    /// Adds a row read back from the checkpoint. Rows come in revision order.
-    pub fn load(&mut self, revision: Revision, head: &RowHead<'_>) {
-        let known = self.index.entry(head.key.into());
-        let existed = matches!(&known, Entry::Occupied(known) if known.get().live().is_some());
-        match (known, head.is_tombstone()) {
-            (Entry::Occupied(mut known), true) => known.get_mut().delete(revision),
-            (Entry::Occupied(mut known), false) => known.get_mut().put(revision, head.create_revision, head.version),
+    /// Indexes a row read from the checkpoint. The rows of each key must arrive in revision order.
+    pub fn load(&mut self, revision: Revision, fields: &RowHead<'_>) {
+        let entry = self.index.entry(fields.key.into());
+        let existed = matches!(&entry, Entry::Occupied(entry) if entry.get().live().is_some());
+        match (entry, fields.is_tombstone()) {
+            (Entry::Occupied(mut entry), true) => entry.get_mut().delete(revision),
+            (Entry::Occupied(mut entry), false) => entry.get_mut().put(revision, fields.create_revision, fields.version),
             (Entry::Vacant(new), true) => {
-                new.insert(KeyIndex::of_tombstone(revision));
+                new.insert(KeyIndex::from_tombstone(revision));
             }
             (Entry::Vacant(new), false) => {
-                new.insert(KeyIndex::of_put(revision, head.create_revision, head.version));
+                new.insert(KeyIndex::from_put(revision, fields.create_revision, fields.version));
             }
         }
-        self.live_keys = self.live_keys + usize::from(!head.is_tombstone()) - usize::from(existed);
+        self.live_keys = self.live_keys + usize::from(!fields.is_tombstone()) - usize::from(existed);
         self.current = self.current.max(revision.main);
     }
 
-    /// Walks on over `limit` keys, or until as many revisions are taken out. Returns whether the walk is over: what it has taken out
-    /// is then to be [`State::dispose`]d of.
+    /// Runs one pruning step: up to `limit` keys, or until `limit` revisions are removed. Returns
+    /// whether the pass is complete, in which case the caller passes `pruned` to
+    /// [`State::add_garbage`].
     pub fn prune(&mut self, limit: usize) -> bool {
         let Pruning::From(from) = &self.pruning else { return true };
         let (mut dropped, mut empty) = (Vec::new(), Vec::new());
@@ -217,8 +224,8 @@ impl State {
         self.pruning == Pruning::Walked
     }
 
-    /// Takes in what a walk has taken out. The next walk may have begun meanwhile.
-    pub fn dispose(&mut self, garbage: Garbage) {
+    /// Queues the result of a pruning pass for deletion. The next pass may already have started.
+    pub fn add_garbage(&mut self, garbage: Garbage) {
         if !garbage.left().is_empty() {
             self.garbage.push_back(garbage);
         }
@@ -227,20 +234,20 @@ impl State {
         }
     }
 
-    /// Forgets the first so many revisions of the garbage: checkpoints have removed them. Those of whole walks are returned, to be
-    /// freed where nobody waits for it.
+    /// Drops the first `removed` garbage revisions, whose rows a checkpoint has deleted. Returns
+    /// the finished passes, so that the caller can free them outside the lock.
     #[must_use]
-    pub fn scrub(&mut self, mut removed: usize) -> Vec<Garbage> {
-        let mut whole = Vec::new();
+    pub fn drop_garbage(&mut self, mut removed: usize) -> Vec<Garbage> {
+        let mut finished = Vec::new();
         while let Some(garbage) = self.garbage.front_mut().filter(|_| removed > 0) {
             let taken = removed.min(garbage.left().len());
             garbage.removed += taken;
             removed -= taken;
             if garbage.left().is_empty() {
-                whole.extend(self.garbage.pop_front());
+                finished.extend(self.garbage.pop_front());
             }
         }
-        whole
+        finished
     }
 }
 

@@ -1,4 +1,4 @@
-//! The store: one lock around the state, and what may be done under it.
+//! The store: the lock around the state, startup, index pruning and checkpointing.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use bytes::Bytes;
 
 use super::Revision;
-use super::room::{Answers, MOST_HELD};
+use super::budget::{MOST_HELD, ResponseBudget};
 use super::row::{RowHead, key_of};
 use super::state::{Garbage, Pruning, State};
 use super::write::Batch;
@@ -16,27 +16,31 @@ use crate::backend::{Backend, Reader, Size, Table, WriteError, Writer};
 use crate::error::Fault;
 use crate::metrics;
 
-/// Names of the store's own rows in [`Table::Meta`].
+/// Keys of the store's entries in [`Table::Meta`].
 pub(crate) const REVISION: &[u8] = b"revision";
 pub(crate) const COMPACTED: &[u8] = b"compacted_revision";
 
-/// Keys looked at per hold of the lock while the index is pruned, and revisions taken out of it, but for those of one key.
+/// Maximum keys visited, and revisions removed, per pruning step. One key's revisions are never
+/// split and may exceed it.
 const PRUNE_STEP: usize = 1000;
 
-/// Rows removed from the disk per checkpoint, so that its transaction stays small after a large compaction too.
-const REMOVED_MAX: usize = 4_000;
-/// With more compacted rows than this, the next checkpoint is not waited for: each is remembered until it is removed.
-const GARBAGE_MAX: usize = 10 * REMOVED_MAX;
+/// Maximum rows deleted from disk per checkpoint. Keeps the LMDB transaction small after a large
+/// compaction.
+const MAX_DELETES_PER_CHECKPOINT: usize = 4_000;
+/// The number of compacted rows above which a checkpoint should run early, because each costs
+/// memory until it is deleted.
+const MAX_GARBAGE_ROWS: usize = 10 * MAX_DELETES_PER_CHECKPOINT;
 
-/// etcd's revision model over a checkpoint. Reads from any thread; writes in log order from one.
+/// The MVCC store. Any thread may read; one thread writes, in Raft log order.
 pub struct Store {
     state: RwLock<State>,
-    /// [`State::current`], for those who need no more than that.
+    /// A copy of [`State::current`] that can be read without the lock.
     pub(super) current: AtomicI64,
+    /// The number of live [`Pin`]s for each main revision.
     pins: Arc<Mutex<BTreeMap<i64, usize>>>,
-    /// Each copy under way has one more of it.
-    pub(super) copying: Arc<()>,
-    pub(super) answers: Arc<Answers>,
+    /// Every open snapshot holds a clone, so the reference count is their number plus one.
+    pub(super) open_snapshots: Arc<()>,
+    pub(super) budget: Arc<ResponseBudget>,
 }
 
 /// Sizes and counts for status and metrics.
@@ -46,13 +50,13 @@ pub struct Stats {
     pub current: i64,
     /// Compacted main revision; -1 before the first compaction.
     pub compacted: i64,
-    /// Keys that exist.
+    /// The number of keys at the current revision.
     pub keys: usize,
     /// Bytes not yet in the checkpoint.
     pub recent_bytes: usize,
 }
 
-/// Keeps the rows that a read at one revision sees from being removed by compactions that come later.
+/// Keeps later compactions from deleting the rows that are visible at one revision.
 pub(super) struct Pin {
     at: i64,
     pins: Arc<Mutex<BTreeMap<i64, usize>>>,
@@ -60,7 +64,7 @@ pub(super) struct Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut pins = self.pins.lock().expect("a pin panicked");
+        let mut pins = self.pins.lock().expect("pin lock poisoned");
         if let Some(count) = pins.get_mut(&self.at) {
             *count -= 1;
             if *count == 0 {
@@ -70,23 +74,25 @@ impl Drop for Pin {
     }
 }
 
-/// What a checkpoint has to write for the store, taken at one moment. `Checkpoint::write` may be tried again.
+/// The store's changes for one checkpoint, captured atomically. [`Checkpoint::write`] may be
+/// retried.
 pub struct Checkpoint {
     rows: Vec<(Revision, Bytes)>,
     removed: Vec<Revision>,
     current: i64,
     compacted: i64,
     /// Whether `current` or `compacted` differs from the last checkpoint's.
-    moved: bool,
-    /// Of which store: a copy may have taken its place since.
-    replaced: u64,
+    revisions_changed: bool,
+    /// [`State::snapshots_installed`] at capture. A later snapshot install makes this checkpoint
+    /// obsolete.
+    snapshots_installed: u64,
     leaves_garbage: bool,
 }
 
 impl Checkpoint {
     /// Whether there is nothing new to write.
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.removed.is_empty() && !self.moved
+        self.rows.is_empty() && self.removed.is_empty() && !self.revisions_changed
     }
 
     /// Whether it removes compacted rows.
@@ -99,7 +105,7 @@ impl Checkpoint {
         self.leaves_garbage
     }
 
-    /// Puts everything into a batch.
+    /// Writes the changes in the LMDB transaction of `writer`.
     ///
     /// # Errors
     /// As [`Writer::put`].
@@ -116,10 +122,11 @@ impl Checkpoint {
 }
 
 impl Store {
-    /// Rebuilds the index from the checkpoint, and tells which keys hang on which lease.
+    /// Rebuilds the key index from the checkpoint, and calls `each_leased(key, lease)` for every
+    /// key that is attached to a lease.
     ///
     /// # Errors
-    /// A fault if the checkpoint is damaged.
+    /// A fault if the checkpoint is corrupt.
     pub fn open(backend: Arc<Backend>, mut each_leased: impl FnMut(&[u8], i64)) -> Result<Store, Fault> {
         let mut loader =
             Loader { state: State::new(backend.clone()), leased: BTreeMap::new(), keys: Vec::new(), rows: Vec::new() };
@@ -129,7 +136,7 @@ impl Store {
         let mut last = Revision::default();
         let ahead = backend.read_ahead();
         backend.load(Table::Row, |key, row| {
-            let (revision, head) = sound_row(key, row)?;
+            let (revision, fields) = validate_row(key, row)?;
             if revision <= last || newest.is_some_and(|newest| revision.main > newest) {
                 return Err(Fault::corrupt(format!(
                     "the checkpoint holds revision {}/{} out of order",
@@ -137,7 +144,7 @@ impl Store {
                 )));
             }
             last = revision;
-            loader.add(revision, &head);
+            loader.add(revision, &fields);
             Ok(())
         })?;
         drop(ahead);
@@ -147,60 +154,64 @@ impl Store {
         state.checkpointed = newest.zip(compacted);
         if let Some(compacted) = compacted {
             state.compacted = compacted;
-            // A compaction that a crash interrupted goes on where its rows still are.
+            // Resume any compaction that had not deleted all of its rows before the restart.
             state.pruning = Pruning::From(Box::default());
             while !state.prune(usize::MAX) {}
             let pruned = std::mem::take(&mut state.pruned);
-            state.dispose(Garbage::of(compacted, pruned));
+            state.add_garbage(Garbage::new(compacted, pruned));
         }
         for (key, lease) in &leased {
             each_leased(key, *lease);
         }
         drop(reader);
         let current = AtomicI64::new(state.current);
-        let answers = Answers::new(MOST_HELD);
-        Ok(Store { state: RwLock::new(state), current, pins: Arc::default(), copying: Arc::default(), answers })
+        let budget = ResponseBudget::new(MOST_HELD);
+        Ok(Store { state: RwLock::new(state), current, pins: Arc::default(), open_snapshots: Arc::default(), budget })
     }
 
-    /// Lets answers that are made as wholes hold so many bytes together, instead of [`MOST_HELD`].
-    pub fn limit_answers(&mut self, most: usize) {
-        self.answers = Answers::new(most);
+    /// Sets the memory budget, in bytes, for buffered write and transaction responses. The default
+    /// is [`DEFAULT_RESPONSE_BUDGET`](super::DEFAULT_RESPONSE_BUDGET).
+    pub fn limit_answers(&mut self, bytes: usize) {
+        self.budget = ResponseBudget::new(bytes);
     }
 
     pub(super) fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().expect("a writer panicked")
+        self.state.read().expect("store lock poisoned")
     }
 
     pub(super) fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().expect("a writer panicked")
+        self.state.write().expect("store lock poisoned")
     }
 
-    /// The checkpoint behind.
+    /// The backend that holds the checkpoint. Installing a snapshot replaces it.
     pub fn backend(&self) -> Arc<Backend> {
         self.state().backend.clone()
     }
 
     pub(super) fn into_state(self) -> State {
-        self.state.into_inner().expect("a writer panicked")
+        self.state.into_inner().expect("store lock poisoned")
     }
 
     pub(super) fn pin(&self, at: i64) -> Pin {
-        *self.pins.lock().expect("a pin panicked").entry(at).or_default() += 1;
+        *self.pins.lock().expect("pin lock poisoned").entry(at).or_default() += 1;
         Pin { at, pins: self.pins.clone() }
     }
 
-    /// Where a checkpoint belongs; nowhere if a copy has taken the place of what it was taken from.
+    /// The backend to write `checkpoint` to; `None` if a snapshot has been installed since it was
+    /// captured.
     pub fn backend_for(&self, checkpoint: &Checkpoint) -> Option<Arc<Backend>> {
         let state = self.state();
-        (state.replaced == checkpoint.replaced).then(|| state.backend.clone())
+        (state.snapshots_installed == checkpoint.snapshots_installed).then(|| state.backend.clone())
     }
 
-    /// Begins a batch of writes: the exclusive hold of the store. One caller, in log order.
+    /// Starts a write batch, which holds the store's write lock. Only one caller may write, in Raft
+    /// log order.
     pub fn batch(&self) -> Batch<'_> {
-        Batch::new(self.state_mut(), &self.current, &self.answers)
+        Batch::new(self.state_mut(), &self.current, &self.budget)
     }
 
-    /// The newest main revision. Waits for nobody: a batch may not have ended that has written it, and who reads waits for that.
+    /// The current main revision, read without the lock. The batch that wrote it may still be open;
+    /// a read at this revision waits for that batch.
     pub fn current(&self) -> i64 {
         self.current.load(Ordering::Acquire)
     }
@@ -211,27 +222,28 @@ impl Store {
         Stats { current: state.current, compacted: state.compacted, keys: state.live_keys, recent_bytes: state.recent.bytes() }
     }
 
-    /// What was written in the last day, with what waits for a checkpoint.
+    /// Write statistics for the last 24 hours, including rows that are not yet checkpointed.
     pub fn written(&self) -> metrics::Written {
-        // Shared, so that nobody waits for the counting.
+        // Clone the row handles, so that the counting happens outside the lock.
         let waiting: Vec<Bytes> = self.state().recent.from(Revision::default()).map(|(_, row)| row.clone()).collect();
         metrics::DAY.written(waiting.iter().map(|row| key_of(row)))
     }
 
-    /// Sizes of the checkpoint file, and the bytes waiting to get into it.
+    /// The size of the checkpoint file, plus the bytes not yet checkpointed.
     ///
     /// # Errors
-    /// A fault if the environment is broken.
+    /// A fault if the LMDB environment cannot be read.
     pub fn size(&self) -> Result<Size, Fault> {
         let waiting = self.stats().recent_bytes as u64;
         let size = self.backend().size()?;
         Ok(Size { file: size.file + waiting, in_use: size.in_use + waiting })
     }
 
-    /// Prunes one step of the index for the last compaction. Returns whether more steps are needed, and possible.
+    /// Prunes part of the key index for the latest compaction. Returns whether to call again: false
+    /// once pruning is complete, or while an open snapshot suspends it.
     pub fn prune_step(&self) -> bool {
         let mut state = self.state_mut();
-        if self.is_copied() {
+        if self.has_open_snapshot() {
             return false;
         }
         if !state.prune(PRUNE_STEP) {
@@ -239,101 +251,106 @@ impl Store {
         }
         let (compacted, pruned) = (state.compacted, std::mem::take(&mut state.pruned));
         drop(state);
-        let garbage = Garbage::of(compacted, pruned);
+        let garbage = Garbage::new(compacted, pruned);
         let mut state = self.state_mut();
-        state.dispose(garbage);
+        state.add_garbage(garbage);
         state.pruning != Pruning::Done
     }
 
-    /// Whether [`Store::prune_step`] has something to do, and can.
+    /// Whether [`Store::prune_step`] has work and is not suspended.
     pub fn needs_pruning(&self) -> bool {
-        self.state().pruning != Pruning::Done && !self.is_copied()
+        self.state().pruning != Pruning::Done && !self.has_open_snapshot()
     }
 
-    /// Whether a [`StoreCopy`](super::StoreCopy) relies on the index. Copies begin under the lock: with a hold of it, this stays false.
-    fn is_copied(&self) -> bool {
-        Arc::strong_count(&self.copying) > 1
+    /// Whether an open [`StoreSnapshot`](super::StoreSnapshot) depends on the key index. Snapshots
+    /// open under the read lock, so false stays false while the caller holds the write lock.
+    fn has_open_snapshot(&self) -> bool {
+        Arc::strong_count(&self.open_snapshots) > 1
     }
 
-    /// Whether compactions up to `revision` have left no row behind.
+    /// Whether all rows compacted up to `revision` have been deleted from disk.
     pub fn scrubbed(&self, revision: i64) -> bool {
         let state = self.state();
         state.pruning == Pruning::Done && state.garbage.front().is_none_or(|garbage| garbage.compacted > revision)
     }
 
-    /// Whether compactions have left so many rows behind that a checkpoint has to remove some soon.
+    /// Whether so many compacted rows await deletion that a checkpoint should run soon.
     pub fn is_littered(&self) -> bool {
-        self.state().left_behind() > GARBAGE_MAX
+        self.state().garbage_len() > MAX_GARBAGE_ROWS
     }
 
-    /// What a checkpoint has to write now. One at a time: the next only after [`Store::checkpointed`].
+    /// Captures the changes for the next checkpoint. Only one may be in progress: call
+    /// [`Store::on_checkpoint_durable`] before capturing another.
     pub fn checkpoint(&self) -> Checkpoint {
         let mut guard = self.state_mut();
-        // A reader chooses rows and pins them in one hold of the lock, so no pin comes between this look and the removals.
-        let oldest_pin = self.pins.lock().expect("a pin panicked").keys().next().copied().unwrap_or(i64::MAX);
+        // A reader selects and pins its rows under one lock acquisition, so no pin can appear
+        // between this check and the choice of rows to delete.
+        let oldest_pin = self.pins.lock().expect("pin lock poisoned").keys().next().copied().unwrap_or(i64::MAX);
         let state = &mut *guard;
         let old = state.garbage.iter().take_while(|garbage| garbage.compacted <= oldest_pin);
         let mut stored = 0;
-        let has_room = |revision: &Revision| {
+        let fits = |revision: &Revision| {
             stored += usize::from(!state.recent.covers(*revision));
-            stored <= REMOVED_MAX
+            stored <= MAX_DELETES_PER_CHECKPOINT
         };
-        let removed: Vec<Revision> = old.flat_map(Garbage::left).copied().take_while(has_room).collect();
+        let removed: Vec<Revision> = old.flat_map(Garbage::left).copied().take_while(fits).collect();
         for revision in &removed {
-            // Not to be written at all, if it has not been. Removed even so: a write that seemed to fail may have left it,
-            // and a put that outlives its deletion would be a key that exists again.
+            // A compacted row that is still in memory need not be written. Delete it from disk
+            // anyway: a write that reported failure may have stored it, and a put that outlives its
+            // tombstone would resurrect the key.
             if state.recent.covers(*revision) {
                 state.recent.forget(*revision);
             }
         }
-        // Readers need not wait for the rest.
+        // The rest only reads, so let readers in.
         let state = RwLockWriteGuard::downgrade(guard);
         Checkpoint {
             rows: state.recent.from(Revision::default()).map(|(revision, row)| (revision, row.clone())).collect(),
-            leaves_garbage: removed.len() < state.left_behind() || state.pruning != Pruning::Done && self.is_copied(),
+            leaves_garbage: removed.len() < state.garbage_len() || state.pruning != Pruning::Done && self.has_open_snapshot(),
             removed,
             current: state.current,
             compacted: state.compacted,
-            moved: state.checkpointed != Some((state.current, state.compacted)),
-            replaced: state.replaced,
+            revisions_changed: state.checkpointed != Some((state.current, state.compacted)),
+            snapshots_installed: state.snapshots_installed,
         }
     }
 
-    /// The checkpoint is durable: what it holds need not be kept in memory.
+    /// Records that `checkpoint` is durable, and releases its rows from memory.
     pub fn checkpointed(&self, checkpoint: &Checkpoint) {
         let mut state = self.state_mut();
-        if state.replaced != checkpoint.replaced {
+        if state.snapshots_installed != checkpoint.snapshots_installed {
             return;
         }
         let written = state.recent.split_through(Revision { main: checkpoint.current, sub: u32::MAX });
-        let scrubbed = state.scrub(checkpoint.removed.len());
+        let finished_passes = state.drop_garbage(checkpoint.removed.len());
         state.checkpointed = Some((checkpoint.current, checkpoint.compacted));
         drop(state);
-        // Freeing thousands of rows takes a while, and nobody has to wait for it.
+        // Freeing and counting thousands of rows is slow, so do it outside the lock.
         metrics::COMPACTED_KEYS.add(checkpoint.removed.len() as u64);
-        // Without those that a compaction took before they were written.
+        // Skip the rows that were compacted before they were written.
         metrics::DAY.count(written.iter().filter(|(_, row)| !row.is_empty()).map(|(_, row)| key_of(row)));
-        drop((written, scrubbed));
+        drop((written, finished_passes));
     }
 }
 
-/// Rows that are sorted by key before they go into the index.
+/// Maximum rows per batch that [`Loader`] sorts by key.
 const LOAD_ROWS: usize = 1 << 16;
-/// Bytes of their keys at the most, but for one.
+/// Maximum key bytes per batch. The last key may exceed the limit.
 const LOAD_KEY_BYTES: usize = 4 << 20;
 
-/// Fills the index from rows in revision order. Keys that follow each other in time lie far apart in a large index, and each
-/// step down its tree is then a wait for memory; a run of rows sorted by key finds most of its way in the cache.
+/// Builds the key index from rows that arrive in revision order. Consecutive rows lie far apart in
+/// a large index, so every level of the tree would be a cache miss. Sorting each batch by key keeps
+/// most of the search path in the CPU cache.
 struct Loader {
     state: State,
     leased: BTreeMap<Box<[u8]>, i64>,
-    /// The keys of `rows`, one behind the other.
+    /// The keys of `rows`, concatenated.
     keys: Vec<u8>,
     rows: Vec<LoadedRow>,
 }
 
 struct LoadedRow {
-    /// Where its key stands.
+    /// The position of the key in [`Loader::keys`].
     key: std::ops::Range<usize>,
     revision: Revision,
     create_revision: i64,
@@ -342,11 +359,11 @@ struct LoadedRow {
 }
 
 impl Loader {
-    fn add(&mut self, revision: Revision, head: &RowHead<'_>) {
-        let begin = self.keys.len();
-        self.keys.extend_from_slice(head.key);
-        let RowHead { create_revision, version, lease, .. } = *head;
-        self.rows.push(LoadedRow { key: begin..self.keys.len(), revision, create_revision, version, lease });
+    fn add(&mut self, revision: Revision, fields: &RowHead<'_>) {
+        let start = self.keys.len();
+        self.keys.extend_from_slice(fields.key);
+        let RowHead { create_revision, version, lease, .. } = *fields;
+        self.rows.push(LoadedRow { key: start..self.keys.len(), revision, create_revision, version, lease });
         if self.rows.len() == LOAD_ROWS || self.keys.len() >= LOAD_KEY_BYTES {
             self.flush();
         }
@@ -354,7 +371,7 @@ impl Loader {
 
     fn flush(&mut self) {
         let Loader { state, leased, keys, rows } = self;
-        // Stable: the rows of one key stay in their order.
+        // The sort must be stable, to keep each key's rows in revision order.
         rows.sort_by(|a, b| keys[a.key.clone()].cmp(&keys[b.key.clone()]));
         for LoadedRow { key, revision, create_revision, version, lease } in rows.drain(..) {
             let key = &keys[key];
@@ -370,25 +387,26 @@ impl Loader {
     }
 }
 
-/// Rows of the checkpoint that are looked at per hold of the lock.
+/// Maximum rows that a long scan reads per lock acquisition or read transaction.
 pub(super) const STEP_ROWS: usize = 1000;
 
-/// Rows of the checkpoint, read while nobody holds the lock.
+/// A batch of rows read from the checkpoint without the store's lock.
 pub(super) struct StoredRows {
     pub rows: Vec<(Revision, Vec<u8>)>,
-    /// Where to go on, if there are more before the end.
+    /// The revision to continue from, if rows remain before the end.
     pub next: Option<Revision>,
 }
 
 impl StoredRows {
-    /// Reads from `from` on, up to `end` or until there are `max_bytes` or [`STEP_ROWS`].
+    /// Reads rows from `from` up to but excluding `end`. Stops after `max_bytes` or [`STEP_ROWS`]
+    /// rows.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
     pub fn read(reader: Reader, from: Revision, end: Option<Revision>, max_bytes: usize) -> Result<StoredRows, Fault> {
         let (mut read, mut bytes) = (StoredRows { rows: Vec::new(), next: None }, 0);
         reader.scan(Table::Row, &from.to_key(), |key, row| {
-            let (revision, _) = sound_row(key, row)?;
+            let (revision, _) = validate_row(key, row)?;
             if end.is_some_and(|end| revision >= end) {
                 return Ok(false);
             }
@@ -404,16 +422,16 @@ impl StoredRows {
     }
 }
 
-/// A row of the checkpoint, if it can be one that we wrote.
-pub(super) fn sound_row<'r>(key: &[u8], row: &'r [u8]) -> Result<(Revision, RowHead<'r>), Fault> {
+/// Decodes and validates a key and row from the checkpoint. An invalid one is a corruption fault.
+pub(super) fn validate_row<'r>(key: &[u8], row: &'r [u8]) -> Result<(Revision, RowHead<'r>), Fault> {
     let revision = Revision::from_key(key);
-    let head = RowHead::parse(row);
-    match revision.zip(head).filter(|(revision, head)| head.is_sound(revision.main)) {
-        Some(sound) => Ok(sound),
+    let fields = RowHead::parse(row);
+    match revision.zip(fields).filter(|(revision, fields)| fields.is_sound(revision.main)) {
+        Some(valid) => Ok(valid),
         None => {
             let name: String = key.iter().map(|b| format!("{b:02x}")).collect();
             Err(Fault::corrupt(format!(
-                "the checkpoint's row {name} is none of ours: its format is newer, or it was changed by hand"
+                "checkpoint row {name} is invalid: it was written by a newer version or modified externally"
             )))
         }
     }
@@ -423,6 +441,6 @@ fn meta_number(reader: &mut Reader, name: &[u8], legal: RangeInclusive<i64>) -> 
     let Some(bytes) = reader.get(Table::Meta, name)? else { return Ok(None) };
     match bytes.try_into().map(i64::from_be_bytes) {
         Ok(number) if legal.contains(&number) => Ok(Some(number)),
-        _ => Err(Fault::corrupt(format!("the checkpoint's {} is none of ours: {bytes:02x?}", String::from_utf8_lossy(name)))),
+        _ => Err(Fault::corrupt(format!("checkpoint metadata entry {} is invalid: {bytes:02x?}", String::from_utf8_lossy(name)))),
     }
 }

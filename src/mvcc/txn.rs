@@ -1,11 +1,11 @@
-//! Transactions: which branch is taken, whether it may run, and running it.
+//! Transactions: evaluating the compares, validating the chosen branch, and executing it.
 
 use std::cmp::Ordering;
 
 use super::Revision;
+use super::budget::{Answered, ResponseMeter};
 use super::key_range::KeyRange;
-use super::read::{Answer, Choice, RowSource, choose, head, revision_header};
-use super::room::{Answered, Room};
+use super::read::{Answer, RowSource, Selection, parse_row, revision_header, select_rows};
 use super::row::RowHead;
 use super::state::State;
 use super::store::{Pin, Store};
@@ -20,28 +20,30 @@ use crate::pb::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-/// Keys that the ranges of a transaction may hold altogether: as many as 128 of a thousand.
-const REACH: usize = 128 << 10;
+/// The number of keys that a transaction's ranges may cover in total, unless the store is larger
+/// than half of this: about 128 ranges of 1,000 keys.
+const MAX_TXN_KEYS: usize = 128 << 10;
 
-/// Whether a transaction can be let in that names these ranges. A few words can name every key thousands of times, and whoever runs it stands
-/// still for as long: each member, if it is in the log. All keys may be named twice, however many there are.
-fn is_within_reach(state: &State, ranges: &[KeyRange<'_>]) -> bool {
+/// Whether `ranges` cover few enough keys to admit the transaction. A small request can cover every
+/// key thousands of times and stall the thread that executes it, on every member if it goes through
+/// the Raft log. Covering the whole store twice is always allowed.
+fn is_within_key_limit(state: &State, ranges: &[KeyRange<'_>]) -> bool {
     let keys = state.index.len();
-    let most = REACH.max(2 * keys);
-    let mut named = 0;
-    let mut has_room = |range| {
-        named += state.keys(range).take(most + 1 - named).count();
-        named <= most
+    let max_keys = MAX_TXN_KEYS.max(2 * keys);
+    let mut covered = 0;
+    let mut fits = |range| {
+        covered += state.keys(range).take(max_keys + 1 - covered).count();
+        covered <= max_keys
     };
-    ranges.len().saturating_mul(keys) <= most || ranges.iter().all(&mut has_room)
+    ranges.len().saturating_mul(keys) <= max_keys || ranges.iter().all(&mut fits)
 }
 
-/// The ranges that a transaction names, in all its branches.
+/// The multi-key ranges in a transaction's compares and branches, including nested transactions.
 fn ranges(request: &TxnRequest) -> Vec<KeyRange<'_>> {
     let (mut ranges, mut left) = (Vec::new(), vec![request]);
     while let Some(txn) = left.pop() {
-        let compared = txn.compare.iter().map(|compare| (&compare.key, &compare.range_end));
-        let done = txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
+        let from_compares = txn.compare.iter().map(|compare| (&compare.key, &compare.range_end));
+        let from_ops = txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
             Request::RequestRange(range) => Some((&range.key, &range.range_end)),
             Request::RequestDeleteRange(delete) => Some((&delete.key, &delete.range_end)),
             Request::RequestTxn(nested) => {
@@ -50,13 +52,14 @@ fn ranges(request: &TxnRequest) -> Vec<KeyRange<'_>> {
             }
             Request::RequestPut(_) => None,
         });
-        let all = compared.chain(done).filter(|(_, range_end)| !range_end.is_empty());
+        let all = from_compares.chain(from_ops).filter(|(_, range_end)| !range_end.is_empty());
         ranges.extend(all.map(|(key, range_end)| KeyRange::new(key, range_end)));
     }
     ranges
 }
 
-/// The branch taken, and those of the transactions nested in it. All compares see the state before the first write.
+/// The chosen branch of a transaction and of each transaction nested in it. All compares see the
+/// state before the first write.
 pub(super) struct Path<'r> {
     succeeded: bool,
     steps: Vec<Step<'r>>,
@@ -88,27 +91,28 @@ pub(super) fn choose_path<'r>(state: &State, request: &'r TxnRequest, source: &m
 }
 
 fn holds(state: &State, compare: &Compare, source: &mut RowSource<'_>) -> Result<bool, Fault> {
-    match weigh(state, compare) {
-        Weighed::Known(holds) => Ok(holds),
-        Weighed::Unread(rows) => holds_for_rows(compare, &rows, source),
+    match compare_in_memory(state, compare) {
+        CompareOutcome::Known(holds) => Ok(holds),
+        CompareOutcome::Unread(rows) => holds_for_rows(compare, &rows, source),
     }
 }
 
-/// What a compare comes to by what is in memory.
-enum Weighed {
+/// The result of evaluating a compare without disk I/O.
+enum CompareOutcome {
     Known(bool),
-    /// It holds for all keys but those of these rows, which have to be read.
+    /// The compare holds for all other keys; these rows have to be read from the checkpoint.
     Unread(Vec<Revision>),
 }
 
-/// A compare over a range holds if it holds for every key in it; a range without keys is compared like a key that is not there.
-fn weigh(state: &State, compare: &Compare) -> Weighed {
+/// A compare over a range holds if it holds for every key in it. An empty range is compared like a
+/// missing key.
+fn compare_in_memory(state: &State, compare: &Compare) -> CompareOutcome {
     let range = KeyRange::new(&compare.key, &compare.range_end);
     let (mut any, mut unread) = (false, Vec::new());
     for (_, index) in state.keys(&range) {
         let Some(live) = index.live() else { continue };
         any = true;
-        let of_index = RowHead {
+        let from_index = RowHead {
             create_revision: live.create_revision,
             mod_revision: live.revision.main,
             version: live.version,
@@ -116,32 +120,32 @@ fn weigh(state: &State, compare: &Compare) -> Weighed {
         };
         let seen = match CompareTarget::try_from(compare.target) {
             Ok(CompareTarget::Value | CompareTarget::Lease) => match state.recent.get(live.revision) {
-                Some(row) => head(row),
+                Some(row) => parse_row(row),
                 None => {
                     unread.push(live.revision);
                     continue;
                 }
             },
-            _ => of_index,
+            _ => from_index,
         };
         if !holds_for(compare, &seen) {
-            return Weighed::Known(false);
+            return CompareOutcome::Known(false);
         }
     }
     if !unread.is_empty() {
-        return Weighed::Unread(unread);
+        return CompareOutcome::Unread(unread);
     }
-    // No value stands for "not there", so that nothing compared with it holds, not even "differs".
+    // A missing key has no value, so every value compare on it fails, even `NotEqual`.
     let absent = CompareTarget::try_from(compare.target) != Ok(CompareTarget::Value) && holds_for(compare, &RowHead::default());
-    Weighed::Known(any || absent)
+    CompareOutcome::Known(any || absent)
 }
 
 fn holds_for_rows(compare: &Compare, rows: &[Revision], source: &mut RowSource<'_>) -> Result<bool, Fault> {
     for (nth, row) in (1..).zip(rows) {
-        if !holds_for(compare, &head(source.stored_ref(*row)?)) {
+        if !holds_for(compare, &parse_row(source.stored_ref(*row)?)) {
             return Ok(false);
         }
-        source.has_read(nth);
+        source.on_row_read(nth);
     }
     Ok(true)
 }
@@ -149,7 +153,8 @@ fn holds_for_rows(compare: &Compare, rows: &[Revision], source: &mut RowSource<'
 fn holds_for(compare: &Compare, row: &RowHead<'_>) -> bool {
     let union = compare.target_union.as_ref();
     let number = |want: Option<i64>, have: i64| have.cmp(&want.unwrap_or(0));
-    // A value of another kind than the target counts as zero; an unknown target compares as equal.
+    // An operand whose type does not match the target counts as zero. An unknown target compares as
+    // equal.
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Version) => {
             number(union.and_then(|u| if let TargetUnion::Version(n) = u { Some(*n) } else { None }), row.version)
@@ -174,12 +179,13 @@ fn holds_for(compare: &Compare, row: &RowHead<'_>) -> bool {
         Ok(CompareResult::NotEqual) => ordering.is_ne(),
         Ok(CompareResult::Greater) => ordering.is_gt(),
         Ok(CompareResult::Less) => ordering.is_lt(),
-        // etcd lets a result it does not know hold.
+        // etcd treats an unknown operator as true.
         Err(_) => true,
     }
 }
 
-/// Everything that could refuse the path is asked before its first write, in the order of its operations.
+/// Validates every operation on the path, in order, before the first write. A transaction is
+/// therefore never rejected halfway.
 pub(super) fn check(state: &State, path: &Path<'_>, lease_exists: LeaseExists<'_>) -> Result<(), Error> {
     check_steps(state, path, lease_exists, &mut Vec::new())
 }
@@ -194,21 +200,21 @@ fn check_steps<'r>(
         match step {
             Step::Op(Request::RequestPut(put)) => {
                 check_put(state, put, lease_exists)?;
-                // Found by the check, but gone when its turn comes: etcd dies of it.
+                // The key exists now, but an earlier operation deletes it. etcd crashes on this.
                 if (put.ignore_value || put.ignore_lease) && deleted.iter().any(|range| range.contains(&put.key)) {
                     return Err(Error::KeyNotFound);
                 }
             }
             Step::Op(Request::RequestRange(range)) => check_range(state, range)?,
             Step::Op(Request::RequestDeleteRange(delete)) => deleted.push(KeyRange::new(&delete.key, &delete.range_end)),
-            Step::Op(Request::RequestTxn(_)) => unreachable!("nested transactions have a path of their own"),
+            Step::Op(Request::RequestTxn(_)) => unreachable!("nested transactions are Step::Nested"),
             Step::Nested(nested) => check_steps(state, nested, lease_exists, deleted)?,
         }
     }
     Ok(())
 }
 
-/// What could refuse a put: the lease is asked for first, as in etcd.
+/// Validates a put. The lease is checked first, as in etcd.
 pub(super) fn check_put(state: &State, put: &PutRequest, lease_exists: LeaseExists<'_>) -> Result<(), Error> {
     if put.lease != 0 && !lease_exists(put.lease) {
         return Err(Error::LeaseNotFound);
@@ -219,7 +225,8 @@ pub(super) fn check_put(state: &State, put: &PutRequest, lease_exists: LeaseExis
     Ok(())
 }
 
-/// Unlike a range of its own, one inside a transaction is refused for a negative revision too.
+/// Validates a range inside a transaction. Unlike a standalone range, it fails with `Compacted` for
+/// a negative revision below the compacted one.
 fn check_range(state: &State, range: &RangeRequest) -> Result<(), Error> {
     if SortOrder::try_from(range.sort_order).is_err() || SortTarget::try_from(range.sort_target).is_err() {
         return Err(Error::InvalidSortOption);
@@ -235,7 +242,7 @@ fn check_range(state: &State, range: &RangeRequest) -> Result<(), Error> {
     }
 }
 
-/// Runs a path that has been checked. A nested response's header is present but empty, as in etcd.
+/// Executes a validated path. A nested response's header is present but empty, as in etcd.
 pub(super) fn run(tx: &mut Transaction<'_>, path: &Path<'_>) -> Answer<TxnResponse> {
     let mut responses = Vec::with_capacity(path.steps.len());
     for step in &path.steps {
@@ -243,7 +250,7 @@ pub(super) fn run(tx: &mut Transaction<'_>, path: &Path<'_>) -> Answer<TxnRespon
             Step::Op(Request::RequestRange(request)) => tx.range(request)?.map(Response::ResponseRange),
             Step::Op(Request::RequestPut(request)) => tx.put(request)?.map(Response::ResponsePut),
             Step::Op(Request::RequestDeleteRange(request)) => tx.delete_range(request)?.map(Response::ResponseDeleteRange),
-            Step::Op(Request::RequestTxn(_)) => unreachable!("nested transactions have a path of their own"),
+            Step::Op(Request::RequestTxn(_)) => unreachable!("nested transactions are Step::Nested"),
             Step::Nested(nested) => run(tx, nested)?.map(Response::ResponseTxn),
         };
         match response {
@@ -255,21 +262,23 @@ pub(super) fn run(tx: &mut Transaction<'_>, path: &Path<'_>) -> Answer<TxnRespon
 }
 
 impl Store {
-    /// Asked before a transaction goes into the log: what is there is run, however many keys it names.
+    /// Checks that a transaction's ranges do not cover too many keys. Call this before proposing
+    /// it: a committed entry is executed whatever it costs.
     ///
     /// # Errors
-    /// `TooManyOps`
+    /// `TooManyOps` if they do.
     pub fn admit_txn(&self, request: &TxnRequest) -> Result<(), Error> {
         let ranges = ranges(request);
-        // Most name none, and need no lock for that.
-        if ranges.is_empty() || is_within_reach(&self.state(), &ranges) { Ok(()) } else { Err(Error::TooManyOps) }
+        // Most transactions have no multi-key range and skip the lock.
+        if ranges.is_empty() || is_within_key_limit(&self.state(), &ranges) { Ok(()) } else { Err(Error::TooManyOps) }
     }
 
-    /// Runs a transaction whose branches hold nothing but ranges, without the log. Whatever it reads is read when the lock is let go, as the rows of a
-    /// range.
+    /// Executes a transaction whose branches contain only ranges, without going through the Raft
+    /// log. As with a range, stored rows are read after the lock is released.
     ///
     /// # Errors
-    /// What a range is refused for, or as [`Store::admit_txn`], to the client; a fault if the checkpoint cannot be read.
+    /// For the client: the errors of [`Store::range`] and [`Store::admit_txn`]. A fault if the
+    /// checkpoint cannot be read.
     pub fn read_txn(&self, request: &TxnRequest) -> Answer<Answered<TxnResponse>> {
         if let Err(error) = self.admit_txn(request) {
             return Ok(Err(error));
@@ -278,20 +287,20 @@ impl Store {
         let (revision, backend) = (state.current, state.backend.clone());
         let (mut succeeded, mut unread) = (true, Vec::new());
         for compare in &request.compare {
-            match weigh(&state, compare) {
-                Weighed::Known(true) => {}
-                Weighed::Known(false) => {
+            match compare_in_memory(&state, compare) {
+                CompareOutcome::Known(true) => {}
+                CompareOutcome::Known(false) => {
                     succeeded = false;
                     unread.clear();
                     break;
                 }
-                Weighed::Unread(rows) => unread.push((compare, rows)),
+                CompareOutcome::Unread(rows) => unread.push((compare, rows)),
             }
         }
-        let is_open = !unread.is_empty();
-        let _pin = is_open.then(|| self.pin(revision));
-        let then = succeeded.then(|| self.choose_all(&state, &request.success));
-        let otherwise = (is_open || !succeeded).then(|| self.choose_all(&state, &request.failure));
+        let is_undecided = !unread.is_empty();
+        let _pin = is_undecided.then(|| self.pin(revision));
+        let then = succeeded.then(|| self.select_branch(&state, &request.success));
+        let otherwise = (is_undecided || !succeeded).then(|| self.select_branch(&state, &request.failure));
         drop(state);
         let mut source = RowSource { backend: &backend, reader: &mut None };
         for (compare, rows) in &unread {
@@ -301,33 +310,33 @@ impl Store {
             }
         }
         let taken = if succeeded { then } else { otherwise };
-        let chosen = match taken.expect("a branch that may be taken is chosen for") {
-            Ok(chosen) => chosen,
+        let selections = match taken.expect("rows were selected for every possible branch") {
+            Ok(selections) => selections,
             Err(error) => return Ok(Err(error)),
         };
-        metrics::MVCC_RANGES.add(chosen.len() as u64);
-        if chosen.len() > 1 {
+        metrics::MVCC_RANGES.add(selections.len() as u64);
+        if selections.len() > 1 {
             metrics::MVCC_TXNS.inc();
         }
-        let (mut responses, mut room) = (Vec::with_capacity(chosen.len()), Room::of(&self.answers));
-        for (_pin, choice) in chosen {
-            let response = choice.tell(revision, &mut source, &mut room)?;
-            if let Err(error) = room.suffices() {
+        let (mut responses, mut meter) = (Vec::with_capacity(selections.len()), ResponseMeter::new(&self.budget));
+        for (_pin, selection) in selections {
+            let response = selection.into_response(revision, &mut source, &mut meter)?;
+            if let Err(error) = meter.check_fits() {
                 return Ok(Err(error));
             }
             responses.push(ResponseOp { response: Some(Response::ResponseRange(response)) });
         }
         let response = TxnResponse { header: revision_header(revision), succeeded, responses };
-        Ok(Ok(Answered { response, held: room.into_held() }))
+        Ok(Ok(Answered { response, held: meter.into_reservation() }))
     }
 
-    /// The rows of a branch that only reads.
-    fn choose_all(&self, state: &State, branch: &[RequestOp]) -> Result<Vec<(Option<Pin>, Choice)>, Error> {
+    /// Selects and pins the rows of every range in a read-only branch.
+    fn select_branch(&self, state: &State, branch: &[RequestOp]) -> Result<Vec<(Option<Pin>, Selection)>, Error> {
         let ranges = branch.iter().filter_map(|op| match op.request.as_ref()? {
             Request::RequestRange(range) => Some(range),
-            _ => unreachable!("only ranges are read without the log"),
+            _ => unreachable!("a read-only transaction contains only ranges"),
         });
         ranges.clone().try_for_each(|range| check_range(state, range))?;
-        ranges.map(|range| choose(state, range, state.current).map(|choice| (choice.pin(self), choice))).collect()
+        ranges.map(|range| select_rows(state, range, state.current).map(|selection| (selection.pin(self), selection))).collect()
     }
 }

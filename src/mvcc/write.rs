@@ -1,14 +1,15 @@
-//! Writes: one hold of the store for a batch of transactions, each of which is one main revision.
+//! Writes. A batch holds the write lock for several transactions, each of which creates at most one
+//! main revision.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, RwLockWriteGuard};
 
 use bytes::Bytes;
 
+use super::budget::{Held, ResponseBudget, ResponseMeter};
 use super::event::{Event, EventKind, Prev};
 use super::key_range::KeyRange;
-use super::read::{Answer, RowSource, choose, head, key_value, revision_header};
-use super::room::{Answers, Held, Room};
+use super::read::{Answer, RowSource, key_value, parse_row, revision_header, select_rows};
 use super::row::encode_delete;
 use super::state::{Change, Pruning, State};
 use super::{Revision, txn};
@@ -19,40 +20,46 @@ use crate::pb::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 
-/// The exclusive hold of the store. Dropping it lets readers in.
+/// Exclusive access to the store. Dropping the batch releases the write lock.
 pub struct Batch<'s> {
     state: RwLockWriteGuard<'s, State>,
-    told: &'s AtomicI64,
-    answers: &'s Arc<Answers>,
+    /// The store's lock-free copy of the current revision.
+    current_revision: &'s AtomicI64,
+    budget: &'s Arc<ResponseBudget>,
     backend: Arc<Backend>,
     reader: Option<Reader>,
-    /// Whether somebody waits for the responses. If not, nothing is read to fill them: other members' clients are answered there.
+    /// Whether a client of this member is waiting for the responses; true by default. If false,
+    /// `prev_kv` values and ranges are not read, because another member responds.
     pub is_heard: bool,
 }
 
-/// A response, and what was changed to earn it. No changes: no new revision.
+/// The response to a write and the changes it made. A write without changes creates no revision.
 #[derive(Debug)]
 pub struct Written<R> {
-    /// What the client gets; the header holds the revision only. `AnswerTooLarge`: what was asked for is done, and nobody could be told all of
-    /// it.
+    /// The response for the client; its header has only the revision set. `AnswerTooLarge` means
+    /// that the write was applied but its response exceeded the response budget.
     pub response: Result<R, Error>,
-    /// What the response takes of the memory for all.
+    /// The response's share of the response budget.
     pub held: Held,
-    /// In `sub` order.
+    /// The changes, in `sub` order.
     pub changes: Vec<Change>,
 }
 
-/// Whether a lease exists. The lessor is another room's.
+/// Returns whether a lease exists. A callback, because leases belong to the `lease` module.
 pub type LeaseExists<'a> = &'a dyn Fn(i64) -> bool;
 
 impl<'s> Batch<'s> {
-    pub(super) fn new(state: RwLockWriteGuard<'s, State>, told: &'s AtomicI64, answers: &'s Arc<Answers>) -> Batch<'s> {
-        Batch { backend: state.backend.clone(), state, told, answers, reader: None, is_heard: true }
+    pub(super) fn new(
+        state: RwLockWriteGuard<'s, State>,
+        current_revision: &'s AtomicI64,
+        budget: &'s Arc<ResponseBudget>,
+    ) -> Batch<'s> {
+        Batch { backend: state.backend.clone(), state, current_revision, budget, reader: None, is_heard: true }
     }
 
     fn advance(&mut self, revision: i64) {
         self.state.current = revision;
-        self.told.store(revision, Ordering::Release);
+        self.current_revision.store(revision, Ordering::Release);
     }
 
     /// The newest main revision.
@@ -79,13 +86,13 @@ impl<'s> Batch<'s> {
         self.transaction(|tx| tx.delete_range(request))
     }
 
-    /// Deletes these keys, those that exist, in the order given and in one revision.
+    /// Deletes those of `keys` that exist, in the given order and in one revision.
     pub fn delete_keys(&mut self, keys: &[Bytes]) -> Vec<Change> {
         let revision = self.state.current + 1;
         let mut changes = Vec::new();
         for key in keys {
             if self.state.live(key).is_some() {
-                let sub = u32::try_from(changes.len()).expect("fewer writes than keys fit in memory");
+                let sub = u32::try_from(changes.len()).expect("a transaction's write count fits in u32");
                 changes.push(self.state.delete(Revision { main: revision, sub }, key));
             }
         }
@@ -99,8 +106,8 @@ impl<'s> Batch<'s> {
         changes
     }
 
-    /// Compacts logically: reads below `revision` are refused from now on. The caller has the index pruned and a checkpoint
-    /// written later.
+    /// Compacts logically: reads below `revision` are rejected from now on. To reclaim space, the
+    /// caller later runs [`Store::prune_step`](super::Store::prune_step) and a checkpoint.
     ///
     /// # Errors
     /// `Compacted` or `FutureRevision`.
@@ -111,23 +118,24 @@ impl<'s> Batch<'s> {
         if revision > self.state.current {
             return Err(Error::FutureRevision);
         }
-        // An unfinished walk starts over for the newer bound: keys it has done may hold more to drop.
+        // Restart any unfinished pruning pass: keys it has visited may now have more to drop.
         self.state.compacted = revision;
         self.state.pruning = Pruning::From(Box::default());
         Ok(())
     }
 
-    /// Goes on from `from`, or if that is no higher, from so many revisions higher than now; without a change in them.
+    /// Bumps the revision without changing any key: to `from` if that is above the current
+    /// revision, otherwise by `revisions`.
     pub fn skip(&mut self, revisions: u32, from: i64) {
         let current = self.state.current;
         self.advance(if current < from { from } else { current + i64::from(revisions) });
     }
 
-    /// Runs a transaction: compares, then the operations of the branch taken.
+    /// Executes a transaction: the compares, then the operations of the chosen branch.
     ///
     /// # Errors
-    /// What an operation of the branch taken is refused for, to the client, with nothing changed; a fault if the checkpoint
-    /// cannot be read.
+    /// For the client: the error of the first invalid operation in the chosen branch, in which case
+    /// nothing is changed. A fault if the checkpoint cannot be read.
     pub fn txn(&mut self, request: &TxnRequest, lease_exists: LeaseExists<'_>) -> Answer<Written<TxnResponse>> {
         let path = {
             let mut source = RowSource { backend: &self.backend, reader: &mut self.reader };
@@ -146,7 +154,7 @@ impl<'s> Batch<'s> {
         }))
     }
 
-    /// What watchers are to be told of a change.
+    /// Builds the watch event for a change.
     pub fn event(&self, change: &Change) -> Arc<Event> {
         let (kind, kv) = match change.deleted {
             false => (EventKind::Put, change.row.clone()),
@@ -158,94 +166,97 @@ impl<'s> Batch<'s> {
 
     fn transaction<R>(&mut self, run: impl FnOnce(&mut Transaction<'_>) -> Answer<R>) -> Answer<Written<R>> {
         let source = RowSource { backend: &self.backend, reader: &mut self.reader };
-        let begin = self.state.current;
-        let (is_heard, room) = (self.is_heard, Room::of(self.answers));
-        let mut transaction = Transaction { state: &mut self.state, source, begin, changes: Vec::new(), ops: 0, is_heard, room };
+        let start_revision = self.state.current;
+        let (is_heard, meter) = (self.is_heard, ResponseMeter::new(self.budget));
+        let mut transaction =
+            Transaction { state: &mut self.state, source, start_revision, changes: Vec::new(), ops: 0, is_heard, meter };
         let response = run(&mut transaction)?;
         if transaction.ops > 1 {
             metrics::MVCC_TXNS.inc();
         }
-        let (changes, suffices, held) = (transaction.changes, transaction.room.suffices(), transaction.room.into_held());
+        let (changes, check_fits, held) =
+            (transaction.changes, transaction.meter.check_fits(), transaction.meter.into_reservation());
         match response {
             Ok(response) => {
-                let response = suffices.map(|()| response);
+                let response = check_fits.map(|()| response);
                 if !changes.is_empty() {
-                    self.advance(begin + 1);
+                    self.advance(start_revision + 1);
                 }
                 Ok(Ok(Written { response, held, changes }))
             }
             Err(error) => {
-                assert!(changes.is_empty(), "a transaction is checked before its first write");
+                assert!(changes.is_empty(), "a transaction is validated before its first write");
                 Ok(Err(error))
             }
         }
     }
 }
 
-/// One transaction under way: its writes are `begin + 1`, and its own reads see them.
+/// A transaction in progress. It writes at main revision `start_revision + 1` and reads its own
+/// writes.
 pub(super) struct Transaction<'t> {
     state: &'t mut State,
     source: RowSource<'t>,
-    begin: i64,
+    start_revision: i64,
     changes: Vec<Change>,
-    /// Puts, deletions and ranges so far.
+    /// The number of puts, deletes and ranges so far.
     ops: usize,
     is_heard: bool,
-    room: Room<'t>,
+    meter: ResponseMeter<'t>,
 }
 
 impl Transaction<'_> {
     /// The newest revision that the transaction itself sees.
     fn revision(&self) -> i64 {
-        self.begin + i64::from(!self.changes.is_empty())
+        self.start_revision + i64::from(!self.changes.is_empty())
     }
 
     fn next(&self) -> Revision {
-        let sub = u32::try_from(self.changes.len()).expect("fewer writes than keys fit in memory");
-        Revision { main: self.begin + 1, sub }
+        let sub = u32::try_from(self.changes.len()).expect("a transaction's write count fits in u32");
+        Revision { main: self.start_revision + 1, sub }
     }
 
     pub fn put(&mut self, request: &PutRequest) -> Answer<PutResponse> {
-        let tells_old = request.prev_kv && self.is_heard;
-        let needs_old = tells_old || request.ignore_value || request.ignore_lease;
+        let returns_prev_kv = request.prev_kv && self.is_heard;
+        let needs_old = returns_prev_kv || request.ignore_value || request.ignore_lease;
         let live = if needs_old { self.state.live(&request.key) } else { None };
         let old = live.map(|live| self.state.row(live.revision, &mut self.source)).transpose()?;
-        let old_head = old.as_ref().map(|row| head(row));
+        let old_fields = old.as_ref().map(|row| parse_row(row));
         if (request.ignore_value || request.ignore_lease) && old.is_none() {
             return Ok(Err(Error::KeyNotFound));
         }
-        let value = if request.ignore_value { old_head.map_or(&[][..], |old| old.value) } else { &request.value };
-        let lease = if request.ignore_lease { old_head.map_or(0, |old| old.lease) } else { request.lease };
+        let value = if request.ignore_value { old_fields.map_or(&[][..], |old| old.value) } else { &request.value };
+        let lease = if request.ignore_lease { old_fields.map_or(0, |old| old.lease) } else { request.lease };
         self.ops += 1;
         metrics::MVCC_PUTS.inc();
         metrics::MVCC_PUT_BYTES.add((request.key.len() + value.len()) as u64);
         let change = self.state.put(self.next(), &request.key, value, lease);
         self.changes.push(change);
-        let prev_kv = old.filter(|old| tells_old && self.room.takes(old)).map(key_value);
-        Ok(Ok(PutResponse { header: revision_header(self.begin + 1), prev_kv }))
+        let prev_kv = old.filter(|old| returns_prev_kv && self.meter.try_charge(old)).map(key_value);
+        Ok(Ok(PutResponse { header: revision_header(self.start_revision + 1), prev_kv }))
     }
 
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Answer<DeleteRangeResponse> {
         self.ops += 1;
         metrics::MVCC_DELETES.inc();
         let range = KeyRange::new(&request.key, &request.range_end);
-        let doomed: Vec<(Box<[u8]>, Revision)> =
+        let targets: Vec<(Box<[u8]>, Revision)> =
             self.state.keys(&range).filter_map(|(key, index)| Some((key.into(), index.live()?.revision))).collect();
         let mut prev_kvs = Vec::new();
         if request.prev_kv && self.is_heard {
-            for (_, revision) in &doomed {
+            for (_, revision) in &targets {
                 let row = self.state.row(*revision, &mut self.source)?;
-                if !self.room.takes(&row) {
+                if !self.meter.try_charge(&row) {
                     break;
                 }
                 prev_kvs.push(key_value(row));
             }
         }
-        for (key, _) in &doomed {
+        for (key, _) in &targets {
             let change = self.state.delete(self.next(), key);
             self.changes.push(change);
         }
-        let deleted = i64::try_from(doomed.len()).expect("fewer keys than memory has bytes");
+        let deleted = i64::try_from(targets.len()).expect("the key count fits in i64");
         Ok(Ok(DeleteRangeResponse { header: revision_header(self.revision()), deleted, prev_kvs }))
     }
 
@@ -256,8 +267,8 @@ impl Transaction<'_> {
             return Ok(Ok(RangeResponse::default()));
         }
         let revision = self.revision();
-        match choose(self.state, request, revision) {
-            Ok(choice) => choice.tell(revision, &mut self.source, &mut self.room).map(Ok),
+        match select_rows(self.state, request, revision) {
+            Ok(selection) => selection.into_response(revision, &mut self.source, &mut self.meter).map(Ok),
             Err(error) => Ok(Err(error)),
         }
     }

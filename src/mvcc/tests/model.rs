@@ -1,4 +1,4 @@
-//! The store as its contract tells it: all history in one list, every answer found by walking it from the start.
+//! A reference model of the store: the whole history in one list, scanned for every request.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ impl Model {
         Model { current: 1, compacted: -1, history: Vec::new() }
     }
 
-    /// The keys that exist at `main`, and what wrote them.
+    /// The keys that exist at `main`, each with its latest write.
     pub fn at(&self, main: i64) -> BTreeMap<&[u8], &Write> {
         let mut keys = BTreeMap::new();
         for write in self.history.iter().filter(|write| write.revision.main <= main) {
@@ -73,9 +73,9 @@ impl Model {
         self.at(i64::MAX).get(key).map(|write| write.kv.clone())
     }
 
-    /// What a transaction that begins now sees as the newest revision.
-    fn seen(&self, begin: i64) -> i64 {
-        self.history.last().map_or(begin, |last| last.revision.main.max(begin))
+    /// The highest revision visible to a transaction that started at revision `start`.
+    fn seen(&self, start: i64) -> i64 {
+        self.history.last().map_or(start, |last| last.revision.main.max(start))
     }
 
     pub fn range(&self, request: &RangeRequest, current: i64) -> Result<RangeResponse, Error> {
@@ -149,35 +149,35 @@ impl Model {
         Ok(())
     }
 
-    fn write(&mut self, begin: i64, kv: KeyValue) {
-        let sub = self.history.iter().filter(|write| write.revision.main == begin + 1).count() as u32;
-        self.history.push(Write { revision: Revision { main: begin + 1, sub }, kv });
+    fn write(&mut self, start: i64, kv: KeyValue) {
+        let sub = self.history.iter().filter(|write| write.revision.main == start + 1).count() as u32;
+        self.history.push(Write { revision: Revision { main: start + 1, sub }, kv });
     }
 
-    fn put_at(&mut self, begin: i64, request: &PutRequest) -> PutResponse {
+    fn put_at(&mut self, start: i64, request: &PutRequest) -> PutResponse {
         let old = self.get(&request.key);
         let kv = KeyValue {
             key: request.key.clone(),
-            create_revision: old.as_ref().map_or(begin + 1, |old| old.create_revision),
-            mod_revision: begin + 1,
+            create_revision: old.as_ref().map_or(start + 1, |old| old.create_revision),
+            mod_revision: start + 1,
             version: old.as_ref().map_or(0, |old| old.version) + 1,
             value: if request.ignore_value { old.clone().unwrap().value } else { request.value.clone() },
             lease: if request.ignore_lease { old.clone().unwrap().lease } else { request.lease },
         };
-        self.write(begin, kv);
-        PutResponse { header: header(begin + 1), prev_kv: old.filter(|_| request.prev_kv) }
+        self.write(start, kv);
+        PutResponse { header: header(start + 1), prev_kv: old.filter(|_| request.prev_kv) }
     }
 
-    fn delete_at(&mut self, begin: i64, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+    fn delete_at(&mut self, start: i64, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let now = self.at(i64::MAX);
-        let doomed: Vec<KeyValue> =
+        let targets: Vec<KeyValue> =
             now.values().map(|write| write.kv.clone()).filter(|kv| in_range(&kv.key, &request.key, &request.range_end)).collect();
-        for kv in &doomed {
-            self.write(begin, KeyValue { key: kv.key.clone(), ..KeyValue::default() });
+        for kv in &targets {
+            self.write(start, KeyValue { key: kv.key.clone(), ..KeyValue::default() });
         }
-        let deleted = doomed.len() as i64;
-        let prev_kvs = if request.prev_kv { doomed } else { Vec::new() };
-        DeleteRangeResponse { header: header(self.seen(begin)), deleted, prev_kvs }
+        let deleted = targets.len() as i64;
+        let prev_kvs = if request.prev_kv { targets } else { Vec::new() };
+        DeleteRangeResponse { header: header(self.seen(start)), deleted, prev_kvs }
     }
 
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Error> {
@@ -208,9 +208,9 @@ impl Model {
         let mut path = Vec::new();
         self.choose(request, &mut path);
         self.check(request, &mut path.iter().copied(), &mut Vec::new())?;
-        let begin = self.current;
-        let mut response = self.run(begin, request, &mut path.iter().copied());
-        self.current = self.seen(begin);
+        let start = self.current;
+        let mut response = self.run(start, request, &mut path.iter().copied());
+        self.current = self.seen(start);
         response.header = header(self.current);
         Ok(response)
     }
@@ -261,22 +261,22 @@ impl Model {
         Ok(())
     }
 
-    fn run(&mut self, begin: i64, request: &TxnRequest, path: &mut impl Iterator<Item = bool>) -> TxnResponse {
+    fn run(&mut self, start: i64, request: &TxnRequest, path: &mut impl Iterator<Item = bool>) -> TxnResponse {
         let succeeded = path.next().unwrap();
         let mut responses = Vec::new();
         for op in if succeeded { &request.success } else { &request.failure } {
             let response = match op.request.as_ref().unwrap() {
-                Request::RequestRange(range) => Response::ResponseRange(self.range(range, self.seen(begin)).unwrap()),
-                Request::RequestPut(put) => Response::ResponsePut(self.put_at(begin, put)),
-                Request::RequestDeleteRange(delete) => Response::ResponseDeleteRange(self.delete_at(begin, delete)),
-                Request::RequestTxn(nested) => Response::ResponseTxn(self.run(begin, nested, path)),
+                Request::RequestRange(range) => Response::ResponseRange(self.range(range, self.seen(start)).unwrap()),
+                Request::RequestPut(put) => Response::ResponsePut(self.put_at(start, put)),
+                Request::RequestDeleteRange(delete) => Response::ResponseDeleteRange(self.delete_at(start, delete)),
+                Request::RequestTxn(nested) => Response::ResponseTxn(self.run(start, nested, path)),
             };
             responses.push(ResponseOp { response: Some(response) });
         }
         TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses }
     }
 
-    /// The writes that a finished compaction leaves.
+    /// The revisions that remain after compaction has finished.
     pub fn left(&self) -> Vec<Revision> {
         let mut left = Vec::new();
         for write in &self.history {
@@ -290,7 +290,7 @@ impl Model {
         left
     }
 
-    /// HashKV as a server gives it whose compaction is done.
+    /// The HashKV of a server whose compaction has finished.
     pub fn hash(&self, upto: i64) -> u32 {
         let mut bytes = b"key".to_vec();
         let (seen, left) = (self.at(upto), self.left());

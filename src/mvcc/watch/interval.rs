@@ -1,17 +1,18 @@
-//! Half-open key intervals, and a tree that finds all of them which hold a key.
+//! Half-open key intervals, and an interval tree that finds all intervals containing a key.
 //!
-//! An AVL tree ordered by (start, end); each node knows the greatest end below it, so a search leaves out every subtree that
-//! ends before the key (Cormen et al., "Introduction to Algorithms", §14.3). Equal intervals share a node.
+//! The tree is an AVL tree ordered by (start, end). Each node stores the greatest end in its
+//! subtree, so a search skips every subtree that ends before the key (Cormen et al., "Introduction
+//! to Algorithms", §14.3). Equal intervals share a node.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// Where an interval ends. Order is the meaning: `Open` is past every key.
+/// The exclusive end of an interval. The derived order matters: `Open` sorts after every key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// Before this key.
+    /// The interval ends before this key.
     Before(Arc<[u8]>),
-    /// Never.
+    /// The interval is unbounded.
     Open,
 }
 
@@ -29,11 +30,11 @@ impl End {
 pub struct Interval {
     /// The first key.
     pub start: Arc<[u8]>,
-    /// Past the last key.
+    /// The exclusive end.
     pub end: End,
 }
 
-/// A value for each interval.
+/// A map from intervals to values.
 #[derive(Clone, Debug)]
 pub struct IntervalTree<T> {
     root: Link<T>,
@@ -47,7 +48,7 @@ struct Node<T> {
     value: T,
     /// The greatest end in this subtree.
     max_end: End,
-    /// Levels in this subtree. 1.44 log2(n) at the most, so recursion is shallow.
+    /// The height of this subtree: at most 1.44 log2(n), so recursion is shallow.
     height: u8,
     left: Link<T>,
     right: Link<T>,
@@ -73,19 +74,19 @@ impl<T> IntervalTree<T> {
         None
     }
 
-    /// Adds an interval, or replaces the value it has.
+    /// Inserts an interval, or replaces its value.
     pub fn insert(&mut self, interval: Interval, value: T) {
         self.root = Some(insert(self.root.take(), interval, value));
     }
 
-    /// Takes an interval out.
+    /// Removes an interval and returns its value.
     pub fn remove(&mut self, interval: &Interval) -> Option<T> {
         let (rest, removed) = remove(self.root.take(), interval);
         self.root = rest;
         removed.map(|node| node.value)
     }
 
-    /// Calls `found` with the value of every interval that holds `key`, in interval order.
+    /// Calls `found` with the value of every interval that contains `key`, in interval order.
     pub fn stab(&self, key: &[u8], found: &mut impl FnMut(&T)) {
         stab(&self.root, key, found);
     }
@@ -116,7 +117,7 @@ fn insert<T>(link: Link<T>, interval: Interval, value: T) -> Box<Node<T>> {
     node.balanced()
 }
 
-/// The tree without the interval, and the node that held it.
+/// Returns the subtree without `interval`, and the removed node.
 fn remove<T>(link: Link<T>, interval: &Interval) -> (Link<T>, Link<T>) {
     let Some(mut node) = link else { return (None, None) };
     let removed;
@@ -138,7 +139,7 @@ fn remove<T>(link: Link<T>, interval: &Interval) -> (Link<T>, Link<T>) {
     (Some(node.balanced()), removed)
 }
 
-/// The tree without its first node, and that node.
+/// Returns the subtree without its first node, and that node.
 fn take_first<T>(mut node: Box<Node<T>>) -> (Link<T>, Box<Node<T>>) {
     match node.left.take() {
         None => (node.right.take(), node),
@@ -155,22 +156,23 @@ fn height<T>(link: &Link<T>) -> u8 {
 }
 
 impl<T> Node<T> {
-    /// Height of the left side over that of the right.
-    fn lean(&self) -> i16 {
+    /// The height of the left subtree minus that of the right.
+    fn balance_factor(&self) -> i16 {
         i16::from(height(&self.left)) - i16::from(height(&self.right))
     }
 
-    /// Restores the AVL rule at this node, below which it holds; the sides differ by two levels at the most.
+    /// Restores the AVL invariant at this node. Both subtrees must be balanced and differ in height
+    /// by at most two.
     fn balanced(mut self: Box<Self>) -> Box<Self> {
-        match self.lean() {
+        match self.balance_factor() {
             2.. => {
-                if let Some(left) = self.left.take_if(|left| left.lean() < 0) {
+                if let Some(left) = self.left.take_if(|left| left.balance_factor() < 0) {
                     self.left = Some(left.rotated_left());
                 }
                 self.rotated_right()
             }
             ..=-2 => {
-                if let Some(right) = self.right.take_if(|right| right.lean() > 0) {
+                if let Some(right) = self.right.take_if(|right| right.balance_factor() > 0) {
                     self.right = Some(right.rotated_right());
                 }
                 self.rotated_left()
@@ -200,7 +202,7 @@ impl<T> Node<T> {
         top
     }
 
-    /// Derives height and greatest end from the children's.
+    /// Recomputes `height` and `max_end` from the children.
     fn refresh(&mut self) {
         self.height = 1 + height(&self.left).max(height(&self.right));
         let ends = [&self.left, &self.right].into_iter().flatten().map(|child| &child.max_end);
@@ -212,19 +214,19 @@ impl<T> Node<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::watch::testing::Dice;
+    use crate::mvcc::watch::testing::Rng;
 
-    fn some_interval(dice: &mut Dice) -> Interval {
-        let start: Arc<[u8]> = dice.key().into();
-        let end = if dice.one_in(8) { End::Open } else { End::Before([&start[..], &dice.key()].concat().into()) };
-        let end = if dice.one_in(2) { end } else { End::Before([&[start[0] + 1], &start[1..]].concat().into()) };
+    fn random_interval(rng: &mut Rng) -> Interval {
+        let start: Arc<[u8]> = rng.key().into();
+        let end = if rng.one_in(8) { End::Open } else { End::Before([&start[..], &rng.key()].concat().into()) };
+        let end = if rng.one_in(2) { end } else { End::Before([&[start[0] + 1], &start[1..]].concat().into()) };
         Interval { start, end }
     }
 
-    fn assert_sound<T>(link: &Link<T>) -> (u8, Option<End>) {
+    fn assert_invariants<T>(link: &Link<T>) -> (u8, Option<End>) {
         let Some(node) = link else { return (0, None) };
-        let ((left, left_end), (right, right_end)) = (assert_sound(&node.left), assert_sound(&node.right));
-        assert!(left.abs_diff(right) <= 1, "sides of {left} and {right} levels");
+        let ((left, left_end), (right, right_end)) = (assert_invariants(&node.left), assert_invariants(&node.right));
+        assert!(left.abs_diff(right) <= 1, "subtree heights {left} and {right}");
         assert_eq!(node.height, 1 + left.max(right));
         let max_end = [left_end, right_end, Some(node.interval.end.clone())].into_iter().flatten().max();
         assert_eq!(Some(node.max_end.clone()), max_end);
@@ -232,25 +234,25 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_a_naive_list_finds() {
+    fn stab_matches_linear_scan() {
         for seed in 0..40 {
             println!("seed {seed}");
-            let mut dice = Dice::new(seed);
+            let mut rng = Rng::new(seed);
             let mut tree = IntervalTree::default();
             let mut naive: Vec<(Interval, u64)> = Vec::new();
             for step in 0..400 {
-                if dice.one_in(3) && !naive.is_empty() {
-                    let (interval, value) = naive.swap_remove(dice.below(naive.len()));
+                if rng.one_in(3) && !naive.is_empty() {
+                    let (interval, value) = naive.swap_remove(rng.below(naive.len()));
                     assert_eq!(tree.remove(&interval), Some(value));
                     assert_eq!(tree.remove(&interval), None);
                 } else {
-                    let interval = some_interval(&mut dice);
+                    let interval = random_interval(&mut rng);
                     naive.retain(|(other, _)| *other != interval);
                     naive.push((interval.clone(), step));
                     tree.insert(interval, step);
                 }
-                assert_sound(&tree.root);
-                let key = dice.key();
+                assert_invariants(&tree.root);
+                let key = rng.key();
                 let mut found = Vec::new();
                 tree.stab(&key, &mut |value| found.push(*value));
                 naive.sort();
@@ -268,6 +270,6 @@ mod tests {
             let start: Arc<[u8]> = n.to_be_bytes().to_vec().into();
             tree.insert(Interval { start, end: End::Open }, n);
         }
-        assert!(assert_sound(&tree.root).0 <= 19, "1.44 * log2(10000)");
+        assert!(assert_invariants(&tree.root).0 <= 19, "1.44 * log2(10000)");
     }
 }

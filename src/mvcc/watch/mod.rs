@@ -1,16 +1,22 @@
-//! Watches: who wants which events, and what waits for whom.
+//! The watch hub: matches events to watchers and queues them for each stream. It knows nothing of
+//! sockets, Raft or clocks.
 //!
-//! In: each applied batch, through [`Hub::publish`]; requests of clients, and pages of [`History`], through each stream's
-//! [`WatchStream`]. Out: [`Delivery`]s, one bounded queue per stream. Knows no sockets, no Raft and no clock.
+//! The inputs are applied batches, through [`WatchHub::publish`], and client requests and pages of
+//! [`History`], through each [`WatchStream`]. The output is one bounded queue of [`Delivery`]s per
+//! stream.
 //!
-//! A watcher is *synced* (the hub feeds it) or *lagging* (etcd: unsynced; its stream's task reads history for it). One that finds
-//! its queue full falls from the first to the second, with the revision it needs next; it returns when what it has read meets
-//! what the hub has published. [`Hub::publish`] waits for nobody.
+//! As in etcd, a watcher is *synced* (the hub queues its events) or *unsynced* (the stream's task
+//! reads its events from history). A synced watcher whose queue is full becomes unsynced and
+//! records the next revision it needs. It becomes synced again once it has caught up with the
+//! published revision. [`WatchHub::publish`] therefore never waits for a client.
 //!
-//! Always: a watcher gets each event from its start on once, in revision order, a transaction's events together; an answer that
-//! names a revision as progress stands behind every event up to it; what a client that never reads makes us hold is bounded.
+//! Invariants:
+//! - A watcher receives each event from its start revision exactly once, in revision order, with
+//!   the events of a transaction together.
+//! - A progress notification is queued after every event up to its revision.
+//! - The memory held for a client that never reads is bounded.
 //!
-//! Lock order: the hub, then a queue. Both are held for moments, and never while history is read.
+//! Lock order: the hub, then a queue. Both are held briefly, and never while reading history.
 
 mod interval;
 mod queue;
@@ -35,90 +41,98 @@ use super::{Event, EventKind, History};
 use queue::Queue;
 use watchers::{Slot, Watchers};
 
-/// What a client asks for.
+/// The parameters of a `WatchCreateRequest`.
 #[derive(Clone, Debug, Default)]
 pub struct NewWatch {
-    /// The key, or the first of a range. Empty means `"\0"`.
+    /// The key, or the start of the range. Empty means `"\0"`.
     pub key: Bytes,
-    /// Empty: the key alone. `"\0"`: every key from `key` on. Else the end of the range, exclusive.
+    /// The exclusive end of the range. Empty means only `key`; `"\0"` means every key from `key`
+    /// on.
     pub range_end: Bytes,
-    /// First main revision wanted; 0: what happens from now on.
+    /// The first main revision to deliver; 0 means the one after the current revision.
     pub start_revision: i64,
-    /// The id the client wants; 0: any.
+    /// The watch id that the client chose; 0 lets the stream assign one.
     pub watch_id: i64,
-    /// How.
+    /// Filters and delivery options.
     pub options: WatchOptions,
 }
 
-/// How a watch wants its events.
+/// The filters and delivery options of a watch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// Without puts.
+    /// Filter out put events.
     pub no_put: bool,
-    /// Without deletions.
+    /// Filter out delete events.
     pub no_delete: bool,
-    /// With what the keys held before.
+    /// Include `prev_kv` in events.
     pub prev_kv: bool,
-    /// Large answers may be split.
+    /// Allow large responses to be split into fragments.
     pub fragment: bool,
-    /// With a sign of life when nothing happens.
+    /// Send periodic progress notifications while there are no events.
     pub progress_notify: bool,
 }
 
-/// Transactions join one answer up to so many bytes. One alone may be longer.
+/// The size, in bytes, up to which consecutive transactions are merged into one watch response. A
+/// single transaction may exceed it.
 pub const JOINED_BYTES: usize = 256 << 10;
 
-/// How much one stream may hold, in bytes of [`queue::cost_of`].
+/// Memory limits for watches. Event sizes are in bytes, as computed by [`queue::cost_of`].
 #[derive(Clone, Copy, Debug)]
 struct Limits {
-    /// What the hub puts into a queue. One transaction alone may be larger.
+    /// The base capacity of a stream's queue. A single transaction may exceed it.
     queue: usize,
-    /// And for each watch of the stream: its own share, in the order of what it costs to have a watch.
+    /// Extra queue capacity for each watch on the stream, comparable to the cost of the watch
+    /// itself.
     per_watch: usize,
-    /// What is read from history at a time, and put into an empty queue.
+    /// The size of a history page. Pages are read only when the queue has drained.
     page: usize,
-    /// Up to here a later transaction joins the same answer.
+    /// The size up to which later transactions are merged into a queued response.
     response: usize,
-    /// Answers without events that wait before no more requests should be read. A count.
-    answers: usize,
-    /// What all watches together may take.
+    /// The number of queued control responses (those without events) at which the stream should
+    /// stop reading requests.
+    control_responses: usize,
+    /// The memory budget for the watches of all streams.
     watches: usize,
-    /// What all queues together may. Above it the hub puts events into empty queues only; the others read history, later.
+    /// The memory budget for all queues. Above it, the hub adds events only to empty queues, and
+    /// other watchers become unsynced.
     queues: usize,
-    /// What is read from history at a time while the queues hold so much.
-    scarce_page: usize,
+    /// The size of a history page while the `queues` budget is exhausted.
+    low_memory_page: usize,
 }
 
-/// etcd holds 128 answers of any size. A burst of 2 MiB is 7,000 small events; with 512 bytes a watch, a small event for each of any
-/// number of watches fits on top. The sums bound what clients that never read can make us hold: about 200,000 watches, and what one
-/// burst is to a few dozen streams that stall.
+/// etcd buffers 128 responses of any size per stream. Here, 2 MiB absorbs a burst of 7,000 small
+/// events, and 512 bytes per watch adds one small event for each watch, however many there are. The
+/// two budgets bound the memory held for clients that never read: about 200,000 watches, and one
+/// burst for each of a few dozen stalled streams.
 const LIMITS: Limits = Limits {
     queue: 2 << 20,
     per_watch: 512,
     page: 1 << 20,
     response: JOINED_BYTES,
-    answers: 512,
+    control_responses: 512,
     watches: 128 << 20,
     queues: 128 << 20,
-    scarce_page: 16 << 10,
+    low_memory_page: 16 << 10,
 };
 
-/// The most that is of use to [`Hub::within`].
+/// The default memory budget in bytes, and the largest useful argument to
+/// [`WatchHub::with_memory_budget`].
 pub const MOST_BYTES: usize = LIMITS.watches;
 
-/// What a watch costs beside its keys, in bytes: its entries with its stream, with the hub and under its range. As measured.
+/// The measured cost of a watch in bytes, excluding its keys: its entries in the stream, the hub
+/// and the range lookup.
 const WATCH_OVERHEAD: usize = 600;
 
-/// A watcher of a stream, wherever it stands.
+/// The delivery state of one watch, synced or unsynced.
 #[derive(Clone, Debug)]
 struct Watcher {
     id: i64,
-    /// No event before this main revision is wanted: later than the start once history has been read ahead.
+    /// The lowest main revision still to be delivered. Advances as history is read.
     next: i64,
     options: WatchOptions,
-    /// Of its last batch in its queue.
-    place: Option<u64>,
-    /// Whether the page being read from history is for it too.
+    /// The sequence number of this watcher's most recent batch in the queue.
+    last_batch: Option<u64>,
+    /// Whether the history page being read covers this watcher.
     in_page: bool,
 }
 
@@ -132,7 +146,7 @@ impl Watcher {
     }
 }
 
-/// Where all streams meet the store's events.
+/// Distributes the store's events to all watch streams.
 pub struct Hub {
     history: Arc<dyn History>,
     limits: Limits,
@@ -141,12 +155,12 @@ pub struct Hub {
 }
 
 struct HubState {
-    /// What the watches of all streams cost.
+    /// Bytes charged for the watches of all streams.
     watches: usize,
-    /// Every event up to this main revision has been handed to its synced watchers.
+    /// Every event up to this main revision has been queued for the synced watchers.
     published: i64,
     synced: Watchers<Synced>,
-    hits: Hits,
+    matches: Matches,
 }
 
 struct Synced {
@@ -155,23 +169,25 @@ struct Synced {
 }
 
 impl Hub {
-    /// A hub without watchers, of a store that stands at main revision `published`.
+    /// Creates a hub for a store whose current main revision is `published`.
     pub fn new(history: Arc<dyn History>, published: i64) -> Arc<Hub> {
         Hub::with_limits(history, published, LIMITS)
     }
 
-    /// The same for a machine where no more than so many bytes are to spare for watches, and as many for their events.
+    /// Like [`WatchHub::new`], with a budget of `bytes` for watches and another of `bytes` for
+    /// queued events.
     pub fn within(bytes: usize, history: Arc<dyn History>, published: i64) -> Arc<Hub> {
         Hub::with_limits(history, published, Limits { watches: bytes, queues: bytes, ..LIMITS })
     }
 
     fn with_limits(history: Arc<dyn History>, published: i64, limits: Limits) -> Arc<Hub> {
-        let state = Mutex::new(HubState { watches: 0, published, synced: Watchers::default(), hits: Hits::default() });
+        let state = Mutex::new(HubState { watches: 0, published, synced: Watchers::default(), matches: Matches::default() });
         Arc::new(Hub { history, limits, counters: Counters::default(), state })
     }
 
-    /// Hands on what was applied: `events` in revision order, whole transactions, all newer than what was published before;
-    /// `revision` is where the store stands now. The store shows these events to [`History`] before they are published.
+    /// Queues applied events for the synced watchers. `events` must be whole transactions in
+    /// revision order, newer than all published ones, and already visible through [`History`].
+    /// `revision` is the store's current revision.
     pub fn publish(&self, events: &[Arc<Event>], revision: i64) {
         let mut wakers = Vec::new();
         let mut state = self.lock();
@@ -185,12 +201,12 @@ impl Hub {
     }
 
     fn publish_transaction(&self, state: &mut HubState, transaction: &[Arc<Event>], wakers: &mut Vec<Waker>) {
-        let HubState { published, synced, hits, .. } = state;
+        let HubState { published, synced, matches, .. } = state;
         let main = transaction[0].revision.main;
         assert!(main > *published, "event of revision {main} after {published}");
         *published = main;
-        hits.find(synced, transaction, |synced, event| synced.watcher.wants(event));
-        for (slot, events) in hits.by_watcher(transaction) {
+        matches.find(synced, transaction, |synced, event| synced.watcher.wants(event));
+        for (slot, events) in matches.by_watcher(transaction) {
             let Synced { queue, watcher } = synced.get_mut(slot);
             if !queue.offer(watcher, events, &self.limits, &self.counters, wakers) {
                 let (range, Synced { queue, mut watcher }) = synced.remove(slot);
@@ -199,11 +215,12 @@ impl Hub {
                 self.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
             }
         }
-        hits.shrink();
+        matches.shrink();
     }
 
-    /// The store has jumped to `revision`: a copy from elsewhere took its place, and nobody was given the events in between. Every watcher
-    /// reads them from history, or is told that they are compacted.
+    /// Advances to `revision` after a snapshot was installed. The events in between were never
+    /// published, so every watcher becomes unsynced: it reads them from history, or is canceled if
+    /// they are compacted.
     pub fn jump(&self, revision: i64) {
         let mut wakers = Vec::new();
         let mut state = self.lock();
@@ -214,33 +231,34 @@ impl Hub {
             queue.demote(range, watcher, &mut wakers);
             self.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
         }
-        assert!(revision >= state.published, "jumped to {revision} from {}", state.published);
+        assert!(revision >= state.published, "snapshot revision {revision} is below published revision {}", state.published);
         state.published = revision;
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Begins a stream without watches.
+    /// Opens a stream with no watches.
     pub fn open_stream(self: &Arc<Hub>) -> WatchStream {
         WatchStream::new(self.clone())
     }
 
-    /// Figures for the metrics.
+    /// The counters behind the watch metrics.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
     fn lock(&self) -> MutexGuard<'_, HubState> {
-        self.state.lock().expect("no panic while it was held")
+        self.state.lock().expect("watch lock poisoned")
     }
 }
 
-/// Which watchers want which events of a transaction. Kept for its memory, unless that is much: a large transaction that many watch has millions.
+/// The (watcher, event index) matches for one transaction. The buffer is reused, but shrunk after
+/// use: a large transaction with many watchers produces millions of matches.
 #[derive(Default)]
-struct Hits(Vec<(Slot, u32)>);
+struct Matches(Vec<(Slot, u32)>);
 
-impl Hits {
-    const KEPT: usize = 4096;
+impl Matches {
+    const RETAINED_CAPACITY: usize = 4096;
 
     fn find<T>(&mut self, watchers: &Watchers<T>, transaction: &[Arc<Event>], wants: impl Fn(&T, &Event) -> bool) {
         self.0.clear();
@@ -259,16 +277,16 @@ impl Hits {
     fn by_watcher(&self, transaction: &[Arc<Event>]) -> impl Iterator<Item = (Slot, Vec<Arc<Event>>)> {
         self.0
             .chunk_by(|a, b| a.0 == b.0)
-            .map(|hits| (hits[0].0, hits.iter().map(|(_, index)| transaction[*index as usize].clone()).collect()))
+            .map(|matches| (matches[0].0, matches.iter().map(|(_, index)| transaction[*index as usize].clone()).collect()))
     }
 
     fn shrink(&mut self) {
         self.0.clear();
-        self.0.shrink_to(Hits::KEPT);
+        self.0.shrink_to(Matches::RETAINED_CAPACITY);
     }
 }
 
-/// Figures for the metrics, read without a lock.
+/// The counters behind the watch metrics. Readable without a lock.
 #[derive(Debug, Default)]
 pub struct Counters {
     streams: AtomicUsize,
@@ -285,12 +303,12 @@ impl Counters {
         self.streams.load(Ordering::Relaxed)
     }
 
-    /// Watchers, lagging ones included.
+    /// Watchers, synced and unsynced.
     pub fn watchers(&self) -> usize {
         self.watchers.load(Ordering::Relaxed)
     }
 
-    /// Watchers that lag.
+    /// Unsynced watchers.
     pub fn slow_watchers(&self) -> usize {
         self.slow_watchers.load(Ordering::Relaxed)
     }
@@ -300,7 +318,7 @@ impl Counters {
         self.pending_events.load(Ordering::Relaxed)
     }
 
-    /// Events taken from queues to be sent, since the start.
+    /// Events dequeued for sending since startup.
     pub fn events(&self) -> u64 {
         self.events.load(Ordering::Relaxed)
     }
@@ -315,13 +333,13 @@ impl Counters {
         self.pending_bytes.fetch_add(cost, Ordering::Relaxed);
     }
 
-    fn forgotten(&self, events: usize, cost: usize) {
+    fn discarded(&self, events: usize, cost: usize) {
         self.pending_events.fetch_sub(events, Ordering::Relaxed);
         self.pending_bytes.fetch_sub(cost, Ordering::Relaxed);
     }
 
     fn taken(&self, events: usize, cost: usize) {
-        self.forgotten(events, cost);
+        self.discarded(events, cost);
         self.events.fetch_add(events as u64, Ordering::Relaxed);
     }
 }

@@ -1,4 +1,4 @@
-//! What waits to be sent on one stream.
+//! The queue of responses waiting to be sent on one watch stream.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,80 +10,82 @@ use super::watchers::WatchedKeys;
 use super::{Counters, Limits, Watcher};
 use crate::mvcc::Event;
 
-/// One answer of a stream, in the order in which the client has to see them.
+/// One watch response. The caller must send deliveries in the order it receives them.
 #[derive(Debug)]
 pub enum Delivery {
-    /// A watch begins. Before everything else that it says.
+    /// A watch was created. Precedes every other delivery for that watch.
     Created {
-        /// Its id.
+        /// The watch id.
         watch_id: i64,
-        /// Where the store stands. What a watch without a start of its own is told comes behind it.
+        /// The store's current revision. A watch without a start revision receives the events after
+        /// it.
         revision: i64,
     },
-    /// A watch was not created.
+    /// A create request was rejected.
     Refused {
-        /// As of [`Delivery::Created`].
+        /// The store's current revision.
         revision: i64,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// A watch ends, as its client wished.
+    /// A watch was canceled at the client's request.
     Canceled {
-        /// Its id.
+        /// The watch id.
         watch_id: i64,
-        /// The revision up to which everything has been published.
+        /// The hub's published revision.
         revision: i64,
     },
-    /// A watch ends: what it needs next has been compacted.
+    /// A watch was canceled because the next revision it needs has been compacted.
     Compacted {
-        /// Its id.
+        /// The watch id.
         watch_id: i64,
-        /// From here on history is whole.
+        /// The lowest revision from which a watch can still start.
         compact_revision: i64,
     },
-    /// Every event up to `revision` has been delivered before this.
+    /// A progress notification: every event up to `revision` has already been delivered.
     Progress {
-        /// The watch of which that is true; none: of all watches of the stream.
+        /// The watch that it applies to; `None` for all watches on the stream.
         watch_id: Option<i64>,
-        /// Everything up to here.
+        /// The revision that the watch has reached.
         revision: i64,
     },
-    /// Something happened.
+    /// Events for one watch.
     Events(EventBatch),
 }
 
-/// Why a watch was not created.
+/// The reason a create request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It starts at a negative revision, as if that had been compacted.
+    /// The start revision is negative, which is treated as compacted.
     Compacted,
-    /// No key can be in its range.
+    /// The key range is empty.
     EmptyRange,
-    /// The stream has a watch with this id.
+    /// The stream already has a watch with this id.
     DuplicateId,
-    /// All watches together take as much memory as they may.
+    /// The memory budget for watches is exhausted.
     TooMany,
 }
 
 /// Events of one watch: whole transactions, in order.
 #[derive(Debug)]
 pub struct EventBatch {
-    /// Which watch.
+    /// The watch id.
     pub watch_id: i64,
-    /// The store's revision as far as this answer knows it: that of the last event, or of the store when history was read.
+    /// The revision for the response header: that of the last event, or the store's revision when
+    /// the events were read from history.
     pub revision: i64,
-    /// Never empty.
+    /// The events, in revision order. Never empty.
     pub events: Vec<Arc<Event>>,
-    /// Whether the client wants to see what the keys held before.
+    /// Whether the client requested `prev_kv`.
     pub prev_kv: bool,
-    /// Whether a large answer may be split.
+    /// Whether a large response may be split into fragments.
     pub fragment: bool,
     /// Main revision of the last event.
     last_main: i64,
 }
 
 impl EventBatch {
-    /// Takes out what comes behind the first so many events.
+    /// Keeps the first `events` events and returns the rest as a new batch.
     pub fn split_off(&mut self, events: usize) -> EventBatch {
         EventBatch { events: self.events.split_off(events), ..*self }
     }
@@ -91,46 +93,50 @@ impl EventBatch {
 
 #[cfg(test)]
 impl EventBatch {
-    /// For tests of what is made of it.
+    /// Builds a batch for tests of response encoding.
     pub(crate) fn of(watch_id: i64, revision: i64, events: Vec<Arc<Event>>, prev_kv: bool, fragment: bool) -> EventBatch {
         EventBatch { watch_id, revision, events, prev_kv, fragment, last_main: revision }
     }
 }
 
-/// The queue of one stream: bounded, filled by the hub and by the stream's own task, emptied by the latter. Whatever does not
-/// fit is not lost: its watcher goes to `demoted` and reads it from history.
+/// The bounded queue of one stream. The hub and the stream's task push; only the task pops. Events
+/// that do not fit are not lost: their watcher moves to `demoted` and reads them from history.
 pub(super) struct Queue {
     state: Mutex<QueueState>,
 }
 
 #[derive(Default)]
 struct QueueState {
-    deliveries: VecDeque<Costed>,
-    /// Place of the first delivery; places count on forever, so that a watcher can remember one.
-    first_place: u64,
-    /// What is before this place is closed: it may not grow, or it would overtake an answer behind it.
+    deliveries: VecDeque<QueueEntry>,
+    /// The sequence number of the first delivery. Numbers are never reused, so a watcher can refer
+    /// to its last batch by number.
+    first_seq: u64,
+    /// Batches before this sequence number may not grow, because the added events would overtake a
+    /// control response.
     barrier: u64,
-    /// Sum over `deliveries`, in bytes.
+    /// The total cost of `deliveries` in bytes.
     cost: usize,
-    /// What `cost` may grow to by what the hub puts in.
+    /// The limit on `cost` for events pushed by the hub.
     limit: usize,
-    /// Deliveries that are no events.
-    answers: usize,
+    /// The number of queued deliveries that are not events.
+    control_responses: usize,
     /// Watchers that found the queue full, with the revision they need next.
     demoted: Vec<(WatchedKeys, Watcher)>,
     waker: Option<Waker>,
 }
 
-struct Costed {
+struct QueueEntry {
     delivery: Delivery,
     cost: usize,
 }
 
-/// What an event costs beside its row: the event, its place in a queue, the share of a delivery. Roughly.
+/// Approximate bytes per queued event beyond its row: the `Event`, its queue slot and its share of
+/// a delivery.
 const EVENT_OVERHEAD: usize = 200;
 
-/// What some events cost in memory, in bytes, with the old rows that they keep there, wanted or not. An event that several watchers share
-/// counts in full for each, so that the bound holds whoever lets go first.
+/// The memory cost of `events` in bytes. Includes the previous rows they keep alive, whether or not
+/// the watcher requested `prev_kv`. A shared event is charged in full to each watcher, so the limit
+/// holds whichever releases it first.
 pub(super) fn cost_of(events: &[Arc<Event>]) -> usize {
     events.iter().map(|event| event.kv.len() + event.prev.row.as_ref().map_or(0, Bytes::len) + EVENT_OVERHEAD).sum()
 }
@@ -140,22 +146,23 @@ impl Queue {
         Queue { state: Mutex::new(QueueState { limit: limits.queue, ..QueueState::default() }) }
     }
 
-    /// Adjusts the bound to the number of the stream's watches.
-    pub(super) fn expect(&self, watches: usize, limits: &Limits) {
+    /// Sets the capacity for a stream with this many watches.
+    pub(super) fn set_watch_count(&self, watches: usize, limits: &Limits) {
         self.lock().limit = limits.queue + watches * limits.per_watch;
     }
 
-    /// The bound of what the hub puts in, in bytes.
+    /// The capacity in bytes.
     pub(super) fn limit(&self) -> usize {
         self.lock().limit
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().expect("no panic while it was held")
+        self.state.lock().expect("watch lock poisoned")
     }
 
-    /// Queues one transaction of a watcher, and says so with the waker to call, if one waits. False: the queue is full. An empty
-    /// queue takes anything, so nothing is ever too large.
+    /// Queues one transaction's events for a watcher, and adds the waiting task's waker, if any, to
+    /// `wakers`. Returns false if the queue is full. An empty queue accepts any size, so every
+    /// transaction can be delivered.
     pub(super) fn offer(
         &self,
         watcher: &mut Watcher,
@@ -166,8 +173,8 @@ impl Queue {
     ) -> bool {
         let cost = cost_of(&events);
         let mut state = self.lock();
-        let is_scarce = counters.pending_bytes() + cost > limits.queues;
-        if !state.deliveries.is_empty() && (is_scarce || state.cost + cost > state.limit) {
+        let is_over_budget = counters.pending_bytes() + cost > limits.queues;
+        if !state.deliveries.is_empty() && (is_over_budget || state.cost + cost > state.limit) {
             return false;
         }
         let revision = events.last().map_or(0, |event| event.revision.main);
@@ -176,7 +183,8 @@ impl Queue {
         true
     }
 
-    /// Queues one transaction read from history, full or not: the caller keeps to a page.
+    /// Queues one transaction read from history, even if the queue is full. The caller limits how
+    /// much of a page it queues.
     pub(super) fn push_history(
         &self,
         watcher: &mut Watcher,
@@ -189,28 +197,28 @@ impl Queue {
         self.lock().push_events(watcher, events, cost, revision, limits, counters);
     }
 
-    /// Queues an answer that is no events, full or not: the caller bounds what it asks for.
+    /// Queues a control response, even if the queue is full. The caller bounds their number.
     pub(super) fn push(&self, delivery: Delivery) {
         let mut state = self.lock();
-        // A client that asks for progress again and again needs the last word only.
-        if let (Delivery::Progress { watch_id: None, revision }, Some(Costed { delivery: last, .. })) =
+        // Coalesce consecutive stream-wide progress notifications: only the latest matters.
+        if let (Delivery::Progress { watch_id: None, revision }, Some(QueueEntry { delivery: last, .. })) =
             (&delivery, state.deliveries.back_mut())
             && let Delivery::Progress { watch_id: None, revision: earlier } = last
         {
             *earlier = *revision;
             return;
         }
-        state.answers += 1;
+        state.control_responses += 1;
         state.append(delivery, EVENT_OVERHEAD);
-        state.barrier = state.next_place();
+        state.barrier = state.next_seq();
     }
 
-    /// Takes the first delivery.
+    /// Pops the first delivery.
     pub(super) fn pop(&self, counters: &Counters) -> Option<Delivery> {
         self.lock().pop(counters)
     }
 
-    /// Takes the first delivery, or sees to it that the task of `cx` is woken when there is one.
+    /// Pops the first delivery, or registers the task of `cx` to be woken when one arrives.
     pub(super) fn poll_pop(&self, cx: &Context<'_>, counters: &Counters) -> Poll<Delivery> {
         let mut state = self.lock();
         match state.pop(counters) {
@@ -222,24 +230,25 @@ impl Queue {
         }
     }
 
-    /// Forgets what waits, for nobody will take it.
+    /// Drops all deliveries of a stream that is closing.
     pub(super) fn discard(&self, counters: &Counters) {
         let mut state = self.lock();
         while let Some(delivery) = state.deliveries.pop_front() {
             if let Delivery::Events(batch) = delivery.delivery {
-                counters.forgotten(batch.events.len(), delivery.cost);
+                counters.discarded(batch.events.len(), delivery.cost);
             }
         }
     }
 
-    /// Notes a watcher that found the queue full. The task may have emptied the queue since, and wait.
+    /// Hands a watcher that became unsynced to the stream's task. Wakes the task, which may have
+    /// drained the queue and gone to sleep since the queue was found full.
     pub(super) fn demote(&self, range: WatchedKeys, watcher: Watcher, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         state.demoted.push((range, watcher));
         wakers.extend(state.waker.take());
     }
 
-    /// Takes the watchers that found the queue full.
+    /// Takes the watchers that became unsynced.
     pub(super) fn take_demoted(&self) -> Vec<(WatchedKeys, Watcher)> {
         std::mem::take(&mut self.lock().demoted)
     }
@@ -253,9 +262,9 @@ impl Queue {
         state.cost >= state.limit
     }
 
-    /// Deliveries that are no events.
-    pub(super) fn answers(&self) -> usize {
-        self.lock().answers
+    /// The number of queued deliveries that are not events.
+    pub(super) fn control_responses(&self) -> usize {
+        self.lock().control_responses
     }
 
     #[cfg(test)]
@@ -265,12 +274,12 @@ impl Queue {
 }
 
 impl QueueState {
-    fn next_place(&self) -> u64 {
-        self.first_place + self.deliveries.len() as u64
+    fn next_seq(&self) -> u64 {
+        self.first_seq + self.deliveries.len() as u64
     }
 
     fn append(&mut self, delivery: Delivery, cost: usize) {
-        self.deliveries.push_back(Costed { delivery, cost });
+        self.deliveries.push_back(QueueEntry { delivery, cost });
         self.cost += cost;
     }
 
@@ -285,8 +294,10 @@ impl QueueState {
     ) {
         let Some(last_main) = events.last().map(|event| event.revision.main) else { return };
         counters.queued(events.len(), cost);
-        if let Some(Costed { delivery: Delivery::Events(batch), cost: batch_cost }) = self.growing(watcher, cost, limits) {
-            assert!(batch.last_main < events[0].revision.main, "watch {} is fed in order", batch.watch_id);
+        if let Some(QueueEntry { delivery: Delivery::Events(batch), cost: batch_cost }) =
+            self.mergeable_batch(watcher, cost, limits)
+        {
+            assert!(batch.last_main < events[0].revision.main, "events for watch {} are out of order", batch.watch_id);
             batch.events.extend(events);
             batch.last_main = last_main;
             batch.revision = batch.revision.max(revision);
@@ -294,26 +305,26 @@ impl QueueState {
             self.cost += cost;
             return;
         }
-        watcher.place = Some(self.next_place());
+        watcher.last_batch = Some(self.next_seq());
         let (watch_id, options) = (watcher.id, watcher.options);
         let batch = EventBatch { watch_id, revision, events, prev_kv: options.prev_kv, fragment: options.fragment, last_main };
         self.append(Delivery::Events(batch), cost);
     }
 
-    /// The watcher's last batch, if it still waits here and may take `cost` more.
-    fn growing(&mut self, watcher: &Watcher, cost: usize, limits: &Limits) -> Option<&mut Costed> {
-        let place = watcher.place.filter(|place| *place >= self.barrier)?;
-        let index = usize::try_from(place.checked_sub(self.first_place)?).ok()?;
-        self.deliveries.get_mut(index).filter(|costed| costed.cost + cost <= limits.response)
+    /// The watcher's last batch, if it is still queued and can grow by `cost` bytes.
+    fn mergeable_batch(&mut self, watcher: &Watcher, cost: usize, limits: &Limits) -> Option<&mut QueueEntry> {
+        let seq = watcher.last_batch.filter(|seq| *seq >= self.barrier)?;
+        let index = usize::try_from(seq.checked_sub(self.first_seq)?).ok()?;
+        self.deliveries.get_mut(index).filter(|entry| entry.cost + cost <= limits.response)
     }
 
     fn pop(&mut self, counters: &Counters) -> Option<Delivery> {
-        let Costed { delivery, cost } = self.deliveries.pop_front()?;
-        self.first_place += 1;
+        let QueueEntry { delivery, cost } = self.deliveries.pop_front()?;
+        self.first_seq += 1;
         self.cost -= cost;
         match &delivery {
             Delivery::Events(batch) => counters.taken(batch.events.len(), cost),
-            _ => self.answers -= 1,
+            _ => self.control_responses -= 1,
         }
         Some(delivery)
     }

@@ -1,4 +1,4 @@
-//! What the tests of this room share: a seeded source of chances, and a history in memory.
+//! Test helpers: a seeded random number generator and an in-memory history.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -9,12 +9,12 @@ use super::Hub;
 use crate::error::Fault;
 use crate::mvcc::{Event, EventKind, History, HistoryError, HistoryPage, Prev, Revision, RowHead, encode_delete, encode_row};
 
-/// A source of chances (splitmix64): one seed, one run.
-pub(crate) struct Dice(u64);
+/// A SplitMix64 generator. The same seed reproduces the same run.
+pub(crate) struct Rng(u64);
 
-impl Dice {
-    pub(crate) fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
+        Rng(seed)
     }
 
     pub(crate) fn next(&mut self) -> u64 {
@@ -37,7 +37,7 @@ impl Dice {
         (0..=self.below(3)).map(|_| b'a' + self.below(3) as u8).collect()
     }
 
-    /// The end of a range: none, open, or any key.
+    /// A random `range_end`: empty, unbounded, or a key.
     pub(crate) fn range_end(&mut self) -> Vec<u8> {
         match self.below(4) {
             0 => Vec::new(),
@@ -47,24 +47,24 @@ impl Dice {
     }
 }
 
-/// A store's events in memory.
+/// A [`History`] that keeps all events in memory.
 #[derive(Default)]
 pub(crate) struct FakeHistory(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     events: Vec<Arc<Event>>,
-    /// Key to the revisions of its current row and its creation, and the row.
+    /// For each key: its `mod_revision`, `create_revision` and current row.
     rows: BTreeMap<Vec<u8>, (i64, i64, Bytes)>,
     current: i64,
     compacted: i64,
-    /// Rows one page looks at.
+    /// Maximum rows scanned per page.
     page_rows: usize,
     prev_rows: BTreeMap<Revision, Bytes>,
     is_broken: bool,
 }
 
-/// A key and its new value; none deletes it.
+/// A key and its new value; `None` deletes the key.
 pub(crate) type Change<'a> = (&'a str, Option<&'a [u8]>);
 
 impl FakeHistory {
@@ -77,11 +77,11 @@ impl FakeHistory {
         Arc::new(history)
     }
 
-    pub(crate) fn look_at_most_at(&self, rows: usize) {
+    pub(crate) fn set_page_rows(&self, rows: usize) {
         self.0.lock().unwrap().page_rows = rows;
     }
 
-    /// From now on nothing can be read.
+    /// Makes every later read fail with a fault.
     pub(crate) fn break_down(&self) {
         self.0.lock().unwrap().is_broken = true;
     }
@@ -145,7 +145,7 @@ impl FakeHistory {
         self.0.lock().unwrap().compacted
     }
 
-    /// Every event there was, compacted or not.
+    /// All events, including compacted ones.
     pub(crate) fn all(&self) -> Vec<Arc<Event>> {
         self.0.lock().unwrap().events.clone()
     }
@@ -165,14 +165,14 @@ impl History for FakeHistory {
             return Err(HistoryError::Compacted(state.compacted));
         }
         let mut page = HistoryPage { events: Vec::new(), next: state.current + 1, current: state.current };
-        let (mut looked, mut bytes) = (0, 0);
+        let (mut scanned, mut bytes) = (0, 0);
         let rest = &state.events[state.events.partition_point(|event| event.revision.main < from)..];
         for transaction in rest.chunk_by(|a, b| a.revision.main == b.revision.main) {
-            if looked >= state.page_rows || bytes >= max_bytes {
+            if scanned >= state.page_rows || bytes >= max_bytes {
                 page.next = transaction[0].revision.main;
                 break;
             }
-            looked += transaction.len();
+            scanned += transaction.len();
             for event in transaction.iter().filter(|event| wanted(&event.key)) {
                 bytes += event.kv.len();
                 page.events.push(event.clone());

@@ -1,4 +1,4 @@
-//! Watchers, found by the keys they watch: one map for those of a single key, one tree for those of a range.
+//! A set of watchers indexed by key: a hash map for single keys and an interval tree for ranges.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ pub enum WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// Reads a request's `key` and `range_end`. An empty key means the smallest one, `"\0"`. None if no key can be in the range.
+    /// Interprets a request's `key` and `range_end`. An empty key means the smallest one, `"\0"`.
+    /// Returns `None` if the range is empty.
     pub fn new(key: &[u8], range_end: &[u8]) -> Option<WatchedKeys> {
         let key = if key.is_empty() { b"\0" } else { key };
         let range = KeyRange::new(key, range_end);
@@ -33,7 +34,7 @@ impl WatchedKeys {
     }
 }
 
-/// Where a watcher stands in [`Watchers`]; valid until it is removed.
+/// A handle to a watcher in [`Watchers`], valid until the watcher is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u32);
 
@@ -48,7 +49,7 @@ pub struct Watchers<T> {
 #[derive(Clone, Debug)]
 struct Entry<T> {
     range: WatchedKeys,
-    /// Index among those of the same range, so that removal does not search.
+    /// The index in the list of watchers with the same range, so that removal needs no search.
     position: usize,
     watcher: T,
 }
@@ -78,7 +79,7 @@ impl<T> Watchers<T> {
         slot
     }
 
-    /// Takes a watcher out.
+    /// Removes a watcher and returns it with its keys.
     pub fn remove(&mut self, slot: Slot) -> (WatchedKeys, T) {
         let Entry { range, position, watcher } = self.all.remove(slot.0 as usize);
         let members = match &range {
@@ -86,7 +87,7 @@ impl<T> Watchers<T> {
             WatchedKeys::Span(span) => self.by_span.get_mut(span),
         };
         let members = members.expect("every watcher is listed under its range");
-        assert_eq!(members.swap_remove(position), slot, "a watcher stands at its position");
+        assert_eq!(members.swap_remove(position), slot, "a watcher's recorded position is stale");
         if let Some(moved) = members.get(position) {
             self.all[moved.0 as usize].position = position;
         }
@@ -127,12 +128,12 @@ impl<T> Watchers<T> {
         self.all.iter().map(|(index, entry)| (Slot(index as u32), &entry.watcher))
     }
 
-    /// Where all of them stand.
+    /// The slots of all watchers.
     pub fn slots(&self) -> Vec<Slot> {
         self.iter().map(|(slot, _)| slot).collect()
     }
 
-    /// How many there are.
+    /// The number of watchers.
     #[cfg(test)]
     fn len(&self) -> usize {
         self.all.len()
@@ -142,14 +143,14 @@ impl<T> Watchers<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::watch::testing::Dice;
+    use crate::mvcc::watch::testing::Rng;
 
     fn span(start: &str, end: &str) -> Option<WatchedKeys> {
         Some(WatchedKeys::Span(Interval { start: start.as_bytes().into(), end: End::Before(end.as_bytes().into()) }))
     }
 
     #[test]
-    fn rule_54_ranges_are_read_as_etcd_reads_them() {
+    fn range_end_is_interpreted_as_in_etcd() {
         assert_eq!(WatchedKeys::new(b"a", b""), Some(WatchedKeys::Key((*b"a").into())));
         assert_eq!(WatchedKeys::new(b"", b""), Some(WatchedKeys::Key((*b"\0").into())));
         assert_eq!(WatchedKeys::new(b"a", b"b"), span("a", "b"));
@@ -161,23 +162,23 @@ mod tests {
     }
 
     #[test]
-    fn matches_what_a_naive_list_matches() {
+    fn matching_agrees_with_linear_scan() {
         for seed in 0..40 {
             println!("seed {seed}");
-            let mut dice = Dice::new(seed);
+            let mut rng = Rng::new(seed);
             let mut watchers = Watchers::default();
             let mut naive: Vec<(Slot, Vec<u8>, Vec<u8>, u64)> = Vec::new();
             for step in 0..400 {
-                if dice.one_in(3) && !naive.is_empty() {
-                    let (slot, .., value) = naive.swap_remove(dice.below(naive.len()));
+                if rng.one_in(3) && !naive.is_empty() {
+                    let (slot, .., value) = naive.swap_remove(rng.below(naive.len()));
                     assert_eq!(watchers.remove(slot).1, value);
                 } else {
-                    let (key, end) = (dice.key(), dice.range_end());
+                    let (key, end) = (rng.key(), rng.range_end());
                     if let Some(range) = WatchedKeys::new(&key, &end) {
                         naive.push((watchers.insert(range, step), key, end, step));
                     }
                 }
-                let key = dice.key();
+                let key = rng.key();
                 let mut found = Vec::new();
                 watchers.matching(&key, &mut |_, value| found.push(*value));
                 found.sort();

@@ -1,17 +1,17 @@
-//! Copies of the store that are taken while it goes on: written to, compacted, and its compacted rows removed.
+//! Snapshots read while the store is written, compacted and checkpointed.
 
 use super::*;
 
-/// What the next step of a run does to the store.
-fn go_on(store: &Store, backend: &Backend, dice: &mut Dice, taken: &mut Option<Checkpoint>) {
-    let key = format!("k{}", dice.below(4));
-    match dice.below(8) {
+/// Applies one random operation to the store.
+fn random_step(store: &Store, backend: &Backend, rng: &mut Rng, taken: &mut Option<Checkpoint>) {
+    let key = format!("k{}", rng.below(4));
+    match rng.below(8) {
         0..3 => write_put(store, &key, "value"),
         3 => write_delete(store, &key, ""),
         4 => {
             let state = store.stats();
-            let to = state.compacted.max(1) + dice.below(4) as i64;
-            // One that makes no sense is refused.
+            let to = state.compacted.max(1) + rng.below(4) as i64;
+            // An invalid compaction is rejected, which is fine here.
             let _ = store.batch().compact(to.min(state.current));
         }
         5 => drop(store.prune_step()),
@@ -25,59 +25,59 @@ fn go_on(store: &Store, backend: &Backend, dice: &mut Dice, taken: &mut Option<C
     }
 }
 
-/// What reads find at each revision that can be read.
+/// The contents of the store at every readable revision up to `up_to`.
 fn contents(store: &Store, up_to: i64) -> Vec<Vec<KeyValue>> {
     let from = store.stats().compacted.max(1);
     (from..=up_to).map(|revision| drain(&mut store.range(&everything(revision)).unwrap().unwrap().rows)).collect()
 }
 
 #[test]
-fn a_copy_is_the_store_of_its_moment_whatever_happens_meanwhile() {
+fn snapshot_is_isolated_from_later_changes() {
     for seed in 0..300 {
         println!("seed {seed}");
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let dir = tempfile::tempdir().unwrap();
         let backend = backend(&dir);
         let store = Arc::new(open(&backend));
         let mut checkpoint = None;
-        (0..dice.below(80)).for_each(|_| go_on(&store, &backend, &mut dice, &mut checkpoint));
+        (0..rng.below(80)).for_each(|_| random_step(&store, &backend, &mut rng, &mut checkpoint));
 
-        let mut copy = store.copy();
-        let expected = contents(&store, copy.revision());
+        let mut snapshot = store.copy();
+        let expected = contents(&store, snapshot.revision());
         let mut rows = Vec::new();
-        while copy.page(1, |revision, row| rows.push((revision, row.to_vec()))).unwrap() {
-            (0..dice.below(6)).for_each(|_| go_on(&store, &backend, &mut dice, &mut checkpoint));
+        while snapshot.page(1, |revision, row| rows.push((revision, row.to_vec()))).unwrap() {
+            (0..rng.below(6)).for_each(|_| random_step(&store, &backend, &mut rng, &mut checkpoint));
         }
 
-        let copied = Arc::new(Backend::open(&dir.path().join("copy"), OPTIONS).unwrap());
+        let restored = Arc::new(Backend::open(&dir.path().join("restored"), OPTIONS).unwrap());
         let fill = |writer: &mut crate::backend::Writer<'_>| {
             rows.iter().try_for_each(|(revision, row)| writer.append(Table::Row, &revision.to_key(), row))?;
-            copy.numbers().into_iter().try_for_each(|(name, number)| writer.put(Table::Meta, name, &number.to_be_bytes()))
+            snapshot.numbers().into_iter().try_for_each(|(name, number)| writer.put(Table::Meta, name, &number.to_be_bytes()))
         };
-        copied.write(fill).unwrap();
-        assert_eq!(contents(&open(&copied), copy.revision()), expected);
+        restored.write(fill).unwrap();
+        assert_eq!(contents(&open(&restored), snapshot.revision()), expected);
 
-        // What waited for the copy goes on.
-        drop(copy);
+        // Pruning resumes once the snapshot is dropped.
+        drop(snapshot);
         checkpoint.into_iter().for_each(|checkpoint| {
             backend.write(|writer| checkpoint.write(writer)).unwrap();
             store.checkpointed(&checkpoint);
         });
-        scrub(&store, &backend);
+        checkpoint_fully(&store, &backend);
         assert!(store.scrubbed(i64::MAX));
     }
 }
 
 #[test]
-fn a_copy_in_one_page_has_nothing_that_was_written_after_it_began() {
+fn single_page_snapshot_excludes_later_writes() {
     let (_dir, store) = fresh();
     let store = Arc::new(store);
     for key in ["a", "b", "c"] {
         write_put(&store, key, "value");
     }
-    let mut copy = store.copy();
+    let mut snapshot = store.copy();
     write_put(&store, "d", "value");
     let mut revisions = Vec::new();
-    while copy.page(usize::MAX, |revision, _| revisions.push(revision.main)).unwrap() {}
+    while snapshot.page(usize::MAX, |revision, _| revisions.push(revision.main)).unwrap() {}
     assert_eq!(revisions, [2, 3, 4]);
 }

@@ -1,4 +1,4 @@
-//! Pages of history: bounded, whole, and never of what is compacted.
+//! History pages: size limits, transaction boundaries, compaction and `prev_kv`.
 
 use std::cell::Cell;
 
@@ -9,7 +9,7 @@ fn all_keys(_: &[u8]) -> bool {
 }
 
 #[test]
-fn a_page_of_rows_that_nobody_wants_ends_too() {
+fn page_limits_scanned_rows() {
     let dir = tempfile::tempdir().unwrap();
     let backend = backend(&dir);
     let store = open(&backend);
@@ -20,7 +20,7 @@ fn a_page_of_rows_that_nobody_wants_ends_too() {
     }
     for in_memory in [true, false] {
         if !in_memory {
-            scrub(&store, &backend);
+            checkpoint_fully(&store, &backend);
         }
         let page = store.page(2, usize::MAX, &|_| false).unwrap();
         assert_eq!((page.next, page.current, page.events.len()), (4, 4, 0), "10,000 rows, and not into the third transaction");
@@ -29,21 +29,21 @@ fn a_page_of_rows_that_nobody_wants_ends_too() {
     }
 }
 
-/// They may have to come from a slow card.
+/// The rows may come from a slow SD card.
 #[test]
-fn a_page_of_long_rows_that_nobody_wants_ends_sooner() {
+fn page_limits_scanned_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let backend = backend(&dir);
     let store = open(&backend);
     for _ in 2..=7 {
         write_put(&store, "a", &"v".repeat(1 << 20));
     }
-    scrub(&store, &backend);
+    checkpoint_fully(&store, &backend);
     assert_eq!(store.page(2, usize::MAX, &|_| false).unwrap().next, 6);
 }
 
 #[test]
-fn a_page_holds_the_bytes_it_may_and_the_row_that_fills_it() {
+fn page_ends_with_the_row_that_reaches_max_bytes() {
     let (_dir, store) = fresh();
     for _ in 2..=9 {
         write_put(&store, "a", "one hundred bytes or so");
@@ -56,14 +56,14 @@ fn a_page_holds_the_bytes_it_may_and_the_row_that_fills_it() {
 }
 
 #[test]
-fn a_page_that_a_compaction_overtakes_is_refused() {
+fn page_overtaken_by_compaction_fails() {
     let dir = tempfile::tempdir().unwrap();
     let backend = backend(&dir);
     let store = open(&backend);
     for _ in 2..=6 {
         write_put(&store, "a", "");
     }
-    scrub(&store, &backend);
+    checkpoint_fully(&store, &backend);
     let compacted = Cell::new(false);
     let compacting = |_: &[u8]| {
         if !compacted.replace(true) {
@@ -78,21 +78,21 @@ fn a_page_that_a_compaction_overtakes_is_refused() {
 }
 
 #[test]
-fn what_was_before_the_compacted_revision_is_no_previous_value() {
+fn no_prev_kv_at_the_compacted_revision() {
     let (_dir, store) = fresh();
     for _ in 2..=4 {
         write_put(&store, "a", "");
     }
-    // Not pruned: the index still knows what was there.
+    // The index is not pruned yet, so it still has the earlier revision.
     store.batch().compact(3).unwrap();
     let page = store.page(3, usize::MAX, &all_keys).unwrap();
     let before: Vec<_> = page.events.iter().map(|event| event.prev.revision.map(|prev| prev.main)).collect();
     assert_eq!(before, [None, Some(3)]);
 }
 
-/// What watchers are told at once, and what those who lag read later.
+/// Covers both published events and events read from history.
 #[test]
-fn a_key_that_its_transaction_deletes_and_creates_anew_has_nothing_before() {
+fn recreated_key_has_no_prev_kv() {
     let (_dir, store) = fresh();
     write_put(&store, "b", "0");
     let delete = DeleteRangeRequest { key: b"a".to_vec().into(), range_end: vec![0].into(), prev_kv: false };
@@ -101,45 +101,20 @@ fn a_key_that_its_transaction_deletes_and_creates_anew_has_nothing_before() {
         TxnRequest { success: ops.map(|op| RequestOp { request: Some(op) }).into_iter().collect(), ..TxnRequest::default() };
     let mut batch = store.batch();
     let written = batch.txn(&request, &lease_exists).unwrap().unwrap();
-    let told: Vec<_> = written.changes.iter().map(|change| batch.event(change)).collect();
+    let published: Vec<_> = written.changes.iter().map(|change| batch.event(change)).collect();
     drop(batch);
     let read = store.page(3, usize::MAX, &all_keys).unwrap().events;
-    for events in [told, read] {
+    for events in [published, read] {
         let before: Vec<_> = events.iter().map(|event| event.prev.revision).collect();
         assert_eq!(before, [Some(Revision::first_of(2)), None]);
     }
 }
 
-/// Or a defragmentation would wait for the end of a long answer, and everybody else for that.
 #[test]
-fn a_long_pass_lets_go_of_its_reader_once_in_a_while() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(&dir);
-    let store = open(&backend);
-    (0..1000).for_each(|n| write_put(&store, &format!("{n:04}"), "value"));
-    scrub(&store, &backend);
-    write_put(&store, "recent", "value");
-    let mut rows = store.range(&everything(0)).unwrap().unwrap().rows;
-    let mut lengths = Vec::new();
-    rows.lengths(|length| lengths.push(length)).unwrap();
-    assert_eq!((lengths.len(), rows.is_reading()), (1001, false));
-    assert_eq!(drain(&mut rows).len(), 1001);
-}
-
-/// As in etcd: with a sort target, no order and a filter, all that pass are sorted before the limit cuts.
-#[test]
-fn a_limit_cuts_behind_a_filter_that_has_sorted() {
+fn future_start_revision_is_preserved() {
     let (_dir, store) = fresh();
-    for key in ["c", "b", "a"] {
-        write_put(&store, key, "");
-    }
-    let request = RangeRequest {
-        limit: 1,
-        sort_target: crate::pb::etcdserverpb::range_request::SortTarget::Mod as i32,
-        min_mod_revision: 1,
-        ..everything(0)
-    };
-    let mut answer = store.range(&request).unwrap().unwrap();
-    assert_eq!((answer.count, answer.more), (3, true));
-    assert_eq!(drain(&mut answer.rows)[0].key, "c");
+    write_put(&store, "k", "v");
+    assert_eq!(page_revisions(&store, 0), (vec![2], 3));
+    assert_eq!(page_revisions(&store, -1), (vec![2], 3));
+    assert_eq!(page_revisions(&store, 9), (vec![], 9));
 }
