@@ -1,29 +1,32 @@
-//! Bytes on their way to the other side of a connection. Short ones are gathered, long ones are kept as they are, and what has to live until they have left
-//! lives here.
+//! A write queue for one connection. Small writes are copied into one buffer, and large bodies are
+//! queued without copying for vectored writes. The queue can also keep guards alive until the bytes
+//! before them have been written.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::Bytes;
 
-/// What is this long is not copied to be gathered.
-const LONG: usize = 8 * 1024;
-/// An idle connection keeps no larger buffer.
-const KEPT: usize = 8 * 1024;
+/// Bodies of at least this many bytes are queued by reference instead of copied.
+const ZERO_COPY_THRESHOLD: usize = 8 * 1024;
+/// The buffer capacity that an idle connection retains, in bytes.
+const IDLE_CAPACITY: usize = 8 * 1024;
 
-/// A queue of bytes. `H` is what is held until the bytes before it have left.
+/// A queue of bytes to write. `H` is a guard, such as a memory reservation, that is dropped once
+/// the bytes queued before it have been written.
 pub struct Outgoing<H> {
-    gathered: Vec<u8>,
-    /// How much of `gathered` has left.
-    left: usize,
-    /// Long ones, each before a place in `gathered`.
-    long: VecDeque<(usize, Bytes)>,
-    /// Bytes that were ever queued, and that ever left.
+    buffer: Vec<u8>,
+    /// The number of leading bytes of `buffer` that have been written.
+    flushed: usize,
+    /// Large bodies, each with the offset in `buffer` before which it is written.
+    large_bodies: VecDeque<(usize, Bytes)>,
+    /// Total bytes queued and total bytes written since creation.
     queued: u64,
-    sent: u64,
-    /// Bytes of no body, in two heaps: those that were queued before `turn`, and those since.
-    words: [usize; 2],
-    turn: u64,
+    written: u64,
+    /// Non-body bytes in two buckets: those queued before stream position `bucket_boundary`, and
+    /// those queued since. The older bucket is dropped once it has been written.
+    control_buckets: [usize; 2],
+    bucket_boundary: u64,
     held: VecDeque<(u64, H)>,
 }
 
@@ -34,72 +37,73 @@ impl<H> Default for Outgoing<H> {
 }
 
 impl<H> Outgoing<H> {
-    /// Nothing.
+    /// Creates an empty queue.
     pub fn new() -> Outgoing<H> {
         Outgoing {
-            gathered: Vec::new(),
-            left: 0,
-            long: VecDeque::new(),
+            buffer: Vec::new(),
+            flushed: 0,
+            large_bodies: VecDeque::new(),
             queued: 0,
-            sent: 0,
-            words: [0; 2],
-            turn: 0,
+            written: 0,
+            control_buckets: [0; 2],
+            bucket_boundary: 0,
             held: VecDeque::new(),
         }
     }
 
-    /// Whether all that was put has left.
+    /// Whether every queued byte has been written.
     pub fn is_empty(&self) -> bool {
-        self.queued == self.sent
+        self.queued == self.written
     }
 
-    /// Bytes that have ever left, and that were ever put.
+    /// The total bytes written and the total bytes queued since creation.
     pub fn passed(&self) -> (u64, u64) {
-        (self.sent, self.queued)
+        (self.written, self.queued)
     }
 
-    /// Bytes that have not left.
+    /// The number of bytes not yet written.
     pub fn len(&self) -> usize {
-        usize::try_from(self.queued - self.sent).expect("it is in memory")
+        usize::try_from(self.queued - self.written).expect("the length of buffered data fits")
     }
 
-    /// Bytes that have not left and are of no body; some that have left may count too, as long as others are queued.
+    /// The number of unwritten bytes queued with [`Outgoing::put`]. May include some written bytes
+    /// while the queue is not empty.
     pub fn words(&self) -> usize {
-        let [before, since] = self.words;
-        if self.sent < self.turn { before + since } else { since }
+        let [before, since] = self.control_buckets;
+        if self.written < self.bucket_boundary { before + since } else { since }
     }
 
-    /// Puts a copy.
+    /// Queues a copy of `bytes`, counted as control bytes.
     pub fn put(&mut self, bytes: &[u8]) {
-        if self.sent >= self.turn {
-            (self.words, self.turn) = ([self.words[1], 0], self.queued);
+        if self.written >= self.bucket_boundary {
+            (self.control_buckets, self.bucket_boundary) = ([self.control_buckets[1], 0], self.queued);
         }
-        self.words[1] += bytes.len();
-        self.gather(bytes);
+        self.control_buckets[1] += bytes.len();
+        self.copy_in(bytes);
     }
 
-    fn gather(&mut self, bytes: &[u8]) {
-        self.gathered.extend_from_slice(bytes);
+    fn copy_in(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
         self.queued += bytes.len() as u64;
     }
 
-    /// Puts bytes that are shared if they are long.
+    /// Queues body bytes. Large bodies are not copied.
     pub fn put_body(&mut self, bytes: Bytes) {
-        if bytes.len() < LONG {
-            return self.gather(&bytes);
+        if bytes.len() < ZERO_COPY_THRESHOLD {
+            return self.copy_in(&bytes);
         }
         self.queued += bytes.len() as u64;
-        self.long.push_back((self.gathered.len(), bytes));
+        self.large_bodies.push_back((self.buffer.len(), bytes));
     }
 
-    /// Keeps something until all that was put so far has left.
+    /// Keeps `held` alive until everything queued so far has been written.
     pub fn hold(&mut self, held: H) {
         self.held.push_back((self.queued, held));
     }
 
-    /// What is next, as far as there is room for it in `slices`. How many were filled.
+    /// Fills `slices` with the next bytes to write, and returns the number of slices filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let mut at = self.left;
+        let mut at = self.flushed;
         let mut filled = 0;
         let mut add = |bytes: &'a [u8]| {
             if bytes.is_empty() {
@@ -109,41 +113,41 @@ impl<H> Outgoing<H> {
             filled += usize::from(free.is_some());
             free.is_some()
         };
-        for (place, bytes) in &self.long {
-            if !(add(&self.gathered[at..*place]) && add(bytes)) {
+        for (offset, bytes) in &self.large_bodies {
+            if !(add(&self.buffer[at..*offset]) && add(bytes)) {
                 return filled;
             }
-            at = *place;
+            at = *offset;
         }
-        add(&self.gathered[at..]);
+        add(&self.buffer[at..]);
         filled
     }
 
-    /// So many bytes have left.
+    /// Records that `count` bytes were written, and drops the guards that they release.
     pub fn sent(&mut self, mut count: usize) {
-        self.sent += count as u64;
-        while let Some((place, bytes)) = self.long.front_mut() {
-            let before = (*place - self.left).min(count);
-            self.left += before;
+        self.written += count as u64;
+        while let Some((offset, bytes)) = self.large_bodies.front_mut() {
+            let before = (*offset - self.flushed).min(count);
+            self.flushed += before;
             count -= before;
-            let of_it = bytes.len().min(count);
-            bytes::Buf::advance(bytes, of_it);
-            count -= of_it;
+            let from_body = bytes.len().min(count);
+            bytes::Buf::advance(bytes, from_body);
+            count -= from_body;
             if !bytes.is_empty() {
                 break;
             }
-            self.long.pop_front();
+            self.large_bodies.pop_front();
         }
-        self.left += count;
-        while self.held.pop_front_if(|(until, _)| *until <= self.sent).is_some() {}
+        self.flushed += count;
+        while self.held.pop_front_if(|(until, _)| *until <= self.written).is_some() {}
         if self.is_empty() {
-            (self.left, self.words) = (0, [0; 2]);
-            self.gathered.clear();
-            self.gathered.shrink_to(KEPT);
-        } else if self.left > KEPT && self.left > self.gathered.len() / 2 {
-            self.gathered.drain(..self.left);
-            self.long.iter_mut().for_each(|(place, _)| *place -= self.left);
-            self.left = 0;
+            (self.flushed, self.control_buckets) = (0, [0; 2]);
+            self.buffer.clear();
+            self.buffer.shrink_to(IDLE_CAPACITY);
+        } else if self.flushed > IDLE_CAPACITY && self.flushed > self.buffer.len() / 2 {
+            self.buffer.drain(..self.flushed);
+            self.large_bodies.iter_mut().for_each(|(offset, _)| *offset -= self.flushed);
+            self.flushed = 0;
         }
     }
 }
@@ -153,12 +157,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_leave_in_their_order_however_they_are_cut() {
-        for step in [1, 7, 1000, LONG, 100_000] {
+    fn order_is_preserved_at_any_write_size() {
+        for step in [1, 7, 1000, ZERO_COPY_THRESHOLD, 100_000] {
             let mut outgoing = Outgoing::new();
             let (mut expected, mut seen) = (Vec::new(), Vec::new());
             for round in 0..6u8 {
-                for length in [1, LONG, 20, LONG + 1, LONG - 1, 3 * LONG] {
+                for length in
+                    [1, ZERO_COPY_THRESHOLD, 20, ZERO_COPY_THRESHOLD + 1, ZERO_COPY_THRESHOLD - 1, 3 * ZERO_COPY_THRESHOLD]
+                {
                     let bytes: Vec<u8> = (0..length).map(|at| at as u8 ^ round).collect();
                     expected.extend_from_slice(&bytes);
                     outgoing.put_body(bytes.into());
@@ -175,28 +181,28 @@ mod tests {
         }
     }
 
-    fn take(outgoing: &mut Outgoing<()>, most: usize, seen: &mut Vec<u8>) {
+    fn take(outgoing: &mut Outgoing<()>, limit: usize, seen: &mut Vec<u8>) {
         let mut slices = [IoSlice::new(&[]); 3];
         let filled = outgoing.slices(&mut slices);
         let before = seen.len();
         for slice in &slices[..filled] {
-            let room = most - (seen.len() - before);
-            seen.extend_from_slice(&slice[..slice.len().min(room)]);
+            let capacity = limit - (seen.len() - before);
+            seen.extend_from_slice(&slice[..slice.len().min(capacity)]);
         }
         outgoing.sent(seen.len() - before);
     }
 
     #[test]
-    fn words_are_told_from_bodies_until_they_have_left() {
+    fn control_bytes_exclude_bodies() {
         let mut outgoing = Outgoing::<()>::new();
-        let mut words = vec![];
+        let mut counts = vec![];
         for round in 0..10 {
             outgoing.put(&[0; 10]);
-            outgoing.put_body(vec![0; [100, LONG][round % 2]].into());
-            words.push(outgoing.words());
+            outgoing.put_body(vec![0; [100, ZERO_COPY_THRESHOLD][round % 2]].into());
+            counts.push(outgoing.words());
         }
-        assert_eq!(words, (1..=10).map(|round| 10 * round).collect::<Vec<_>>(), "nothing has left");
-        // As long as the queue is never empty, what has left is forgotten sooner or later.
+        assert_eq!(counts, (1..=10).map(|round| 10 * round).collect::<Vec<_>>(), "nothing has been written");
+        // Written bytes must drop out of the count even if the queue never becomes empty.
         for _ in 0..100 {
             outgoing.sent(outgoing.len() - 1);
             outgoing.put(&[0; 10]);
@@ -208,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_let_go_of_when_the_bytes_before_it_have_left() {
+    fn guard_is_dropped_after_preceding_bytes() {
         let held = std::rc::Rc::new(());
         let mut outgoing = Outgoing::new();
         outgoing.put(b"some");
         outgoing.hold(held.clone());
-        outgoing.put_body(vec![0; LONG].into());
+        outgoing.put_body(vec![0; ZERO_COPY_THRESHOLD].into());
         outgoing.hold(held.clone());
-        for (count, still) in [(3, 3), (1, 2), (LONG - 1, 2), (1, 1)] {
+        for (count, still) in [(3, 3), (1, 2), (ZERO_COPY_THRESHOLD - 1, 2), (1, 1)] {
             outgoing.sent(count);
             assert_eq!(std::rc::Rc::strong_count(&held), still);
         }

@@ -1,4 +1,5 @@
-//! The connection itself: what it knows, and who holds its streams. `receiving` takes the client's frames, `sending` makes ours.
+//! The server side of a connection: its state and the lifecycle of its streams. `receiving` handles
+//! the client's frames and `sending` produces the server's.
 
 pub(in crate::http2) mod receiving;
 mod sending;
@@ -12,49 +13,52 @@ use bytes::Bytes;
 use slab::Slab;
 
 use super::PREFACE;
-use super::frame::{Head as FrameHead, Reason, kind, setting};
-use super::head::Head;
+use super::frame::{FrameHeader, Reason, kind, setting};
+use super::headers::Head;
 use super::hpack::{Decoder, Encoder};
-use super::places::Places;
-use super::stream::{Id, Stream, remember};
+use super::open_streams::OpenStreams;
+use super::stream::{Id, Stream, register_waker};
 use crate::outgoing::Outgoing;
 
-/// Both sides' windows before anybody says otherwise, in bytes.
-const WINDOW: u32 = 65_535;
+/// The initial flow-control window in both directions, in bytes (RFC 9113 §6.9.2).
+const DEFAULT_WINDOW: u32 = 65_535;
+/// The largest legal flow-control window (RFC 9113 §6.9.1).
 const MAX_WINDOW: i64 = (1 << 31) - 1;
-/// Our PING that asks whether the client has heard that we are leaving.
-const LEAVING: [u8; 8] = *b"leaving?";
-/// Our PING that asks whether the client is there.
-const THERE: [u8; 8] = *b"bramble?";
+/// Payload of the PING whose ACK shows that the client has received the first GOAWAY.
+const SHUTDOWN_PING: [u8; 8] = *b"leaving?";
+/// Payload of a keepalive PING.
+const KEEPALIVE_PING: [u8; 8] = *b"bramble?";
 
-/// What a client may do.
+/// The limits that the server imposes on a client (RFC 9113 §6.5.2).
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// Streams at a time.
+    /// SETTINGS_MAX_CONCURRENT_STREAMS.
     pub max_concurrent_streams: u32,
-    /// Bytes of a request's head, each field counted with 32 bytes more. A header block is no longer either.
+    /// SETTINGS_MAX_HEADER_LIST_SIZE, in bytes, with 32 bytes of overhead per field. Also limits
+    /// the encoded size of a header block that spans several frames.
     pub max_header_list_size: u32,
-    /// Bytes of a body that a client may be ahead of its reader.
+    /// The receive window of each stream, in bytes (SETTINGS_INITIAL_WINDOW_SIZE).
     pub stream_window: u32,
-    /// Of all bodies together.
+    /// The receive window of the connection, in bytes.
     pub connection_window: u32,
 }
 
-/// A request whose head is here.
+/// A request whose headers have arrived.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Its stream, held twice: for its body and for its answer.
+    /// The request's stream. It has two holders, the body reader and the response writer, and each
+    /// must call [`Connection::release`].
     pub id: Id,
-    /// What is asked. Equal heads may be the same one.
+    /// The request headers. Requests with identical header blocks may share one allocation.
     pub head: Arc<Head>,
 }
 
-/// The connection is over: what the client is told, and what the log is.
+/// A connection error (RFC 9113 §5.4.1). The connection cannot be used afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// The client's mistake, by its number.
+    /// The error code.
     pub reason: Reason,
-    /// In words.
+    /// A description for logs. The server also sends it as GOAWAY debug data.
     pub why: &'static str,
 }
 
@@ -64,81 +68,84 @@ impl std::fmt::Display for Broken {
     }
 }
 
-/// What has passed since it was last asked for.
+/// Connection activity since the caller last took it. Used to enforce the keepalive policy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Signs {
-    /// PINGs of the client, its answers to ours left out.
+    /// PINGs received from the client, excluding ACKs.
     pub pings: u32,
-    /// Whether headers or data were sent.
+    /// Whether the server sent headers or data.
     pub has_replied: bool,
 }
 
-/// A header block that is not complete.
-struct Block {
+/// A header block that awaits CONTINUATION frames (RFC 9113 §6.10).
+struct PartialBlock {
     stream: u32,
     ends_stream: bool,
     bytes: Vec<u8>,
-    pieces: u32,
+    continuations: u32,
 }
 
-/// How far the end of the connection has come.
+/// The progress of a graceful shutdown (RFC 9113 §6.8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// The client was told that we are leaving, and asked whether it has heard.
-    Leaving,
-    /// It has heard: no stream above this one is begun.
-    Left(u32),
+    /// The first GOAWAY and a PING have been sent.
+    GoAwaySent,
+    /// The client has acknowledged the PING. Streams above this identifier are ignored.
+    Draining(u32),
 }
 
-/// A connection. `H` is what lives until the bytes of an answer have left.
+/// The server side of a connection. `H` is a guard, such as a memory reservation, that is kept
+/// until the response data it belongs to has been written.
 pub struct Connection<H> {
     settings: Settings,
-    /// Bytes of the preface that have come.
+    /// The number of client preface bytes received.
     preface: usize,
     has_settings: bool,
-    /// A frame that is not complete.
+    /// The bytes of an incomplete frame.
     partial: Vec<u8>,
-    block: Option<Block>,
+    block: Option<PartialBlock>,
     decoder: Decoder,
-    /// Blocks and their meaning, as long as nothing is learned.
-    known: VecDeque<(Box<[u8]>, Arc<Head>)>,
+    /// Recent header blocks with their decoded headers. Cleared when the HPACK dynamic table
+    /// changes.
+    header_cache: VecDeque<(Box<[u8]>, Arc<Head>)>,
     requests: VecDeque<Request>,
     streams: Slab<Stream>,
-    places: Places,
-    /// The newest stream of the client.
-    last: u32,
+    open_streams: OpenStreams,
+    /// The highest stream identifier that the client has used.
+    last_stream_id: u32,
     receive_window: i64,
-    /// Bytes that were taken, and that the client has not been told it may send again.
-    taken: u32,
-    mistakes: u32,
+    /// Bytes consumed but not yet returned to the client in a WINDOW_UPDATE.
+    consumed: u32,
+    stream_errors: u32,
     empty_frames: u32,
     window_changes: u32,
-    signs: Signs,
+    activity: Signs,
     phase: Phase,
-    /// The client said that it is leaving.
-    is_left: bool,
+    /// The client has sent GOAWAY.
+    received_goaway: bool,
     outgoing: Outgoing<H>,
     encoder: Encoder,
-    /// A block of ours; its memory is kept.
+    /// A reusable buffer for encoding header blocks.
     scratch: Vec<u8>,
     send_window: i64,
-    /// What a new stream may be sent.
+    /// The client's SETTINGS_INITIAL_WINDOW_SIZE: the send window of a new stream.
     initial_window: i64,
-    /// Streams that wait for the connection's window. As long as there are some and it is open, one that waited has the turn.
-    line: VecDeque<usize>,
-    /// The stream that may use the window next.
+    /// Streams waiting for the connection's send window, in FIFO order. While this is not empty and
+    /// the window is open, `turn` is set.
+    window_waiters: VecDeque<usize>,
+    /// The stream that may use the connection's send window next.
     turn: Option<usize>,
 }
 
 type Outcome = Result<(), Broken>;
 
-fn broken(reason: Reason, why: &'static str) -> Outcome {
+fn connection_error(reason: Reason, why: &'static str) -> Outcome {
     Err(Broken { reason, why })
 }
 
 impl<H> Connection<H> {
-    /// The client's preface is still to come. Our settings are queued.
+    /// Creates a connection that awaits the client preface, and queues the server's SETTINGS.
     pub fn new(settings: Settings) -> Connection<H> {
         let mut outgoing = Outgoing::new();
         let pairs = [
@@ -151,8 +158,8 @@ impl<H> Connection<H> {
             .filter(|(_, value)| *value != u32::MAX)
             .flat_map(|(name, value)| name.to_be_bytes().into_iter().chain(value.to_be_bytes()))
             .collect();
-        let head = FrameHead { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 };
-        outgoing.put(&head.bytes());
+        let header = FrameHeader { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 };
+        outgoing.put(&header.bytes());
         outgoing.put(&payload);
         let mut connection = Connection {
             settings,
@@ -161,36 +168,37 @@ impl<H> Connection<H> {
             partial: Vec::new(),
             block: None,
             decoder: Decoder::new(),
-            known: VecDeque::new(),
+            header_cache: VecDeque::new(),
             requests: VecDeque::new(),
             streams: Slab::new(),
-            places: Places::default(),
-            last: 0,
+            open_streams: OpenStreams::default(),
+            last_stream_id: 0,
             receive_window: i64::from(settings.connection_window),
-            taken: 0,
-            mistakes: 0,
+            consumed: 0,
+            stream_errors: 0,
             empty_frames: 0,
             window_changes: 0,
-            signs: Signs::default(),
+            activity: Signs::default(),
             phase: Phase::Open,
-            is_left: false,
+            received_goaway: false,
             outgoing,
             encoder: Encoder::new(),
             scratch: Vec::new(),
-            send_window: i64::from(WINDOW),
-            initial_window: i64::from(WINDOW),
-            line: VecDeque::new(),
+            send_window: i64::from(DEFAULT_WINDOW),
+            initial_window: i64::from(DEFAULT_WINDOW),
+            window_waiters: VecDeque::new(),
             turn: None,
         };
-        if let Some(more) = settings.connection_window.checked_sub(WINDOW).filter(|more| *more > 0) {
+        if let Some(more) = settings.connection_window.checked_sub(DEFAULT_WINDOW).filter(|more| *more > 0) {
             connection.put_window_update(0, more);
         }
         connection
     }
 
-    /// The client has sent these bytes. After an error nothing more may come; what the client is told of it is queued.
+    /// Processes bytes from the client. On an error it queues a GOAWAY and closes the connection;
+    /// the caller must not pass in more bytes.
     pub fn receive(&mut self, bytes: &[u8]) -> Outcome {
-        let outcome = self.take(bytes);
+        let outcome = self.process(bytes);
         if let Err(Broken { reason, why }) = outcome {
             self.go_away(reason, why.as_bytes());
             self.end();
@@ -198,10 +206,10 @@ impl<H> Connection<H> {
         outcome
     }
 
-    /// The client is gone, or sent away: whoever waits for it learns that.
+    /// Cancels all open streams and wakes their tasks. Call this when the socket closes.
     pub fn end(&mut self) {
         for (_, stream) in &mut self.streams {
-            if !stream.is_over() {
+            if !stream.is_closed() {
                 stream.reset = Some(Reason::CANCEL);
             }
             stream.wake_reader();
@@ -209,180 +217,186 @@ impl<H> Connection<H> {
         }
     }
 
-    /// Whether the client has begun as it should.
+    /// Whether the fixed string of the client preface has been received.
     pub fn is_established(&self) -> bool {
         self.preface == PREFACE.len()
     }
 
-    /// Resets a stream from our side.
-    fn break_off(&mut self, place: usize, reason: Reason) {
-        let stream = &mut self.streams[place];
-        if !stream.is_over() {
+    /// Sends RST_STREAM, unless the stream is already closed.
+    fn reset_stream(&mut self, slot: usize, reason: Reason) {
+        let stream = &mut self.streams[slot];
+        if !stream.is_closed() {
             stream.reset = Some(reason);
             let number = stream.number;
             self.put_reset(number, reason);
         }
-        self.settle(place);
+        self.update_stream(slot);
     }
 
-    /// After a change to a stream: one that is over is no longer the client's, and one that nobody holds is no more.
-    fn settle(&mut self, place: usize) {
-        if self.streams[place].says_no_more() {
-            self.pass_turn(place);
+    /// Call after any change to a stream's state. Removes a closed stream from the open set, and
+    /// frees it once it has no holders.
+    fn update_stream(&mut self, slot: usize) {
+        if self.streams[slot].is_send_closed() {
+            self.pass_turn(slot);
         }
-        let stream = &mut self.streams[place];
-        if !stream.is_over() {
+        let stream = &mut self.streams[slot];
+        if !stream.is_closed() {
             return;
         }
-        self.places.remove(stream.number);
-        // Whoever has ended both sides waits for neither.
+        self.open_streams.remove(stream.number);
+        // After a normal close no task is waiting. After a reset, either may be.
         if stream.reset.is_some() {
             stream.wake_reader();
             stream.wake_writer();
-            // Nobody takes it any more.
-            let untaken = std::mem::take(&mut stream.body).len() as u32;
-            self.give_back(untaken);
+            // The buffered data will never be read, so return it to the connection window.
+            let unread = std::mem::take(&mut stream.body).len() as u32;
+            self.release_window(unread);
         }
-        if self.streams[place].holders == 0 {
-            self.forget(place);
-        }
-    }
-
-    /// Of a stream that is over.
-    fn forget(&mut self, place: usize) {
-        let stream = self.streams.remove(place);
-        self.give_back(stream.body.len() as u32);
-        if stream.is_in_line {
-            self.line.retain(|other| *other != place);
+        if self.streams[slot].holders == 0 {
+            self.free_stream(slot);
         }
     }
 
-    /// The next request.
+    /// Frees a closed stream.
+    fn free_stream(&mut self, slot: usize) {
+        let stream = self.streams.remove(slot);
+        self.release_window(stream.body.len() as u32);
+        if stream.is_waiting {
+            self.window_waiters.retain(|other| *other != slot);
+        }
+    }
+
+    /// Takes the next new request, if any.
     pub fn accept(&mut self) -> Option<Request> {
         loop {
             let request = self.requests.pop_front()?;
-            if self.streams[request.id.place].reset.is_none() {
+            if self.streams[request.id.slot].reset.is_none() {
                 return Some(request);
             }
-            // The client has thought better of it.
-            self.streams[request.id.place].holders = 0;
-            self.forget(request.id.place);
+            // The client reset the stream before it was accepted.
+            self.streams[request.id.slot].holders = 0;
+            self.free_stream(request.id.slot);
         }
     }
 
-    /// Streams that are open, or that somebody holds.
+    /// The number of streams that are open or still held.
     pub fn streams(&self) -> usize {
         self.streams.len()
     }
 
-    /// What has come of a request's body. None: that was all.
+    /// Takes the request data received so far. Yields `None` at the end of the body, or the error
+    /// code if the stream was reset.
     pub fn poll_body(&mut self, id: Id, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Reason>>> {
-        let stream = &mut self.streams[id.place];
+        let stream = &mut self.streams[id.slot];
         if let Some(reason) = stream.reset {
             return Poll::Ready(Some(Err(reason)));
         }
         if !stream.body.is_empty() {
             let body = std::mem::take(&mut stream.body);
-            self.give_back_of(id.place, body.len() as u32);
+            self.release_stream_window(id.slot, body.len() as u32);
             return Poll::Ready(Some(Ok(body.into())));
         }
-        if stream.has_ended {
+        if stream.is_remote_closed {
             return Poll::Ready(None);
         }
-        remember(&mut stream.reader, cx);
+        register_waker(&mut stream.reader, cx);
         Poll::Pending
     }
 
-    /// Ready when nobody hears an answer any more.
+    /// Resolves when the stream is reset or the connection closes.
     pub fn poll_reset(&mut self, id: Id, cx: &Context<'_>) -> Poll<Reason> {
-        let stream = &mut self.streams[id.place];
+        let stream = &mut self.streams[id.slot];
         match stream.reset {
             Some(reason) => Poll::Ready(reason),
             None => {
-                remember(&mut stream.writer, cx);
+                register_waker(&mut stream.writer, cx);
                 Poll::Pending
             }
         }
     }
 
-    /// Breaks an answer off.
+    /// Resets a stream with the given error code.
     pub fn reset(&mut self, id: Id, reason: Reason) {
-        self.break_off(id.place, reason);
+        self.reset_stream(id.slot, reason);
     }
 
-    /// One of those who hold a stream needs it no longer. The last one ends what is left of it.
+    /// Releases one holder's reference to a stream. The last release resets the stream if it is
+    /// still open.
     pub fn release(&mut self, id: Id) {
-        let stream = &mut self.streams[id.place];
+        let stream = &mut self.streams[id.slot];
         stream.holders -= 1;
         if stream.holders > 0 {
             return;
         }
-        if stream.is_over() {
-            self.pass_turn(id.place);
-            self.forget(id.place);
+        if stream.is_closed() {
+            self.pass_turn(id.slot);
+            self.free_stream(id.slot);
         } else {
-            // Whoever has his answer need not go on asking (RFC 9113 §8.1).
-            let reason = if stream.is_answered { Reason::NO_ERROR } else { Reason::CANCEL };
-            self.break_off(id.place, reason);
+            // After a complete response, NO_ERROR asks the client to stop sending (RFC 9113 §8.1).
+            let reason = if stream.is_local_closed { Reason::NO_ERROR } else { Reason::CANCEL };
+            self.reset_stream(id.slot, reason);
         }
     }
 
-    /// Tells the client that the connection ends, and why; `word` is for its log.
-    pub fn go_away(&mut self, reason: Reason, word: &[u8]) {
-        self.put_go_away(self.last, reason, word);
+    /// Queues a GOAWAY with the given error code and debug data.
+    pub fn go_away(&mut self, reason: Reason, debug_data: &[u8]) {
+        self.put_go_away(self.last_stream_id, reason, debug_data);
     }
 
-    /// Asks the client to leave: what it has begun is answered. Its newest stream is known for certain once it has heard.
+    /// Starts a graceful shutdown (RFC 9113 §6.8). Sends a GOAWAY and a PING; the PING's ACK fixes
+    /// the last stream identifier for a second GOAWAY. Streams up to that one are still served.
     pub fn leave(&mut self) {
         if self.phase == Phase::Open {
-            self.phase = Phase::Leaving;
+            self.phase = Phase::GoAwaySent;
             self.put_go_away(u32::MAX >> 1, Reason::NO_ERROR, b"");
-            self.put_ping(0, &LEAVING);
+            self.put_ping(0, &SHUTDOWN_PING);
         }
     }
 
-    /// Asks whether the client is there.
+    /// Sends a keepalive PING.
     pub fn ping(&mut self) {
-        self.put_ping(0, &THERE);
+        self.put_ping(0, &KEEPALIVE_PING);
     }
 
-    /// Whether nothing more can come of it: one side is leaving, and nothing is left to answer.
+    /// Whether the socket can be closed: either side has completed its GOAWAY and no stream
+    /// remains.
     pub fn is_over(&self) -> bool {
-        (matches!(self.phase, Phase::Left(_)) || self.is_left) && self.streams.is_empty()
+        (matches!(self.phase, Phase::Draining(_)) || self.received_goaway) && self.streams.is_empty()
     }
 
-    /// Bytes that the client has sent and nobody has taken yet: of bodies, and of a header block that is not complete.
+    /// Bytes received but not yet consumed: request data and any incomplete header block.
     pub fn untaken(&self) -> usize {
-        let missing = i64::from(self.settings.connection_window) - self.receive_window - i64::from(self.taken);
+        let missing = i64::from(self.settings.connection_window) - self.receive_window - i64::from(self.consumed);
         usize::try_from(missing).unwrap_or(0) + self.block.as_ref().map_or(0, |block| block.bytes.len())
     }
 
-    /// What has passed since the last time.
+    /// Returns the activity since the previous call.
     pub fn take_signs(&mut self) -> Signs {
-        std::mem::take(&mut self.signs)
+        std::mem::take(&mut self.activity)
     }
 
-    /// Bytes that have ever left, and that there ever were to leave.
+    /// The total bytes written and the total bytes queued since the connection opened.
     pub fn passed(&self) -> (u64, u64) {
         self.outgoing.passed()
     }
 
-    /// Bytes that wait to leave.
+    /// The number of bytes waiting to be written to the socket.
     pub fn outgoing(&self) -> usize {
         self.outgoing.len()
     }
 
-    /// Those among them that are of no answer's body.
+    /// The pending bytes that are not response data: frame headers, header blocks and control
+    /// frames. May overestimate.
     pub fn words(&self) -> usize {
         self.outgoing.words()
     }
 
-    /// The next of them. How many slices were filled.
+    /// Fills `slices` with the next bytes to write, and returns the number of slices filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         self.outgoing.slices(slices)
     }
 
-    /// So many of them have left.
+    /// Records that `count` bytes were written to the socket.
     pub fn sent(&mut self, count: usize) {
         self.outgoing.sent(count);
     }

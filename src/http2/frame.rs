@@ -1,11 +1,12 @@
-//! Frames (RFC 9113 §4, §6): their heads, and those of ours that are short.
+//! Frame headers, frame types, flags and error codes (RFC 9113 §4, §6, §7).
 
-/// Bytes of a frame's head.
-pub const HEAD: usize = 9;
-/// The longest frame either side may send without leave (RFC 9113 §6.5.2).
-pub const LONGEST: usize = 16_384;
+/// Length of a frame header in bytes (RFC 9113 §4.1).
+pub const HEADER_LEN: usize = 9;
+/// The initial SETTINGS_MAX_FRAME_SIZE (RFC 9113 §6.5.2). This module never sends or accepts a
+/// larger payload.
+pub const MAX_FRAME_SIZE: usize = 16_384;
 
-/// Kinds of frames.
+/// Frame types (RFC 9113 §6).
 pub mod kind {
     pub const DATA: u8 = 0;
     pub const HEADERS: u8 = 1;
@@ -19,7 +20,7 @@ pub mod kind {
     pub const CONTINUATION: u8 = 9;
 }
 
-/// Flags, of the kinds that have them.
+/// Frame flags. Their meaning depends on the frame type.
 pub mod flag {
     pub const ACK: u8 = 0x1;
     pub const END_STREAM: u8 = 0x1;
@@ -38,7 +39,7 @@ pub mod setting {
     pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 }
 
-/// Why a stream or a connection ends (RFC 9113 §7).
+/// The error code of an RST_STREAM or GOAWAY frame (RFC 9113 §7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reason(pub u32);
 
@@ -56,21 +57,21 @@ impl Reason {
     pub const ENHANCE_YOUR_CALM: Reason = Reason(11);
 }
 
-/// A frame's head.
+/// A frame header (RFC 9113 §4.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
-    /// Bytes that follow.
+pub struct FrameHeader {
+    /// The payload length in bytes.
     pub length: usize,
     pub kind: u8,
     pub flags: u8,
-    /// 0: the connection.
+    /// The stream identifier; 0 for the connection.
     pub stream: u32,
 }
 
-impl Head {
-    /// Reads one; there are nine bytes.
-    pub fn read(bytes: &[u8]) -> Head {
-        Head {
+impl FrameHeader {
+    /// Parses a frame header. Panics if `bytes` is shorter than [`HEADER_LEN`].
+    pub fn read(bytes: &[u8]) -> FrameHeader {
+        FrameHeader {
             length: u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]) as usize,
             kind: bytes[3],
             flags: bytes[4],
@@ -78,20 +79,20 @@ impl Head {
         }
     }
 
-    /// Its bytes.
-    pub fn bytes(self) -> [u8; HEAD] {
-        let [_, a, b, c] = u32::try_from(self.length).expect("no frame is so long").to_be_bytes();
+    /// Encodes the frame header.
+    pub fn bytes(self) -> [u8; HEADER_LEN] {
+        let [_, a, b, c] = u32::try_from(self.length).expect("the frame length fits in u32").to_be_bytes();
         let [e, f, g, h] = self.stream.to_be_bytes();
         [a, b, c, self.kind, self.flags, e, f, g, h]
     }
 
-    /// Whether it has a flag.
+    /// Whether `flag` is set.
     pub fn has(self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 }
 
-/// Four bytes. Panics beyond the end: the caller has looked.
+/// Reads a big-endian `u32` at offset `at`. Panics if out of bounds, so check the length first.
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }

@@ -1,22 +1,30 @@
-//! HTTP/2, a server's side of one connection (RFC 9113). In: the client's bytes, however they are cut, and what is to be answered.
-//! Out: requests, their bodies, and bytes for the client. Nothing here reads, writes or waits: a [`Connection`] is told and asked by
-//! the task that owns the socket, and by those that answer. What is always true:
+//! A sans-I/O implementation of HTTP/2 (RFC 9113) and HPACK (RFC 7541).
 //!
-//! - A client gets what RFC 9113 has for its mistakes: its stream is reset, or its connection is told off and ended.
-//! - No body is longer in memory than the windows that were given for it.
-//! - No byte of a body is taken for sending that the client has no window for.
-//! - A stream is kept until both sides have ended it and nobody here holds it.
+//! [`Connection`] is the server side of one connection. The task that owns the socket feeds it the
+//! client's bytes, split anywhere, and writes out the bytes it queues. Handlers take requests and
+//! bodies from it and send responses through it. It never reads, writes or blocks. [`Client`] is
+//! the client side; it shares the framing and HPACK code and covers what the CLI needs.
 //!
-//! What is left out, because no client of ours needs it: pushes, priorities, and requests with `CONNECT`.
+//! # Why not the `h2` crate
+//! Under etcd's benchmark a put took 51,900 instructions with `h2` and 18,700 with this module
+//! (`docs/profiles/README.md`). A repeated header block costs one comparison instead of a decode, a
+//! body is copied once, and the responses to all requests from one read go out in one write.
 //!
-//! [`Client`] is the other side, on the same frames and tables, as far as the commands of our own client need one.
+//! # Invariants
+//! - A protocol violation by the client causes a stream error (RST_STREAM) or a connection error
+//!   (GOAWAY), as in RFC 9113 §5.4.
+//! - Buffered request data never exceeds the flow-control windows granted to the client (§5.2).
+//! - Response data is accepted for sending only within the client's flow-control windows.
+//! - A stream's state is kept until the stream is closed and all its holders have released it.
+//!
+//! Server push, priorities and `CONNECT` are not implemented, because no etcd client needs them.
 
 mod client;
 mod connection;
 mod frame;
-mod head;
+mod headers;
 mod hpack;
-mod places;
+mod open_streams;
 mod stream;
 
 #[cfg(test)]
@@ -25,9 +33,9 @@ mod tests;
 pub use client::{Client, Event};
 pub use connection::{Broken, Connection, Request, Settings, Signs};
 pub use frame::Reason;
-pub use head::Head;
+pub use headers::Head;
 pub use hpack::Field;
 pub use stream::Id;
 
-/// How a client begins (RFC 9113 §3.4).
+/// The client connection preface (RFC 9113 §3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

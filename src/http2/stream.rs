@@ -1,20 +1,20 @@
-//! One stream (RFC 9113 §5).
+//! The server's state for one stream (RFC 9113 §5).
 
 use std::task::{Context, Waker};
 
 use super::frame::Reason;
 
-/// Names a stream to its [`super::Connection`], as long as somebody holds it.
+/// A handle to a stream of a [`super::Connection`]. Valid until its holders have released it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Id {
-    /// Its place in the connection's table.
-    pub(super) place: usize,
-    /// Its number on the wire.
+    /// The index in the connection's stream table.
+    pub(super) slot: usize,
+    /// The stream identifier.
     pub(super) number: u32,
 }
 
 impl Id {
-    /// Its number on the wire.
+    /// The stream identifier (RFC 9113 §5.1.1).
     pub fn number(self) -> u32 {
         self.number
     }
@@ -22,29 +22,29 @@ impl Id {
 
 pub struct Stream {
     pub number: u32,
-    /// Bytes of the body that nobody has taken yet.
+    /// Request data that the handler has not read yet.
     pub body: Vec<u8>,
-    /// The client sends no more.
-    pub has_ended: bool,
-    /// Bytes of the body that the client has announced and not sent.
-    pub announced: Option<u64>,
+    /// The client has sent END_STREAM.
+    pub is_remote_closed: bool,
+    /// Bytes still expected according to `content-length`.
+    pub content_remaining: Option<u64>,
     /// Bytes that the client may send.
     pub receive_window: i64,
-    /// Bytes that were taken, and that the client has not been told it may send again.
-    pub taken: u32,
-    /// Bytes that we may send.
+    /// Bytes consumed but not yet returned to the client in a WINDOW_UPDATE.
+    pub consumed: u32,
+    /// Bytes that the server may send.
     pub send_window: i64,
-    /// We send no more.
-    pub is_answered: bool,
-    /// Why it ended before its time.
+    /// The server has sent END_STREAM.
+    pub is_local_closed: bool,
+    /// The error code, if either side has reset the stream.
     pub reset: Option<Reason>,
-    /// Who waits for the body.
+    /// The task waiting for request data.
     pub reader: Option<Waker>,
-    /// Who waits for room, or for the end.
+    /// The task waiting for send window or for a reset.
     pub writer: Option<Waker>,
-    /// In the line for the connection's window.
-    pub is_in_line: bool,
-    /// Somebody here knows it.
+    /// Whether the stream is queued for the connection's send window.
+    pub is_waiting: bool,
+    /// The number of holders that have not released the stream.
     pub holders: u8,
 }
 
@@ -53,28 +53,28 @@ impl Stream {
         Stream {
             number,
             body: Vec::new(),
-            has_ended: false,
-            announced: None,
+            is_remote_closed: false,
+            content_remaining: None,
             receive_window: i64::from(receive_window),
-            taken: 0,
+            consumed: 0,
             send_window,
-            is_answered: false,
+            is_local_closed: false,
             reset: None,
             reader: None,
             writer: None,
-            is_in_line: false,
+            is_waiting: false,
             holders: 0,
         }
     }
 
-    /// Whether nothing more is sent.
-    pub fn says_no_more(&self) -> bool {
-        self.reset.is_some() || self.is_answered
+    /// Whether the server can send nothing more on this stream.
+    pub fn is_send_closed(&self) -> bool {
+        self.reset.is_some() || self.is_local_closed
     }
 
-    /// Whether nothing more will pass.
-    pub fn is_over(&self) -> bool {
-        self.reset.is_some() || (self.has_ended && self.is_answered)
+    /// Whether the stream is closed in both directions.
+    pub fn is_closed(&self) -> bool {
+        self.reset.is_some() || (self.is_remote_closed && self.is_local_closed)
     }
 
     pub fn wake_reader(&mut self) {
@@ -90,8 +90,8 @@ impl Stream {
     }
 }
 
-/// Remembers a task, if it is not the one that is remembered.
-pub fn remember(waker: &mut Option<Waker>, cx: &Context<'_>) {
+/// Stores the waker of `cx`, unless the stored one wakes the same task.
+pub fn register_waker(waker: &mut Option<Waker>, cx: &Context<'_>) {
     if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
         *waker = Some(cx.waker().clone());
     }

@@ -1,310 +1,324 @@
-//! The client's frames (RFC 9113 §6), and what is wrong with them.
+//! Validates and handles the client's frames (RFC 9113 §6).
 
 use std::sync::Arc;
 
-use super::{Block, Broken, Connection, LEAVING, MAX_WINDOW, Outcome, Phase, Request, broken};
+use super::{Broken, Connection, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING, connection_error};
 use crate::http2::PREFACE;
-use crate::http2::frame::{self, Head as FrameHead, LONGEST, Reason, flag, kind, setting, u32_at};
-use crate::http2::head::{Head, Read, Reader};
+use crate::http2::frame::{self, FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind, setting, u32_at};
+use crate::http2::headers::{Head, HeadersBuilder, HeadersResult};
 use crate::http2::hpack::Field;
 use crate::http2::stream::{Id, Stream};
 
-/// Mistakes on streams that are borne.
-const MISTAKES: u32 = 1024;
-/// DATA frames with nothing in them that are borne.
-const EMPTY_FRAMES: u32 = 100;
-/// Times that a client may change the window of its streams: all of them are looked at then. Some do it while they measure their line.
-const WINDOW_CHANGES: u32 = 100;
-/// Pieces that a header block may come in.
-const CONTINUATIONS: u32 = 128;
-/// Header blocks whose meaning is remembered.
-const REMEMBERED: usize = 4;
-/// No longer ones.
-const REMEMBERED_BYTES: usize = 256;
+/// Stream errors tolerated per connection.
+const MAX_STREAM_ERRORS: u32 = 1024;
+/// Empty DATA frames without END_STREAM tolerated per connection.
+const MAX_EMPTY_FRAMES: u32 = 100;
+/// Changes of SETTINGS_INITIAL_WINDOW_SIZE tolerated per connection. Each one visits every stream.
+/// Some clients make a few while they estimate the bandwidth-delay product.
+const MAX_WINDOW_CHANGES: u32 = 100;
+/// Maximum CONTINUATION frames per header block.
+const MAX_CONTINUATIONS: u32 = 128;
+/// The number of decoded header blocks cached per connection.
+const CACHED_BLOCKS: usize = 4;
+/// The size of the largest header block that is cached, in bytes.
+const MAX_CACHED_BLOCK: usize = 256;
 
 impl<H> Connection<H> {
-    /// Takes these bytes, which may begin and end anywhere.
-    pub(super) fn take(&mut self, mut bytes: &[u8]) -> Outcome {
+    /// Processes bytes from the client, which may be split anywhere.
+    pub(super) fn process(&mut self, mut bytes: &[u8]) -> Outcome {
         if !self.is_established() {
             let count = bytes.len().min(PREFACE.len() - self.preface);
             if bytes[..count] != PREFACE[self.preface..self.preface + count] {
-                return broken(Reason::PROTOCOL_ERROR, "this is not how HTTP/2 begins");
+                return connection_error(Reason::PROTOCOL_ERROR, "invalid connection preface");
             }
             self.preface += count;
             bytes = &bytes[count..];
         }
         while !bytes.is_empty() {
             if self.partial.is_empty()
-                && let Some(head) = head_of(bytes)?
-                && let Some((payload, rest)) = bytes[frame::HEAD..].split_at_checked(head.length)
+                && let Some(header) = parse_frame_header(bytes)?
+                && let Some((payload, rest)) = bytes[frame::HEADER_LEN..].split_at_checked(header.length)
             {
-                self.take_frame(head, payload)?;
+                self.handle_frame(header, payload)?;
                 bytes = rest;
                 continue;
             }
-            // What is cut is put together.
-            let wanted = match head_of(&self.partial)? {
-                Some(head) => frame::HEAD + head.length,
-                None => frame::HEAD,
+            // Reassemble a frame that is split across reads.
+            let wanted = match parse_frame_header(&self.partial)? {
+                Some(header) => frame::HEADER_LEN + header.length,
+                None => frame::HEADER_LEN,
             };
             let count = bytes.len().min(wanted - self.partial.len());
             self.partial.extend_from_slice(&bytes[..count]);
             bytes = &bytes[count..];
-            if let Some(head) = head_of(&self.partial)?.filter(|head| self.partial.len() == frame::HEAD + head.length) {
+            if let Some(header) =
+                parse_frame_header(&self.partial)?.filter(|header| self.partial.len() == frame::HEADER_LEN + header.length)
+            {
                 let whole = std::mem::take(&mut self.partial);
-                self.take_frame(head, &whole[frame::HEAD..])?;
+                self.handle_frame(header, &whole[frame::HEADER_LEN..])?;
             }
         }
         Ok(())
     }
 
-    fn take_frame(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        if self.block.is_some() && head.kind != kind::CONTINUATION {
-            return broken(Reason::PROTOCOL_ERROR, "a header block is interrupted");
+    fn handle_frame(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        if self.block.is_some() && header.kind != kind::CONTINUATION {
+            return connection_error(Reason::PROTOCOL_ERROR, "header block interrupted by another frame");
         }
-        if !std::mem::replace(&mut self.has_settings, true) && (head.kind != kind::SETTINGS || head.has(flag::ACK)) {
-            return broken(Reason::PROTOCOL_ERROR, "the first frame is not SETTINGS");
+        if !std::mem::replace(&mut self.has_settings, true) && (header.kind != kind::SETTINGS || header.has(flag::ACK)) {
+            return connection_error(Reason::PROTOCOL_ERROR, "the first frame is not SETTINGS");
         }
-        match head.kind {
-            kind::DATA => self.take_data(head, payload),
-            kind::HEADERS => self.take_headers(head, payload),
-            kind::PRIORITY => self.take_priority(head, payload),
-            kind::RST_STREAM => self.take_reset(head, payload),
-            kind::SETTINGS => self.take_settings(head, payload),
-            kind::PUSH_PROMISE => broken(Reason::PROTOCOL_ERROR, "a client cannot push"),
-            kind::PING => self.take_ping(head, payload),
-            kind::GOAWAY => self.take_go_away(head, payload),
-            kind::WINDOW_UPDATE => self.take_window_update(head, payload),
-            kind::CONTINUATION => self.take_continuation(head, payload),
-            // What is unknown is passed over (RFC 9113 §5.5).
+        match header.kind {
+            kind::DATA => self.handle_data(header, payload),
+            kind::HEADERS => self.handle_headers(header, payload),
+            kind::PRIORITY => self.handle_priority(header, payload),
+            kind::RST_STREAM => self.handle_rst_stream(header, payload),
+            kind::SETTINGS => self.handle_settings(header, payload),
+            kind::PUSH_PROMISE => connection_error(Reason::PROTOCOL_ERROR, "PUSH_PROMISE from a client"),
+            kind::PING => self.handle_ping(header, payload),
+            kind::GOAWAY => self.handle_go_away(header, payload),
+            kind::WINDOW_UPDATE => self.handle_window_update(header, payload),
+            kind::CONTINUATION => self.handle_continuation(header, payload),
+            // Unknown frame types are ignored (RFC 9113 §5.5).
             _ => Ok(()),
         }
     }
 
-    fn take_data(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        let number = self.a_stream(head)?;
-        let data = unpadded(head, payload)?;
-        let ends = head.has(flag::END_STREAM);
+    fn handle_data(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        let number = self.non_idle_stream(header)?;
+        let data = unpadded(header, payload)?;
+        let ends = header.has(flag::END_STREAM);
         if payload.is_empty() && !ends {
             self.empty_frames += 1;
-            if self.empty_frames > EMPTY_FRAMES {
-                return broken(Reason::ENHANCE_YOUR_CALM, "too many empty DATA frames");
+            if self.empty_frames > MAX_EMPTY_FRAMES {
+                return connection_error(Reason::ENHANCE_YOUR_CALM, "too many empty DATA frames");
             }
         }
-        // Padding counts for both windows.
+        // Padding counts against both flow-control windows (RFC 9113 §6.1).
         let length = payload.len() as u32;
         self.receive_window -= i64::from(length);
         if self.receive_window < 0 {
-            return broken(Reason::FLOW_CONTROL_ERROR, "more data than the connection's window");
+            return connection_error(Reason::FLOW_CONTROL_ERROR, "DATA exceeds the connection flow-control window");
         }
-        let Some(place) = self.places.get(number) else {
-            // Of a stream that is over: it may have been on its way.
-            self.give_back(length);
+        let Some(slot) = self.open_streams.get(number) else {
+            // The frame may have been in flight when the stream closed.
+            self.release_window(length);
             return Ok(());
         };
-        let stream = &mut self.streams[place];
+        let stream = &mut self.streams[slot];
         stream.receive_window -= i64::from(length);
-        let reason = if stream.has_ended {
+        let reason = if stream.is_remote_closed {
             Some(Reason::STREAM_CLOSED)
         } else if stream.receive_window < 0 {
             Some(Reason::FLOW_CONTROL_ERROR)
         } else {
-            stream.announced = stream.announced.map(|left| left.wrapping_sub(data.len() as u64));
-            let is_wrong = stream.announced.is_some_and(|left| left > i64::MAX as u64 || (ends && left > 0));
+            stream.content_remaining = stream.content_remaining.map(|left| left.wrapping_sub(data.len() as u64));
+            let is_wrong = stream.content_remaining.is_some_and(|left| left > i64::MAX as u64 || (ends && left > 0));
             is_wrong.then_some(Reason::PROTOCOL_ERROR)
         };
         if let Some(reason) = reason {
-            self.give_back(length);
-            return self.refuse(place, reason);
+            self.release_window(length);
+            return self.stream_error(slot, reason);
         }
         stream.body.extend_from_slice(data);
-        stream.has_ended = ends;
+        stream.is_remote_closed = ends;
         stream.wake_reader();
-        self.give_back_of(place, length - data.len() as u32);
-        self.settle(place);
+        self.release_stream_window(slot, length - data.len() as u32);
+        self.update_stream(slot);
         Ok(())
     }
 
-    fn take_headers(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        let number = head.stream;
+    fn handle_headers(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        let number = header.stream;
         if number.is_multiple_of(2) {
-            return broken(Reason::PROTOCOL_ERROR, "HEADERS on a stream that is none of a client");
+            return connection_error(Reason::PROTOCOL_ERROR, "HEADERS with an even stream identifier");
         }
-        let mut bytes = unpadded(head, payload)?;
-        if head.has(flag::PRIORITY) {
+        let mut bytes = unpadded(header, payload)?;
+        if header.has(flag::PRIORITY) {
             let Some((priority, rest)) = bytes.split_at_checked(5) else {
-                return broken(Reason::FRAME_SIZE_ERROR, "HEADERS without room for a priority");
+                return connection_error(Reason::FRAME_SIZE_ERROR, "HEADERS frame too short for its priority");
             };
             if u32_at(priority, 0) & 0x7fff_ffff == number {
-                return broken(Reason::PROTOCOL_ERROR, "a stream that depends on itself");
+                return connection_error(Reason::PROTOCOL_ERROR, "stream depends on itself");
             }
             bytes = rest;
         }
-        let ends_stream = head.has(flag::END_STREAM);
-        if head.has(flag::END_HEADERS) {
-            return self.take_block(number, ends_stream, bytes);
+        let ends_stream = header.has(flag::END_STREAM);
+        if header.has(flag::END_HEADERS) {
+            return self.handle_header_block(number, ends_stream, bytes);
         }
-        self.block = Some(Block { stream: number, ends_stream, bytes: bytes.to_vec(), pieces: 0 });
+        self.block = Some(PartialBlock { stream: number, ends_stream, bytes: bytes.to_vec(), continuations: 0 });
         Ok(())
     }
 
-    fn take_continuation(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        let Some(block) = self.block.as_mut().filter(|block| block.stream == head.stream) else {
-            return broken(Reason::PROTOCOL_ERROR, "CONTINUATION of nothing");
+    fn handle_continuation(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        let Some(block) = self.block.as_mut().filter(|block| block.stream == header.stream) else {
+            return connection_error(Reason::PROTOCOL_ERROR, "unexpected CONTINUATION frame");
         };
-        block.pieces += 1;
-        if block.pieces > CONTINUATIONS || block.bytes.len() + payload.len() > self.settings.max_header_list_size as usize {
-            return broken(Reason::ENHANCE_YOUR_CALM, "a header block that is too long");
+        block.continuations += 1;
+        if block.continuations > MAX_CONTINUATIONS
+            || block.bytes.len() + payload.len() > self.settings.max_header_list_size as usize
+        {
+            return connection_error(Reason::ENHANCE_YOUR_CALM, "header block too large");
         }
         block.bytes.extend_from_slice(payload);
-        if head.has(flag::END_HEADERS)
-            && let Some(Block { stream, ends_stream, bytes, .. }) = self.block.take()
+        if header.has(flag::END_HEADERS)
+            && let Some(PartialBlock { stream, ends_stream, bytes, .. }) = self.block.take()
         {
-            return self.take_block(stream, ends_stream, &bytes);
+            return self.handle_header_block(stream, ends_stream, &bytes);
         }
         Ok(())
     }
 
-    /// A whole header block: a request's head, or the trailers of one.
-    fn take_block(&mut self, number: u32, ends: bool, block: &[u8]) -> Outcome {
-        if number <= self.last {
-            return self.take_trailers(number, ends, block);
+    /// Handles a complete header block: the headers of a new request, or trailers.
+    fn handle_header_block(&mut self, number: u32, ends: bool, block: &[u8]) -> Outcome {
+        if number <= self.last_stream_id {
+            return self.handle_trailers(number, ends, block);
         }
-        self.last = number;
-        let read = self.read_head(block)?;
-        if matches!(self.phase, Phase::Left(last) if number > last) {
+        self.last_stream_id = number;
+        let read = self.decode_headers(block)?;
+        if matches!(self.phase, Phase::Draining(last) if number > last) {
             return Ok(());
         }
-        let place = self.streams.insert(Stream::new(number, self.settings.stream_window, self.initial_window));
-        self.places.push(number, place);
-        self.streams[place].has_ended = ends;
+        let slot = self.streams.insert(Stream::new(number, self.settings.stream_window, self.initial_window));
+        self.open_streams.push(number, slot);
+        self.streams[slot].is_remote_closed = ends;
         let head = match read {
             Ok(head) => head,
-            Err(Read::TooLarge) => {
-                self.send_head(Id { place, number }, 431, [], true);
-                if self.streams.contains(place) {
-                    self.break_off(place, Reason::NO_ERROR);
+            Err(HeadersResult::TooLarge) => {
+                self.send_head(Id { slot, number }, 431, [], true);
+                if self.streams.contains(slot) {
+                    self.reset_stream(slot, Reason::NO_ERROR);
                 }
                 return Ok(());
             }
-            Err(_) => return self.refuse(place, Reason::PROTOCOL_ERROR),
+            Err(_) => return self.stream_error(slot, Reason::PROTOCOL_ERROR),
         };
-        if self.places.len() > self.settings.max_concurrent_streams as usize {
+        if self.open_streams.len() > self.settings.max_concurrent_streams as usize {
             self.put_reset(number, Reason::REFUSED_STREAM);
-            self.places.remove(number);
-            self.forget(place);
+            self.open_streams.remove(number);
+            self.free_stream(slot);
             return Ok(());
         }
         if ends && head.content_length.is_some_and(|length| length > 0) {
-            return self.refuse(place, Reason::PROTOCOL_ERROR);
+            return self.stream_error(slot, Reason::PROTOCOL_ERROR);
         }
-        let stream = &mut self.streams[place];
-        stream.announced = head.content_length;
+        let stream = &mut self.streams[slot];
+        stream.content_remaining = head.content_length;
         stream.holders = 2;
-        self.requests.push_back(Request { id: Id { place, number }, head });
+        self.requests.push_back(Request { id: Id { slot, number }, head });
         Ok(())
     }
 
-    /// The same bytes mean the same, as long as nothing is learned: most clients send little else.
-    fn read_head(&mut self, block: &[u8]) -> Result<Result<Arc<Head>, Read>, Broken> {
-        if let Some((_, head)) = self.known.iter().find(|(known, _)| **known == *block) {
+    /// Decodes request headers through the cache. A block decodes to the same fields while the
+    /// dynamic table is unchanged, and most clients repeat a few blocks.
+    fn decode_headers(&mut self, block: &[u8]) -> Result<Result<Arc<Head>, HeadersResult>, Broken> {
+        if let Some((_, head)) = self.header_cache.iter().find(|(header_cache, _)| **header_cache == *block) {
             return Ok(Ok(head.clone()));
         }
-        let mut reader = Reader::new(self.settings.max_header_list_size as usize);
-        let has_learned = self.decode(block, |field| reader.take(field))?;
+        let mut reader = HeadersBuilder::new(self.settings.max_header_list_size as usize);
+        let table_changed = self.decode(block, |field| reader.push(field))?;
         let head = match reader.finish() {
-            Read::Head(head) => Arc::new(head),
+            HeadersResult::Valid(head) => Arc::new(head),
             other => return Ok(Err(other)),
         };
-        if !has_learned && block.len() <= REMEMBERED_BYTES {
-            self.known.truncate(REMEMBERED - 1);
-            self.known.push_front((block.into(), head.clone()));
+        if !table_changed && block.len() <= MAX_CACHED_BLOCK {
+            self.header_cache.truncate(CACHED_BLOCKS - 1);
+            self.header_cache.push_front((block.into(), head.clone()));
         }
         Ok(Ok(head))
     }
 
-    fn take_trailers(&mut self, number: u32, ends: bool, block: &[u8]) -> Outcome {
-        // Read in any case, for what is to be learned from it.
+    fn handle_trailers(&mut self, number: u32, ends: bool, block: &[u8]) -> Outcome {
+        // Always decode, to keep the dynamic table in sync (RFC 9113 §4.3).
         let mut is_pseudo = false;
         self.decode(block, |field| is_pseudo |= field.name.starts_with(b":"))?;
-        let Some(place) = self.places.get(number) else {
-            // Trailers may have been on their way. A request would wait for its answer for ever (RFC 9113 §5.1.1).
-            return if is_pseudo { broken(Reason::PROTOCOL_ERROR, "a request on a stream that is closed") } else { Ok(()) };
+        let Some(slot) = self.open_streams.get(number) else {
+            // Trailers may have been in flight when the stream closed. Ignoring a new request here
+            // would leave the client waiting forever, so that is an error (RFC 9113 §5.1.1).
+            return if is_pseudo { connection_error(Reason::PROTOCOL_ERROR, "request on a closed stream") } else { Ok(()) };
         };
-        let stream = &mut self.streams[place];
-        if stream.has_ended {
-            return self.refuse(place, Reason::STREAM_CLOSED);
+        let stream = &mut self.streams[slot];
+        if stream.is_remote_closed {
+            return self.stream_error(slot, Reason::STREAM_CLOSED);
         }
-        if !ends || is_pseudo || stream.announced.is_some_and(|left| left > 0) {
-            return self.refuse(place, Reason::PROTOCOL_ERROR);
+        if !ends || is_pseudo || stream.content_remaining.is_some_and(|left| left > 0) {
+            return self.stream_error(slot, Reason::PROTOCOL_ERROR);
         }
-        stream.has_ended = true;
+        stream.is_remote_closed = true;
         stream.wake_reader();
-        self.settle(place);
+        self.update_stream(slot);
         Ok(())
     }
 
-    /// Whether something was learned: then no block means what it meant.
+    /// Decodes a block. Returns whether the dynamic table changed, which clears the header cache.
     fn decode(&mut self, block: &[u8], each: impl FnMut(Field)) -> Result<bool, Broken> {
-        let learned = self.decoder.decode(block, each);
-        if learned != Ok(false) {
-            self.known.clear();
+        let table_changed = self.decoder.decode(block, each);
+        if table_changed != Ok(false) {
+            self.header_cache.clear();
         }
-        learned.map_err(|_| Broken { reason: Reason::COMPRESSION_ERROR, why: "a header block that cannot be read" })
+        table_changed.map_err(|_| Broken { reason: Reason::COMPRESSION_ERROR, why: "HPACK decoding failed" })
     }
 
-    fn take_priority(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        if head.stream == 0 {
-            return broken(Reason::PROTOCOL_ERROR, "PRIORITY of the connection");
+    fn handle_priority(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        if header.stream == 0 {
+            return connection_error(Reason::PROTOCOL_ERROR, "PRIORITY on stream 0");
         }
         let reason = match payload.len() {
-            5 if u32_at(payload, 0) & 0x7fff_ffff == head.stream => Reason::PROTOCOL_ERROR,
+            5 if u32_at(payload, 0) & 0x7fff_ffff == header.stream => Reason::PROTOCOL_ERROR,
             5 => return Ok(()),
             _ => Reason::FRAME_SIZE_ERROR,
         };
-        match self.places.get(head.stream) {
-            Some(place) => self.refuse(place, reason),
+        match self.open_streams.get(header.stream) {
+            Some(slot) => self.stream_error(slot, reason),
             None => Ok(()),
         }
     }
 
-    fn take_reset(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
+    fn handle_rst_stream(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         if payload.len() != 4 {
-            return broken(Reason::FRAME_SIZE_ERROR, "RST_STREAM of a wrong length");
+            return connection_error(Reason::FRAME_SIZE_ERROR, "RST_STREAM with an invalid length");
         }
-        let number = self.a_stream(head)?;
-        if let Some(place) = self.places.get(number) {
-            self.streams[place].reset = Some(Reason(u32_at(payload, 0)));
-            self.settle(place);
+        let number = self.non_idle_stream(header)?;
+        if let Some(slot) = self.open_streams.get(number) {
+            self.streams[slot].reset = Some(Reason(u32_at(payload, 0)));
+            self.update_stream(slot);
         }
         Ok(())
     }
 
-    fn take_settings(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        if head.stream != 0 {
-            return broken(Reason::PROTOCOL_ERROR, "SETTINGS of a stream");
+    fn handle_settings(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        if header.stream != 0 {
+            return connection_error(Reason::PROTOCOL_ERROR, "SETTINGS on a stream other than 0");
         }
-        if head.has(flag::ACK) {
-            return if payload.is_empty() { Ok(()) } else { broken(Reason::FRAME_SIZE_ERROR, "SETTINGS ACK with settings") };
+        if header.has(flag::ACK) {
+            return if payload.is_empty() {
+                Ok(())
+            } else {
+                connection_error(Reason::FRAME_SIZE_ERROR, "SETTINGS ACK with a payload")
+            };
         }
         if !payload.len().is_multiple_of(6) {
-            return broken(Reason::FRAME_SIZE_ERROR, "SETTINGS of a wrong length");
+            return connection_error(Reason::FRAME_SIZE_ERROR, "SETTINGS with an invalid length");
         }
         let mut window = self.initial_window;
         for pair in payload.chunks_exact(6) {
             let value = u32_at(pair, 2);
             match u16::from_be_bytes([pair[0], pair[1]]) {
                 setting::HEADER_TABLE_SIZE => self.encoder.set_max_size(value as usize),
-                setting::ENABLE_PUSH if value > 1 => return broken(Reason::PROTOCOL_ERROR, "ENABLE_PUSH is 0 or 1"),
-                setting::INITIAL_WINDOW_SIZE if i64::from(value) > MAX_WINDOW => {
-                    return broken(Reason::FLOW_CONTROL_ERROR, "a window above 2^31 - 1");
+                setting::ENABLE_PUSH if value > 1 => {
+                    return connection_error(Reason::PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1");
                 }
-                // The last one counts.
+                setting::INITIAL_WINDOW_SIZE if i64::from(value) > MAX_WINDOW => {
+                    return connection_error(Reason::FLOW_CONTROL_ERROR, "flow-control window exceeds 2^31 - 1");
+                }
+                // The last value in the frame wins (RFC 9113 §6.5.3).
                 setting::INITIAL_WINDOW_SIZE => window = i64::from(value),
                 setting::MAX_FRAME_SIZE => match value as usize {
-                    // No frame of ours gets longer: others would wait for it.
-                    LONGEST..0x100_0000 => {}
-                    _ => return broken(Reason::PROTOCOL_ERROR, "MAX_FRAME_SIZE is 2^14 to 2^24 - 1"),
+                    // Accept a larger limit but do not use it: larger frames would delay other
+                    // streams.
+                    MAX_FRAME_SIZE..0x100_0000 => {}
+                    _ => return connection_error(Reason::PROTOCOL_ERROR, "SETTINGS_MAX_FRAME_SIZE must be 2^14 to 2^24 - 1"),
                 },
                 _ => {}
             }
@@ -312,15 +326,15 @@ impl<H> Connection<H> {
         if window != self.initial_window {
             self.set_initial_window(window)?;
         }
-        self.outgoing.put(&FrameHead { length: 0, kind: kind::SETTINGS, flags: flag::ACK, stream: 0 }.bytes());
+        self.outgoing.put(&FrameHeader { length: 0, kind: kind::SETTINGS, flags: flag::ACK, stream: 0 }.bytes());
         Ok(())
     }
 
-    /// What streams may be sent changes for those that are open too (RFC 9113 §6.9.2).
+    /// Applies a new SETTINGS_INITIAL_WINDOW_SIZE, also to open streams (RFC 9113 §6.9.2).
     fn set_initial_window(&mut self, window: i64) -> Outcome {
         self.window_changes += 1;
-        if self.window_changes > WINDOW_CHANGES {
-            return broken(Reason::ENHANCE_YOUR_CALM, "too many changes of the window");
+        if self.window_changes > MAX_WINDOW_CHANGES {
+            return connection_error(Reason::ENHANCE_YOUR_CALM, "too many SETTINGS_INITIAL_WINDOW_SIZE changes");
         }
         let more = window - self.initial_window;
         self.initial_window = window;
@@ -333,102 +347,106 @@ impl<H> Connection<H> {
             }
         }
         if widest > MAX_WINDOW {
-            return broken(Reason::FLOW_CONTROL_ERROR, "a window above 2^31 - 1");
+            return connection_error(Reason::FLOW_CONTROL_ERROR, "flow-control window exceeds 2^31 - 1");
         }
         Ok(())
     }
 
-    fn take_ping(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        if head.stream != 0 {
-            return broken(Reason::PROTOCOL_ERROR, "PING of a stream");
+    fn handle_ping(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        if header.stream != 0 {
+            return connection_error(Reason::PROTOCOL_ERROR, "PING on a stream other than 0");
         }
         if payload.len() != 8 {
-            return broken(Reason::FRAME_SIZE_ERROR, "PING of a wrong length");
+            return connection_error(Reason::FRAME_SIZE_ERROR, "PING with an invalid length");
         }
-        if !head.has(flag::ACK) {
-            self.signs.pings += 1;
+        if !header.has(flag::ACK) {
+            self.activity.pings += 1;
             self.put_ping(flag::ACK, payload);
-        } else if payload == LEAVING && self.phase == Phase::Leaving {
-            self.phase = Phase::Left(self.last);
-            self.put_go_away(self.last, Reason::NO_ERROR, b"");
+        } else if payload == SHUTDOWN_PING && self.phase == Phase::GoAwaySent {
+            self.phase = Phase::Draining(self.last_stream_id);
+            self.put_go_away(self.last_stream_id, Reason::NO_ERROR, b"");
         }
         Ok(())
     }
 
-    fn take_go_away(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
-        if head.stream != 0 {
-            return broken(Reason::PROTOCOL_ERROR, "GOAWAY of a stream");
+    fn handle_go_away(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
+        if header.stream != 0 {
+            return connection_error(Reason::PROTOCOL_ERROR, "GOAWAY on a stream other than 0");
         }
         if payload.len() < 8 {
-            return broken(Reason::FRAME_SIZE_ERROR, "GOAWAY of a wrong length");
+            return connection_error(Reason::FRAME_SIZE_ERROR, "GOAWAY with an invalid length");
         }
-        self.is_left = true;
+        self.received_goaway = true;
         Ok(())
     }
 
-    fn take_window_update(&mut self, head: FrameHead, payload: &[u8]) -> Outcome {
+    fn handle_window_update(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         if payload.len() != 4 {
-            return broken(Reason::FRAME_SIZE_ERROR, "WINDOW_UPDATE of a wrong length");
+            return connection_error(Reason::FRAME_SIZE_ERROR, "WINDOW_UPDATE with an invalid length");
         }
         let more = i64::from(u32_at(payload, 0) & 0x7fff_ffff);
-        if head.stream == 0 {
+        if header.stream == 0 {
             self.send_window += more;
             if more == 0 {
-                return broken(Reason::PROTOCOL_ERROR, "WINDOW_UPDATE by nothing");
+                return connection_error(Reason::PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment");
             }
             if self.send_window > MAX_WINDOW {
-                return broken(Reason::FLOW_CONTROL_ERROR, "a window above 2^31 - 1");
+                return connection_error(Reason::FLOW_CONTROL_ERROR, "flow-control window exceeds 2^31 - 1");
             }
-            self.call_next();
+            self.grant_next_turn();
             return Ok(());
         }
-        let number = self.a_stream(head)?;
-        let Some(place) = self.places.get(number) else { return Ok(()) };
-        let stream = &mut self.streams[place];
+        let number = self.non_idle_stream(header)?;
+        let Some(slot) = self.open_streams.get(number) else { return Ok(()) };
+        let stream = &mut self.streams[slot];
         stream.send_window += more;
         if more == 0 {
-            return self.refuse(place, Reason::PROTOCOL_ERROR);
+            return self.stream_error(slot, Reason::PROTOCOL_ERROR);
         }
         if stream.send_window > MAX_WINDOW {
-            return self.refuse(place, Reason::FLOW_CONTROL_ERROR);
+            return self.stream_error(slot, Reason::FLOW_CONTROL_ERROR);
         }
         stream.wake_writer();
         Ok(())
     }
 
-    /// A stream that has been begun, open or not.
-    fn a_stream(&self, head: FrameHead) -> Result<u32, Broken> {
-        if head.stream == 0 || head.stream.is_multiple_of(2) || head.stream > self.last {
-            return Err(Broken { reason: Reason::PROTOCOL_ERROR, why: "a frame of a stream that was never begun" });
+    /// Returns the frame's stream identifier, if the client has opened that stream. Any other is a
+    /// connection error (RFC 9113 §5.1).
+    fn non_idle_stream(&self, header: FrameHeader) -> Result<u32, Broken> {
+        if header.stream == 0 || header.stream.is_multiple_of(2) || header.stream > self.last_stream_id {
+            return Err(Broken { reason: Reason::PROTOCOL_ERROR, why: "frame on a stream that was never opened" });
         }
-        Ok(head.stream)
+        Ok(header.stream)
     }
 
-    /// The client has made a mistake on a stream.
-    fn refuse(&mut self, place: usize, reason: Reason) -> Outcome {
-        self.break_off(place, reason);
-        self.mistakes += 1;
-        if self.mistakes > MISTAKES {
-            return broken(Reason::ENHANCE_YOUR_CALM, "too many mistakes on streams");
+    /// Resets a stream for a stream error (RFC 9113 §5.4.2). Too many become a connection error.
+    fn stream_error(&mut self, slot: usize, reason: Reason) -> Outcome {
+        self.reset_stream(slot, reason);
+        self.stream_errors += 1;
+        if self.stream_errors > MAX_STREAM_ERRORS {
+            return connection_error(Reason::ENHANCE_YOUR_CALM, "too many stream errors");
         }
         Ok(())
     }
 }
 
-/// The head of a frame, once it is here. One that is too long is refused by its head.
-pub(in crate::http2) fn head_of(bytes: &[u8]) -> Result<Option<FrameHead>, Broken> {
-    let head = (bytes.len() >= frame::HEAD).then(|| FrameHead::read(bytes));
-    match head {
-        Some(head) if head.length > LONGEST => Err(Broken { reason: Reason::FRAME_SIZE_ERROR, why: "a frame above 16384 bytes" }),
-        head => Ok(head),
+/// Parses the frame header, if `bytes` contains all of it. An oversized frame is rejected here,
+/// before its payload is buffered (RFC 9113 §4.2).
+pub(in crate::http2) fn parse_frame_header(bytes: &[u8]) -> Result<Option<FrameHeader>, Broken> {
+    let header = (bytes.len() >= frame::HEADER_LEN).then(|| FrameHeader::read(bytes));
+    match header {
+        Some(header) if header.length > MAX_FRAME_SIZE => {
+            Err(Broken { reason: Reason::FRAME_SIZE_ERROR, why: "frame larger than 16384 bytes" })
+        }
+        header => Ok(header),
     }
 }
 
 /// A frame's payload without its padding.
-pub(in crate::http2) fn unpadded(head: FrameHead, payload: &[u8]) -> Result<&[u8], Broken> {
-    if !head.has(flag::PADDED) {
+pub(in crate::http2) fn unpadded(header: FrameHeader, payload: &[u8]) -> Result<&[u8], Broken> {
+    if !header.has(flag::PADDED) {
         return Ok(payload);
     }
     let cut = payload.split_first().and_then(|(&padding, rest)| rest.get(..rest.len().checked_sub(usize::from(padding))?));
-    cut.ok_or(Broken { reason: Reason::PROTOCOL_ERROR, why: "more padding than frame" })
+    cut.ok_or(Broken { reason: Reason::PROTOCOL_ERROR, why: "padding exceeds the frame payload" })
 }

@@ -1,59 +1,63 @@
-//! Our frames, within the windows that the client has given.
+//! Produces the server's frames, and does the flow-control accounting (RFC 9113 §5.2).
 
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
 use super::Connection;
-use crate::http2::frame::{Head as FrameHead, LONGEST, Reason, flag, kind};
-use crate::http2::stream::{Id, remember};
+use crate::http2::frame::{FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind};
+use crate::http2::stream::{Id, register_waker};
 
 impl<H> Connection<H> {
-    /// How many of `wanted` bytes the client has room for: at least one. Whoever is told sends them now.
+    /// Waits for flow-control window, and returns how many of the `wanted` bytes may be sent. The
+    /// window is not reserved, so the caller must send them immediately.
     pub fn poll_room(&mut self, id: Id, wanted: usize, cx: &Context<'_>) -> Poll<Result<usize, Reason>> {
-        let stream = &mut self.streams[id.place];
+        let stream = &mut self.streams[id.slot];
         if let Some(reason) = stream.reset {
             return Poll::Ready(Err(reason));
         }
-        // Whoever comes by goes first only if nobody waits: a long answer, woken by its own window, would take all of this one each time.
-        let is_next = self.turn.map_or(self.line.is_empty(), |place| place == id.place);
+        // A stream may bypass the queue only if it is empty. Otherwise a large response, woken by
+        // its own stream window, would take the whole connection window every time.
+        let is_next = self.turn.map_or(self.window_waiters.is_empty(), |slot| slot == id.slot);
         if is_next && stream.send_window > 0 && self.send_window > 0 {
             self.turn = None;
-            let room = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or(usize::MAX);
-            return Poll::Ready(Ok(room.min(wanted)));
+            let capacity = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or(usize::MAX);
+            return Poll::Ready(Ok(capacity.min(wanted)));
         }
-        remember(&mut stream.writer, cx);
+        register_waker(&mut stream.writer, cx);
         if stream.send_window <= 0 {
-            self.pass_turn(id.place);
-        } else if !std::mem::replace(&mut stream.is_in_line, true) {
-            self.line.push_back(id.place);
+            self.pass_turn(id.slot);
+        } else if !std::mem::replace(&mut stream.is_waiting, true) {
+            self.window_waiters.push_back(id.slot);
         }
         Poll::Pending
     }
 
-    /// If the connection's window is open and nobody is about to use it, whoever is first in the line may.
-    pub(super) fn call_next(&mut self) {
+    /// Gives the turn to the first waiting stream, if the connection window is open and no stream
+    /// has the turn.
+    pub(super) fn grant_next_turn(&mut self) {
         while self.send_window > 0
             && self.turn.is_none()
-            && let Some(place) = self.line.pop_front()
+            && let Some(slot) = self.window_waiters.pop_front()
         {
-            let stream = &mut self.streams[place];
-            stream.is_in_line = false;
-            if !stream.says_no_more() {
-                self.turn = Some(place);
+            let stream = &mut self.streams[slot];
+            stream.is_waiting = false;
+            if !stream.is_send_closed() {
+                self.turn = Some(slot);
                 stream.wake_writer();
             }
         }
     }
 
-    /// A stream has no use for its turn, if it is its turn.
-    pub(super) fn pass_turn(&mut self, place: usize) {
-        if self.turn.take_if(|next| *next == place).is_some() {
-            self.call_next();
+    /// Passes the turn to the next waiting stream, if this stream has it.
+    pub(super) fn pass_turn(&mut self, slot: usize) {
+        if self.turn.take_if(|next| *next == slot).is_some() {
+            self.grant_next_turn();
         }
     }
 
-    /// Sends the head of an answer. A field that will be sent again is marked.
+    /// Sends response headers. Each field is `(name, value, index)`; set `index` for a field that
+    /// will be repeated, to add it to the HPACK dynamic table.
     pub fn send_head<'a>(
         &mut self,
         id: Id,
@@ -64,7 +68,7 @@ impl<H> Connection<H> {
         self.send_block(id, Some(status), fields, ends);
     }
 
-    /// Sends the last fields of an answer, which end it.
+    /// Sends trailers, which end the response.
     pub fn send_trailers<'a>(&mut self, id: Id, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>) {
         self.send_block(id, None, fields, true);
     }
@@ -76,24 +80,24 @@ impl<H> Connection<H> {
         fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>,
         ends: bool,
     ) {
-        let stream = &mut self.streams[id.place];
-        if stream.says_no_more() {
+        let stream = &mut self.streams[id.slot];
+        if stream.is_send_closed() {
             return;
         }
-        stream.is_answered = ends;
+        stream.is_local_closed = ends;
         let mut block = std::mem::take(&mut self.scratch);
         self.encoder.begin(&mut block);
         if let Some(status) = status {
             self.encoder.status(&mut block, status);
         }
-        for (name, value, keep) in fields {
-            self.encoder.field(&mut block, name, value, keep);
+        for (name, value, index) in fields {
+            self.encoder.field(&mut block, name, value, index);
         }
         self.put_block(id.number, &block, ends);
         block.clear();
         self.scratch = block;
-        self.signs.has_replied = true;
-        self.settle(id.place);
+        self.activity.has_replied = true;
+        self.update_stream(id.slot);
     }
 
     fn put_block(&mut self, stream: u32, block: &[u8], ends: bool) {
@@ -101,11 +105,11 @@ impl<H> Connection<H> {
         let mut flags = if ends { flag::END_STREAM } else { 0 };
         let mut rest = block;
         loop {
-            let (now, later) = rest.split_at(rest.len().min(LONGEST));
+            let (now, later) = rest.split_at(rest.len().min(MAX_FRAME_SIZE));
             if later.is_empty() {
                 flags |= flag::END_HEADERS;
             }
-            self.outgoing.put(&FrameHead { length: now.len(), kind, flags, stream }.bytes());
+            self.outgoing.put(&FrameHeader { length: now.len(), kind, flags, stream }.bytes());
             self.outgoing.put(now);
             if later.is_empty() {
                 return;
@@ -114,24 +118,28 @@ impl<H> Connection<H> {
         }
     }
 
-    /// Sends a part of an answer's body, for which there is room: first `prefix`, then `body`. `held` lives until it has left.
+    /// Sends `prefix` and then `body` as DATA frames. `held` is dropped once they have been
+    /// written.
+    ///
+    /// # Panics
+    /// If they exceed the window that [`Connection::poll_capacity`] returned.
     pub fn send_data(&mut self, id: Id, prefix: &[u8], mut body: Bytes, held: Option<H>, ends: bool) {
-        let stream = &mut self.streams[id.place];
-        if stream.says_no_more() {
+        let stream = &mut self.streams[id.slot];
+        if stream.is_send_closed() {
             return;
         }
         let mut left = prefix.len() + body.len();
-        let length = i64::try_from(left).expect("it is in memory");
+        let length = i64::try_from(left).expect("the length of buffered data fits");
         stream.send_window -= length;
         self.send_window -= length;
-        assert!(left == 0 || (stream.send_window >= 0 && self.send_window >= 0), "there is room for it");
-        stream.is_answered = ends;
+        assert!(left == 0 || (stream.send_window >= 0 && self.send_window >= 0), "DATA exceeds the send window");
+        stream.is_local_closed = ends;
         let mut prefix = Some(prefix);
         loop {
-            let now = left.min(LONGEST);
+            let now = left.min(MAX_FRAME_SIZE);
             left -= now;
             let flags = if ends && left == 0 { flag::END_STREAM } else { 0 };
-            self.outgoing.put(&FrameHead { length: now, kind: kind::DATA, flags, stream: id.number }.bytes());
+            self.outgoing.put(&FrameHeader { length: now, kind: kind::DATA, flags, stream: id.number }.bytes());
             let first = prefix.take().unwrap_or_default();
             self.outgoing.put(first);
             self.outgoing.put_body(body.split_to(now - first.len()));
@@ -142,52 +150,54 @@ impl<H> Connection<H> {
         if let Some(held) = held {
             self.outgoing.hold(held);
         }
-        self.signs.has_replied = true;
-        self.call_next();
-        self.settle(id.place);
+        self.activity.has_replied = true;
+        self.grant_next_turn();
+        self.update_stream(id.slot);
     }
 
-    /// Bytes of a stream's body were taken: the client may send as many again.
-    pub(super) fn give_back_of(&mut self, place: usize, count: u32) {
-        let stream = &mut self.streams[place];
-        stream.taken += count;
-        if !stream.has_ended && stream.taken >= self.settings.stream_window / 2 {
-            let more = std::mem::take(&mut stream.taken);
+    /// Returns `count` consumed bytes to the stream's and the connection's receive windows.
+    pub(super) fn release_stream_window(&mut self, slot: usize, count: u32) {
+        let stream = &mut self.streams[slot];
+        stream.consumed += count;
+        if !stream.is_remote_closed && stream.consumed >= self.settings.stream_window / 2 {
+            let more = std::mem::take(&mut stream.consumed);
             stream.receive_window += i64::from(more);
             let number = stream.number;
             self.put_window_update(number, more);
         }
-        self.give_back(count);
+        self.release_window(count);
     }
 
-    pub(super) fn give_back(&mut self, count: u32) {
-        self.taken += count;
-        if self.taken >= self.settings.connection_window / 2 {
-            let more = std::mem::take(&mut self.taken);
+    /// Returns `count` consumed bytes to the connection's receive window. WINDOW_UPDATE is sent
+    /// only once half of the window has accumulated.
+    pub(super) fn release_window(&mut self, count: u32) {
+        self.consumed += count;
+        if self.consumed >= self.settings.connection_window / 2 {
+            let more = std::mem::take(&mut self.consumed);
             self.receive_window += i64::from(more);
             self.put_window_update(0, more);
         }
     }
 
     pub(super) fn put_window_update(&mut self, stream: u32, more: u32) {
-        self.outgoing.put(&FrameHead { length: 4, kind: kind::WINDOW_UPDATE, flags: 0, stream }.bytes());
+        self.outgoing.put(&FrameHeader { length: 4, kind: kind::WINDOW_UPDATE, flags: 0, stream }.bytes());
         self.outgoing.put(&more.to_be_bytes());
     }
 
     pub(super) fn put_reset(&mut self, stream: u32, reason: Reason) {
-        self.outgoing.put(&FrameHead { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.bytes());
+        self.outgoing.put(&FrameHeader { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.bytes());
         self.outgoing.put(&reason.0.to_be_bytes());
     }
 
     pub(super) fn put_ping(&mut self, flags: u8, payload: &[u8]) {
-        self.outgoing.put(&FrameHead { length: 8, kind: kind::PING, flags, stream: 0 }.bytes());
+        self.outgoing.put(&FrameHeader { length: 8, kind: kind::PING, flags, stream: 0 }.bytes());
         self.outgoing.put(payload);
     }
 
-    pub(super) fn put_go_away(&mut self, last: u32, reason: Reason, word: &[u8]) {
-        self.outgoing.put(&FrameHead { length: 8 + word.len(), kind: kind::GOAWAY, flags: 0, stream: 0 }.bytes());
+    pub(super) fn put_go_away(&mut self, last: u32, reason: Reason, debug_data: &[u8]) {
+        self.outgoing.put(&FrameHeader { length: 8 + debug_data.len(), kind: kind::GOAWAY, flags: 0, stream: 0 }.bytes());
         self.outgoing.put(&last.to_be_bytes());
         self.outgoing.put(&reason.0.to_be_bytes());
-        self.outgoing.put(word);
+        self.outgoing.put(debug_data);
     }
 }

@@ -1,30 +1,31 @@
-//! Header blocks of the other side.
+//! The HPACK decoder.
 
 use bytes::Bytes;
 
 use super::table::{Field, Table};
-use super::{TABLE, huffman};
+use super::{DEFAULT_TABLE_SIZE, huffman};
 
-/// A block that is none: the connection cannot go on, since nobody knows what the tables hold (RFC 7541 §2.3.3 and others).
+/// A decoding error. Fatal for the connection, because the dynamic tables may have diverged (RFC
+/// 9113 §4.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// Reads header blocks, in the order in which they came.
+/// Decodes the header blocks of one connection. They must be passed in the order received.
 pub struct Decoder {
     table: Table,
 }
 
-/// A block under way.
+/// The unread part of a header block.
 struct Cursor<'a>(&'a [u8]);
 
 impl Decoder {
-    /// Of a new connection.
+    /// Creates a decoder with an empty dynamic table.
     pub fn new() -> Decoder {
-        Decoder { table: Table::new(TABLE) }
+        Decoder { table: Table::new(DEFAULT_TABLE_SIZE) }
     }
 
-    /// Reads a whole block; `each` is told every field in its order. Whether the table has changed: while it does not, the same bytes
-    /// mean the same fields.
+    /// Decodes a complete block and calls `each` with every field in order. Returns whether the
+    /// dynamic table changed. While it does not, the same block decodes to the same fields.
     pub fn decode(&mut self, block: &[u8], mut each: impl FnMut(Field)) -> Result<bool, Malformed> {
         let mut cursor = Cursor(block);
         let (mut is_first, mut has_changed) = (true, false);
@@ -43,7 +44,7 @@ impl Decoder {
                 }
                 0x20..0x40 => {
                     let size = cursor.integer(5)?;
-                    if !is_first || size > TABLE {
+                    if !is_first || size > DEFAULT_TABLE_SIZE {
                         return Err(Malformed);
                     }
                     self.table.set_max_size(size);
@@ -74,12 +75,12 @@ impl Cursor<'_> {
     }
 
     fn integer(&mut self, prefix_bits: u32) -> Result<usize, Malformed> {
-        let most = (1 << prefix_bits) - 1;
-        let mut number = usize::from(self.byte()?) & most;
-        if number < most {
+        let prefix_max = (1 << prefix_bits) - 1;
+        let mut number = usize::from(self.byte()?) & prefix_max;
+        if number < prefix_max {
             return Ok(number);
         }
-        // Four bytes more say all that a block of ours can be long.
+        // Four continuation bytes cover any length or index that this module accepts.
         for shift in [0, 7, 14, 21] {
             let byte = self.byte()?;
             number += usize::from(byte & 0x7f) << shift;
@@ -91,10 +92,10 @@ impl Cursor<'_> {
     }
 
     fn string(&mut self) -> Result<Bytes, Malformed> {
-        let is_coded = self.0.first().is_some_and(|first| first & 0x80 != 0);
+        let is_huffman = self.0.first().is_some_and(|first| first & 0x80 != 0);
         let length = self.integer(7)?;
         let (text, rest) = self.0.split_at_checked(length).ok_or(Malformed)?;
         self.0 = rest;
-        if is_coded { huffman::decode(text).map(Bytes::from).ok_or(Malformed) } else { Ok(Bytes::copy_from_slice(text)) }
+        if is_huffman { huffman::decode(text).map(Bytes::from).ok_or(Malformed) } else { Ok(Bytes::copy_from_slice(text)) }
     }
 }

@@ -1,34 +1,36 @@
-//! Header blocks of ours.
+//! The HPACK encoder. It does not use Huffman coding.
 
 use bytes::Bytes;
 
 use super::table::{Field, Table, find_static};
-use super::{TABLE, put_integer};
+use super::{DEFAULT_TABLE_SIZE, put_integer};
 
-/// Writes header blocks, in the order in which they are sent.
+/// Encodes the header blocks of one connection. They must be sent in the order encoded.
 pub struct Encoder {
     table: Table,
-    /// A bound that the other side has to be told of: the smallest there was, and the last.
-    told: Option<(usize, usize)>,
+    /// The smallest and the final table size since the last block. The next block must signal both
+    /// (RFC 7541 §4.2).
+    pending_size_update: Option<(usize, usize)>,
 }
 
 impl Encoder {
-    /// Of a new connection.
+    /// Creates an encoder with an empty dynamic table.
     pub fn new() -> Encoder {
-        Encoder { table: Table::new(TABLE), told: None }
+        Encoder { table: Table::new(DEFAULT_TABLE_SIZE), pending_size_update: None }
     }
 
-    /// The other side allows a table of so many bytes (SETTINGS_HEADER_TABLE_SIZE). More than the usual is not made use of.
+    /// Applies the peer's SETTINGS_HEADER_TABLE_SIZE, in bytes. The table never grows beyond the
+    /// default size.
     pub fn set_max_size(&mut self, max_size: usize) {
-        let last = max_size.min(TABLE);
+        let last = max_size.min(DEFAULT_TABLE_SIZE);
         self.table.set_max_size(last);
-        let smallest = self.told.map_or(last, |(smallest, _)| smallest.min(last));
-        self.told = Some((smallest, last));
+        let smallest = self.pending_size_update.map_or(last, |(smallest, _)| smallest.min(last));
+        self.pending_size_update = Some((smallest, last));
     }
 
-    /// Begins a block.
+    /// Starts a block by appending any pending dynamic table size updates (RFC 7541 §6.3).
     pub fn begin(&mut self, block: &mut Vec<u8>) {
-        if let Some((smallest, last)) = self.told.take() {
+        if let Some((smallest, last)) = self.pending_size_update.take() {
             if smallest < last {
                 put_integer(block, 0x20, 5, smallest);
             }
@@ -36,7 +38,7 @@ impl Encoder {
         }
     }
 
-    /// Appends the pseudo-header of an answer, `:status`.
+    /// Appends the `:status` pseudo-header.
     pub fn status(&mut self, block: &mut Vec<u8>, status: u16) {
         match status {
             200 => block.push(0x88),
@@ -44,8 +46,9 @@ impl Encoder {
         }
     }
 
-    /// Appends a field. One that will be sent again is worth `keep`ing: later it is a number.
-    pub fn field(&mut self, block: &mut Vec<u8>, name: &[u8], value: &[u8], keep: bool) {
+    /// Appends a field. With `should_index` it is added to the dynamic table, so that repeats are
+    /// encoded as an index (RFC 7541 §6.2.1).
+    pub fn field(&mut self, block: &mut Vec<u8>, name: &[u8], value: &[u8], should_index: bool) {
         if let Some(index) = self.table.find(name, value) {
             return put_integer(block, 0x80, 7, index);
         }
@@ -53,14 +56,14 @@ impl Encoder {
         if let Some(index) = whole {
             return put_integer(block, 0x80, 7, index);
         }
-        let keep = keep && self.table.takes(name, value);
-        let (first, prefix_bits) = if keep { (0x40, 6) } else { (0, 4) };
+        let should_index = should_index && self.table.can_hold(name, value);
+        let (first, prefix_bits) = if should_index { (0x40, 6) } else { (0, 4) };
         put_integer(block, first, prefix_bits, named.unwrap_or(0));
         if named.is_none() {
             put_string(block, name);
         }
         put_string(block, value);
-        if keep {
+        if should_index {
             self.table.insert(Field { name: Bytes::copy_from_slice(name), value: Bytes::copy_from_slice(value) });
         }
     }

@@ -1,6 +1,7 @@
-//! HPACK's Huffman code (RFC 7541, Appendix B). It is canonical: the lengths of the codes say what the codes are.
+//! HPACK's Huffman code (RFC 7541, Appendix B). It is canonical, so the code lengths determine the
+//! codes.
 
-/// Bits of each byte's code, and of the end's.
+/// The code length in bits of each byte value, and of EOS (256).
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28,
     28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 7, 8, 15, 6, 12, 10, 13, 6, 7, 7,
@@ -11,25 +12,25 @@ const LENGTHS: [u8; 257] = [
     26, 24, 25, 19, 21, 26, 27, 27, 26, 27, 24, 21, 21, 26, 26, 28, 27, 27, 27, 20, 24, 20, 21, 22, 21, 21, 23, 22, 22, 25, 25,
     24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26, 30,
 ];
-const SHORTEST: usize = 5;
-const LONGEST: usize = 30;
+const MIN_BITS: usize = 5;
+const MAX_BITS: usize = 30;
 
-/// The codes of each length: they follow each other.
+/// Decoding tables, indexed by code length. Codes of the same length are consecutive.
 struct Codes {
-    first: [u32; LONGEST + 1],
-    count: [u32; LONGEST + 1],
-    /// Where the symbols of this length begin.
-    start: [usize; LONGEST + 1],
-    /// By length, then by number.
+    first: [u32; MAX_BITS + 1],
+    count: [u32; MAX_BITS + 1],
+    /// The offset in `symbols` of the first symbol with this length.
+    start: [usize; MAX_BITS + 1],
+    /// All symbols, sorted by code length and then by value.
     symbols: [u16; 257],
 }
 
 static CODES: Codes = codes();
 
 const fn codes() -> Codes {
-    let mut codes = Codes { first: [0; LONGEST + 1], count: [0; LONGEST + 1], start: [0; LONGEST + 1], symbols: [0; 257] };
-    let (mut length, mut next, mut placed) = (SHORTEST, 0, 0);
-    while length <= LONGEST {
+    let mut codes = Codes { first: [0; MAX_BITS + 1], count: [0; MAX_BITS + 1], start: [0; MAX_BITS + 1], symbols: [0; 257] };
+    let (mut length, mut next, mut placed) = (MIN_BITS, 0, 0);
+    while length <= MAX_BITS {
         codes.first[length] = next;
         codes.start[length] = placed;
         let mut symbol = 0;
@@ -47,24 +48,25 @@ const fn codes() -> Codes {
     codes
 }
 
-/// Decodes a string, which takes no more room than it needs: it may be kept for long. None: it is none.
+/// Decodes a string; `None` if the encoding is invalid. The result has no spare capacity, because
+/// it may stay in the dynamic table for a long time.
 pub fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut text = Vec::with_capacity(bytes.len() * 8 / SHORTEST);
+    let mut text = Vec::with_capacity(bytes.len() * 8 / MIN_BITS);
     let (mut code, mut length) = (0u32, 0);
     for byte in bytes {
         for bit in (0..8).rev() {
             code = code << 1 | u32::from(byte >> bit & 1);
             length += 1;
-            let place = code.wrapping_sub(CODES.first[length]);
-            if place < CODES.count[length] {
-                let symbol = CODES.symbols[CODES.start[length] + place as usize];
+            let offset = code.wrapping_sub(CODES.first[length]);
+            if offset < CODES.count[length] {
+                let symbol = CODES.symbols[CODES.start[length] + offset as usize];
                 text.push(u8::try_from(symbol).ok()?);
                 (code, length) = (0, 0);
             }
         }
     }
     text.shrink_to_fit();
-    // What fills up the last byte is the beginning of the end's code: ones, and fewer than eight.
+    // Padding must be a prefix of EOS: all ones, and fewer than eight bits (RFC 7541 §5.2).
     (length < 8 && code == (1 << length) - 1).then_some(text)
 }
 
@@ -72,13 +74,13 @@ pub fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Slow, and plainly right.
+    /// A simple reference encoder.
     fn encode(text: &[u8]) -> Vec<u8> {
         let mut bits = Vec::new();
         for byte in text {
             let length = usize::from(LENGTHS[usize::from(*byte)]);
-            let place = CODES.symbols[CODES.start[length]..].iter().position(|symbol| *symbol == u16::from(*byte)).unwrap();
-            let code = CODES.first[length] + place as u32;
+            let offset = CODES.symbols[CODES.start[length]..].iter().position(|symbol| *symbol == u16::from(*byte)).unwrap();
+            let code = CODES.first[length] + offset as u32;
             bits.extend((0..length).rev().map(|bit| code >> bit & 1 == 1));
         }
         bits.resize(bits.len().next_multiple_of(8), true);
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn examples_of_the_specification_decode() {
+    fn rfc_examples_decode() {
         // RFC 7541, C.4 and C.6.
         let examples: [(&[u8], &str); 4] = [
             (&[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff], "www.example.com"),
@@ -110,16 +112,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_code_is_refused() {
-        assert_eq!(decode(&[0xff, 0xff, 0xff, 0xff]), None, "the end's code");
-        assert_eq!(decode(&[0xff]), None, "eight bits of filling");
-        assert_eq!(decode(&[0x00]), None, "zeros as filling");
+    fn invalid_encoding_is_rejected() {
+        assert_eq!(decode(&[0xff, 0xff, 0xff, 0xff]), None, "EOS");
+        assert_eq!(decode(&[0xff]), None, "eight bits of padding");
+        assert_eq!(decode(&[0x00]), None, "zeros as padding");
         assert_eq!(decode(&[0x07]), Some(b"0".to_vec()));
     }
 
     #[test]
-    fn the_code_is_complete() {
-        assert_eq!(CODES.first[LONGEST] + CODES.count[LONGEST], 1 << LONGEST);
-        assert_eq!(CODES.symbols[256], 256, "the end has the last one");
+    fn code_is_complete() {
+        assert_eq!(CODES.first[MAX_BITS] + CODES.count[MAX_BITS], 1 << MAX_BITS);
+        assert_eq!(CODES.symbols[256], 256, "EOS has the last code");
     }
 }

@@ -1,4 +1,5 @@
-//! HPACK: header fields as they travel (RFC 7541). Both directions learn fields and name them by number from then on.
+//! HPACK header compression (RFC 7541). Each direction has a dynamic table of recent fields, which
+//! later header blocks refer to by index.
 
 mod decoder;
 mod encoder;
@@ -11,17 +12,18 @@ pub use table::Field;
 #[cfg(test)]
 mod tests;
 
-/// What a table may hold unless somebody says otherwise, in bytes.
-const TABLE: usize = 4096;
+/// The initial SETTINGS_HEADER_TABLE_SIZE in bytes (RFC 9113 §6.5.2).
+const DEFAULT_TABLE_SIZE: usize = 4096;
 
-/// Appends a number below the bits that its first byte has for it (RFC 7541 §5.1).
+/// Appends an integer with a prefix of `prefix_bits` bits (RFC 7541 §5.1). `first` supplies the
+/// remaining high bits of the first byte.
 fn put_integer(out: &mut Vec<u8>, first: u8, prefix_bits: u32, number: usize) {
-    let most = (1 << prefix_bits) - 1;
-    if number < most {
+    let prefix_max = (1 << prefix_bits) - 1;
+    if number < prefix_max {
         return out.push(first | number as u8);
     }
-    out.push(first | most as u8);
-    let mut rest = number - most;
+    out.push(first | prefix_max as u8);
+    let mut rest = number - prefix_max;
     while rest >= 0x80 {
         out.push((rest & 0x7f) as u8 | 0x80);
         rest >>= 7;

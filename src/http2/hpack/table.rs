@@ -1,4 +1,4 @@
-//! HPACK's tables (RFC 7541 §2.3): 61 fields that everybody knows, and those that a connection has learned.
+//! HPACK's static and dynamic tables (RFC 7541 §2.3).
 
 use std::collections::VecDeque;
 
@@ -7,25 +7,26 @@ use bytes::Bytes;
 /// A header field. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// In lower case; a pseudo-header's begins with a colon.
+    /// The lowercase name. A pseudo-header's starts with a colon.
     pub name: Bytes,
-    /// Its value.
+    /// The value.
     pub value: Bytes,
 }
 
 impl Field {
-    /// What it counts for (RFC 7541 §4.1, RFC 9113 §6.5.2).
+    /// The size in bytes that counts against table and header list limits (RFC 7541 §4.1, RFC 9113
+    /// §6.5.2).
     pub fn size(&self) -> usize {
         size(&self.name, &self.value)
     }
 }
 
-/// What a field counts for.
+/// The size of a field: its name and value plus 32 bytes (RFC 7541 §4.1).
 pub fn size(name: &[u8], value: &[u8]) -> usize {
     32 + name.len() + value.len()
 }
 
-/// RFC 7541, Appendix A. The first has the index 1.
+/// The static table (RFC 7541, Appendix A). Indices start at 1.
 const STATIC: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
@@ -90,14 +91,14 @@ const STATIC: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// The index of a field that everybody knows, or of one with its name.
+/// Searches the static table. Returns the index of an exact match and the index of a name match.
 pub fn find_static(name: &[u8], value: &[u8]) -> (Option<usize>, Option<usize>) {
     let named = STATIC.iter().position(|(known, _)| known.as_bytes() == name);
     let whole = STATIC.iter().position(|(known, text)| known.as_bytes() == name && text.as_bytes() == value);
     (whole.map(|at| at + 1), named.map(|at| at + 1))
 }
 
-/// The fields that a connection has learned in one direction, newest first.
+/// The dynamic table for one direction of a connection, newest entry first.
 pub struct Table {
     fields: VecDeque<Field>,
     size: usize,
@@ -105,12 +106,12 @@ pub struct Table {
 }
 
 impl Table {
-    /// Empty, of at most so many bytes by [`Field::size`].
+    /// Creates an empty table of at most `max_size` bytes, as measured by [`Field::size`].
     pub fn new(max_size: usize) -> Table {
         Table { fields: VecDeque::new(), size: 0, max_size }
     }
 
-    /// The field of an index, of both tables.
+    /// The field at `index` in the combined static and dynamic index space (RFC 7541 §2.3.3).
     pub fn get(&self, index: usize) -> Option<Field> {
         let at = index.checked_sub(1)?;
         match STATIC.get(at) {
@@ -121,13 +122,14 @@ impl Table {
         }
     }
 
-    /// The index of a field that was learned.
+    /// The index of an exact match in the dynamic table.
     pub fn find(&self, name: &[u8], value: &[u8]) -> Option<usize> {
         let at = self.fields.iter().position(|field| field.name == name && field.value == value)?;
         Some(STATIC.len() + 1 + at)
     }
 
-    /// Learns a field; old ones make room. One that is larger than the table empties it.
+    /// Inserts a field, evicting the oldest as needed. A field larger than the table empties it
+    /// (RFC 7541 §4.4).
     pub fn insert(&mut self, field: Field) {
         let size = field.size();
         self.evict(self.max_size.saturating_sub(size));
@@ -138,11 +140,11 @@ impl Table {
     }
 
     /// Whether a field would fit.
-    pub fn takes(&self, name: &[u8], value: &[u8]) -> bool {
+    pub fn can_hold(&self, name: &[u8], value: &[u8]) -> bool {
         size(name, value) <= self.max_size
     }
 
-    /// Changes the bound.
+    /// Changes the maximum size, evicting as needed (RFC 7541 §4.3).
     pub fn set_max_size(&mut self, max_size: usize) {
         self.max_size = max_size;
         self.evict(max_size);
@@ -150,7 +152,7 @@ impl Table {
 
     fn evict(&mut self, left: usize) {
         while self.size > left {
-            let oldest = self.fields.pop_back().expect("the size is theirs");
+            let oldest = self.fields.pop_back().expect("a table with a nonzero size has entries");
             self.size -= oldest.size();
         }
     }

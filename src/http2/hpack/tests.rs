@@ -18,9 +18,9 @@ fn hex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
 }
 
-/// RFC 7541, C.3 and C.4: three requests on one connection, the same with Huffman's code.
+/// RFC 7541, C.3 and C.4: three requests on one connection, without and with Huffman coding.
 #[test]
-fn the_requests_of_the_specification_are_read() {
+fn rfc_requests_decode() {
     let first = [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "www.example.com")];
     let second = [&first[..], &[("cache-control", "no-cache")]].concat();
     let third = [
@@ -43,22 +43,22 @@ fn the_requests_of_the_specification_are_read() {
         assert_eq!(fields(&mut decoder, &hex(blocks[1])), Ok(owned(&second)));
         assert_eq!(fields(&mut decoder, &hex(blocks[2])), Ok(owned(&third)));
         assert_eq!(fields(&mut decoder, &hex("828684c0")), Ok(owned(&first)));
-        assert_eq!(decoder.decode(&hex("828684c0"), |_| {}), Ok(false), "nothing was learned");
+        assert_eq!(decoder.decode(&hex("828684c0"), |_| {}), Ok(false), "the dynamic table is unchanged");
         assert_eq!(decoder.decode(&hex("828684400161016282"), |_| {}), Ok(true));
     }
 }
 
 #[test]
-fn blocks_that_make_no_sense_are_malformed() {
+fn malformed_blocks_are_rejected() {
     for (block, why) in [
         ("80", "index 0"),
-        ("be", "an index that nothing has"),
-        ("4005abcd", "a string that is cut off"),
-        ("7f", "a number that is cut off"),
-        ("ffffffffffff0f", "a number without end"),
-        ("823f01", "a size in the middle"),
-        ("3fe220", "a size above the bound"),
-        ("0081ff00", "a string that is no code"),
+        ("be", "index out of range"),
+        ("4005abcd", "truncated string"),
+        ("7f", "truncated integer"),
+        ("ffffffffffff0f", "integer too long"),
+        ("823f01", "size update after a field"),
+        ("3fe220", "size update above the limit"),
+        ("0081ff00", "invalid Huffman string"),
     ] {
         assert_eq!(fields(&mut Decoder::new(), &hex(block)), Err(Malformed), "{why}");
     }
@@ -66,7 +66,7 @@ fn blocks_that_make_no_sense_are_malformed() {
 }
 
 #[test]
-fn what_is_kept_becomes_a_number_on_both_sides() {
+fn repeated_fields_are_indexed() {
     let (mut encoder, mut decoder) = (Encoder::new(), Decoder::new());
     let send = |encoder: &mut Encoder| {
         let mut block = Vec::new();
@@ -87,7 +87,7 @@ fn what_is_kept_becomes_a_number_on_both_sides() {
         })
         .collect();
     assert!(lengths[0] > 40 && lengths[1] == 3 + 18 && lengths[2] == lengths[1], "{lengths:?}");
-    // Smaller, and larger again: both are told. Then nothing is kept.
+    // After shrinking and growing, both sizes are signaled. No field fits in the table afterwards.
     encoder.set_max_size(0);
     encoder.set_max_size(10);
     let block = send(&mut encoder);
@@ -97,7 +97,7 @@ fn what_is_kept_becomes_a_number_on_both_sides() {
 }
 
 #[test]
-fn old_fields_make_room_for_new_ones() {
+fn eviction_keeps_tables_in_sync() {
     let (mut encoder, mut decoder) = (Encoder::new(), Decoder::new());
     for n in 0..2_000 {
         let mut block = Vec::new();
