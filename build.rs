@@ -1,4 +1,4 @@
-//! Turns `src/pb/*.proto` into Rust at build time. `protox` compiles the files, so no protoc has to be installed.
+//! Generates Rust from `src/pb/*.proto`. `protox` compiles the files, so `protoc` is not required.
 
 use std::error::Error;
 
@@ -10,7 +10,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let descriptors = protox::compile(FILES, ["src/pb"])?;
     prost_build::Config::new()
-        // Keys and values are slices of the buffer they arrived in.
+        // Use `Bytes`, so that decoded keys and values borrow the receive buffer instead of
+        // copying.
         .bytes(["."])
         .compile_fds(descriptors)?;
     Ok(())
