@@ -443,7 +443,9 @@ fn relaxed(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Relaxed>, 
         }
         return Ok(None);
     }
-    let notice = Notice::warn("relaxed durability is enabled: a power cut may lose the most recent writes under these prefixes");
+    let notice = Notice::warn(
+        "writes under these prefixes are acknowledged before they are synced; a power cut may lose the most recent ones",
+    );
     let notice = notice.with("relaxed-prefixes", &prefixes.join(",")).with("relaxed-leases", &leases.to_string());
     notices.push(notice.with("relaxed-interval", &show_duration(interval)));
     Ok(Some(Relaxed { prefixes, leases, interval: interval.span() }))

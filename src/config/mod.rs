@@ -62,7 +62,7 @@ impl Program {
     }
 }
 
-/// What the program was asked to do.
+/// The action that the command line selects.
 #[derive(Debug)]
 pub enum Command {
     /// Run the server.
@@ -300,7 +300,7 @@ pub struct Config {
     pub relaxed: Option<Relaxed>,
     /// Scheduled backups; `None` without `--backup-dir`.
     pub backups: Option<Backups>,
-    /// How and where to log.
+    /// The log format, level and outputs.
     pub log: Log,
     /// Messages to log at startup, such as ignored flags and adjusted values.
     pub notices: Vec<Notice>,

@@ -40,7 +40,7 @@ fn invalid_tls_files_are_reported() {
     let other_key = other.pair("server").1.display().to_string();
     let (empty, nowhere) = (dir.path().join("empty").display().to_string(), dir.path().join("nowhere").display().to_string());
     fs::write(&empty, "").unwrap();
-    let malformed = dir.path().join("damaged").display().to_string();
+    let malformed = dir.path().join("malformed").display().to_string();
     fs::write(&malformed, fs::read_to_string(&cert).unwrap().replace('M', "!")).unwrap();
     let pair = |cert: &str, key: &str| vec![format!("--cert-file={cert}"), format!("--key-file={key}")];
     let with_ca = |ca: &str| [pair(&cert, &key), vec![format!("--trusted-ca-file={ca}")]].concat();
