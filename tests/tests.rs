@@ -1,6 +1,5 @@
 //! All black-box tests, in one target so that they link once.
 
-mod bench;
 mod compat;
 mod durability;
 mod e2e;

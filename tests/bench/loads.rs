@@ -1,44 +1,47 @@
-//! The loads of `make bench`, and how one of them is measured once.
+//! The loads of the throughput benchmark, and one measurement of a load.
 
-use super::benchmark;
-use super::process::{Usage, forget_peak};
-use super::samples::{By, Figures};
-use super::sides::Side;
+use super::samples::Generator;
 use crate::support::Server;
-use crate::support::load::canned::Canned;
-use crate::support::load::{Ask, Crowd, Keys, Puts, Session, Watchers, Watches, fill, own_cpu};
+use crate::support::load::stub::StubServer;
+use crate::support::load::{Keys, LoadSpec, Puts, Session, Watchers, Watches, Workload, fill_for, thread_cpu};
+use crate::support::measure::usage::{Usage, reset_peak};
+use crate::support::measure::{Figures, Side, etcd_benchmark};
 
-/// A load by name.
+/// A named load.
 pub struct Load {
     pub name: &'static str,
     pub shape: Shape,
 }
 
-/// What a load does.
+/// The kind of traffic that a load generates.
 pub enum Shape {
-    /// Calls of one kind.
-    Calls(Ask, Crowd),
-    /// Watches, then as many puts as the server takes.
+    /// Requests of one kind.
+    Calls(Workload, LoadSpec),
+    /// Creates watches, then puts as fast as the server accepts.
     Events(Watches, Puts),
-    /// Watches, then paced puts.
+    /// Creates watches, then puts at a fixed rate.
     Latency(Watches, Puts),
 }
 
-/// Keys that reads choose among.
+/// Number of keys that the range loads read from.
 const STORED: u64 = 10_000;
 const LEASES: u64 = 1000;
 
-/// All of them. `total` replaces the number of calls that takes etcd some five seconds.
+/// Returns all loads. By default each takes etcd about five seconds; `total` overrides the number
+/// of requests.
 pub fn all(total: Option<u64>) -> Vec<Load> {
-    let one = |calls| Crowd { connections: 1, clients: 1, total: total.unwrap_or(calls), rate: None };
-    let thousand = |calls: u64| Crowd { connections: 100, clients: 1000, ..one(calls) };
-    let keys = |crowd: Crowd| Keys::in_order(crowd.total);
-    let calls = |name, ask: fn(Keys) -> Ask, keys: Keys, crowd: Crowd| Load { name, shape: Shape::Calls(ask(keys), crowd) };
-    let put: fn(Keys) -> Ask = |keys| Ask::Put { keys, value: 256 };
-    let range: fn(Keys) -> Ask = |keys| Ask::Range { keys, value: 256, serializable: false };
+    let one = |calls| LoadSpec { connections: 1, clients: 1, total: total.unwrap_or(calls), rate: None };
+    let thousand = |calls: u64| LoadSpec { connections: 100, clients: 1000, ..one(calls) };
+    let keys = |spec: LoadSpec| Keys::in_order(spec.total);
+    let calls = |name, workload: fn(Keys) -> Workload, keys: Keys, spec: LoadSpec| Load {
+        name,
+        shape: Shape::Calls(workload(keys), spec),
+    };
+    let put: fn(Keys) -> Workload = |keys| Workload::Put { keys, value: 256 };
+    let range: fn(Keys) -> Workload = |keys| Workload::Range { keys, value: 256, serializable: false };
     let stored = Keys::at_random(STORED);
     let watched = Keys { size: 32, ..Keys::in_order(1) };
-    let crowd = |streams: usize| Watches { connections: streams, streams, watches: streams, keys: watched };
+    let watches = |streams: usize| Watches { connections: streams, streams, watches: streams, keys: watched };
     let puts = |clients: usize, calls, rate| Puts {
         connections: clients.min(100),
         clients,
@@ -49,27 +52,27 @@ pub fn all(total: Option<u64>) -> Vec<Load> {
     vec![
         calls("put-1", put, keys(one(5_000)), one(5_000)),
         calls("put-1000", put, keys(thousand(80_000)), thousand(80_000)),
-        calls("put-1k", |keys| Ask::Put { keys, value: 1024 }, Keys::in_order(1000), thousand(80_000)),
-        calls("txn-put", |keys| Ask::TxnPut { keys, value: 256 }, keys(thousand(80_000)), thousand(80_000)),
+        calls("put-1k", |keys| Workload::Put { keys, value: 1024 }, Keys::in_order(1000), thousand(80_000)),
+        calls("txn-put", |keys| Workload::TxnPut { keys, value: 256 }, keys(thousand(80_000)), thousand(80_000)),
         calls("range-1", range, stored, one(10_000)),
         calls("range-1000", range, stored, thousand(120_000)),
-        calls("range-serializable", |keys| Ask::Range { keys, value: 256, serializable: true }, stored, thousand(120_000)),
-        calls("keepalive", |_| Ask::KeepAlive { leases: LEASES, once: true }, stored, thousand(120_000)),
-        calls("keepalive-stream", |_| Ask::KeepAlive { leases: LEASES, once: false }, stored, thousand(200_000)),
-        Load { name: "watch-latency", shape: Shape::Latency(crowd(10), puts(10, 500, Some(100.0))) },
-        Load { name: "watch", shape: Shape::Events(crowd(100), puts(100, 300, None)) },
+        calls("range-serializable", |keys| Workload::Range { keys, value: 256, serializable: true }, stored, thousand(120_000)),
+        calls("keepalive", |_| Workload::KeepAlive { leases: LEASES, once: true }, stored, thousand(120_000)),
+        calls("keepalive-stream", |_| Workload::KeepAlive { leases: LEASES, once: false }, stored, thousand(200_000)),
+        Load { name: "watch-latency", shape: Shape::Latency(watches(10), puts(10, 500, Some(100.0))) },
+        Load { name: "watch", shape: Shape::Events(watches(100), puts(100, 300, None)) },
     ]
 }
 
-/// A server's use of the machine over a load.
+/// Measures a server's resource usage over one load.
 struct Span<'a> {
     server: &'a Server,
     before: Usage,
 }
 
 impl<'a> Span<'a> {
-    fn begin(server: &'a Server) -> Span<'a> {
-        forget_peak(server.pid());
+    fn start(server: &'a Server) -> Span<'a> {
+        reset_peak(server.pid());
         Span { server, before: Usage::of(server.pid()) }
     }
 
@@ -83,18 +86,19 @@ impl<'a> Span<'a> {
 }
 
 impl Load {
-    /// Whether both generators have it. The benchmark opens a stream for each keepalive.
-    pub fn is_made_by(&self, by: By) -> bool {
-        by == By::Light || self.name != "keepalive-stream"
+    /// Whether the generator supports this load. etcd's tool always opens a new stream per
+    /// keepalive.
+    pub fn is_supported_by(&self, by: Generator) -> bool {
+        by == Generator::Light || self.name != "keepalive-stream"
     }
 
-    /// Measures it once on a fresh server.
-    pub fn measure(&self, by: By, side: Side) -> Figures {
+    /// Measures the load once on a fresh server.
+    pub fn measure(&self, by: Generator, side: Side) -> Figures {
         let server = side.start();
         match &self.shape {
-            Shape::Calls(ask, crowd) => {
-                prepare(&server, ask);
-                calls(&server, by, ask, *crowd)
+            Shape::Calls(workload, spec) => {
+                fill_for(server.addr(), workload);
+                calls(&server, by, workload, *spec)
             }
             Shape::Events(watches, puts) => events(&server, by, watches, puts),
             Shape::Latency(watches, puts) => latency(&server, by, watches, puts),
@@ -102,35 +106,24 @@ impl Load {
     }
 }
 
-/// Stores what the calls need.
-pub fn prepare(server: &Server, ask: &Ask) {
-    match *ask {
-        Ask::Range { keys, value, .. } | Ask::Rows { keys, value, .. } => {
-            fill(server.addr(), &Ask::Put { keys: Keys { random: false, ..keys }, value }, keys.space)
-        }
-        Ask::KeepAlive { leases, .. } => fill(server.addr(), &Ask::Grant { ttl_secs: 3600 }, leases),
-        _ => {}
-    }
-}
-
-/// Measures calls on a server that is prepared for them.
-pub fn calls(server: &Server, by: By, ask: &Ask, crowd: Crowd) -> Figures {
+/// Measures a workload on a server that already holds the data it needs (see [`fill_for`]).
+pub fn calls(server: &Server, by: Generator, workload: &Workload, spec: LoadSpec) -> Figures {
     let mut figures = Figures::new();
-    if by == By::Benchmark {
-        let span = Span::begin(server);
-        let summary = benchmark::calls(server, ask, crowd);
-        span.end(crowd.total, &mut figures);
-        tell("", &summary, &mut figures);
+    if by == Generator::Benchmark {
+        let span = Span::start(server);
+        let summary = etcd_benchmark::calls(server, workload, spec);
+        span.end(spec.total, &mut figures);
+        record("", &summary, &mut figures);
         return figures;
     }
-    let session = Session::open(server.addr(), ask, crowd).expect("the server accepts connections");
-    let span = Span::begin(server);
-    let outcome = session.run().expect("the server takes the load");
-    span.end(crowd.total, &mut figures);
-    assert!(outcome.failed.is_empty() && outcome.late == 0, "{ask:?}: {:?}, {} late", outcome.failed, outcome.late);
-    let milliseconds = |share| outcome.latency.at(share).as_secs_f64() * 1e3;
-    let own = outcome.own_cpu.as_secs_f64() * 1e6 / crowd.total as f64;
-    let per_second = crowd.total as f64 / outcome.took.as_secs_f64();
+    let session = Session::open(server.addr(), workload, spec).expect("the server accepts connections");
+    let span = Span::start(server);
+    let outcome = session.run().expect("run the load");
+    span.end(spec.total, &mut figures);
+    assert!(outcome.failed.is_empty() && outcome.late == 0, "{workload:?}: {:?}, {} late", outcome.failed, outcome.late);
+    let milliseconds = |quantile| outcome.latency.at(quantile).as_secs_f64() * 1e3;
+    let own = outcome.thread_cpu.as_secs_f64() * 1e6 / spec.total as f64;
+    let per_second = spec.total as f64 / outcome.took.as_secs_f64();
     figures.extend([
         ("per_second".to_owned(), per_second),
         ("p50_ms".to_owned(), milliseconds(0.5)),
@@ -138,21 +131,21 @@ pub fn calls(server: &Server, by: By, ask: &Ask, crowd: Crowd) -> Figures {
         ("max_ms".to_owned(), outcome.latency.max().as_secs_f64() * 1e3),
         ("client_cpu_us".to_owned(), own),
     ]);
-    if !ask.keeps_stream() {
-        figures.insert("ceiling_per_second".to_owned(), ceiling(ask, crowd));
+    if !workload.keeps_stream() {
+        figures.insert("ceiling_per_second".to_owned(), ceiling(workload, spec));
     }
     figures
 }
 
-/// Calls a second of the same load at a server that does nothing: what the generator could have measured at most.
-fn ceiling(ask: &Ask, crowd: Crowd) -> f64 {
-    let canned = Canned::start(&vec![0; ask.shortest_answer()]);
-    let outcome = Session::open(canned.addr(), ask, crowd).and_then(Session::run).expect("the server takes everything");
+/// Requests per second against a stub server: the highest rate that the generator can measure.
+fn ceiling(workload: &Workload, spec: LoadSpec) -> f64 {
+    let stub = StubServer::start(&vec![0; workload.min_response_len()]);
+    let outcome = Session::open(stub.addr(), workload, spec).and_then(Session::run).expect("run the load against the stub");
     assert!(outcome.failed.is_empty(), "{:?}", outcome.failed);
-    crowd.total as f64 / outcome.took.as_secs_f64()
+    spec.total as f64 / outcome.took.as_secs_f64()
 }
 
-fn tell(of: &str, summary: &benchmark::Summary, figures: &mut Figures) {
+fn record(of: &str, summary: &etcd_benchmark::Summary, figures: &mut Figures) {
     figures.extend([
         (format!("{of}per_second"), summary.per_second),
         (format!("{of}p50_ms"), summary.p50 * 1e3),
@@ -161,18 +154,18 @@ fn tell(of: &str, summary: &benchmark::Summary, figures: &mut Figures) {
     ]);
 }
 
-fn events(server: &Server, by: By, watches: &Watches, puts: &Puts) -> Figures {
+fn events(server: &Server, by: Generator, watches: &Watches, puts: &Puts) -> Figures {
     let mut figures = Figures::new();
     let events = watches.all() * puts.total;
-    if by == By::Benchmark {
-        let span = Span::begin(server);
-        let [created, told] = benchmark::watch(server, watches, puts);
+    if by == Generator::Benchmark {
+        let span = Span::start(server);
+        let [created, delivered] = etcd_benchmark::watch(server, watches, puts);
         span.end(events, &mut figures);
-        tell("create_", &created, &mut figures);
-        figures.insert("per_second".into(), told.per_second);
+        record("create_", &created, &mut figures);
+        figures.insert("per_second".into(), delivered.per_second);
         return figures;
     }
-    let (mut watchers, created) = Watchers::create(server.addr(), *watches).expect("the server takes the watches");
+    let (mut watchers, created) = Watchers::create(server.addr(), *watches).expect("create the watches");
     let per_second = created.latency.count() as f64 / created.took.as_secs_f64();
     figures.insert("create_per_second".into(), per_second);
     figures.insert("create_p50_ms".into(), created.latency.at(0.5).as_secs_f64() * 1e3);
@@ -181,33 +174,38 @@ fn events(server: &Server, by: By, watches: &Watches, puts: &Puts) -> Figures {
     figures
 }
 
-fn latency(server: &Server, by: By, watches: &Watches, puts: &Puts) -> Figures {
+fn latency(server: &Server, by: Generator, watches: &Watches, puts: &Puts) -> Figures {
     let mut figures = Figures::new();
     let events = watches.all() * puts.total;
-    if by == By::Benchmark {
-        let span = Span::begin(server);
-        let summary = benchmark::watch_latency(server, watches, puts);
+    if by == Generator::Benchmark {
+        let span = Span::start(server);
+        let summary = etcd_benchmark::watch_latency(server, watches, puts);
         span.end(events, &mut figures);
-        tell("", &summary, &mut figures);
+        record("", &summary, &mut figures);
         return figures;
     }
-    let (mut watchers, _) = Watchers::create(server.addr(), *watches).expect("the server takes the watches");
+    let (mut watchers, _) = Watchers::create(server.addr(), *watches).expect("create the watches");
     deliver(server, &mut watchers, puts, events, &mut figures);
     figures
 }
 
-/// Puts, and what the watches are told of them.
+/// Runs the puts and measures the delivery of the `events` that they cause.
 pub fn deliver(server: &Server, watchers: &mut Watchers, puts: &Puts, events: u64, figures: &mut Figures) {
-    let span = Span::begin(server);
-    let before = own_cpu();
-    let told = watchers.deliver(server.addr(), puts).expect("the server takes the puts");
-    let own = own_cpu() - before;
+    let span = Span::start(server);
+    let before = thread_cpu();
+    let delivered = watchers.deliver(server.addr(), puts).expect("deliver the events");
+    let own = thread_cpu() - before;
     span.end(events, figures);
-    assert_eq!((told.events, told.puts.latency.count(), told.puts.late), (events, puts.total, 0), "{:?}", told.puts.failed);
+    assert_eq!(
+        (delivered.events, delivered.puts.latency.count(), delivered.puts.late),
+        (events, puts.total, 0),
+        "{:?}",
+        delivered.puts.failed
+    );
     figures.extend([
-        ("per_second".to_owned(), told.events as f64 / told.took.as_secs_f64()),
-        ("p50_ms".to_owned(), told.latency.at(0.5).as_secs_f64() * 1e3),
-        ("p99_ms".to_owned(), told.latency.at(0.99).as_secs_f64() * 1e3),
+        ("per_second".to_owned(), delivered.events as f64 / delivered.took.as_secs_f64()),
+        ("p50_ms".to_owned(), delivered.latency.at(0.5).as_secs_f64() * 1e3),
+        ("p99_ms".to_owned(), delivered.latency.at(0.99).as_secs_f64() * 1e3),
         ("client_cpu_us".to_owned(), own.as_secs_f64() * 1e6 / events as f64),
     ]);
 }

@@ -1,12 +1,12 @@
-//! What everything was measured on, and with.
+//! Describes the machine and the versions that a result was measured with.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{oracle, under_test};
+use crate::support::under_test;
 
-/// Words about machine, versions, commit and day.
+/// Returns the hardware, kernel, server versions, commit and date, by name.
 pub fn describe() -> BTreeMap<String, String> {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let memory: u64 = field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0);
@@ -17,15 +17,16 @@ pub fn describe() -> BTreeMap<String, String> {
         ("kernel", first_line(Command::new("uname").arg("-sr"))),
         ("disk", first_line(Command::new("findmnt").args(["-no", "FSTYPE,OPTIONS", "--target"]).arg(std::env::temp_dir()))),
         ("bramble", version(&under_test())),
-        ("etcd", version(&oracle("etcd"))),
+        // Empty if etcd is not built, which `costs` and `profile` do not need.
+        ("etcd", version(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin/etcd"))),
         ("commit", commit()),
         ("date", first_line(Command::new("date").args(["-u", "+%Y-%m-%d"]))),
     ]
-    .map(|(name, words)| (name.to_owned(), words))
+    .map(|(name, value)| (name.to_owned(), value))
     .into()
 }
 
-/// The commit, and whether what the binary is made of has changed since.
+/// The short commit hash, followed by `-changed` if the server's sources have uncommitted changes.
 fn commit() -> String {
     let git = |args: &[&str]| first_line(Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR")]).args(args));
     let changed = git(&["status", "--porcelain", "--", "src", "Cargo.toml", "Cargo.lock", "build.rs"]);

@@ -1,76 +1,81 @@
-//! The table, on the screen and in a file of `tests/bench/results`, with the machine, versions and commit that it is of.
+//! A table that compares Bramble with etcd, printed and saved as text.
 
-use std::fmt::{Display, Write};
-use std::path::{Path, PathBuf};
+use std::fmt::Display;
 
-use super::flash::Pair;
-use super::machine;
+use super::{Missed, machine, results};
+use crate::support::measure::Pair;
 
-/// A table being made.
+/// A table under construction. Each row is printed when it is added.
 pub struct Report {
-    path: PathBuf,
+    name: String,
     text: String,
+    rows: usize,
     notes: Vec<String>,
+    missed: Missed,
 }
 
 impl Report {
-    /// An empty one, of servers on such disks.
-    pub fn begin(name: &str, disk: &str) -> Report {
+    /// Starts the report of the benchmark `name`. `disk` describes the servers' storage.
+    pub fn new(name: &str, disk: &str) -> Report {
+        let mut report = Report { name: name.to_owned(), text: String::new(), rows: 0, notes: Vec::new(), missed: Missed::new() };
         let machine = machine::describe();
-        let file = format!("{name}-{}-{}.txt", machine["date"], machine["commit"]);
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bench/results").join(file);
-        let mut report = Report { path, text: String::new(), notes: Vec::new() };
-        for of in ["date", "commit", "bramble", "etcd", "cpu", "memory", "kernel"] {
-            report.line(&format!("{of}: {}", machine[of]));
+        for field in ["date", "commit", "bramble", "etcd", "cpu", "memory", "kernel"] {
+            report.line(&format!("{field}: {}", machine[field]));
         }
         report.line(&format!("disk: {disk}"));
         report.line("");
-        report.line(&format!("| {:<58} | {:>10} | {:>10} | {:>6} | {:>8} |", "", "Bramble", "etcd", "ratio", "aim"));
+        report.line(&format!("| {:<58} | {:>10} | {:>10} | {:>6} | {:>8} |", "", "Bramble", "etcd", "ratio", "target"));
         report.line(&format!("|{:-<60}|{:->11}:|{:->11}:|{:->7}:|{:->9}:|", "", "", "", "", ""));
         report
     }
 
     fn line(&mut self, line: &str) {
         println!("{line}");
-        writeln!(self.text, "{line}").expect("memory");
+        self.text.extend([line, "\n"]);
     }
 
-    /// A line of figures; the less the better.
-    pub fn row(&mut self, what: &str, figures: Pair<f64>, aim: Option<f64>) {
+    fn add_row(&mut self, title: &str, figures: Pair<f64>, decimals: usize, target: &str, is_missed: bool) {
         let Pair { ours, etcd } = figures;
         let ratio = if etcd > 0.0 { format!("{:.3}", ours / etcd) } else { "-".to_owned() };
-        let missed = if aim.is_some_and(|aim| ours > aim) { " MISSED" } else { "" };
-        let aim = aim.map_or(String::new(), |aim| format!("<= {aim}"));
-        self.line(&format!("| {what:<58} | {ours:>10.2} | {etcd:>10.2} | {ratio:>6} | {aim:>8} |{missed}"));
+        let mark = if is_missed { " MISSED" } else { "" };
+        self.line(&format!("| {title:<58} | {ours:>10.decimals$} | {etcd:>10.decimals$} | {ratio:>6} | {target:>8} |{mark}"));
+        self.rows += 1;
+        if is_missed {
+            self.missed.push(format!("{}: {ours:.3} (etcd {etcd:.3}), target {target}", title.trim()));
+        }
     }
 
-    /// A line of rates; the more the better: so many times etcd's are the aim.
-    pub fn rate(&mut self, what: &str, figures: Pair<f64>, times: f64) {
-        let Pair { ours, etcd } = figures;
-        let missed = if ours < times * etcd { " MISSED" } else { "" };
-        let (ratio, aim) = (format!("{:.3}", ours / etcd), format!(">= {times}x"));
-        self.line(&format!("| {what:<58} | {ours:>10.0} | {etcd:>10.0} | {ratio:>6} | {aim:>8} |{missed}"));
+    /// Adds a row of costs. The target, if there is one, is that Bramble's is at most `max`.
+    pub fn row(&mut self, title: &str, figures: Pair<f64>, max: Option<f64>) {
+        let is_missed = max.is_some_and(|max| figures.ours > max);
+        self.add_row(title, figures, 2, &max.map_or(String::new(), |max| format!("<= {max}")), is_missed);
     }
 
-    /// What has to be known beside the figures.
+    /// Adds a row of rates. The target is that Bramble's is at least `factor` times etcd's.
+    pub fn rate(&mut self, title: &str, figures: Pair<f64>, factor: f64) {
+        let is_missed = figures.ours < factor * figures.etcd;
+        self.add_row(title, figures, 0, &format!(">= {factor}x"), is_missed);
+    }
+
+    /// Adds a note below the table.
     pub fn note(&mut self, note: &str) {
         self.notes.push(note.to_owned());
     }
 
-    /// All that was measured of both.
-    pub fn raw(&mut self, what: &str, figures: &Pair<impl Display>) {
-        self.note(&format!("{what}: Bramble: {}", figures.ours));
-        self.note(&format!("{what}: etcd: {}", figures.etcd));
+    /// Adds the raw measurements of both servers as notes.
+    pub fn raw(&mut self, title: &str, figures: &Pair<impl Display>) {
+        self.note(&format!("{title}: Bramble: {}", figures.ours));
+        self.note(&format!("{title}: etcd: {}", figures.etcd));
     }
 
-    /// The notes go below the table, and everything into the file.
-    pub fn end(mut self) {
+    /// Prints the notes, saves the report and returns the missed targets.
+    pub fn finish(mut self) -> Missed {
+        assert!(self.rows > 0, "nothing was measured: check LOADS and ROUNDS");
         self.line("");
         for note in std::mem::take(&mut self.notes) {
             self.line(&note);
         }
-        std::fs::create_dir_all(self.path.parent().expect("a directory of results")).unwrap();
-        std::fs::write(&self.path, &self.text).unwrap_or_else(|error| panic!("{}: {error}", self.path.display()));
-        println!("kept in {}", self.path.display());
+        results::save(&format!("{}.txt", self.name), &self.text);
+        self.missed
     }
 }

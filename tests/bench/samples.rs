@@ -1,39 +1,37 @@
-//! What was measured: one JSON line a measurement, kept under `tests/bench/results`, and medians of them.
+//! Raw samples in JSON Lines format, one line per measurement, and their medians.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::sides::Side;
+use super::results;
+use crate::support::measure::{Figures, Side, env_var};
 
-/// Who made the load.
+/// The load generator that produced a sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum By {
-    /// Our generator.
+pub enum Generator {
+    /// The generator in `support::load`.
     Light,
-    /// etcd's own `benchmark`.
+    /// etcd's own `benchmark` tool.
     Benchmark,
 }
 
-/// Figures by name; the name ends with the unit.
-pub type Figures = BTreeMap<String, f64>;
-
-/// One measurement.
+/// One measurement of one load on one server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sample {
     pub load: String,
-    pub by: By,
+    pub by: Generator,
     pub server: Side,
-    /// Rounds are interleaved: in each both servers are measured, one right after the other.
+    /// Index of the round. Each round measures both servers back to back.
     pub round: usize,
     pub figures: Figures,
 }
 
-/// A line of the file: first the machine, then samples.
+/// One line of the file. The first line describes the machine, and the others are samples.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Record {
@@ -41,36 +39,57 @@ enum Record {
     Machine(BTreeMap<String, String>),
 }
 
-/// All samples of a file.
+/// The samples of one benchmark run.
 pub struct Samples {
     path: PathBuf,
-    /// What they were measured on.
+    /// The machine, versions, date and commit of the run.
     pub machine: BTreeMap<String, String>,
     samples: Vec<Sample>,
 }
 
 impl Samples {
-    /// A file of `results` named by `kind`, the day and the commit, or `RESULTS`; what it holds already counts.
-    pub fn open(kind: &str) -> Samples {
-        let machine = super::machine::describe();
-        let name = format!("{kind}-{}-{}.jsonl", machine["date"], machine["commit"]);
-        let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bench/results").join(name);
-        let path = std::env::var_os("RESULTS").map_or_else(default, PathBuf::from);
+    /// Starts a run of the benchmark `name`, recorded in a scratch file until [`Samples::save`].
+    ///
+    /// If `RESULTS` names a file, the run appends to that file and includes its samples.
+    pub fn create(name: &str) -> Samples {
+        let path = env_var("RESULTS").map(PathBuf::from).unwrap_or_else(|| {
+            let path = results::scratch(&format!("{name}.jsonl"));
+            File::create(&path).unwrap();
+            path
+        });
+        let mut samples = Samples::read(path);
+        if samples.machine.is_empty() {
+            samples.machine = super::machine::describe();
+            samples.append(&Record::Machine(samples.machine.clone()));
+        }
+        samples
+    }
+
+    /// Reads the stored samples of the benchmark `name`, or the file that `RESULTS` names.
+    pub fn stored(name: &str) -> Samples {
+        Samples::read(env_var("RESULTS").map_or_else(|| results::stored(&format!("{name}.jsonl")), PathBuf::from))
+    }
+
+    fn read(path: PathBuf) -> Samples {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let mut samples = Samples { path, machine, samples: Vec::new() };
+        let mut samples = Samples { path, machine: BTreeMap::new(), samples: Vec::new() };
         for line in text.lines() {
             match serde_json::from_str(line).unwrap_or_else(|error| panic!("{}: {error}: {line}", samples.path.display())) {
                 Record::Sample(sample) => samples.samples.push(sample),
                 Record::Machine(machine) => samples.machine = machine,
             }
         }
-        if text.is_empty() {
-            samples.append(&Record::Machine(samples.machine.clone()));
-        }
         samples
     }
 
-    /// One more, kept at once: an interrupted run loses nothing.
+    /// Saves a completed run with [`results::save`], unless `RESULTS` chose another file. Returns
+    /// whether the stored result was replaced.
+    pub fn save(&self, name: &str) -> bool {
+        assert!(!self.samples.is_empty(), "nothing was measured: check LOADS and ROUNDS");
+        env_var("RESULTS").is_none() && results::save(&format!("{name}.jsonl"), &std::fs::read_to_string(&self.path).unwrap())
+    }
+
+    /// Adds a sample and writes it immediately, so that an interrupted run loses nothing.
     pub fn add(&mut self, sample: Sample) {
         self.append(&Record::Sample(sample.clone()));
         self.samples.push(sample);
@@ -81,8 +100,8 @@ impl Samples {
         writeln!(file, "{}", serde_json::to_string(record).unwrap()).unwrap();
     }
 
-    /// The median over all rounds; none if it was never measured.
-    pub fn median(&self, load: &str, by: By, server: Side, figure: &str) -> Option<f64> {
+    /// The median of a figure over all rounds, or `None` if it was never measured.
+    pub fn median(&self, load: &str, by: Generator, server: Side, figure: &str) -> Option<f64> {
         let of = |sample: &&Sample| sample.load == load && sample.by == by && sample.server == server;
         let mut found: Vec<f64> =
             self.samples.iter().filter(of).filter_map(|sample| sample.figures.get(figure)).copied().collect();
@@ -90,22 +109,17 @@ impl Samples {
         found.get(found.len() / 2).copied()
     }
 
-    /// The loads that were measured, and who made them.
-    pub fn loads(&self) -> BTreeSet<(&str, By)> {
+    /// The measured loads, each with its generator.
+    pub fn loads(&self) -> BTreeSet<(&str, Generator)> {
         self.samples.iter().map(|sample| (sample.load.as_str(), sample.by)).collect()
     }
 
-    /// Rounds of each load, at least.
+    /// The smallest number of rounds of any load.
     pub fn rounds(&self) -> usize {
         let mut counts: BTreeMap<_, usize> = BTreeMap::new();
         for sample in &self.samples {
             *counts.entry((&sample.load, sample.by, sample.server)).or_default() += 1;
         }
         counts.values().min().copied().unwrap_or(0)
-    }
-
-    /// Where they are.
-    pub fn path(&self) -> &Path {
-        &self.path
     }
 }

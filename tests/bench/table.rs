@@ -1,81 +1,82 @@
-//! The table: every single-node promise of the design with what was measured, then all that was measured.
+//! Prints the throughput table: first the single-node targets, then every measured figure.
 
-use super::samples::{By, Samples};
-use super::sides::Side;
+use super::Missed;
+use super::samples::{Generator, Samples};
+use crate::support::measure::Side;
 
-/// What is promised of a figure.
+/// The bound on a figure.
 #[derive(Clone, Copy)]
-enum Aim {
-    /// So many times etcd's.
+enum Bound {
+    /// At least this multiple of etcd's figure.
     Times(f64),
-    /// Not more than this, in the figure's unit.
+    /// At most this value, in the figure's unit.
     AtMost(f64),
 }
 
-/// A promise of DESIGN §7.
-struct Promise {
-    what: &'static str,
-    aim: Aim,
+/// A performance target: a bound on one figure of one load.
+struct Target {
+    title: &'static str,
+    bound: Bound,
     load: &'static str,
-    by: By,
+    by: Generator,
     figure: &'static str,
 }
 
-const fn promise(what: &'static str, aim: Aim, load: &'static str, by: By, figure: &'static str) -> Promise {
-    Promise { what, aim, load, by, figure }
+const fn target(title: &'static str, bound: Bound, load: &'static str, by: Generator, figure: &'static str) -> Target {
+    Target { title, bound, load, by, figure }
 }
 
-/// The load under which the figures of `limits::figures` are kept.
+/// The load name under which the footprint figures are stored.
 pub const PROCESS: &str = "process";
 
-const PROMISES: &[Promise] = {
-    use Aim::{AtMost, Times};
-    use By::{Benchmark, Light};
+const TARGETS: &[Target] = {
+    use Bound::{AtMost, Times};
+    use Generator::{Benchmark, Light};
     &[
-        promise("put, 1 client", Times(1.5), "put-1", Benchmark, "per_second"),
-        promise("put, 1 client", Times(1.5), "put-1", Light, "per_second"),
-        promise("put, 1000 clients", Times(2.0), "put-1000", Benchmark, "per_second"),
-        promise("put, 1000 clients", Times(4.0), "put-1000", Light, "per_second"),
-        promise("txn-put, 1000 clients", Times(2.0), "txn-put", Benchmark, "per_second"),
-        promise("txn-put, 1000 clients", Times(4.0), "txn-put", Light, "per_second"),
-        promise("server CPU per put", AtMost(10.0), "put-1000", Benchmark, "cpu_us"),
-        promise("server CPU per put", AtMost(10.0), "put-1000", Light, "cpu_us"),
-        promise("server CPU per txn-put", AtMost(10.0), "txn-put", Light, "cpu_us"),
-        promise("peak RSS under 1000-client put, 256 B", AtMost(40.0), "put-1000", Benchmark, "peak_mb"),
-        promise("peak RSS under 1000-client put, 256 B", AtMost(40.0), "put-1000", Light, "peak_mb"),
-        promise("peak RSS under 1000-client put, 1 KiB", AtMost(40.0), "put-1k", Light, "peak_mb"),
-        promise("written by the process per 1 KiB put", AtMost(2.2), "put-1k", Light, "written_kb"),
-        promise("linearizable range, 1 client", Times(1.5), "range-1", Benchmark, "per_second"),
-        promise("linearizable range, 1 client", Times(1.5), "range-1", Light, "per_second"),
-        promise("linearizable range, 1000 clients", Times(1.5), "range-1000", Benchmark, "per_second"),
-        promise("linearizable range, 1000 clients", Times(4.0), "range-1000", Light, "per_second"),
-        promise("server CPU per linearizable range", AtMost(6.0), "range-1000", Benchmark, "cpu_us"),
-        promise("server CPU per linearizable range", AtMost(6.0), "range-1000", Light, "cpu_us"),
-        promise("lease keepalive", Times(1.5), "keepalive", Benchmark, "per_second"),
-        promise("lease keepalive", Times(1.5), "keepalive", Light, "per_second"),
-        promise("lease keepalive on streams that stay", Times(1.5), "keepalive-stream", Light, "per_second"),
-        promise("server CPU per keepalive", AtMost(6.0), "keepalive", Light, "cpu_us"),
-        promise("server CPU per keepalive on a stream that stays", AtMost(6.0), "keepalive-stream", Light, "cpu_us"),
-        promise("watch: create p99", AtMost(2.0), "watch", Benchmark, "create_p99_ms"),
-        promise("watch: create p99", AtMost(2.0), "watch", Light, "create_p99_ms"),
-        promise("watch: events delivered", Times(1.5), "watch", Benchmark, "per_second"),
-        promise("watch: events delivered", Times(1.5), "watch", Light, "per_second"),
-        promise("SIGKILL to first linearizable read, 10 k keys", AtMost(50.0), PROCESS, Light, "start_10k_keys_ms"),
-        promise("SIGKILL to first linearizable read, 1 M revisions", AtMost(2000.0), PROCESS, Light, "start_1m_revisions_ms"),
-        promise("RSS, idle", AtMost(8.0), PROCESS, Light, "idle_mb"),
-        promise("fresh data directory", AtMost(10.0), PROCESS, Light, "fresh_mb"),
-        promise("binary", AtMost(6.0), PROCESS, Light, "binary_mb"),
+        target("put, 1 client", Times(1.5), "put-1", Benchmark, "per_second"),
+        target("put, 1 client", Times(1.5), "put-1", Light, "per_second"),
+        target("put, 1000 clients", Times(2.0), "put-1000", Benchmark, "per_second"),
+        target("put, 1000 clients", Times(4.0), "put-1000", Light, "per_second"),
+        target("txn-put, 1000 clients", Times(2.0), "txn-put", Benchmark, "per_second"),
+        target("txn-put, 1000 clients", Times(4.0), "txn-put", Light, "per_second"),
+        target("server CPU per put", AtMost(10.0), "put-1000", Benchmark, "cpu_us"),
+        target("server CPU per put", AtMost(10.0), "put-1000", Light, "cpu_us"),
+        target("server CPU per txn-put", AtMost(10.0), "txn-put", Light, "cpu_us"),
+        target("peak RSS under 1000-client put, 256 B", AtMost(40.0), "put-1000", Benchmark, "peak_mb"),
+        target("peak RSS under 1000-client put, 256 B", AtMost(40.0), "put-1000", Light, "peak_mb"),
+        target("peak RSS under 1000-client put, 1 KiB", AtMost(40.0), "put-1k", Light, "peak_mb"),
+        target("written by the process per 1 KiB put", AtMost(2.2), "put-1k", Light, "written_kb"),
+        target("linearizable range, 1 client", Times(1.5), "range-1", Benchmark, "per_second"),
+        target("linearizable range, 1 client", Times(1.5), "range-1", Light, "per_second"),
+        target("linearizable range, 1000 clients", Times(1.5), "range-1000", Benchmark, "per_second"),
+        target("linearizable range, 1000 clients", Times(4.0), "range-1000", Light, "per_second"),
+        target("server CPU per linearizable range", AtMost(6.0), "range-1000", Benchmark, "cpu_us"),
+        target("server CPU per linearizable range", AtMost(6.0), "range-1000", Light, "cpu_us"),
+        target("lease keepalive", Times(1.5), "keepalive", Benchmark, "per_second"),
+        target("lease keepalive", Times(1.5), "keepalive", Light, "per_second"),
+        target("lease keepalive, long-lived streams", Times(1.5), "keepalive-stream", Light, "per_second"),
+        target("server CPU per keepalive", AtMost(6.0), "keepalive", Light, "cpu_us"),
+        target("server CPU per keepalive, long-lived streams", AtMost(6.0), "keepalive-stream", Light, "cpu_us"),
+        target("watch: create p99", AtMost(2.0), "watch", Benchmark, "create_p99_ms"),
+        target("watch: create p99", AtMost(2.0), "watch", Light, "create_p99_ms"),
+        target("watch: events delivered", Times(1.5), "watch", Benchmark, "per_second"),
+        target("watch: events delivered", Times(1.5), "watch", Light, "per_second"),
+        target("SIGKILL to first linearizable read, 10 k keys", AtMost(50.0), PROCESS, Light, "start_10k_keys_ms"),
+        target("SIGKILL to first linearizable read, 1 M revisions", AtMost(2000.0), PROCESS, Light, "start_1m_revisions_ms"),
+        target("RSS, idle", AtMost(8.0), PROCESS, Light, "idle_mb"),
+        target("fresh data directory", AtMost(10.0), PROCESS, Light, "fresh_mb"),
+        target("binary", AtMost(6.0), PROCESS, Light, "binary_mb"),
     ]
 };
 
-/// What is promised too and measured elsewhere.
+/// Targets that other commands measure.
 const ELSEWHERE: &[(&str, &str)] = &[
-    ("bytes to the device per put and a day", "make bench-flash"),
-    ("GET p99 while writes are stuck", "make bench-slow"),
-    ("memory under an idle Kubernetes control plane", "make test-kube"),
+    ("device writes per put and per day", "flash"),
+    ("GET p99 while writes stall", "slow-disk"),
+    ("memory under an idle Kubernetes control plane", "flash-kube"),
 ];
 
-/// What is shown of each load, and whether more is better.
+/// The figures printed for each load, and whether higher is better.
 const SHOWN: &[(&str, bool)] = &[
     ("per_second", true),
     ("p50_ms", false),
@@ -89,23 +90,23 @@ const SHOWN: &[(&str, bool)] = &[
     ("ceiling_per_second", true),
 ];
 
-/// Prints it.
-pub fn print(samples: &Samples) {
-    let words = |name: &str| samples.machine.get(name).map_or("unknown", String::as_str);
-    println!("\n{}, {}, {}, disk {}", words("cpu"), words("memory"), words("kernel"), words("disk"));
+/// Prints the table and returns the missed targets.
+pub fn print(samples: &Samples) -> Missed {
+    let field = |name: &str| samples.machine.get(name).map_or("unknown", String::as_str);
+    println!("\n{}, {}, {}, disk {}", field("cpu"), field("memory"), field("kernel"), field("disk"));
     println!(
         "{} at {}, {}; {}; medians of {} rounds",
-        words("bramble"),
-        words("commit"),
-        words("etcd"),
-        words("date"),
+        field("bramble"),
+        field("commit"),
+        field("etcd"),
+        field("date"),
         samples.rounds()
     );
-    println!("raw results: {}\n", samples.path().file_name().unwrap_or_default().to_string_lossy());
-    row("", "by", "aim", "Bramble", "etcd", "ratio", "");
+    println!();
+    row("", "generator", "target", "Bramble", "etcd", "ratio", "");
     row("---", "---", "---", "---:", "---:", "---:", "---");
-    PROMISES.iter().for_each(|promise| promise.print(samples));
-    ELSEWHERE.iter().for_each(|(what, how)| row(what, how, "", "", "", "", "measured elsewhere"));
+    let missed = TARGETS.iter().filter_map(|target| target.check(samples)).collect();
+    ELSEWHERE.iter().for_each(|(title, benchmark)| row(title, benchmark, "", "", "", "", "measured elsewhere"));
     for (load, by) in samples.loads().into_iter().filter(|(load, _)| *load != PROCESS) {
         for &(figure, more_is_better) in SHOWN {
             let [ours, etcd] = Side::ALL.map(|side| samples.median(load, by, side, figure));
@@ -120,12 +121,14 @@ pub fn print(samples: &Samples) {
             }
         }
     }
+    missed
 }
 
-impl Promise {
-    fn print(&self, samples: &Samples) {
+impl Target {
+    /// Prints the target's row, if it was measured. Returns a description if the target was missed.
+    fn check(&self, samples: &Samples) -> Option<String> {
         let [ours, etcd] = Side::ALL.map(|side| samples.median(self.load, self.by, side, self.figure));
-        let (Some(ours), Some(etcd)) = (ours, etcd) else { return };
+        let (ours, etcd) = (ours?, etcd?);
         let (_, unit) = self.figure.rsplit_once('_').unwrap_or(("", self.figure));
         let unit = match unit {
             "second" => "/s",
@@ -134,19 +137,20 @@ impl Promise {
             "mb" => " MB",
             _ => " KB",
         };
-        let (aim, ratio, met) = match self.aim {
-            Aim::Times(times) => (format!(">= {times}x"), ours / etcd, ours / etcd >= times),
-            Aim::AtMost(most) => (format!("<= {}{unit}", show(most)), etcd / ours, ours <= most),
+        let (bound, ratio, met) = match self.bound {
+            Bound::Times(times) => (format!(">= {times}x"), ours / etcd, ours / etcd >= times),
+            Bound::AtMost(max) => (format!("<= {}{unit}", show(max)), etcd / ours, ours <= max),
         };
         let [ours, etcd] = [ours, etcd].map(|figure| format!("{}{unit}", show(figure)));
-        row(self.what, name(self.by), &aim, &ours, &etcd, &times(ratio), if met { "met" } else { "**MISSED**" });
+        row(self.title, name(self.by), &bound, &ours, &etcd, &times(ratio), if met { "met" } else { "**MISSED**" });
+        (!met).then(|| format!("{} ({}): {ours}, target {bound}", self.title, name(self.by)))
     }
 }
 
-fn name(by: By) -> &'static str {
+fn name(by: Generator) -> &'static str {
     match by {
-        By::Light => "light",
-        By::Benchmark => "benchmark",
+        Generator::Light => "light",
+        Generator::Benchmark => "benchmark",
     }
 }
 
@@ -154,7 +158,8 @@ fn times(ratio: f64) -> String {
     format!("{ratio:.2}x")
 }
 
-/// Three digits that matter, or whole numbers.
+/// Formats a figure with about three significant digits, or as an integer with thousands
+/// separators.
 pub fn show(figure: f64) -> String {
     match figure.abs() {
         1000.0.. => {
@@ -170,6 +175,6 @@ pub fn show(figure: f64) -> String {
     }
 }
 
-fn row(what: &str, by: &str, aim: &str, ours: &str, etcd: &str, ratio: &str, met: &str) {
-    println!("| {what:<50} | {by:<16} | {aim:>10} | {ours:>11} | {etcd:>11} | {ratio:>8} | {met} |");
+fn row(title: &str, by: &str, bound: &str, ours: &str, etcd: &str, ratio: &str, met: &str) {
+    println!("| {title:<50} | {by:<16} | {bound:>10} | {ours:>11} | {etcd:>11} | {ratio:>8} | {met} |");
 }

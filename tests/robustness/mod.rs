@@ -3,4 +3,4 @@
 mod costs;
 mod fuzz;
 mod hostile;
-pub mod limits;
+mod limits;

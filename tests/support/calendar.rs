@@ -1,34 +1,35 @@
-//! A process's calendar in our hands: a board without a clock battery boots in 1970, and jumps by decades when it hears of the time. libfaketime
-//! answers for the kernel. What counts time since the start goes on as it does.
+//! Controls a process's wall clock with libfaketime. A board without a battery-backed clock boots
+//! in 1970 and jumps by decades when NTP synchronises it. The monotonic clock is not affected.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-/// Days since 1970 that a test can count on.
+/// A lower bound on the number of days since 1970.
 const TODAY: i64 = 20_000;
 
-/// A calendar for one process, and those that follow it.
+/// A fake wall clock for one process and its restarts.
 pub struct Calendar {
     library: PathBuf,
     dir: TempDir,
 }
 
 impl Calendar {
-    /// The machine's own, until it is moved. None, and says so, without the library.
+    /// Creates a clock that starts at the real time. Reports a skipped test and returns `None` if
+    /// libfaketime is missing.
     pub fn new() -> Option<Calendar> {
-        let places = std::fs::read_dir("/usr/lib").ok()?.flatten().map(|place| place.path().join("faketime/libfaketimeMT.so.1"));
-        let Some(library) = places.into_iter().find(|path| path.exists()) else {
-            super::skipped("no calendar jumps in this test: libfaketime is not installed");
+        let candidates = std::fs::read_dir("/usr/lib").ok()?.flatten().map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
+        let Some(library) = candidates.into_iter().find(|path| path.exists()) else {
+            super::skipped("cannot move the wall clock: libfaketime is not installed");
             return None;
         };
-        let calendar = Calendar { library, dir: tempfile::Builder::new().prefix("bramble-calendar-").tempdir().unwrap() };
-        calendar.set(0);
-        Some(calendar)
+        let clock = Calendar { library, dir: tempfile::Builder::new().prefix("bramble-calendar-").tempdir().unwrap() };
+        clock.set(0);
+        Some(clock)
     }
 
-    /// What the process needs in its environment.
+    /// The environment variables that make a process use this clock.
     pub fn env(&self) -> [(&'static str, OsString); 5] {
         [
             ("LD_PRELOAD", self.library.clone().into()),
@@ -39,10 +40,10 @@ impl Calendar {
         ]
     }
 
-    /// Moves it to so many days from the machine's.
+    /// Sets the clock's offset from the real time, in days.
     pub fn set(&self, days: i64) {
         assert!(days > -TODAY, "before 1970");
-        // Read at any moment, and so never half written.
+        // The process may read the file at any time, so replace it atomically.
         let next = self.dir.path().join("next");
         std::fs::write(&next, format!("{days:+}d\n")).unwrap();
         std::fs::rename(next, self.offset()).unwrap();
@@ -53,13 +54,14 @@ impl Calendar {
     }
 }
 
-/// The library shares memory by names that hold its process's number. Who is killed leaves them.
+/// Removes the shared memory objects, named by pid, that libfaketime leaves behind when a process
+/// is killed.
 impl Drop for Calendar {
     fn drop(&mut self) {
         let names = std::fs::read_dir("/dev/shm").into_iter().flatten().flatten();
         for path in names.map(|entry| entry.path()).filter(|path| path.to_string_lossy().contains("faketime_")) {
-            let number = path.to_string_lossy().rsplit('_').next().unwrap_or_default().to_owned();
-            if !Path::new("/proc").join(number).exists() {
+            let pid = path.to_string_lossy().rsplit('_').next().unwrap_or_default().to_owned();
+            if !Path::new("/proc").join(pid).exists() {
                 let _ = std::fs::remove_file(path);
             }
         }

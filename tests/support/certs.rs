@@ -16,22 +16,23 @@ use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 #[derive(Clone, Debug)]
 pub struct Certs {
     dir: PathBuf,
-    authority: Arc<CertifiedIssuer<'static, KeyPair>>,
+    issuer: Arc<CertifiedIssuer<'static, KeyPair>>,
 }
 
 impl Certs {
-    /// Makes `ca.crt`, `server.crt`, `server.key`, `client.crt` and `client.key` in `dir`. The server is 127.0.0.1 and localhost; its
-    /// certificate also serves as a client's, as kubeadm's do.
+    /// Creates `ca.crt`, `server.crt`, `server.key`, `client.crt` and `client.key` in `dir`. The
+    /// server certificate is valid for 127.0.0.1 and localhost and, like kubeadm's, also for client
+    /// authentication.
     pub fn create(dir: &Path) -> Certs {
         fs::create_dir_all(dir).unwrap();
-        let certs = Certs { dir: dir.to_path_buf(), authority: Arc::new(authority("test-ca")) };
-        fs::write(certs.ca(), certs.authority.pem()).unwrap();
+        let certs = Certs { dir: dir.to_path_buf(), issuer: Arc::new(create_ca("test-ca")) };
+        fs::write(certs.ca(), certs.issuer.pem()).unwrap();
         certs.issue("server", "server", None, &[Usage::ServerAuth, Usage::ClientAuth]);
         certs.issue("client", "root", None, &[Usage::ClientAuth]);
         certs
     }
 
-    /// Makes one more pair, `{file}.crt` and `{file}.key`.
+    /// Issues another certificate, as `{file}.crt` and `{file}.key`.
     pub fn issue(&self, file: &str, common_name: &str, organization: Option<&str>, usages: &[Usage]) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["127.0.0.1".into(), "localhost".into()]).unwrap();
@@ -41,28 +42,29 @@ impl Certs {
         }
         params.extended_key_usages = usages.to_vec();
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let cert = params.signed_by(&key, &self.authority).unwrap();
+        let cert = params.signed_by(&key, &self.issuer).unwrap();
         let (cert_file, key_file) = self.pair(file);
         fs::write(cert_file, cert.pem()).unwrap();
         fs::write(key_file, key.serialize_pem()).unwrap();
     }
 
-    /// The authority.
+    /// The path of the CA certificate.
     pub fn ca(&self) -> PathBuf {
         self.dir.join("ca.crt")
     }
 
-    /// Certificate and key of `server`, `client`, or what else was issued.
+    /// The certificate and key paths for `server`, `client`, or another issued name.
     pub fn pair(&self, name: &str) -> (PathBuf, PathBuf) {
         (self.dir.join(format!("{name}.crt")), self.dir.join(format!("{name}.key")))
     }
 
-    /// A client that trusts the authority, with the client certificate if `mutual`, offering `alpn`.
+    /// A client configuration that trusts the CA and offers `alpn`. If `mutual`, it presents the
+    /// client certificate.
     pub fn client_config(&self, mutual: bool, alpn: &[&str]) -> Arc<ClientConfig> {
         self.client_config_of(rustls::ALL_VERSIONS, mutual, alpn)
     }
 
-    /// The same, with these versions of TLS only.
+    /// Like [`Certs::client_config`], restricted to the given TLS versions.
     pub fn client_config_of(
         &self,
         versions: &[&'static SupportedProtocolVersion],
@@ -86,7 +88,7 @@ impl Certs {
     }
 }
 
-fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+fn create_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,4 +1,4 @@
-//! A command line program: what it is fed, what it prints, how it ends.
+//! Runs a command-line program and captures its output and exit code.
 
 use std::fs::File;
 use std::io::Write;
@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use super::wait::DEADLINE;
 
-/// What a command printed, and its exit code.
+/// The output and the exit code of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
-    /// Exit code; none: ended by a signal.
+    /// The exit code, or `None` if a signal killed the command.
     pub code: Option<i32>,
-    /// Bytes: `-w protobuf` prints no text.
+    /// Raw bytes, because `-w protobuf` prints binary data.
     pub stdout: Vec<u8>,
-    /// Text.
+    /// Decoded as UTF-8, lossily.
     pub stderr: String,
 }
 
@@ -38,7 +38,7 @@ impl Output {
     }
 }
 
-/// A command that has not ended yet. Killed when dropped.
+/// A running command. It is killed when dropped.
 pub struct Running {
     child: Child,
     out: tempfile::TempDir,
@@ -46,64 +46,67 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts it; `stdin` is fed, then left open until the process is dropped or awaited.
+    /// Starts the command and writes `stdin` to it. The pipe stays open until the command is
+    /// awaited or dropped.
     pub fn start(mut command: Command, stdin: &str) -> Running {
         let out = tempfile::tempdir().unwrap();
         let file = |name: &str| File::create(out.path().join(name)).unwrap();
         command.stdin(Stdio::piped()).stdout(file("stdout")).stderr(file("stderr"));
         let line = line(&command);
         let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot start {line}: {error}"));
-        // A command that reads nothing may be gone already.
+        // A command that does not read its input may already have exited.
         let _ = child.stdin.as_mut().unwrap().write_all(stdin.as_bytes());
         Running { child, out, line }
     }
 
-    /// What it has printed so far.
+    /// The output so far.
     pub fn so_far(&self) -> Output {
         let read = |name: &str| std::fs::read(self.out.path().join(name)).unwrap_or_default();
         Output { code: None, stdout: read("stdout"), stderr: String::from_utf8_lossy(&read("stderr")).into_owned() }
     }
 
-    /// Waits until stdout is `enough`; false: it has not become so within `patience`, or the command has ended before.
-    pub fn wait_for(&mut self, patience: Duration, enough: impl Fn(&str) -> bool) -> bool {
+    /// Waits until stdout satisfies `condition`. Returns false on timeout, or if the command exits
+    /// first.
+    pub fn wait_for(&mut self, timeout: Duration, condition: impl Fn(&str) -> bool) -> bool {
         let start = Instant::now();
         loop {
-            let ended = self.child.try_wait().unwrap().is_some();
-            if enough(&self.so_far().text()) {
+            let exited = self.child.try_wait().unwrap().is_some();
+            if condition(&self.so_far().text()) {
                 return true;
             }
-            if ended || start.elapsed() > patience {
+            if exited || start.elapsed() > timeout {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(3));
         }
     }
 
-    /// Closes stdin and waits for the end, which has to come.
+    /// Closes stdin and waits for the command to exit. Panics if it does not.
     #[track_caller]
     pub fn finish(self) -> Output {
         let line = self.line.clone();
-        let (output, ended) = self.finish_within(DEADLINE);
-        assert!(ended, "{line} does not end");
+        let (output, exited) = self.finish_within(DEADLINE);
+        assert!(exited, "{line} did not exit");
         output
     }
 
-    /// Closes stdin and waits for the end; false: it had to be killed.
-    pub fn finish_within(mut self, patience: Duration) -> (Output, bool) {
+    /// Closes stdin and waits for the command to exit. The flag is false if it had to be killed
+    /// after `timeout`.
+    pub fn finish_within(mut self, timeout: Duration) -> (Output, bool) {
         drop(self.child.stdin.take());
         let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return (Output { code: status.code(), ..self.so_far() }, true);
             }
-            if start.elapsed() > patience {
+            if start.elapsed() > timeout {
                 return (self.kill(), false);
             }
             std::thread::sleep(Duration::from_millis(3));
         }
     }
 
-    /// Sends SIGTERM and waits for the end, which has to come.
+    /// Sends SIGTERM and waits for the command to exit. Panics if it does not.
     #[track_caller]
     pub fn terminate(self) -> Output {
         let pid = rustix::process::Pid::from_child(&self.child);
@@ -111,7 +114,7 @@ impl Running {
         self.finish()
     }
 
-    /// Kills it and gives what it had printed.
+    /// Kills the command and returns its output.
     pub fn kill(mut self) -> Output {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -131,7 +134,7 @@ fn line(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// Runs `program` to its end with an empty environment.
+/// Runs `program` to completion, with only `PATH` in its environment.
 pub fn run(program: &std::path::Path, args: &[&str]) -> Output {
     let mut command = Command::new(program);
     command.args(args).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());

@@ -10,14 +10,14 @@ use super::command::{Output, Running};
 use super::server::{Security, Server};
 use super::{Certs, oracle, under_test};
 
-/// Which one.
+/// The etcdctl implementation to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     /// 3.4
     V34,
     /// 3.7.3
     V37,
-    /// The commands of Bramble itself, under etcdctl's name.
+    /// Bramble's own client, invoked as `etcdctl`.
     Own,
 }
 
@@ -31,7 +31,7 @@ impl Version {
     }
 }
 
-/// A link of etcdctl's name to the binary under test.
+/// A symlink named `etcdctl` to the binary under test.
 fn own() -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("own-{}", std::process::id()));
     let link = dir.join("etcdctl");
@@ -50,7 +50,7 @@ pub struct Etcdctl {
 }
 
 impl Etcdctl {
-    /// For `server`.
+    /// Creates a client for `server`.
     pub fn new(version: Version, server: &Server) -> Etcdctl {
         let tls = server.certs().map(|certs| (certs.clone(), server.security() == Security::Mutual));
         Etcdctl { version, url: server.url(), tls }
@@ -62,7 +62,7 @@ impl Etcdctl {
         if self.version == Version::V34 {
             command.env("ETCDCTL_API", "3");
         }
-        // Longer than a machine that others use stands still.
+        // The timeout exceeds any stall of a shared machine.
         command.args([&format!("--endpoints={}", self.url), "--command-timeout=60s"]);
         if let Some((certs, mutual)) = &self.tls {
             command.arg("--cacert").arg(certs.ca());
@@ -75,24 +75,25 @@ impl Etcdctl {
         command
     }
 
-    /// Starts a command; `stdin` is fed, then left open until the process is dropped or awaited.
+    /// Starts a command and writes `stdin` to it. The pipe stays open until the command is awaited
+    /// or dropped.
     pub fn spawn(&self, args: &[impl AsRef<str>], stdin: &str) -> Running {
         Running::start(self.command(args), stdin)
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     #[track_caller]
     pub fn run_with(&self, args: &[impl AsRef<str>], stdin: &str) -> Output {
         self.spawn(args, stdin).finish()
     }
 
-    /// Runs a command to its end, with an empty stdin.
+    /// Runs a command to completion, with an empty stdin.
     #[track_caller]
     pub fn run(&self, args: &[impl AsRef<str>]) -> Output {
         self.run_with(args, "")
     }
 
-    /// Runs a command that has to succeed, and gives its stdout.
+    /// Runs a command that must succeed, and returns its stdout.
     #[track_caller]
     pub fn stdout(&self, args: &[impl AsRef<str>]) -> String {
         let output = self.run(args);

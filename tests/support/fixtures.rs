@@ -8,7 +8,7 @@ pub fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures").join(name)
 }
 
-/// The contents of `NAME.txt`: what the binary that wrote the fixture served.
+/// The contents of `NAME.txt`: a dump of the data, as served by the binary that wrote the fixture.
 pub fn expected(name: &str) -> String {
     std::fs::read_to_string(path(&format!("{name}.txt"))).unwrap()
 }

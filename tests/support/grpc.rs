@@ -1,4 +1,5 @@
-//! A gRPC client with nothing hidden: header fields, trailers, frames and status as they came. Blocking; every wait has a deadline.
+//! A blocking gRPC client that exposes headers, trailers, frames and status as received. Every wait
+//! has a deadline.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -68,7 +69,7 @@ impl Code {
     ];
 }
 
-/// How a call ended.
+/// The status of a completed call.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Status {
     /// `grpc-status`
@@ -78,7 +79,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// A status.
+    /// Creates a status.
     pub fn new(code: Code, message: impl Into<String>) -> Status {
         Status { code, message: message.into() }
     }
@@ -119,7 +120,7 @@ fn percent_decoded(raw: &[u8]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// One message with its 5-byte prefix.
+/// Encodes a message with its 5-byte gRPC prefix.
 pub fn frame(compressed: bool, message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(5 + message.len());
     framed.put_u8(u8::from(compressed));
@@ -134,7 +135,7 @@ fn gunzip(message: &[u8]) -> Bytes {
     inflated.into()
 }
 
-/// A whole answer, as it came.
+/// A complete response, as received.
 #[derive(Debug)]
 pub struct Reply {
     /// `:status`
@@ -145,29 +146,29 @@ pub struct Reply {
     pub messages: Vec<Bytes>,
     /// The last header block; empty if the first was also the last.
     pub trailers: HeaderMap,
-    /// From either block.
+    /// The status from the trailers or, if there are none, from the headers.
     pub status: Status,
 }
 
-/// A connection.
+/// A gRPC connection. Clones share the connection.
 #[derive(Clone)]
 pub struct Client {
     send: SendRequest<Bytes>,
     authority: String,
     scheme: &'static str,
-    /// How long it waits for an answer before it hangs up; none: it takes silence for a failure of the test.
-    patience: Option<Duration>,
+    /// Time after which a call is cancelled. If `None`, a call without a response fails the test.
+    timeout: Option<Duration>,
 }
 
 const WINDOW: u32 = 16 << 20;
 
 impl Client {
-    /// Connects.
+    /// Connects with a large flow-control window.
     pub fn connect(target: &Target) -> io::Result<Client> {
         Client::connect_with_window(target, WINDOW)
     }
 
-    /// Connects with a flow control window of so many bytes for each stream.
+    /// Connects with a per-stream flow-control window of `window` bytes.
     pub fn connect_with_window(target: &Target, window: u32) -> io::Result<Client> {
         block_on("the connection", async {
             let socket = TcpStream::connect(target.addr).await?;
@@ -180,115 +181,117 @@ impl Client {
                     (handshake(session, window).await?, "https")
                 }
             };
-            Ok(Client { send, authority: target.addr.to_string(), scheme, patience: None })
+            Ok(Client { send, authority: target.addr.to_string(), scheme, timeout: None })
         })
     }
 
-    /// The same connection to one who may not answer: calls are cancelled after a while.
-    pub fn hanging_up_after(self, patience: Duration) -> Client {
-        Client { patience: Some(patience), ..self }
+    /// Returns a client on the same connection that cancels calls after `timeout`.
+    pub fn with_timeout(self, timeout: Duration) -> Client {
+        Client { timeout: Some(timeout), ..self }
     }
 
     #[track_caller]
-    fn wait<T>(&self, what: &str, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let Some(patience) = self.patience else { return block_on(what, answer) };
-        let hang_up = async {
-            smol::Timer::after(patience).await;
-            Err(Status::new(Code::Canceled, "the client has hung up"))
+    fn wait<T>(&self, what: &str, inbound: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let Some(timeout) = self.timeout else { return block_on(what, inbound) };
+        let expiry = async {
+            smol::Timer::after(timeout).await;
+            Err(Status::new(Code::Canceled, "the client timed out"))
         };
-        smol::block_on(smol::future::or(answer, hang_up))
+        smol::block_on(smol::future::or(inbound, expiry))
     }
 
-    /// A unary call that has to succeed.
+    /// Makes a unary call that must succeed.
     #[track_caller]
     pub fn call<R: Unary>(&self, request: &R) -> R::Reply {
         self.try_call(request).unwrap_or_else(|status| panic!("{}: {status:?}", R::PATH))
     }
 
-    /// A unary call that has to fail.
+    /// Makes a unary call that must fail, and returns its status.
     #[track_caller]
     pub fn fail<R: Unary>(&self, request: &R) -> Status {
         match self.try_call(request) {
-            Ok(reply) => panic!("{} should have failed, but answered {reply:?}", R::PATH),
+            Ok(response) => panic!("{} should have failed, but returned {response:?}", R::PATH),
             Err(status) => status,
         }
     }
 
-    /// A unary call.
+    /// Makes a unary call.
     #[track_caller]
     pub fn try_call<R: Unary>(&self, request: &R) -> Result<R::Reply, Status> {
         self.call_at(R::PATH, request)
     }
 
-    /// A unary call of any method.
+    /// Makes a unary call of the method at `path`.
     #[track_caller]
     pub fn call_at<Q: Message, A: Message + Default>(&self, path: &str, request: &Q) -> Result<A, Status> {
-        let reply = self.raw(path, &[], frame(false, &request.encode_to_vec()))?;
-        if reply.status.code != Code::Ok {
-            return Err(reply.status);
+        let response = self.raw(path, &[], frame(false, &request.encode_to_vec()))?;
+        if response.status.code != Code::Ok {
+            return Err(response.status);
         }
-        assert_eq!(reply.messages.len(), 1, "{path}: a unary call has one answer");
-        Ok(A::decode(reply.messages[0].clone()).expect("a decodable answer"))
+        assert_eq!(response.messages.len(), 1, "{path}: a unary call has one response");
+        Ok(A::decode(response.messages[0].clone()).expect("a decodable response"))
     }
 
-    /// Many unary calls, at most `at_once` of them under way; their answers in the order of the requests.
+    /// Makes many unary calls with at most `concurrency` in flight. Returns the results in request
+    /// order.
     #[track_caller]
-    pub fn call_all<R: Unary>(&self, requests: &[R], at_once: usize) -> Vec<Result<R::Reply, Status>> {
-        let answer = async |request: &R| {
+    pub fn call_all<R: Unary>(&self, requests: &[R], concurrency: usize) -> Vec<Result<R::Reply, Status>> {
+        let call = async |request: &R| {
             let (mut send, response) = self.request(R::PATH, &[]).await?;
             send_whole(&mut send, frame(false, &request.encode_to_vec()));
-            let reply = Answer::Waiting(response).collect().await?;
-            match reply.status.code {
-                Code::Ok => Ok(R::Reply::decode(reply.messages[0].clone()).expect("a decodable answer")),
-                _ => Err(reply.status),
+            let response = Inbound::Waiting(response).collect().await?;
+            match response.status.code {
+                Code::Ok => Ok(R::Reply::decode(response.messages[0].clone()).expect("a decodable response")),
+                _ => Err(response.status),
             }
         };
-        // The deadline is for each answer: how long all of them take is the machine's matter.
-        let mut answers = stream::iter(requests).map(answer).buffered(at_once);
+        // The deadline applies to each response, because the total time depends on the machine.
+        let mut results = stream::iter(requests).map(call).buffered(concurrency);
         let mut all = Vec::new();
-        while let Some(answer) = block_on(R::PATH, answers.next()) {
-            all.push(answer);
+        while let Some(result) = block_on(R::PATH, results.next()) {
+            all.push(result);
         }
         all
     }
 
-    /// A call whose answer is a stream, read to its end.
+    /// Makes a server-streaming call and returns all its messages.
     #[track_caller]
     pub fn collect<Q: Message, A: Message + Default>(&self, path: &str, request: &Q) -> Result<Vec<A>, Status> {
-        let reply = self.raw(path, &[], frame(false, &request.encode_to_vec()))?;
-        if reply.status.code != Code::Ok {
-            return Err(reply.status);
+        let response = self.raw(path, &[], frame(false, &request.encode_to_vec()))?;
+        if response.status.code != Code::Ok {
+            return Err(response.status);
         }
-        Ok(reply.messages.into_iter().map(|message| A::decode(message).expect("a decodable answer")).collect())
+        Ok(response.messages.into_iter().map(|message| A::decode(message).expect("a decodable response")).collect())
     }
 
-    /// A call with these bytes as its body, read to its end. An error means that there was no gRPC answer.
+    /// Makes a call with a raw body and reads the whole response. An error means that no response
+    /// arrived.
     #[track_caller]
     pub fn raw(&self, path: &str, fields: &[(&str, &str)], body: Bytes) -> Result<Reply, Status> {
         self.wait(path, async {
             let (mut send, response) = self.request(path, fields).await?;
             send_whole(&mut send, body);
-            Answer::Waiting(response).collect().await
+            Inbound::Waiting(response).collect().await
         })
     }
 
-    /// `GET` over HTTP/2, which is no call: status, content type and body.
+    /// Makes a plain `GET` request over HTTP/2. Returns the status, content type and body.
     #[track_caller]
     pub fn get(&self, path: &str) -> (u16, String, String) {
         block_on(path, async {
             let mut send = self.send.clone().ready().await.unwrap();
             let request = Request::get(format!("{}://{}{path}", self.scheme, self.authority)).body(()).unwrap();
-            let (head, mut body) = send.send_request(request, true).unwrap().0.await.unwrap().into_parts();
+            let (parts, mut body) = send.send_request(request, true).unwrap().0.await.unwrap().into_parts();
             let mut bytes = Vec::new();
             while let Some(data) = body.data().await {
                 bytes.extend_from_slice(&data.unwrap());
             }
-            let kind = head.headers.get("content-type").map_or("", |kind| kind.to_str().unwrap()).to_owned();
-            (head.status.as_u16(), kind, String::from_utf8(bytes).unwrap())
+            let kind = parts.headers.get("content-type").map_or("", |kind| kind.to_str().unwrap()).to_owned();
+            (parts.status.as_u16(), kind, String::from_utf8(bytes).unwrap())
         })
     }
 
-    /// A call without any body that has been started and is now reset.
+    /// Starts a call and resets it before sending a body.
     #[track_caller]
     pub fn start_and_reset(&self, path: &str) {
         block_on(path, async {
@@ -297,20 +300,20 @@ impl Client {
         });
     }
 
-    /// Opens a stream in both directions.
+    /// Opens a bidirectional stream.
     #[track_caller]
     pub fn open<Q: Message, A: Message + Default>(&self, path: &str, fields: &[(&str, &str)]) -> Stream<Q, A> {
         self.try_open(path, fields).unwrap_or_else(|status| panic!("{path}: {status:?}"))
     }
 
-    /// The same where the connection may be gone.
+    /// Like [`Client::open`], but returns an error if the connection is closed.
     pub fn try_open<Q: Message, A: Message + Default>(
         &self,
         path: &str,
         fields: &[(&str, &str)],
     ) -> Result<Stream<Q, A>, Status> {
         let (send, response) = self.wait(path, self.request(path, fields))?;
-        Ok(Stream { send, answer: Answer::Waiting(response), path: path.to_owned(), words: PhantomData })
+        Ok(Stream { send, inbound: Inbound::Waiting(response), path: path.to_owned(), types: PhantomData })
     }
 
     async fn request(&self, path: &str, fields: &[(&str, &str)]) -> Result<(SendStream<Bytes>, ResponseFuture), Status> {
@@ -329,8 +332,9 @@ impl Client {
     }
 }
 
-/// Sends a call's whole body. A server that refuses a call by its headers may have ended the stream before this: then the answer
-/// is there, and tells more than the failure to send. On a connection that is gone, the wait for the answer fails as well.
+/// Sends a call's whole body, ignoring errors. A server that rejects a call by its headers may
+/// already have closed the stream, and its response is more informative than the send error. If the
+/// connection is closed, waiting for the response fails as well.
 fn send_whole(send: &mut SendStream<Bytes>, body: Bytes) {
     let _ = send.send_data(body, true);
 }
@@ -344,7 +348,7 @@ async fn handshake<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(io: T, wi
         .await
         .map_err(io::Error::other)?;
     smol::spawn(async move {
-        // Its end shows in the calls that it carried.
+        // A connection error surfaces in the calls on the connection.
         let _ = connection.await;
     })
     .detach();
@@ -352,30 +356,30 @@ async fn handshake<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(io: T, wi
 }
 
 /// The receiving half of a call.
-enum Answer {
+enum Inbound {
     Waiting(ResponseFuture),
     Open { http_status: u16, headers: HeaderMap, body: RecvStream, buffer: BytesMut },
     Ended(Status),
 }
 
-impl Answer {
+impl Inbound {
     async fn open(&mut self) -> Result<(), Status> {
-        if let Answer::Waiting(response) = self {
-            let (head, body) = response.await.map_err(Status::transport)?.into_parts();
-            *self = Answer::Open { http_status: head.status.as_u16(), headers: head.headers, body, buffer: BytesMut::new() };
+        if let Inbound::Waiting(response) = self {
+            let (parts, body) = response.await.map_err(Status::transport)?.into_parts();
+            *self = Inbound::Open { http_status: parts.status.as_u16(), headers: parts.headers, body, buffer: BytesMut::new() };
         }
         Ok(())
     }
 
-    /// The next message; none: the answer has ended, and the state is `Ended`.
+    /// The next message, or `None` if the response has ended, in which case the state is `Ended`.
     async fn message(&mut self) -> Result<Option<Bytes>, Status> {
         self.open().await?;
-        let Answer::Open { headers, body, buffer, .. } = self else { return Ok(None) };
+        let Inbound::Open { headers, body, buffer, .. } = self else { return Ok(None) };
         loop {
             if buffer.len() >= 5 {
                 let length = u32::from_be_bytes(buffer[1..5].try_into().unwrap()) as usize;
                 if buffer.len() >= 5 + length {
-                    assert_eq!(buffer[0], 0, "an uncompressed answer");
+                    assert_eq!(buffer[0], 0, "unexpected compressed response");
                     buffer.advance(5);
                     return Ok(Some(buffer.split_to(length).freeze()));
                 }
@@ -389,8 +393,8 @@ impl Answer {
                 None => {
                     let trailers = body.trailers().await.map_err(Status::transport)?;
                     let status = trailers.as_ref().and_then(Status::of).or_else(|| Status::of(headers));
-                    assert!(buffer.is_empty(), "the answer ends within a message");
-                    *self = Answer::Ended(status.ok_or_else(|| Status::transport("the answer has no grpc-status"))?);
+                    assert!(buffer.is_empty(), "the response ends within a message");
+                    *self = Inbound::Ended(status.ok_or_else(|| Status::transport("the response has no grpc-status"))?);
                     return Ok(None);
                 }
             }
@@ -399,7 +403,7 @@ impl Answer {
 
     async fn collect(mut self) -> Result<Reply, Status> {
         self.open().await?;
-        let Answer::Open { http_status, headers, mut body, mut buffer } = self else { unreachable!("just opened") };
+        let Inbound::Open { http_status, headers, mut body, mut buffer } = self else { unreachable!("just opened") };
         while let Some(data) = body.data().await {
             let data = data.map_err(Status::transport)?;
             let _ = body.flow_control().release_capacity(data.len());
@@ -420,12 +424,12 @@ impl Answer {
     }
 }
 
-/// A call that streams both ways.
+/// A bidirectional stream with requests `Q` and responses `A`.
 pub struct Stream<Q, A> {
     send: SendStream<Bytes>,
-    answer: Answer,
+    inbound: Inbound,
     path: String,
-    words: PhantomData<fn(Q) -> A>,
+    types: PhantomData<fn(Q) -> A>,
 }
 
 impl<Q: Message, A: Message + Default> Stream<Q, A> {
@@ -435,22 +439,22 @@ impl<Q: Message, A: Message + Default> Stream<Q, A> {
         self.try_send(message).expect("the stream is open");
     }
 
-    /// The same where the stream may have ended.
+    /// Sends a message, or returns an error if the stream has ended.
     pub fn try_send(&mut self, message: &Q) -> Result<(), Status> {
         self.send.send_data(frame(false, &message.encode_to_vec()), false).map_err(Status::transport)
     }
 
-    /// Sends the last message of a stream that may have ended.
+    /// Sends a message and half-closes the stream, or returns an error if the stream has ended.
     pub fn try_send_last(&mut self, message: &Q) -> Result<(), Status> {
         self.send.send_data(frame(false, &message.encode_to_vec()), true).map_err(Status::transport)
     }
 
-    /// Sends bytes as they are. If the call has ended, its answer says so.
+    /// Sends raw bytes. If the call has ended, the error surfaces when receiving.
     pub fn send_bytes(&mut self, bytes: Bytes) {
         let _ = self.send.send_data(bytes, false);
     }
 
-    /// Ends the sending half.
+    /// Half-closes the stream.
     pub fn close_send(&mut self) {
         self.send.send_data(Bytes::new(), true).expect("the stream is open");
     }
@@ -460,62 +464,67 @@ impl<Q: Message, A: Message + Default> Stream<Q, A> {
         self.send.send_reset(h2::Reason::CANCEL);
     }
 
-    /// The next message, which has to come.
+    /// Receives the next message. Panics if the call has ended.
     #[track_caller]
     pub fn recv(&mut self) -> A {
         self.try_recv().unwrap_or_else(|status| panic!("{} ended with {status:?}", self.path))
     }
 
-    /// The next message, or how the call ended. A large one may take as long as more of it comes.
+    /// Receives the next message or the final status. The deadline is extended while a large
+    /// message is still arriving.
     #[track_caller]
     pub fn try_recv(&mut self) -> Result<A, Status> {
-        let received = |answer: &Answer| if let Answer::Open { buffer, .. } = answer { buffer.len() } else { 0 };
+        let received = |inbound: &Inbound| if let Inbound::Open { buffer, .. } = inbound { buffer.len() } else { 0 };
         loop {
-            let before = received(&self.answer);
+            let before = received(&self.inbound);
             if let Some(next) = self.recv_within(DEADLINE) {
                 return next;
             }
-            assert!(received(&self.answer) > before, "waited {DEADLINE:?} in vain: the next message of {}", self.path);
+            assert!(
+                received(&self.inbound) > before,
+                "timed out after {DEADLINE:?} waiting for the next message of {}",
+                self.path
+            );
         }
     }
 
-    /// Waits until the answer has begun; nothing of it is read.
+    /// Waits for the response headers without reading any message.
     #[track_caller]
-    pub fn wait_for_answer(&mut self) {
-        block_on(&self.path, self.answer.open()).unwrap_or_else(|status| panic!("{} ended with {status:?}", self.path));
+    pub fn wait_for_headers(&mut self) {
+        block_on(&self.path, self.inbound.open()).unwrap_or_else(|status| panic!("{} ended with {status:?}", self.path));
     }
 
-    /// The next message or how the call ended, if there is any within `patience`.
-    pub fn recv_within(&mut self, patience: Duration) -> Option<Result<A, Status>> {
-        let next = async { Some(self.answer.message().await) };
-        let enough = async {
-            smol::Timer::after(patience).await;
+    /// Receives the next message or the final status, or `None` after `timeout`.
+    pub fn recv_within(&mut self, timeout: Duration) -> Option<Result<A, Status>> {
+        let next = async { Some(self.inbound.message().await) };
+        let expiry = async {
+            smol::Timer::after(timeout).await;
             None
         };
-        match smol::block_on(smol::future::or(next, enough))? {
-            Ok(Some(message)) => Some(Ok(A::decode(message).expect("a decodable answer"))),
-            Ok(None) => match &self.answer {
-                Answer::Ended(status) => Some(Err(status.clone())),
+        match smol::block_on(smol::future::or(next, expiry))? {
+            Ok(Some(message)) => Some(Ok(A::decode(message).expect("a decodable response"))),
+            Ok(None) => match &self.inbound {
+                Inbound::Ended(status) => Some(Err(status.clone())),
                 _ => unreachable!("no message means the end"),
             },
             Err(status) => Some(Err(status)),
         }
     }
 
-    /// How the call ended; no message may come before that.
+    /// Receives the final status. Panics if a message arrives first.
     #[track_caller]
     pub fn end(&mut self) -> Status
     where
         A: fmt::Debug,
     {
         match self.try_recv() {
-            Ok(message) => panic!("{} should have ended, but answered {message:?}", self.path),
+            Ok(message) => panic!("{} should have ended, but sent {message:?}", self.path),
             Err(status) => status,
         }
     }
 }
 
-/// futures' IO traits worn as tokio's, which h2 asks for.
+/// Adapts the I/O traits of `futures` to those of tokio, which h2 requires.
 struct Io<T>(T);
 
 impl<T: AsyncRead + Unpin> tokio::io::AsyncRead for Io<T> {

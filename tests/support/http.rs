@@ -1,4 +1,4 @@
-//! HTTP/1.1, as curl and kubelet's probes speak it.
+//! An HTTP/1.1 client that behaves like curl and kubelet's probes.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use super::server::{Server, Target};
 use super::wait::DEADLINE;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// Status code.
@@ -30,7 +30,7 @@ pub fn get(server: &Server, path: &str) -> Reply {
     request(server, "GET", path, &[])
 }
 
-/// Any method, with header fields.
+/// Sends a request with any method and extra headers to the client port.
 #[track_caller]
 pub fn request(server: &Server, method: &str, path: &str, headers: &[(&str, &str)]) -> Reply {
     let mut text = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", server.addr());
@@ -38,17 +38,17 @@ pub fn request(server: &Server, method: &str, path: &str, headers: &[(&str, &str
         text.push_str(&format!("{name}: {value}\r\n"));
     }
     text.push_str("\r\n");
-    ask(&Target { addr: server.addr(), tls: server.tls(&["http/1.1"]) }, &text)
+    send(&Target { addr: server.addr(), tls: server.tls(&["http/1.1"]) }, &text)
 }
 
 /// `GET` of a path at any address.
 #[track_caller]
 pub fn get_at(target: &Target, path: &str) -> Reply {
-    ask(target, &format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", target.addr))
+    send(target, &format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", target.addr))
 }
 
 #[track_caller]
-fn ask(target: &Target, text: &str) -> Reply {
+fn send(target: &Target, text: &str) -> Reply {
     let socket = TcpStream::connect(target.addr).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     match &target.tls {
@@ -64,8 +64,8 @@ fn secure<S: Read + Write>(socket: S, config: &Arc<ClientConfig>) -> StreamOwned
 
 /// `GET` of a path over TLS at a unix socket.
 #[track_caller]
-pub fn get_at_socket(path_of_socket: &Path, config: &Arc<ClientConfig>, path: &str) -> Reply {
-    let socket = UnixStream::connect(path_of_socket).unwrap();
+pub fn get_at_socket(socket_path: &Path, config: &Arc<ClientConfig>, path: &str) -> Reply {
+    let socket = UnixStream::connect(socket_path).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     let text = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     parse(&exchange(secure(socket, config), &text))
@@ -77,7 +77,7 @@ pub fn get_plain(port: u16, path: &str) -> Reply {
     get_of_host(port, path, &format!("127.0.0.1:{port}"))
 }
 
-/// The same, with another `Host`.
+/// Like [`get_plain`], with the given `Host` header.
 #[track_caller]
 pub fn get_of_host(port: u16, path: &str, host: &str) -> Reply {
     let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -87,24 +87,24 @@ pub fn get_of_host(port: u16, path: &str, host: &str) -> Reply {
 
 fn exchange(mut stream: impl Read + Write, text: &str) -> Vec<u8> {
     stream.write_all(text.as_bytes()).unwrap();
-    let mut answer = Vec::new();
-    if let Err(error) = stream.read_to_end(&mut answer) {
-        // Servers may close without TLS's goodbye.
-        assert!(!answer.is_empty(), "no HTTP answer: {error}");
+    let mut response = Vec::new();
+    if let Err(error) = stream.read_to_end(&mut response) {
+        // A server may close the connection without a TLS close_notify.
+        assert!(!response.is_empty(), "no HTTP response: {error}");
     }
-    answer
+    response
 }
 
-fn parse(answer: &[u8]) -> Reply {
-    let split = answer.windows(4).position(|four| four == b"\r\n\r\n").expect("an HTTP head");
-    let head = std::str::from_utf8(&answer[..split]).unwrap();
-    let mut lines = head.split("\r\n");
+fn parse(response: &[u8]) -> Reply {
+    let split = response.windows(4).position(|four| four == b"\r\n\r\n").expect("the end of the HTTP headers");
+    let header_text = std::str::from_utf8(&response[..split]).unwrap();
+    let mut lines = header_text.split("\r\n");
     let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
     let headers: BTreeMap<String, String> = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))
         .collect();
-    let mut body = &answer[split + 4..];
+    let mut body = &response[split + 4..];
     let mut joined = Vec::new();
     if headers.get("transfer-encoding").is_some_and(|coding| coding == "chunked") {
         loop {

@@ -1,7 +1,8 @@
-//! What every black-box test needs: servers on free ports, certificates, etcdctl, a gRPC client that shows the raw wire.
+//! Helpers for the black-box tests and the benchmarks: servers on free ports, certificates,
+//! etcdctl, and clients that expose the wire protocol.
 //!
-//! The server under test is Bramble, or any binary named by `BRAMBLE_BIN`: Bramble takes etcd's flags, so the whole suite also
-//! runs against the etcd of `tests/oracle/bin`, and is proven there.
+//! The server under test is Bramble, or any binary that `BRAMBLE_BIN` names. Bramble accepts etcd's
+//! flags, so the suite also runs against the etcd in `tests/oracle/bin`, which validates the tests.
 
 pub mod calendar;
 pub mod certs;
@@ -13,13 +14,17 @@ pub mod fixtures;
 pub mod grpc;
 pub mod http;
 pub mod kubernetes;
+#[allow(dead_code, reason = "some items are used only by the benchmarks")]
 pub mod load;
+#[allow(dead_code, reason = "some items are used only by the benchmarks")]
+pub mod measure;
 pub mod process;
 pub mod random;
 pub mod requests;
 pub mod server;
 #[path = "../../src/testing.rs"]
 mod skip;
+pub mod snapshot;
 pub mod volume;
 pub mod wait;
 pub mod wire;
@@ -32,7 +37,8 @@ pub use grpc::{Client, Code, Status};
 pub use server::{Security, Server};
 pub use skip::skipped;
 
-/// A binary of `tests/oracle/bin`. Missing, it is no reason to skip a test: the test fails and says how to build it.
+/// The path of a binary in `tests/oracle/bin`. If it is missing, the test fails with the command
+/// that builds it; it is not skipped.
 pub fn oracle(name: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin").join(name);
     let part = match name {
@@ -44,17 +50,17 @@ pub fn oracle(name: &str) -> PathBuf {
     path
 }
 
-/// Whether that is real etcd, which proves the tests, and whose known flaws are no failure.
+/// Whether the server under test is etcd, whose known flaws the tests tolerate.
 pub fn is_etcd() -> bool {
     under_test().file_name().is_some_and(|name| name == "etcd")
 }
 
-/// The server that the tests are about.
+/// The path of the server under test.
 pub fn under_test() -> PathBuf {
     std::env::var_os("BRAMBLE_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_bramble")), PathBuf::from)
 }
 
-/// The binary of the first release, which `make test-upgrade` builds.
+/// The binary of the first release, which `RELEASED_BIN` names.
 pub fn released() -> PathBuf {
-    std::env::var_os("RELEASED_BIN").expect("RELEASED_BIN names the released binary: run make test-upgrade").into()
+    std::env::var_os("RELEASED_BIN").expect("set RELEASED_BIN to the path of the released binary").into()
 }

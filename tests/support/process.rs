@@ -1,4 +1,4 @@
-//! What a process has taken, as the kernel counts it.
+//! Memory and I/O counters of a process, read from `/proc`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,21 +8,21 @@ use super::Server;
 /// Memory of a process, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
-    /// Resident: with the pages of the checkpoint that are mapped, which the kernel takes back when it wants to.
+    /// RSS. It includes the mapped pages of the checkpoint, which the kernel can reclaim.
     pub resident: u64,
-    /// The part of it that is no file's.
+    /// The anonymous part of the RSS.
     pub own: u64,
-    /// The most that was ever resident.
+    /// Peak RSS.
     pub peak: u64,
 }
 
 impl Memory {
-    /// Of a running server.
+    /// Reads the memory of a running server.
     pub fn of(server: &Server) -> Memory {
         Memory::of_process(server.pid())
     }
 
-    /// Of a running process.
+    /// Reads the memory of a running process.
     pub fn of_process(pid: u32) -> Memory {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let field = |name: &str| number_after(&status, name) * 1024;
@@ -30,13 +30,14 @@ impl Memory {
     }
 }
 
-/// Bytes that each thread of a process has had written to the block layer, by its name (threads of one name together). Whole pages
-/// where it wrote through the page cache, and nothing of the file system's own.
+/// Bytes that the threads of a process have written to the block layer, summed by thread name.
+/// Writes through the page cache count as whole pages. File system metadata is not included.
+#[allow(dead_code, reason = "used only by the benchmarks")]
 pub fn written_by_thread(pid: u32) -> BTreeMap<String, u64> {
     let mut written = BTreeMap::new();
     for entry in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
         let task = entry.unwrap().path();
-        // A thread of a pool may end meanwhile.
+        // A pool thread may have exited since the directory was read.
         let (Ok(name), Ok(io)) = (fs::read_to_string(task.join("comm")), fs::read_to_string(task.join("io"))) else { continue };
         *written.entry(name.trim().to_owned()).or_default() += number_after(&io, "\nwrite_bytes:");
     }

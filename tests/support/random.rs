@@ -1,4 +1,4 @@
-//! Random numbers that a seed replays.
+//! A seeded random number generator, so that a failed run can be replayed.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub struct Random(u64);
 
 impl Random {
-    /// From `SEED`, or else from the time; the seed is printed, and shown if the test fails.
+    /// Seeds from `SEED` or, if it is unset, from the time. Prints the seed, which is shown if the
+    /// test fails.
     pub fn from_env() -> Random {
         let time = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
         let seed = std::env::var("SEED").map_or_else(|_| time(), |seed| seed.parse().expect("SEED is a number"));
@@ -14,12 +15,12 @@ impl Random {
         Random(seed)
     }
 
-    /// From a number that is known.
+    /// Uses the given seed.
     pub fn from_seed(seed: u64) -> Random {
         Random(seed)
     }
 
-    /// Another source, determined by this one.
+    /// Derives an independent generator from this one.
     pub fn fork(&mut self) -> Random {
         Random(self.next())
     }
@@ -33,7 +34,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `bound`.
+    /// A number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

@@ -1,4 +1,4 @@
-//! Requests in the short forms that tests read well in, and the paths they go to.
+//! Short constructors for requests, and the paths of their methods.
 
 use std::fmt::Debug;
 
@@ -22,15 +22,15 @@ use super::grpc::{Client, Stream};
 pub trait Unary: Message {
     /// `/package.Service/Method`
     const PATH: &'static str;
-    /// Its answer.
+    /// The response type.
     type Reply: Message + Default + Debug;
 }
 
 macro_rules! unary {
-    ($($request:ty, $path:literal, $reply:ty;)*) => {
+    ($($request:ty, $path:literal, $response:ty;)*) => {
         $(impl Unary for $request {
             const PATH: &'static str = concat!("/etcdserverpb.", $path);
-            type Reply = $reply;
+            type Reply = $response;
         })*
     };
 }
@@ -66,7 +66,7 @@ pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// The path of LeaseKeepAlive.
 pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// Key bytes.
+/// Copies a key or a value into `Bytes`.
 pub fn bytes(text: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref())
 }
@@ -123,19 +123,19 @@ pub fn delete_range(from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> DeleteRange
     DeleteRangeRequest { key: bytes(from), range_end: bytes(to), ..Default::default() }
 }
 
-/// A compaction.
+/// A physical compaction.
 pub fn compact(revision: i64) -> CompactionRequest {
     CompactionRequest { revision, physical: true }
 }
 
-/// A lease.
+/// A lease grant.
 pub fn grant(ttl: i64, id: i64) -> LeaseGrantRequest {
     LeaseGrantRequest { ttl, id }
 }
 
-/// What a transaction may hold.
+/// A request that can be part of a transaction.
 pub trait IntoOp {
-    /// As an operation.
+    /// Wraps the request as a transaction operation.
     fn op(self) -> RequestOp;
 }
 
@@ -202,28 +202,28 @@ impl Watch {
         Watch { stream: client.open(WATCH, &[]) }
     }
 
-    /// Asks for a watch; the answer is still to be received.
+    /// Sends a create request without waiting for the response.
     #[track_caller]
     pub fn ask(&mut self, request: WatchCreateRequest) {
         self.send(watch_request::RequestUnion::CreateRequest(request));
     }
 
-    /// Creates a watch and gives its id.
+    /// Creates a watch and returns its id.
     #[track_caller]
     pub fn create(&mut self, request: WatchCreateRequest) -> i64 {
         self.ask(request);
-        let reply = self.recv();
-        assert!(reply.created && !reply.canceled && reply.events.is_empty(), "not a plain `created`: {reply:?}");
-        reply.watch_id
+        let response = self.recv();
+        assert!(response.created && !response.canceled && response.events.is_empty(), "not a plain `created`: {response:?}");
+        response.watch_id
     }
 
-    /// Cancels a watch; the answer is still to be received.
+    /// Sends a cancel request without waiting for the response.
     #[track_caller]
     pub fn cancel(&mut self, watch_id: i64) {
         self.send(watch_request::RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     }
 
-    /// Asks for a progress notice; the answer is still to be received.
+    /// Sends a progress request without waiting for the response.
     #[track_caller]
     pub fn ask_progress(&mut self) {
         self.send(watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -234,18 +234,18 @@ impl Watch {
         self.stream.send(&WatchRequest { request_union: Some(request) });
     }
 
-    /// The next answer.
+    /// Receives the next response.
     #[track_caller]
     pub fn recv(&mut self) -> WatchResponse {
         self.stream.recv()
     }
 
-    /// The next answer, which has to carry events.
+    /// Receives the next response, which must contain events.
     #[track_caller]
     pub fn events(&mut self) -> WatchResponse {
-        let reply = self.recv();
-        assert!(!reply.events.is_empty() && !reply.created && !reply.canceled, "events were expected: {reply:?}");
-        reply
+        let response = self.recv();
+        assert!(!response.events.is_empty() && !response.created && !response.canceled, "events were expected: {response:?}");
+        response
     }
 }
 
@@ -255,7 +255,7 @@ pub fn keep_alive(client: &Client) -> Stream<LeaseKeepAliveRequest, LeaseKeepAli
     client.open(KEEP_ALIVE, &[])
 }
 
-/// The header of an answer, and its revision.
+/// Access to a response's header and revision.
 pub trait Revision {
     /// `header`
     fn header(&self) -> &ResponseHeader;
@@ -267,8 +267,8 @@ pub trait Revision {
 }
 
 macro_rules! revision {
-    ($($reply:ty)*) => {
-        $(impl Revision for $reply {
+    ($($response:ty)*) => {
+        $(impl Revision for $response {
             fn header(&self) -> &ResponseHeader {
                 self.header.as_ref().expect("a header")
             }

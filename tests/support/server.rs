@@ -21,18 +21,18 @@ use super::requests::key;
 use super::wait::{DEADLINE, until};
 use super::{Certs, under_test};
 
-/// How the client port is guarded.
+/// The transport security of the client port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Security {
-    /// http
+    /// Plain HTTP.
     Plain,
-    /// https
+    /// HTTPS.
     Tls,
-    /// https, and clients show a certificate
+    /// HTTPS with client certificates.
     Mutual,
 }
 
-/// What to start.
+/// The configuration of a [`Server`].
 pub struct Builder {
     binary: PathBuf,
     security: Security,
@@ -50,19 +50,20 @@ pub struct Ports {
     pub client: u16,
     /// `--listen-peer-urls`
     pub peer: u16,
-    /// `--listen-metrics-urls`, where one is asked for
+    /// `--listen-metrics-urls`, if the configuration has that flag.
     pub metrics: u16,
 }
 
 impl Ports {
-    /// Ports that nobody listens on now.
+    /// Picks ports that are currently free.
     pub fn free() -> Ports {
         Ports { client: free_port(), peer: free_port(), metrics: free_port() }
     }
 }
 
-/// A port below the range from which the kernel takes ports of outgoing connections, so that none of those can grab it between
-/// here and the server's bind; the process id spreads test programs that run at the same time.
+/// Picks a free port below the kernel's ephemeral range, so that no outgoing connection can take it
+/// before the server binds it. The pid offsets the search, which separates concurrent test
+/// processes.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     const FIRST: u16 = 12_000;
@@ -72,7 +73,8 @@ pub fn free_port() -> u16 {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
         assert!(step < COUNT, "no free port between {FIRST} and {}", FIRST + COUNT);
         let port = FIRST + ((u32::from(spread) + u32::from(step)) % u32::from(COUNT)) as u16;
-        // It does not listen: another test's child has a copy until its exec, and that would keep the server from binding.
+        // The probe must not listen: another test's child process may hold a copy of it until its
+        // exec, which would make the server's bind fail.
         let probe = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();
         sockopt::set_socket_reuseaddr(&probe, true).unwrap();
         if bind(&probe, &SocketAddr::from(([127, 0, 0, 1], port))).is_ok() {
@@ -82,49 +84,50 @@ pub fn free_port() -> u16 {
 }
 
 impl Builder {
-    /// Another binary than the one under test.
+    /// Runs this binary instead of the one under test.
     pub fn binary(mut self, path: PathBuf) -> Builder {
         self.binary = path;
         self
     }
 
-    /// How the client port is guarded; plain unless said.
+    /// Sets the security of the client port. The default is plain HTTP.
     pub fn security(mut self, security: Security) -> Builder {
         self.security = security;
         self
     }
 
-    /// These ports rather than any free ones.
+    /// Uses these ports instead of free ones.
     pub fn ports(mut self, ports: Ports) -> Builder {
         self.ports = Some(ports);
         self
     }
 
-    /// This data directory rather than one beside the log.
+    /// Uses this data directory instead of a temporary one.
     pub fn data_dir(mut self, path: PathBuf) -> Builder {
         self.data_dir = Some(path);
         self
     }
 
-    /// One more flag, `--name=value`.
+    /// Adds a flag of the form `--name=value`.
     pub fn flag(mut self, flag: impl Into<String>) -> Builder {
         self.flags.push(flag.into());
         self
     }
 
-    /// One more variable of its environment, which else has only `PATH`.
+    /// Adds an environment variable. By default the environment contains only `PATH`.
     pub fn env(mut self, name: &str, value: impl Into<OsString>) -> Builder {
         self.env.push((name.to_owned(), value.into()));
         self
     }
 
-    /// As kubeadm runs it: by the name `etcd`, with kubeadm's flags, mutual TLS towards clients and peers.
+    /// Runs the server as kubeadm does: named `etcd`, with kubeadm's flags, and with mutual TLS for
+    /// clients and peers.
     pub fn kubeadm(mut self) -> Builder {
         self.kubeadm = true;
         self.security(Security::Mutual)
     }
 
-    /// Starts it and waits until it answers a linearizable read.
+    /// Starts the server and waits until it serves a linearizable read.
     pub fn start(self) -> Server {
         let mut server = self.prepare();
         server.spawn();
@@ -132,7 +135,7 @@ impl Builder {
         server
     }
 
-    /// Everything but the process.
+    /// Prepares the server's files and flags without starting the process.
     pub fn prepare(self) -> Server {
         let dir = tempfile::Builder::new().prefix("bramble-test-").tempdir().unwrap();
         let ports = self.ports.unwrap_or_else(Ports::free);
@@ -162,7 +165,8 @@ impl Builder {
     }
 }
 
-/// A server. Killed and removed when dropped; if the test is failing, the end of its log is shown.
+/// A server process. Dropping it kills the process and removes its files, and prints the end of its
+/// log if the test is failing.
 pub struct Server {
     binary: PathBuf,
     security: Security,
@@ -177,12 +181,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// The server under test, plain, with the default configuration.
+    /// Starts the server under test with the default configuration.
     pub fn start() -> Server {
         Server::builder().start()
     }
 
-    /// The server under test, to be configured.
+    /// Returns a builder for the server under test.
     pub fn builder() -> Builder {
         Builder {
             binary: under_test(),
@@ -219,7 +223,8 @@ impl Server {
         flags
     }
 
-    /// What kubeadm 1.34 and later writes into the static pod, in its order; only the addresses are loopback's.
+    /// The flags of the static pod that kubeadm 1.34 and later generates, in its order, with
+    /// loopback addresses.
     fn kubeadm_flags(&self) -> Vec<String> {
         let certs = self.certs.as_ref().expect("kubeadm always uses TLS");
         let (cert, key) = certs.pair("server");
@@ -248,12 +253,12 @@ impl Server {
         ]
     }
 
-    /// One more flag from the next start on; of two with one name the later counts.
+    /// Adds a flag for later starts. It overrides an earlier flag with the same name.
     pub fn add_flag(&mut self, flag: impl Into<String>) {
         self.flags.push(flag.into());
     }
 
-    /// Another binary from the next start on.
+    /// Sets the binary for later starts.
     pub fn set_binary(&mut self, binary: PathBuf) {
         self.binary = binary;
     }
@@ -264,7 +269,7 @@ impl Server {
         self.flags.iter().map(String::as_str).filter(|flag| names.iter().any(|name| flag.starts_with(name))).collect()
     }
 
-    /// Starts the process without waiting for anything.
+    /// Starts the process without waiting for it to be ready.
     pub fn spawn(&mut self) {
         assert!(self.child.is_none(), "the server is running already");
         let log = File::options().create(true).append(true).open(&self.log).unwrap();
@@ -278,7 +283,8 @@ impl Server {
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log);
-        // A script that was just written is open for writing in another test's child too, until its exec.
+        // Retry on ETXTBSY: another test's child process may hold a just-written script open until
+        // its exec.
         self.child = Some(until("the program's file to be closed", || match command.spawn() {
             Ok(child) => Some(child),
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => None,
@@ -286,13 +292,14 @@ impl Server {
         }));
     }
 
-    /// The log, once it has the last word of a start: the server serves a moment before it says so.
+    /// Returns the log once it contains the ready message, which is logged shortly after the server
+    /// starts serving.
     #[track_caller]
     pub fn log_once_ready(&self) -> String {
-        until("the last word of the start", || Some(self.log()).filter(|log| log.contains("ready to serve client requests")))
+        until("the ready message in the log", || Some(self.log()).filter(|log| log.contains("ready to serve client requests")))
     }
 
-    /// Waits until a linearizable read is answered.
+    /// Waits until the server serves a linearizable read.
     #[track_caller]
     pub fn wait_ready(&mut self) {
         let start = Instant::now();
@@ -300,7 +307,7 @@ impl Server {
             if let Some(status) = self.child.as_mut().expect("the server was started").try_wait().unwrap() {
                 let log = self.log_tail();
                 self.child = None;
-                panic!("the server ended ({status}) instead of serving; its log ends with\n{log}");
+                panic!("the server exited ({status}) during startup; its log ends with\n{log}");
             }
             if self.answers() {
                 return;
@@ -314,12 +321,12 @@ impl Server {
         }
     }
 
-    /// Whether it has ended by itself. It still has to be killed, which then only takes its status.
+    /// Whether the process has exited. [`Server::kill`] must still be called before the next start.
     pub fn has_ended(&mut self) -> bool {
         self.child.as_mut().is_none_or(|child| child.try_wait().unwrap().is_some())
     }
 
-    /// Whether a linearizable read is answered now.
+    /// Whether the server currently serves a linearizable read.
     pub fn answers(&self) -> bool {
         Client::connect(&self.target()).is_ok_and(|client| {
             let request = RangeRequest { limit: 1, ..key("ready?") };
@@ -327,26 +334,26 @@ impl Server {
         })
     }
 
-    /// SIGKILL: what a power cut leaves to a process.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         let mut child = self.child.take().expect("the server is running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// SIGTERM, and the way it ended.
+    /// Sends SIGTERM and returns the exit status.
     pub fn terminate(&mut self) -> ExitStatus {
         self.end_by(Signal::TERM)
     }
 
-    /// A signal that it ends by, and the way it ended.
+    /// Sends a signal that stops the server, and returns the exit status.
     pub fn end_by(&mut self, signal: Signal) -> ExitStatus {
         let mut child = self.child.take().expect("the server is running");
         rustix::process::kill_process(rustix::process::Pid::from_child(&child), signal).unwrap();
-        until("the server to end after the signal", || child.try_wait().unwrap())
+        until("the server to exit after the signal", || child.try_wait().unwrap())
     }
 
-    /// Starts it again on the same data and waits until it is ready.
+    /// Starts the stopped server on its existing data and waits until it is ready.
     #[track_caller]
     pub fn restart(&mut self) {
         self.spawn();
@@ -363,7 +370,7 @@ impl Server {
         self.ports
     }
 
-    /// The process.
+    /// The process id.
     ///
     /// # Panics
     /// If it is not running.
@@ -371,7 +378,7 @@ impl Server {
         self.child.as_ref().expect("the server is running").id()
     }
 
-    /// The client port.
+    /// The address of the client port.
     pub fn addr(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], self.ports.client))
     }
@@ -382,22 +389,22 @@ impl Server {
         format!("{scheme}://127.0.0.1:{}", self.ports.client)
     }
 
-    /// Certificates, unless plain.
+    /// The certificates, if the server uses TLS.
     pub fn certs(&self) -> Option<&Certs> {
         self.certs.as_ref()
     }
 
-    /// How the client port is guarded.
+    /// The security of the client port.
     pub fn security(&self) -> Security {
         self.security
     }
 
-    /// Where and how a gRPC client connects.
+    /// The address and TLS configuration for a gRPC client.
     pub fn target(&self) -> Target {
         Target { addr: self.addr(), tls: self.tls(&["h2"]) }
     }
 
-    /// A client's TLS configuration, unless plain.
+    /// A client's TLS configuration, if the server uses TLS.
     pub fn tls(&self, alpn: &[&str]) -> Option<Arc<ClientConfig>> {
         self.certs.as_ref().map(|certs| certs.client_config(self.security == Security::Mutual, alpn))
     }
@@ -408,7 +415,7 @@ impl Server {
         Client::connect(&self.target()).expect("the server accepts a connection")
     }
 
-    /// All it has logged.
+    /// Everything that the server has logged, over all its starts.
     pub fn log(&self) -> String {
         let mut text = Vec::new();
         File::open(&self.log).and_then(|mut file| file.read_to_end(&mut text)).unwrap_or_default();
@@ -434,11 +441,11 @@ impl Drop for Server {
     }
 }
 
-/// Where and how a client connects.
+/// The address and TLS configuration that a client connects with.
 #[derive(Clone)]
 pub struct Target {
     /// Host and port.
     pub addr: SocketAddr,
-    /// TLS, unless plain.
+    /// `None` for plain HTTP.
     pub tls: Option<Arc<ClientConfig>>,
 }

@@ -1,5 +1,8 @@
-//! A small file system of its own, which can be filled and frozen without harm to anybody else, and whose device counts what it is
-//! asked for.
+//! A small private file system on a loop device. A test can fill or freeze it without affecting
+//! other tests, and can read its device's write counters.
+
+#[cfg(test)]
+mod tests;
 
 use std::fs::File;
 use std::io::Write;
@@ -13,13 +16,13 @@ use tempfile::TempDir;
 
 use super::wait::until;
 
-/// What a block device has been asked to write. The file system's journal and metadata are in it, and each sector as often as it
-/// was written.
+/// The write counters of a block device. They include the file system's journal and metadata, and
+/// count a sector each time it is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Bytes.
+    /// Bytes written.
     pub bytes: u64,
-    /// Requests; one that only flushes counts too.
+    /// Write requests, including those that only flush.
     pub requests: u64,
     /// Flushes of the device's cache.
     pub flushes: u64,
@@ -37,22 +40,23 @@ impl Sub for Written {
     }
 }
 
-/// An ext4 file system in a file, mounted over a loop device. Declare it before the server that lives on it: what is declared
-/// first is dropped last.
+/// An ext4 file system on a loop device. Declare it before the server that uses it, so that it is
+/// dropped after the server.
 pub struct Volume {
     mount: PathBuf,
-    /// What [`Volume::settle`] itself writes.
+    /// The writes that [`Volume::settle`] itself causes.
     settling: Written,
     dir: TempDir,
 }
 
 impl Volume {
-    /// Mounts one of so many bytes; none, and says so, where that is not allowed.
+    /// Mounts a volume of `bytes` bytes. Reports a skipped test and returns `None` if mounting is
+    /// not permitted.
     pub fn mount(bytes: u64) -> Option<Volume> {
         Volume::mount_with(bytes, "noatime")
     }
 
-    /// The same with mount's `-o options`.
+    /// Like [`Volume::mount`], with the given mount options.
     pub fn mount_with(bytes: u64, options: &str) -> Option<Volume> {
         let dir = tempfile::Builder::new().prefix("bramble-volume-").tempdir().unwrap();
         let image = dir.path().join("image");
@@ -60,11 +64,11 @@ impl Volume {
         Volume::mount_image(&image, options, dir)
     }
 
-    /// The same in a file that is there, with mount's `-o options`. `dir` is for what else it needs.
+    /// Formats and mounts an existing image file. `dir` holds the mount point and scratch files.
     pub fn mount_image(image: &Path, options: &str, dir: TempDir) -> Option<Volume> {
         let mount = dir.path().join("mount");
         std::fs::create_dir(&mount).unwrap();
-        // Nothing is left for the kernel to initialise in the background, where it would be counted.
+        // Disable lazy initialisation, whose background writes would be counted.
         let made =
             run(Command::new("mkfs.ext4").args(["-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(image))
                 .and_then(|()| run(Command::new("mount").args(["-o", &format!("loop,{options}")]).arg(image).arg(&mount)));
@@ -76,24 +80,24 @@ impl Volume {
                 Some(volume)
             }
             Err(why) => {
-                super::skipped(&format!("this test needs a file system of its own, and none can be mounted here: {why}"));
+                super::skipped(&format!("cannot mount a loop device: {why}"));
                 None
             }
         }
     }
 
-    /// What its device has been asked to write so far.
+    /// The device's current counters.
     pub fn written(&self) -> Written {
         let device = std::fs::metadata(&self.mount).unwrap().dev();
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
         let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).unwrap();
-        // The kernel's Documentation/block/stat.rst; a sector is 512 bytes whatever the device's own are.
+        // See the kernel's Documentation/block/stat.rst. The unit is always a 512-byte sector.
         let field = |at: usize| stat.split_whitespace().nth(at).expect("a kernel of 5.5 or later").parse::<u64>().unwrap();
         Written { bytes: field(6) * 512, requests: field(4), flushes: field(15) }
     }
 
-    /// Has all that waits in memory written, the file system's metadata to their places too, and gives what its device has been asked
-    /// to write until then. What this itself needs is not counted as the volume's wear: see [`Volume::wear`].
+    /// Writes out all dirty data, checkpoints the file system's journal, and returns the counters.
+    /// [`Volume::wear`] subtracts the writes that this causes by itself.
     pub fn settle(&self) -> Written {
         for how in ["-f", "-u"] {
             run(Command::new("fsfreeze").arg(how).arg(&self.mount)).unwrap_or_else(|why| panic!("{why}"));
@@ -101,55 +105,59 @@ impl Volume {
         self.written()
     }
 
-    /// The same without moving metadata from the journal to their places: where nothing waits, nothing is written.
+    /// Writes out all dirty data and returns the counters. Unlike [`Volume::settle`], this writes
+    /// nothing if nothing is dirty.
     pub fn written_and_synced(&self) -> Written {
         let directory = File::open(&self.mount).unwrap();
         rustix::fs::syncfs(&directory).unwrap();
         self.written()
     }
 
-    /// What has been written between two settlements, without what the second one itself writes.
+    /// The writes since the [`Volume::settle`] that returned `before`, excluding those of settling
+    /// again.
     pub fn wear(&self, before: Written) -> Written {
         self.settle() - before - self.settling
     }
 
-    /// A directory on it.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.mount
     }
 
-    /// Takes all the room that is left, to the last block, with a file that can be removed to give it back.
+    /// Uses up all free space, to the last block. Returns a file whose removal frees the space
+    /// again.
     pub fn fill(&self) -> PathBuf {
         let path = self.mount.join("filler");
         let mut file = File::create(&path).unwrap();
         for block in [1 << 20, 4096] {
-            // Synced, so that no room is promised to what has not been written yet.
+            // Sync each write, so that delayed allocation holds no reserved blocks afterwards.
             while file.write_all(&vec![1; block]).and_then(|()| file.sync_data()).is_ok() {}
         }
         path
     }
 
-    /// Stops every write for so long. Another process thaws it, so that it does even if this one is killed.
+    /// Blocks all writes for `time`, in whole seconds. A child process thaws the file system, so it
+    /// thaws even if the test is killed.
     pub fn freeze(&self, time: Duration) -> Frozen {
         let script = "fsfreeze -f \"$1\" && echo frozen > \"$3\"; sleep \"$2\"; fsfreeze -u \"$1\"";
-        let told = self.dir.path().join("frozen");
+        let marker = self.dir.path().join("frozen");
         let child = Command::new("sh")
             .args(["-c", script, "freeze"])
             .arg(&self.mount)
             .arg(time.as_secs().to_string())
-            .arg(&told)
+            .arg(&marker)
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        until("the file system to freeze", || std::fs::read(&told).ok().filter(|text| !text.is_empty()));
-        std::fs::remove_file(&told).unwrap();
+        until("the file system to freeze", || std::fs::read(&marker).ok().filter(|text| !text.is_empty()));
+        std::fs::remove_file(&marker).unwrap();
         Frozen(child)
     }
 }
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // Nothing that still uses it may keep it: lazily.
+        // Fall back to a lazy unmount if a process still uses the file system.
         if let Err(why) =
             run(Command::new("umount").arg(&self.mount)).or_else(|_| run(Command::new("umount").arg("-l").arg(&self.mount)))
         {
@@ -158,16 +166,16 @@ impl Drop for Volume {
     }
 }
 
-/// A freeze under way.
+/// A freeze in progress. Dropping it waits for the thaw.
 pub struct Frozen(Child);
 
 impl Frozen {
-    /// Whether it lasts.
+    /// Whether the file system is still frozen.
     pub fn lasts(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
 
-    /// Waits for its end.
+    /// Waits for the thaw.
     pub fn wait(mut self) {
         assert!(self.0.wait().unwrap().success(), "the file system was not thawed");
     }
@@ -179,7 +187,8 @@ impl Drop for Frozen {
     }
 }
 
-/// Bytes that a directory takes, as `du` counts them.
+/// The disk usage of a directory in bytes, as `du` counts it.
+#[allow(dead_code, reason = "used only by the benchmarks")]
 pub fn on_disk(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let bytes = |path: &Path| path.metadata().unwrap().blocks() * 512;
@@ -188,6 +197,6 @@ pub fn on_disk(dir: &Path) -> u64 {
 
 fn run(command: &mut Command) -> Result<(), String> {
     let output = command.stdin(Stdio::null()).output().map_err(|error| format!("{command:?}: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() { Ok(()) } else { Err(format!("{command:?}: {said}")) }
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if output.status.success() { Ok(()) } else { Err(format!("{command:?}: {stderr}")) }
 }

@@ -1,48 +1,50 @@
-//! Waiting for a condition, never for a time: a deadline only turns a hang into a failure that says what was waited for.
+//! Waits for conditions instead of sleeping. A deadline only turns a hang into a failure that names
+//! the condition.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// After this a wait counts as a hang. Generous, because machines are shared.
+/// A wait longer than this counts as a hang. It is generous because test machines are shared.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Asks `condition` until it has an answer.
+/// Polls `condition` until it returns a value. `what` describes the condition in the failure
+/// message.
 ///
 /// # Panics
-/// If it has none within [`DEADLINE`].
+/// If it returns none within [`DEADLINE`].
 #[track_caller]
 pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     until_within(what, DEADLINE, Duration::from_millis(3), condition)
 }
 
-/// The same with another patience and another pause between two questions.
+/// Like [`until`], with the given timeout and polling interval.
 ///
 /// # Panics
-/// If it has no answer within `patience`.
+/// If `condition` returns no value within `timeout`.
 #[track_caller]
-pub fn until_within<T>(what: &str, patience: Duration, pause: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
+pub fn until_within<T>(what: &str, timeout: Duration, interval: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(answer) = condition() {
-            return answer;
+        if let Some(value) = condition() {
+            return value;
         }
-        assert!(start.elapsed() < patience, "waited {patience:?} in vain: {what}");
-        std::thread::sleep(pause);
+        assert!(start.elapsed() < timeout, "timed out after {timeout:?} waiting for {what}");
+        std::thread::sleep(interval);
     }
 }
 
-/// Runs a future to its end.
+/// Runs a future to completion.
 ///
 /// # Panics
-/// If it does not end within [`DEADLINE`].
+/// If it does not complete within [`DEADLINE`].
 #[track_caller]
 pub fn block_on<T>(what: &str, future: impl Future<Output = T>) -> T {
-    let hang = async {
+    let deadline = async {
         smol::Timer::after(DEADLINE).await;
         None
     };
-    match smol::block_on(smol::future::or(async { Some(future.await) }, hang)) {
-        Some(answer) => answer,
-        None => panic!("waited {DEADLINE:?} in vain: {what}"),
+    match smol::block_on(smol::future::or(async { Some(future.await) }, deadline)) {
+        Some(value) => value,
+        None => panic!("timed out after {DEADLINE:?} waiting for {what}"),
     }
 }

@@ -1,4 +1,5 @@
-//! A connection whose every byte is ours: HTTP/2 frames that no library would send, or nothing where a library would answer.
+//! A raw HTTP/2 connection, for sending frames that no library would send and for withholding
+//! responses that a library would send.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
@@ -27,23 +28,23 @@ pub const CONTINUATION: u8 = 9;
 pub const END_STREAM: u8 = 1;
 pub const END_HEADERS: u8 = 4;
 
-/// A server that takes nothing for so long holds us up: an attack has done what it could.
-const HELD_UP: Duration = Duration::from_secs(2);
-/// The largest window there is.
+/// A write that blocks for this long counts as backpressure from the server.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The largest flow-control window (RFC 9113 §6.9.1).
 pub const WIDE: u32 = 0x7fff_ffff;
 
-/// What became of bytes that were sent.
+/// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// The server has taken them.
+    /// The server accepted all bytes.
     All,
-    /// It takes no more for now.
-    HeldUp,
-    /// It has ended the connection.
+    /// The server has stopped reading.
+    Blocked,
+    /// The server closed the connection.
     Ended,
 }
 
-/// One frame.
+/// An HTTP/2 frame.
 #[derive(Debug)]
 pub struct Frame {
     pub kind: u8,
@@ -56,43 +57,44 @@ enum Io {
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
-/// The connection.
+/// A raw connection, with or without TLS.
 pub struct Wire {
     io: Io,
-    /// The next stream to be opened.
+    /// The id of the next stream.
     pub next: u32,
 }
 
-/// A TCP connection that comes from a loopback address chosen by `n`: each has ports of its own.
+/// Connects from a loopback address selected by `n`. Each address has its own ephemeral ports.
 pub fn dial(to: SocketAddr, n: usize) -> io::Result<TcpStream> {
     dial_from(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2 + (n % 16) as u8)), to)
 }
 
-/// A TCP connection that comes from this address.
+/// Connects from the given source address.
 pub fn dial_from(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
-    // A server that another test starts meanwhile must not inherit it, and keep it open.
+    // CLOEXEC, so that a server started by another test does not inherit the socket and keep it
+    // open.
     let fd: OwnedFd = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     bind(&fd, &SocketAddr::new(from, 0))?;
     connect(&fd, &to)?;
     let stream = TcpStream::from(fd);
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(DEADLINE))?;
-    stream.set_write_timeout(Some(HELD_UP))?;
+    stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
     Ok(stream)
 }
 
-/// Closes a connection with RST, not FIN.
+/// Makes a connection close with RST instead of FIN.
 pub fn slam(stream: &TcpStream) {
     sockopt::set_socket_linger(stream, Some(Duration::ZERO)).unwrap();
 }
 
 impl Wire {
-    /// Connects, with TLS if the server wants it; the handshake is done.
+    /// Connects, and completes the TLS handshake if the target uses TLS.
     pub fn open(target: &Target, n: usize) -> io::Result<Wire> {
         Wire::over(target, dial(target.addr, n)?)
     }
 
-    /// The same on a TCP connection that stands.
+    /// Like [`Wire::open`], on an established TCP connection.
     pub fn over(target: &Target, stream: TcpStream) -> io::Result<Wire> {
         let io = match &target.tls {
             None => Io::Plain(stream),
@@ -109,14 +111,15 @@ impl Wire {
         Ok(Wire { io, next: 1 })
     }
 
-    /// Connects and greets, with windows as wide as they get: a flood of replies meets no other limit than the server's own.
+    /// Connects and sends the preface with maximum windows, so that only the server's own limits
+    /// restrict its responses.
     pub fn greeted(target: &Target) -> Wire {
         let mut wire = Wire::open(target, 0).expect("the server accepts a connection");
         assert_eq!(wire.send(&greeting(WIDE)), Sent::All);
         wire
     }
 
-    /// Sends.
+    /// Writes raw bytes.
     pub fn send(&mut self, bytes: &[u8]) -> Sent {
         let result = match &mut self.io {
             Io::Plain(stream) => stream.write_all(bytes),
@@ -124,26 +127,26 @@ impl Wire {
         };
         match result {
             Ok(()) => Sent::All,
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => Sent::HeldUp,
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => Sent::Blocked,
             Err(_) => Sent::Ended,
         }
     }
 
-    /// Says that nothing more will be sent, to TCP alone, and goes on listening.
+    /// Shuts down the TCP write half, without a TLS close_notify. Reading remains possible.
     pub fn close_half(&self) {
         let stream = match &self.io {
             Io::Plain(stream) => stream,
             Io::Tls(tls) => &tls.sock,
         };
-        // The server may have hung up before.
+        // The server may already have closed the connection.
         let _ = stream.shutdown(Shutdown::Write);
     }
 
-    /// Sends the same bytes so many times, and stops early if the server does not take them.
+    /// Sends `bytes` at least `times` times. Stops early if the server does not accept them.
     pub fn flood(&mut self, bytes: &[u8], times: usize) -> Sent {
-        let at_once = (64 * 1024 / bytes.len()).clamp(1, times.max(1));
-        let many = bytes.repeat(at_once);
-        for _ in 0..times.div_ceil(at_once) {
+        let batch = (64 * 1024 / bytes.len()).clamp(1, times.max(1));
+        let many = bytes.repeat(batch);
+        for _ in 0..times.div_ceil(batch) {
             match self.send(&many) {
                 Sent::All => {}
                 other => return other,
@@ -152,7 +155,8 @@ impl Wire {
         Sent::All
     }
 
-    /// Sends what `make` says of each turn, and stops early if the server does not take it.
+    /// Sends the bytes that `make` appends in each of `turns` calls. Stops early if the server does
+    /// not accept them.
     pub fn flood_with(&mut self, turns: usize, mut make: impl FnMut(&mut Wire, &mut Vec<u8>)) -> Sent {
         let mut bytes = Vec::new();
         for turn in 0..turns {
@@ -168,24 +172,24 @@ impl Wire {
         Sent::All
     }
 
-    /// A new stream's number.
+    /// Allocates a stream id.
     pub fn stream(&mut self) -> u32 {
         self.next += 2;
         self.next - 2
     }
 
-    /// The next frame.
+    /// Reads the next frame.
     pub fn frame(&mut self) -> io::Result<Frame> {
-        let mut head = [0; 9];
-        self.read_exact(&mut head)?;
-        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+        let mut header = [0; 9];
+        self.read_exact(&mut header)?;
+        let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
         let mut payload = vec![0; length];
         self.read_exact(&mut payload)?;
-        let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & WIDE;
-        Ok(Frame { kind: head[3], stream, payload })
+        let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & WIDE;
+        Ok(Frame { kind: header[3], stream, payload })
     }
 
-    /// Reads until a frame of this kind comes; none: the connection ended before.
+    /// Reads until a frame of this type arrives. `None` if the connection closes first.
     pub fn frame_of(&mut self, kind: u8) -> Option<Frame> {
         loop {
             match self.frame() {
@@ -207,7 +211,7 @@ impl Wire {
     }
 }
 
-/// Preface, settings, and a connection window of the largest size; `window` is that of each stream.
+/// The preface, SETTINGS with a stream window of `window`, and a maximum connection window.
 pub fn greeting(window: u32) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     let mut settings = vec![0, 4];
@@ -217,7 +221,7 @@ pub fn greeting(window: u32) -> Vec<u8> {
     bytes
 }
 
-/// A frame's bytes.
+/// Encodes a frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     bytes.extend([kind, flags]);
@@ -226,14 +230,14 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// An integer with so many bits in its first byte (RFC 7541 §5.1).
+/// Encodes an integer with a prefix of `bits` bits (RFC 7541 §5.1).
 pub fn integer(first: u8, bits: u32, number: usize) -> Vec<u8> {
-    let most = (1 << bits) - 1;
-    if number < most {
+    let max = (1 << bits) - 1;
+    if number < max {
         return vec![first | number as u8];
     }
-    let mut bytes = vec![first | most as u8];
-    let mut rest = number - most;
+    let mut bytes = vec![first | max as u8];
+    let mut rest = number - max;
     while rest >= 0x80 {
         bytes.push(rest as u8 | 0x80);
         rest >>= 7;
@@ -242,7 +246,8 @@ pub fn integer(first: u8, bits: u32, number: usize) -> Vec<u8> {
     bytes
 }
 
-/// A literal header field (RFC 7541 §6.2); `first` is 0x40 to have it put into the table, else 0.
+/// Encodes a literal header field (RFC 7541 §6.2). `first` is 0x40 to add it to the dynamic table,
+/// or 0.
 pub fn field(first: u8, name: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![first];
     bytes.extend(integer(0, 7, name.len()));
@@ -254,7 +259,7 @@ pub fn field(first: u8, name: &str, value: &[u8]) -> Vec<u8> {
 
 const FIELDS: usize = 4;
 
-/// The header block of a call, its fields put into the table: [`again`] names them in a few bytes.
+/// The header block of a gRPC call. It adds its fields to the dynamic table, for [`indexed_call`].
 pub fn call(path: &str) -> Vec<u8> {
     // POST and http are in the static table.
     let mut block = vec![0x83, 0x86];
@@ -264,14 +269,14 @@ pub fn call(path: &str) -> Vec<u8> {
     block
 }
 
-/// The block of [`call`] once more, right after it.
+/// The header block of the preceding [`call`], as indices into the dynamic table.
 pub fn again() -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     block.extend((0..FIELDS).map(|n| 0x80 | (62 + FIELDS - 1 - n) as u8));
     block
 }
 
-/// A length as protobuf writes it.
+/// Encodes a protobuf varint.
 pub fn integer_le(mut number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number >= 0x80 {

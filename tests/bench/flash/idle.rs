@@ -1,6 +1,9 @@
-//! What kube-apiserver asks of its store while nobody asks anything of it: its 58 watches, the objects of a fresh cluster, and in each
-//! 180 seconds 90 renewals of the lease of each of two leader-elected components, 18 of the apiserver's identity, and 18 of each of its
-//! two entries among its peers, which take a lease of their own each time and let the one before end. Every five minutes a compaction.
+//! Simulates the etcd traffic of an idle Kubernetes control plane.
+//!
+//! The load consists of 58 watches, the objects of a fresh cluster, and a compaction every five
+//! minutes. Two leader-elected components renew their Lease objects every 2 s, and the apiserver
+//! renews its identity every 10 s. Every 10 s the apiserver also rewrites its two peer entries,
+//! each with a new etcd lease, and lets the previous lease expire.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,13 +17,13 @@ use crate::support::kubernetes::resources::{RESOURCES, Resource};
 use crate::support::requests::{IntoOp, Revision, Watch, cmp, key, prefix, put, put_leased, txn, watch_prefix};
 use crate::support::{Client, Server};
 
-/// Seconds that an apiserver's entries among its peers live.
+/// TTL in seconds of the apiserver's peer entries.
 const MASTER_LEASE_TTL: i64 = 15;
 /// Seconds between two compactions.
 const COMPACTION: f64 = 300.0;
 const COMPACTION_LOCK: &str = "compact_rev_key";
 
-/// The objects of a fresh cluster, with so many nodes.
+/// Stores the objects of a fresh cluster with `nodes` nodes.
 pub fn fill(server: &Server, nodes: usize) {
     let filler = Bytes::from(vec![b'x'; 1 << 20]);
     let mut puts: Vec<PutRequest> = Vec::new();
@@ -32,18 +35,19 @@ pub fn fill(server: &Server, nodes: usize) {
     assert!(server.client().call_all(&puts, 8).iter().all(Result::is_ok));
 }
 
-/// The load, for so long. Gives how many entries of the log it has asked for: writes, leases and their ends.
+/// Runs the load for `length`. Returns the number of Raft entries that it caused: writes, lease
+/// grants and lease expiries.
 pub fn play(server: &Server, nodes: usize, length: Duration) -> u64 {
     let stop = AtomicBool::new(false);
     let end = Instant::now() + length;
-    let every = |seconds: f64, offset: f64, turn: &mut dyn FnMut()| {
-        let begun = Instant::now() + Duration::from_secs_f64(offset);
-        (0..).map(|n| begun + Duration::from_secs_f64(seconds * f64::from(n))).take_while(|next| *next < end).fold(
+    let every = |seconds: f64, offset: f64, action: &mut dyn FnMut()| {
+        let started = Instant::now() + Duration::from_secs_f64(offset);
+        (0..).map(|n| started + Duration::from_secs_f64(seconds * f64::from(n))).take_while(|next| *next < end).fold(
             0,
-            |turns, next| {
+            |iterations, next| {
                 std::thread::sleep(next.saturating_duration_since(Instant::now()));
-                turn();
-                turns + 1
+                action();
+                iterations + 1
             },
         )
     };
@@ -73,13 +77,14 @@ pub fn play(server: &Server, nodes: usize, length: Duration) -> u64 {
         for (name, size, offset) in [("masterleases/10.0.0.1", 63, 1.1), ("peerserverleases/apiserver-1", 140, 5.4)] {
             let mut object = Object::new(server, format!("/registry/{name}").into(), size);
             writers.push(scope.spawn(move || {
-                let turns = every(10.0, offset, &mut || {
+                let iterations = every(10.0, offset, &mut || {
                     object.client.call(&key(&object.key));
                     let lease = object.client.call(&LeaseGrantRequest { ttl: MASTER_LEASE_TTL, id: 0 }).id;
                     object.write(lease);
                 });
-                // Each grant is an entry, each write one, and each end of the lease before.
-                3 * turns
+                // Each iteration causes three entries: the grant, the write, and the previous
+                // lease's expiry.
+                3 * iterations
             }));
         }
         for node in 0..nodes {
@@ -91,7 +96,7 @@ pub fn play(server: &Server, nodes: usize, length: Duration) -> u64 {
             writers.push(scope.spawn(move || every(300.0, 30.0 * offset, &mut || status.write(0))));
         }
         let client = server.client();
-        scope.spawn(move || every(10.0, 2.0, &mut || look_at_service(&client)));
+        scope.spawn(move || every(10.0, 2.0, &mut || read_service(&client)));
         let client = server.client();
         let mut lock = Object::new(server, COMPACTION_LOCK.into(), 7);
         let mut seen = 0;
@@ -123,8 +128,8 @@ fn open_watch(client: &Client, resource: &Resource) -> Watch {
     watch
 }
 
-/// The `kubernetes` service and what it is made of, as the apiserver looks at them.
-fn look_at_service(client: &Client) {
+/// Reads the `kubernetes` service's endpoints and the peer entries, as the apiserver does.
+fn read_service(client: &Client) {
     for resource in ["services/endpoints", "endpointslices"] {
         client.call(&key(Resource::named(resource).key_in("default", "kubernetes")));
     }
@@ -134,7 +139,7 @@ fn look_at_service(client: &Client) {
     client.call(&prefix("/registry/masterleases/"));
 }
 
-/// An object that one client alone writes, over a connection of its own.
+/// An object with a single writer, which has its own connection.
 struct Object {
     client: Client,
     key: Bytes,
@@ -149,14 +154,14 @@ impl Object {
         Object { client, key, value: vec![b'x'; size].into(), modified: kvs.first().map_or(0, |kv| kv.mod_revision) }
     }
 
-    /// Writes it in the apiserver's shape: guarded by the revision that it believes the object to have.
+    /// Writes the object as the apiserver does: in a transaction that compares its mod revision.
     fn write(&mut self, lease: i64) {
         let guard = cmp(&self.key, CompareResult::Equal, TargetUnion::ModRevision(self.modified));
-        let there = key(&self.key).op();
-        let reply = self.client.call(&txn(vec![guard], vec![put_leased(&self.key, &self.value, lease).op()], vec![there]));
-        self.modified = match reply.responses.into_iter().next().and_then(|op| op.response) {
-            Some(Response::ResponsePut(_)) if reply.succeeded => reply.header.expect("a header").revision,
-            // Its lease has ended meanwhile.
+        let read = key(&self.key).op();
+        let response = self.client.call(&txn(vec![guard], vec![put_leased(&self.key, &self.value, lease).op()], vec![read]));
+        self.modified = match response.responses.into_iter().next().and_then(|op| op.response) {
+            Some(Response::ResponsePut(_)) if response.succeeded => response.header.expect("a header").revision,
+            // The object's lease has expired since the last write.
             Some(Response::ResponseRange(range)) => range.kvs.first().map_or(0, |kv| kv.mod_revision),
             other => panic!("{other:?}"),
         };

@@ -1,25 +1,26 @@
-//! Kubernetes' own control plane, left idle.
+//! Measures flash wear under a real, idle Kubernetes control plane.
 
 use std::time::Duration;
 
-use super::{Pair, disk, idle_rows, minutes, named};
-use crate::bench::report::Report;
+use super::{disk, idle_rows, minutes, result_name};
+use crate::Missed;
+use crate::report::Report;
 use crate::support::kubernetes::control_plane::ControlPlane;
+use crate::support::measure::Pair;
 use crate::support::server::Builder;
 
-/// After its start it creates what every cluster has, and fills its caches.
-const TO_SETTLE: Duration = Duration::from_secs(120);
+/// Time for a new control plane to create its default objects and fill its caches.
+const SETTLE_TIME: Duration = Duration::from_secs(120);
 
-#[test]
-#[ignore = "make bench-flash-kube MINUTES=: takes Kubernetes' binaries"]
-fn table_of_wear_under_an_idle_control_plane() {
+/// Runs the `flash-kube` benchmark.
+pub fn run() -> Missed {
     let length = minutes();
-    let Some(mut pair) = Pair::start(Builder::kubeadm) else { return };
-    let mut report = Report::begin(&named("flash-kube"), &disk());
+    let mut pair = Pair::start(Builder::kubeadm);
+    let mut report = Report::new(&result_name("flash-kube"), &disk());
     report.note(&format!("MINUTES={}", length.as_secs_f64() / 60.0));
     pair.warm_up();
-    let mut planes = pair.each(|side| ControlPlane::start(&side.server));
-    std::thread::sleep(TO_SETTLE);
+    let mut planes = pair.each(|instance| ControlPlane::start(&instance.server));
+    std::thread::sleep(SETTLE_TIME);
     let wear = pair.measure_together(|_| {
         std::thread::sleep(length);
         1
@@ -27,7 +28,7 @@ fn table_of_wear_under_an_idle_control_plane() {
     planes.ours.assert_running();
     planes.etcd.assert_running();
     drop(planes);
-    idle_rows(&mut report, "idle control plane of Kubernetes", &wear);
-    report.raw("idle control plane of Kubernetes", &wear);
-    report.end();
+    idle_rows(&mut report, "idle Kubernetes control plane", &wear);
+    report.raw("idle Kubernetes control plane", &wear);
+    report.finish()
 }

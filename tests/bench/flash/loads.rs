@@ -1,4 +1,4 @@
-//! Puts of 1 KiB on a thousand keys: few and many.
+//! Loads of 1 KiB puts on a thousand keys, at a low and at a high rate.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -13,15 +13,15 @@ const VALUE_BYTES: usize = 1024;
 const SLOW_PUTS_PER_SECOND: u32 = 20;
 
 fn nth(n: usize) -> bramble::pb::etcdserverpb::PutRequest {
-    // In no order, and each key as often as any other.
+    // 617 is coprime to `KEYS`, so this visits all keys equally often, out of order.
     put(format!("key/{:05}", n * 617 % KEYS), vec![b'a' + (n % 26) as u8; VALUE_BYTES])
 }
 
-/// So much log that segments have come round: from then on none is made anew.
+/// Enough WAL data that the server recycles segments afterwards and creates no new ones.
 const WARM_UP_PUTS: usize = 32;
 const WARM_UP_BYTES: usize = 1 << 20;
 
-/// Makes segments come round, and leaves nothing but that.
+/// Writes until WAL segments are recycled, then deletes and compacts the data.
 pub fn warm_up(server: &Server) {
     let client = server.client();
     for _ in 0..WARM_UP_PUTS {
@@ -32,21 +32,21 @@ pub fn warm_up(server: &Server) {
     client.call(&DefragmentRequest {});
 }
 
-/// Twenty puts a second for so long, one at a time. Gives how many there were.
+/// Makes twenty sequential puts per second for `length`. Returns the number of puts.
 pub fn slow_puts(server: &Server, length: Duration) -> u64 {
     let client = server.client();
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut puts = 0;
-    while begun.elapsed() < length {
+    while started.elapsed() < length {
         client.call(&nth(puts as usize));
         puts += 1;
-        let next = begun + Duration::from_secs(1) / SLOW_PUTS_PER_SECOND * puts;
+        let next = started + Duration::from_secs(1) / SLOW_PUTS_PER_SECOND * puts;
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
     }
     u64::from(puts)
 }
 
-/// So many puts by a thousand clients of etcd's own load generator. Gives how many there were.
+/// Makes `puts` puts from a thousand clients of etcd's `benchmark` tool. Returns `puts`.
 pub fn many_puts(server: &Server, puts: u64) -> u64 {
     let status = Command::new(oracle("benchmark"))
         .arg(format!("--endpoints=127.0.0.1:{}", server.ports().client))
@@ -56,6 +56,6 @@ pub fn many_puts(server: &Server, puts: u64) -> u64 {
         .stderr(Stdio::null())
         .status()
         .unwrap();
-    assert!(status.success(), "the load generator: {status}");
+    assert!(status.success(), "etcd's benchmark tool failed: {status}");
     puts
 }

@@ -1,50 +1,51 @@
-//! How costs grow: with the size of values, the number of clients, of keys and of watchers. `make bench-growth` measures both servers,
-//! prints the growth of each cost and draws the curves into `docs/growth-*.svg`.
+//! Measures how costs grow with the value size and with the number of clients, keys and watchers,
+//! and draws the curves into `docs/img/growth-*.svg`.
 //!
-//! A cost *grows faster* than etcd's if from the smallest to the largest quantity both its factor and its increase are greater than
-//! etcd's. The factor alone would condemn whoever starts low, the increase alone whoever starts high.
+//! The target is that no cost grows faster than etcd's. A cost *grows faster* if, from the smallest
+//! to the largest step, both its factor and its absolute increase exceed etcd's. The factor alone
+//! would penalise the server that starts low, and the increase alone the one that starts high.
 
 mod plot;
 
 use std::time::Duration;
 
-use super::loads::{calls, deliver, prepare};
-use super::samples::{By, Figures, Sample, Samples};
-use super::sides::Side;
+use super::Missed;
+use super::footprint::median_start;
+use super::loads::{calls, deliver};
+use super::samples::{Generator, Sample, Samples};
 use super::table::show;
-use super::{number, wanted};
-use crate::robustness::limits::figures::median_start;
 use crate::support::Server;
-use crate::support::load::{Ask, Crowd, Keys, Puts, Watchers, Watches, fill};
+use crate::support::load::{Keys, LoadSpec, Puts, Watchers, Watches, Workload, fill, fill_for};
+use crate::support::measure::{Figures, Side, env_number, wanted};
 use crate::support::process::Memory;
 use plot::{Curve, Panel};
 
-/// A quantity that grows.
+/// A parameter that is scaled up in steps.
 struct Quantity {
     name: &'static str,
     label: &'static str,
     steps: &'static [u64],
-    /// Figures that are drawn and judged, and what they are called.
+    /// The name and the title of each figure that is checked and drawn.
     costs: &'static [(&'static str, &'static str)],
     /// Measures a fresh server at one step.
     measure: fn(&mut Server, u64) -> Figures,
 }
 
 const QUANTITIES: &[Quantity] = &[
-    Quantity { name: "values", label: "bytes of a value", steps: &[100, 1024, 16_384], costs: OF_CALLS, measure: values },
-    Quantity { name: "clients", label: "clients", steps: &[1, 10, 100, 1000], costs: OF_CALLS, measure: clients },
-    Quantity { name: "keys", label: "keys of 256 bytes", steps: &[10_000, 100_000, 1_000_000], costs: OF_KEYS, measure: keys },
-    Quantity { name: "watchers", label: "watchers", steps: &[1, 10, 100, 1000, 10_000], costs: OF_WATCHERS, measure: watchers },
+    Quantity { name: "values", label: "value size in bytes", steps: &[100, 1024, 16_384], costs: REQUEST_COSTS, measure: values },
+    Quantity { name: "clients", label: "clients", steps: &[1, 10, 100, 1000], costs: REQUEST_COSTS, measure: clients },
+    Quantity { name: "keys", label: "keys of 256 bytes", steps: &[10_000, 100_000, 1_000_000], costs: KEY_COSTS, measure: keys },
+    Quantity { name: "watchers", label: "watchers", steps: &[1, 10, 100, 1000, 10_000], costs: WATCHER_COSTS, measure: watchers },
 ];
 
-const OF_CALLS: &[(&str, &str)] = &[
+const REQUEST_COSTS: &[(&str, &str)] = &[
     ("put_cpu_us", "server CPU per put, µs"),
     ("range_cpu_us", "server CPU per range, µs"),
     ("put_us", "time per put, all clients together, µs"),
     ("range_us", "time per range, all clients together, µs"),
 ];
 
-const OF_KEYS: &[(&str, &str)] = &[
+const KEY_COSTS: &[(&str, &str)] = &[
     ("put_cpu_us", "server CPU per put, µs"),
     ("range_cpu_us", "server CPU per range, µs"),
     ("put_us", "time per put, all clients together, µs"),
@@ -53,7 +54,7 @@ const OF_KEYS: &[(&str, &str)] = &[
     ("start_ms", "SIGKILL to first linearizable read, ms"),
 ];
 
-const OF_WATCHERS: &[(&str, &str)] = &[
+const WATCHER_COSTS: &[(&str, &str)] = &[
     ("put_cpu_us", "server CPU per put of another key, µs"),
     ("range_cpu_us", "server CPU per range, µs"),
     ("put_us", "time per put of another key, all clients, µs"),
@@ -62,25 +63,34 @@ const OF_WATCHERS: &[(&str, &str)] = &[
     ("memory_mb", "memory (RSS) with the watchers, MB"),
 ];
 
-#[test]
-#[ignore = "make bench-growth: it measures the release binary, for half an hour"]
-fn no_cost_grows_faster_than_etcds() {
-    let rounds = number("ROUNDS").unwrap_or(3) as usize;
-    let mut samples = Samples::open("growth");
+/// Runs the `growth` benchmark.
+pub fn run() -> Missed {
+    let rounds = env_number("ROUNDS").unwrap_or(3);
+    let mut samples = Samples::create("growth");
     for quantity in QUANTITIES.iter().filter(|quantity| wanted(quantity.name)) {
         for &step in quantity.steps {
             for (round, server) in Side::interleaved(rounds) {
                 let figures = (quantity.measure)(&mut server.start(), step);
                 println!("{} {step} {server:?} {round}: {}", quantity.name, serde_json::to_string(&figures).unwrap());
-                samples.add(Sample { load: load(quantity, step), by: By::Light, server, round, figures });
+                samples.add(Sample { load: load(quantity, step), by: Generator::Light, server, round, figures });
             }
         }
     }
+    let is_stored = samples.save("growth");
     println!("\n| cost | quantity | Bramble | factor | etcd | factor | |\n|---|---|---:|---:|---:|---:|---|");
-    for quantity in QUANTITIES {
-        quantity.judge(&samples);
-        quantity.draw(&samples);
+    let missed = QUANTITIES.iter().flat_map(|quantity| quantity.check(&samples)).collect();
+    // The charts always show the stored results.
+    if is_stored {
+        draw_charts();
     }
+    missed
+}
+
+/// Draws the charts from the stored results, without measuring.
+pub fn draw_charts() -> Missed {
+    let samples = Samples::stored("growth");
+    QUANTITIES.iter().for_each(|quantity| quantity.draw(&samples));
+    Missed::new()
 }
 
 fn load(quantity: &Quantity, step: u64) -> String {
@@ -88,15 +98,17 @@ fn load(quantity: &Quantity, step: u64) -> String {
 }
 
 impl Quantity {
-    /// A server's points that were measured.
+    /// The measured `(step, median cost)` points of one server.
     fn curve(&self, samples: &Samples, side: Side, cost: &str) -> Vec<(f64, f64)> {
-        let at = |&step: &u64| samples.median(&load(self, step), By::Light, side, cost).map(|figure| (step as f64, figure));
+        let at =
+            |&step: &u64| samples.median(&load(self, step), Generator::Light, side, cost).map(|figure| (step as f64, figure));
         self.steps.iter().filter_map(at).collect()
     }
 
-    /// Prints how each cost grows, and whether faster than etcd's.
-    fn judge(&self, samples: &Samples) {
-        for (cost, words) in self.costs {
+    /// Prints the growth of each cost. Returns the costs that grow faster than etcd's.
+    fn check(&self, samples: &Samples) -> Missed {
+        let mut missed = Missed::new();
+        for (cost, title) in self.costs {
             let [ours, etcd] = Side::ALL.map(|side| {
                 let curve = self.curve(samples, side, cost);
                 Some((curve.first()?.1, curve.last()?.1))
@@ -104,12 +116,15 @@ impl Quantity {
             let (Some(ours), Some(etcd)) = (ours, etcd) else { continue };
             let factor = |(first, last): (f64, f64)| last / first;
             let increase = |(first, last): (f64, f64)| last - first;
-            // One that falls does not grow at all.
+            // A cost that decreases meets the target, however etcd's changes.
             let slower = ours.1 <= ours.0 || factor(ours) <= factor(etcd) || increase(ours) <= increase(etcd);
             let verdict = if slower { "met" } else { "**MISSED**" };
+            if !slower {
+                missed.push(format!("{title}: grows faster with {} than etcd's", self.label));
+            }
             let ends = |(first, last): (f64, f64)| format!("{} -> {}", show(first), show(last));
             println!(
-                "| {words} | {} | {} | {:.2} | {} | {:.2} | {verdict} |",
+                "| {title} | {} | {} | {:.2} | {} | {:.2} | {verdict} |",
                 self.label,
                 ends(ours),
                 factor(ours),
@@ -117,36 +132,39 @@ impl Quantity {
                 factor(etcd)
             );
         }
+        missed
     }
 
-    /// Draws the curves, if there are any.
+    /// Writes the chart of this quantity, with one panel per cost.
     fn draw(&self, samples: &Samples) {
         let curve = |side, name, cost: &str| Curve { name, points: self.curve(samples, side, cost) };
-        let panel = |(cost, words): &(&str, &str)| Panel {
-            title: (*words).to_owned(),
+        let panel = |(cost, title): &(&str, &str)| Panel {
+            title: (*title).to_owned(),
             x_label: self.label,
             curves: [curve(Side::Bramble, "Bramble", cost), curve(Side::Etcd, "etcd 3.7.3", cost)],
         };
         let panels: Vec<Panel> = self.costs.iter().map(panel).collect();
-        if panels.iter().any(|panel| panel.curves.iter().any(|curve| curve.points.len() < 2)) {
-            return;
-        }
+        let is_complete = panels.iter().flat_map(|panel| &panel.curves).all(|curve| curve.points.len() >= 2);
+        assert!(is_complete, "cannot draw the {} chart: samples are missing; run the growth benchmark", self.name);
         let title = format!("Costs by {}: {}, {}", self.label, samples.machine["date"], samples.machine["commit"]);
-        let path = format!("{}/docs/growth-{}.svg", env!("CARGO_MANIFEST_DIR"), self.name);
-        std::fs::write(&path, plot::svg(&title, &panels)).unwrap();
+        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/img");
+        std::fs::create_dir_all(&dir).unwrap();
+        let path = dir.join(format!("growth-{}.svg", self.name));
+        plot::draw(&path, &title, &panels).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
+        println!("wrote {}", path.display());
     }
 }
 
-fn crowd(clients: usize, total: u64) -> Crowd {
-    Crowd { connections: clients.div_ceil(10), clients, total, rate: None }
+fn spec(clients: usize, total: u64) -> LoadSpec {
+    LoadSpec { connections: clients.div_ceil(10), clients, total, rate: None }
 }
 
-/// Puts and ranges of the same keys: processor time of the server for each, and time in which one is done.
-fn puts_and_ranges(server: &Server, keys: Keys, value: usize, puts: Crowd, ranges: Crowd) -> Figures {
+/// Measures puts and ranges of the same keys: server CPU time and wall time per request.
+fn puts_and_ranges(server: &Server, keys: Keys, value: usize, puts: LoadSpec, ranges: LoadSpec) -> Figures {
     let mut all = Figures::new();
-    let ranged = Ask::Range { keys, value, serializable: false };
-    for (name, ask, crowd) in [("put", Ask::Put { keys, value }, puts), ("range", ranged, ranges)] {
-        let figures = calls(server, By::Light, &ask, crowd);
+    let ranged = Workload::Range { keys, value, serializable: false };
+    for (name, workload, spec) in [("put", Workload::Put { keys, value }, puts), ("range", ranged, ranges)] {
+        let figures = calls(server, Generator::Light, &workload, spec);
         all.insert(format!("{name}_cpu_us"), figures["cpu_us"]);
         all.insert(format!("{name}_us"), 1e6 / figures["per_second"]);
         all.insert(format!("{name}_p99_ms"), figures["p99_ms"]);
@@ -156,29 +174,29 @@ fn puts_and_ranges(server: &Server, keys: Keys, value: usize, puts: Crowd, range
 
 fn values(server: &mut Server, size: u64) -> Figures {
     let (keys, value) = (Keys::at_random(1000), size as usize);
-    prepare(server, &Ask::Range { keys, value, serializable: false });
+    fill_for(server.addr(), &Workload::Range { keys, value, serializable: false });
     let fewer = 1 + size / 4096;
-    puts_and_ranges(server, keys, value, crowd(100, 30_000 / fewer), crowd(100, 60_000 / fewer))
+    puts_and_ranges(server, keys, value, spec(100, 30_000 / fewer), spec(100, 60_000 / fewer))
 }
 
 fn clients(server: &mut Server, clients: u64) -> Figures {
     let (keys, value) = (Keys::at_random(1000), 256);
-    prepare(server, &Ask::Range { keys, value, serializable: false });
+    fill_for(server.addr(), &Workload::Range { keys, value, serializable: false });
     let clients = clients as usize;
     puts_and_ranges(
         server,
         keys,
         value,
-        crowd(clients, (clients as u64 * 3000).min(50_000)),
-        crowd(clients, (clients as u64 * 8000).min(80_000)),
+        spec(clients, (clients as u64 * 3000).min(50_000)),
+        spec(clients, (clients as u64 * 8000).min(80_000)),
     )
 }
 
 fn keys(server: &mut Server, count: u64) -> Figures {
     let (keys, value) = (Keys::at_random(count), 256);
-    prepare(server, &Ask::Range { keys, value, serializable: false });
+    fill_for(server.addr(), &Workload::Range { keys, value, serializable: false });
     let puts = 30_000;
-    let mut figures = puts_and_ranges(server, keys, value, crowd(100, puts), crowd(100, 60_000));
+    let mut figures = puts_and_ranges(server, keys, value, spec(100, puts), spec(100, 60_000));
     let start = median_start(server, (count + puts) as i64, false);
     figures.insert("start_ms".into(), start.as_secs_f64() * 1e3);
     figures.insert("memory_mb".into(), idle_memory(server));
@@ -194,11 +212,11 @@ fn watchers(server: &mut Server, count: u64) -> Figures {
         watches: (count / streams) as usize,
         keys: watched,
     };
-    let (mut watchers, _) = Watchers::create(server.addr(), watches).expect("the server takes the watches");
+    let (mut watchers, _) = Watchers::create(server.addr(), watches).expect("create the watches");
     let memory = idle_memory(server);
     let (keys, value) = (Keys::at_random(1000), 256);
-    fill(server.addr(), &Ask::Put { keys: Keys { random: false, ..keys }, value }, keys.space);
-    let mut figures = puts_and_ranges(server, keys, value, crowd(100, 30_000), crowd(100, 60_000));
+    fill(server.addr(), &Workload::Put { keys: Keys { random: false, ..keys }, value }, keys.space);
+    let mut figures = puts_and_ranges(server, keys, value, spec(100, 30_000), spec(100, 60_000));
     let puts = Puts { connections: 1, clients: 10, total: (1_000_000 / count).clamp(100, 5000), rate: None, value: 32 };
     let mut events = Figures::new();
     deliver(server, &mut watchers, &puts, count * puts.total, &mut events);
@@ -208,7 +226,7 @@ fn watchers(server: &mut Server, count: u64) -> Figures {
     figures
 }
 
-/// What is resident when the server has had time to give back what it does not need.
+/// RSS in MB, after the server has had time to release unused memory.
 fn idle_memory(server: &Server) -> f64 {
     std::thread::sleep(Duration::from_secs(1));
     Memory::of(server).resident as f64 / 1e6

@@ -20,26 +20,9 @@ use crate::support::{Etcdctl, Server, Version, oracle, under_test};
 
 type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
-/// A snapshot file in a temporary directory.
-pub struct Snapshot {
-    pub path: String,
-    dir: TempDir,
-}
+pub use crate::support::snapshot::Snapshot;
 
 impl Snapshot {
-    /// A path at which no file exists yet.
-    pub fn unwritten() -> Snapshot {
-        let dir = TempDir::new().unwrap();
-        Snapshot { path: text(&dir.path().join("snapshot.db")).to_owned(), dir }
-    }
-
-    /// Saves a running server with etcd's etcdctl.
-    pub fn of(server: &Server) -> Snapshot {
-        let snapshot = Snapshot::unwritten();
-        Etcdctl::new(Version::V37, server).stdout(&["snapshot", "save", &snapshot.path]);
-        snapshot
-    }
-
     fn with_bytes(bytes: &[u8]) -> Snapshot {
         let snapshot = Snapshot::unwritten();
         fs::write(&snapshot.path, bytes).unwrap();
@@ -52,11 +35,6 @@ impl Snapshot {
 
     fn database(&self) -> Database {
         Database::open(fs::File::open(&self.path).unwrap()).unwrap()
-    }
-
-    /// Runs `snapshot restore` of `tool` for `server`.
-    pub fn restore_with(&self, tool: &Path, server: &Server, flags: &[&str]) -> Output {
-        run(tool, &[&["snapshot", "restore", &self.path], &server.restore_flags()[..], flags].concat())
     }
 
     /// Restores with `tool` and starts `binary` on the result.

@@ -1,11 +1,11 @@
-//! Large and many things, and disks that misbehave: the server stays correct, its memory bounded, and everybody else is served.
+//! Large and numerous objects, and full or stalled disks. The server must stay correct, keep its
+//! memory bounded, and continue to serve other clients.
 //!
-//! Each test prints what it measured (`--nocapture` shows it). Times are printed and never asserted, but for waits that would be
-//! a hang. The long ones are ignored; `make limits` runs all of them, one after the other, on the release binary. `make figures`
-//! prints what [`figures`] measures beside a real etcd.
+//! Each test prints its measurements (see them with `--nocapture`). Times are not asserted, except
+//! to detect a hang. The long tests are ignored and named `soak_*`; run them one at a time, on the
+//! release binary.
 
 mod disk;
-pub mod figures;
 mod leases;
 mod sizes;
 mod watches;
@@ -20,7 +20,7 @@ use crate::support::process::Memory;
 use crate::support::requests::{key, put};
 use crate::support::{Client, Server};
 
-/// Bytes in words.
+/// Formats a byte count in kB or MB.
 fn size(bytes: u64) -> String {
     match bytes {
         0..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
@@ -28,40 +28,41 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// A line of the table.
-fn tell(what: impl Display, figure: impl Display) {
-    println!("| {what:<68} | {figure:<44} |");
+/// Prints one row of measurements.
+fn report(label: impl Display, figure: impl Display) {
+    println!("| {label:<68} | {figure:<44} |");
 }
 
-fn tell_memory(server: &Server, when: &str) {
+fn report_memory(server: &Server, when: &str) {
     let Memory { resident, own, peak } = Memory::of(server);
-    tell(format!("memory {when}"), format!("RSS {}, own {}, peak {}", size(resident), size(own), size(peak)));
+    report(format!("memory {when}"), format!("RSS {}, anonymous {}, peak {}", size(resident), size(own), size(peak)));
 }
 
-/// How long calls took.
+/// The durations of calls.
 #[derive(Default)]
 struct Latencies(Vec<Duration>);
 
 impl Latencies {
     fn time<T>(&mut self, call: impl FnOnce() -> T) -> T {
-        let begun = Instant::now();
-        let answer = call();
-        self.0.push(begun.elapsed());
-        answer
+        let started = Instant::now();
+        let result = call();
+        self.0.push(started.elapsed());
+        result
     }
 
-    /// Count, median, 99th percentile and the longest.
-    fn tell(mut self, what: impl Display) {
+    /// Prints the count, median, 99th percentile and maximum.
+    fn report(mut self, label: impl Display) {
         self.0.sort();
-        let at = |share: f64| self.0.get(((self.0.len() as f64 * share) as usize).min(self.0.len().saturating_sub(1)));
+        let at = |quantile: f64| self.0.get(((self.0.len() as f64 * quantile) as usize).min(self.0.len().saturating_sub(1)));
         let show = |time: Option<&Duration>| time.map_or("-".to_owned(), |time| format!("{:.1} ms", time.as_secs_f64() * 1e3));
-        let (half, most, last) = (show(at(0.5)), show(at(0.99)), show(self.0.last()));
-        tell(what, format!("{} calls, p50 {half}, p99 {most}, max {last}", self.0.len()));
+        let (p50, p99, max) = (show(at(0.5)), show(at(0.99)), show(self.0.last()));
+        report(label, format!("{} calls, p50 {p50}, p99 {p99}, max {max}", self.0.len()));
     }
 }
 
-/// Puts and gets of a client of its own while `work` runs: both have to succeed, and what was put is read. Tells how long they took.
-fn beside<T>(server: &Server, what: &str, work: impl FnOnce() -> T) -> T {
+/// Runs `work` while another client puts and reads back a key, which must succeed throughout.
+/// Prints that client's latencies.
+fn with_concurrent_client<T>(server: &Server, label: &str, work: impl FnOnce() -> T) -> T {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -84,13 +85,13 @@ fn beside<T>(server: &Server, what: &str, work: impl FnOnce() -> T) -> T {
             }
             (puts, gets)
         });
-        let on_end = Stop(stop);
-        let answer = work();
-        drop(on_end);
+        let stop_on_drop = Stop(stop);
+        let result = work();
+        drop(stop_on_drop);
         let (puts, gets) = other.join().unwrap();
-        puts.tell(format!("puts of others {what}"));
-        gets.tell(format!("gets of others {what}"));
-        answer
+        puts.report(format!("concurrent puts {label}"));
+        gets.report(format!("concurrent gets {label}"));
+        result
     })
 }
 

@@ -1,24 +1,24 @@
-//! Large keys, large values, large answers.
+//! Large keys, values and responses.
 
 use std::time::Instant;
 
 use bramble::pb::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use prost::Message;
 
-use super::{beside, size, tell, tell_memory};
+use super::{report, report_memory, size, with_concurrent_client};
 use crate::support::grpc::Stream;
 use crate::support::process::Memory;
 use crate::support::requests::{IntoOp, RANGE_STREAM, Unary, Watch, delete, key, prefix, put, range, then, watch, watch_prefix};
 use crate::support::{Client, Code, Server, Status};
 
-/// `--max-request-bytes` as it is by default.
+/// The default of `--max-request-bytes`.
 const REQUEST_BYTES: usize = 1_536 * 1024;
 
 fn too_large() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: request is too large")
 }
 
-/// The largest `n` for which `accept` answers, if `n + 1` is refused as too large.
+/// Finds the largest size for which `accept` succeeds. Larger sizes must be rejected as too large.
 fn largest(accept: impl Fn(usize) -> Result<(), Status>) -> usize {
     let (mut low, mut high) = (REQUEST_BYTES - 100, REQUEST_BYTES);
     assert_eq!(accept(low), Ok(()));
@@ -37,43 +37,44 @@ fn largest(accept: impl Fn(usize) -> Result<(), Status>) -> usize {
 }
 
 #[test]
-fn a_value_may_fill_a_request_to_its_last_byte() {
+fn value_can_fill_the_request_limit() {
     let mut server = Server::start();
     let client = server.client();
     let value = |bytes: usize| vec![bytes as u8; bytes];
-    let most = largest(|bytes| client.try_call(&put("big", value(bytes))).map(drop));
-    // What stands around the value: the key, the lengths of both, and the request's own id.
-    assert!((REQUEST_BYTES - 40..REQUEST_BYTES - 10).contains(&most), "{most} bytes");
-    tell("largest value of a key of 3 bytes", format!("{most} bytes"));
+    let max = largest(|bytes| client.try_call(&put("big", value(bytes))).map(drop));
+    // The overhead consists of the key, the two length prefixes, and the request id.
+    assert!((REQUEST_BYTES - 40..REQUEST_BYTES - 10).contains(&max), "{max} bytes");
+    report("largest value of a key of 3 bytes", format!("{max} bytes"));
     let mut watching = Watch::open(&client);
     watching.create(watch("big"));
-    client.call(&put("big", value(most)));
-    assert_eq!(watching.events().events[0].kv.as_ref().unwrap().value, value(most));
-    assert_eq!(client.fail(&put("big", value(most + 1))), too_large());
-    assert_eq!(client.fail(&then(vec![put("big", value(most)).op()])), too_large(), "a transaction has more around it");
-    tell_memory(&server, "after values of 1.5 MiB");
+    client.call(&put("big", value(max)));
+    assert_eq!(watching.events().events[0].kv.as_ref().unwrap().value, value(max));
+    assert_eq!(client.fail(&put("big", value(max + 1))), too_large());
+    assert_eq!(client.fail(&then(vec![put("big", value(max)).op()])), too_large(), "a transaction has more overhead");
+    report_memory(&server, "after values of 1.5 MiB");
     server.kill();
     server.restart();
-    assert_eq!(server.client().call(&key("big")).kvs[0].value, value(most), "after kill -9");
+    assert_eq!(server.client().call(&key("big")).kvs[0].value, value(max), "after kill -9");
 }
 
 #[test]
-fn keys_are_bounded_by_the_request_alone() {
+fn key_length_is_limited_only_by_the_request_size() {
     let mut server = Server::start();
     let client = server.client();
-    // 2 kB, and alike but for their last bytes: neither LMDB's 511 bytes nor a hash may tell them apart wrongly.
+    // Keys of 2 kB that differ only at the end. Neither LMDB's 511-byte key limit nor a hash may
+    // confuse them.
     let name = |n: usize| format!("{}/{n:04}", "k".repeat(2_043));
     for n in 0..200 {
         client.call(&put(name(n), format!("{n}")));
     }
     client.call(&delete(name(7)));
-    let most = largest(|bytes| {
+    let max = largest(|bytes| {
         let long = vec![b'x'; bytes];
         client.try_call(&put(&long, "")).map(drop)?;
         client.try_call(&delete(&long)).map(drop)
     });
-    tell("longest key, with no value", format!("{most} bytes"));
-    let longest = vec![b'x'; most];
+    report("longest key, with no value", format!("{max} bytes"));
+    let longest = vec![b'x'; max];
     let mut watching = Watch::open(&client);
     watching.create(watch(&longest));
     client.call(&put(&longest, ""));
@@ -90,11 +91,11 @@ fn keys_are_bounded_by_the_request_alone() {
         assert_eq!(client.call(&key(&longest)).count, 1);
     };
     check(&client);
-    tell_memory(&server, "with keys of 2 kB and 1.5 MiB");
+    report_memory(&server, "with keys of 2 kB and 1.5 MiB");
     server.kill();
     server.restart();
     check(&server.client());
-    assert_eq!(server.terminate().code(), None, "it leaves by the signal");
+    assert_eq!(server.terminate().code(), None, "the server must exit by the signal");
     server.restart();
     check(&server.client());
 }
@@ -102,21 +103,22 @@ fn keys_are_bounded_by_the_request_alone() {
 const ROWS: usize = 400;
 const ROW_BYTES: usize = 256 * 1024;
 const SLOW_READERS: usize = 8;
-/// What a reader that reads nothing may cost: a chunk that is made, one that waits, and what its connection holds.
+/// Memory allowed per stalled reader: one chunk being encoded, one queued, and the connection's
+/// buffers.
 const PER_SLOW_READER: u64 = 6 << 20;
 
-/// 105 MB below `big/`.
+/// Stores 105 MB under `big/`.
 fn fill(client: &Client) {
     let requests: Vec<_> = (0..ROWS).map(|n| put(format!("big/{n:04}"), vec![n as u8; ROW_BYTES])).collect();
-    for answer in client.call_all(&requests, 4) {
-        answer.unwrap();
+    for response in client.call_all(&requests, 4) {
+        response.unwrap();
     }
 }
 
-fn is_whole(kvs: &[bramble::pb::mvccpb::KeyValue]) {
+fn assert_complete(kvs: &[bramble::pb::mvccpb::KeyValue]) {
     assert_eq!(kvs.len(), ROWS);
     for (n, kv) in kvs.iter().enumerate() {
-        assert!(kv.key == format!("big/{n:04}") && kv.value == vec![n as u8; ROW_BYTES], "row {n} is another");
+        assert!(kv.key == format!("big/{n:04}") && kv.value == vec![n as u8; ROW_BYTES], "row {n} differs");
     }
 }
 
@@ -126,21 +128,21 @@ fn collect_stream(client: &Client) -> Vec<bramble::pb::mvccpb::KeyValue> {
 }
 
 #[test]
-fn answers_of_100_mb_cost_little_memory_however_slowly_they_are_read() {
+fn large_responses_to_slow_readers_use_bounded_memory() {
     let server = Server::start();
     let client = server.client();
     fill(&client);
     let before = Memory::of(&server).own;
-    tell_memory(&server, "with 105 MB of rows");
-    beside(&server, "during fast answers of 105 MB", || {
-        let begun = Instant::now();
-        is_whole(&client.call(&prefix("big/")).kvs);
-        tell("Range of 105 MB, one fast reader", format!("{:.2?}", begun.elapsed()));
-        let begun = Instant::now();
-        is_whole(&collect_stream(&client));
-        tell("RangeStream of 105 MB, one fast reader", format!("{:.2?}", begun.elapsed()));
+    report_memory(&server, "with 105 MB of rows");
+    with_concurrent_client(&server, "during fast reads of 105 MB", || {
+        let started = Instant::now();
+        assert_complete(&client.call(&prefix("big/")).kvs);
+        report("Range of 105 MB, one fast reader", format!("{:.2?}", started.elapsed()));
+        let started = Instant::now();
+        assert_complete(&collect_stream(&client));
+        report("RangeStream of 105 MB, one fast reader", format!("{:.2?}", started.elapsed()));
     });
-    tell_memory(&server, "after fast readers");
+    report_memory(&server, "after fast readers");
     let mut ranges = Vec::new();
     let mut streams = Vec::new();
     for n in 0..SLOW_READERS {
@@ -157,37 +159,37 @@ fn answers_of_100_mb_cost_little_memory_however_slowly_they_are_read() {
             streams.push(call);
         }
     }
-    // Only what has begun is of a revision that the changes below cannot touch.
-    ranges.iter_mut().for_each(Stream::wait_for_answer);
-    streams.iter_mut().for_each(Stream::wait_for_answer);
-    beside(&server, "beside readers that read nothing", || {
-        // History that the readers still need is deleted, compacted and replaced meanwhile.
+    // Wait until each response has started, so that its revision predates the changes below.
+    ranges.iter_mut().for_each(Stream::wait_for_headers);
+    streams.iter_mut().for_each(Stream::wait_for_headers);
+    with_concurrent_client(&server, "with stalled readers", || {
+        // Overwrite and compact the history that the readers still need.
         for n in 0..ROWS {
             client.call(&put(format!("big/{n:04}"), "new"));
         }
         let revision = super::revision_of(&client);
         client.call(&bramble::pb::etcdserverpb::CompactionRequest { revision, physical: false });
-        let most = Memory::of(&server).own;
-        tell(
-            format!("own memory beside {SLOW_READERS} answers of 105 MB that nobody reads"),
-            format!("+{}", size(most.saturating_sub(before))),
+        let max = Memory::of(&server).own;
+        report(
+            format!("anonymous memory with {SLOW_READERS} unread responses of 105 MB"),
+            format!("+{}", size(max.saturating_sub(before))),
         );
-        assert!(most < before + SLOW_READERS as u64 * PER_SLOW_READER, "{before} bytes before, {most} with slow readers");
+        assert!(max < before + SLOW_READERS as u64 * PER_SLOW_READER, "{before} bytes before, {max} with slow readers");
     });
     for mut call in ranges {
-        is_whole(&call.recv().kvs);
+        assert_complete(&call.recv().kvs);
     }
     for mut call in streams {
         let mut kvs = Vec::new();
         while let Ok(part) = call.try_recv() {
-            assert!(part.encoded_len() < 4 << 20, "a chunk is no more than etcd's");
+            assert!(part.encoded_len() < 4 << 20, "a chunk is larger than etcd's");
             kvs.extend(part.range_response.unwrap().kvs);
         }
-        is_whole(&kvs);
+        assert_complete(&kvs);
     }
     let after = Memory::of(&server).own;
     assert!(after < before + SLOW_READERS as u64 * PER_SLOW_READER, "{before} bytes before, {after} after slow readers");
-    tell_memory(&server, "after slow readers");
+    report_memory(&server, "after slow readers");
     let mut watching = Watch::open(&client);
     watching.create(watch_prefix("big/"));
     client.call(&put("big/0000", "newest"));

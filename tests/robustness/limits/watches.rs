@@ -1,23 +1,23 @@
-//! Ten thousand watches, in the shapes that clients give them.
+//! Ten thousand watches, with different key patterns and spread over streams in different ways.
 
 use std::time::Instant;
 
 use bramble::pb::etcdserverpb::WatchCreateRequest;
 
-use super::{beside, tell, tell_memory};
+use super::{report, report_memory, with_concurrent_client};
 use crate::support::requests::{Watch, put, watch, watch_prefix};
 use crate::support::{Client, Server};
 
 const WATCHES: usize = 10_000;
 
-/// What the watches look at.
+/// The keys that the watches cover.
 #[derive(Clone, Copy, Debug)]
 enum Shape {
-    /// Each its own key.
+    /// Each watch has its own key.
     Distinct,
-    /// All the same prefix.
+    /// All watches have the same prefix.
     Same,
-    /// Prefixes within prefixes, a hundred deep.
+    /// Nested prefixes, a hundred levels deep.
     Nested,
 }
 
@@ -41,7 +41,7 @@ impl Shape {
         }
     }
 
-    fn sees(self, n: usize, key: &str) -> bool {
+    fn matches(self, n: usize, key: &str) -> bool {
         match self {
             Shape::Distinct => key == format!("key/{n}"),
             Shape::Same => true,
@@ -50,16 +50,17 @@ impl Shape {
     }
 }
 
-/// Makes ten thousand watches over so many connections and streams, and counts what each sees.
-fn watched(shape: Shape, connections: usize, streams: usize) {
+/// Creates the watches on the given numbers of connections and streams, and checks the events of
+/// each.
+fn check_watches(shape: Shape, connections: usize, streams: usize) {
     let server = Server::start();
     let clients: Vec<Client> = (0..connections).map(|_| server.client()).collect();
     let name = format!("{WATCHES} watches ({shape:?}) on {connections} connections, {streams} streams");
-    tell_memory(&server, "idle");
-    let begun = Instant::now();
+    report_memory(&server, "idle");
+    let started = Instant::now();
     let mut open: Vec<Watch> = (0..streams).map(|n| Watch::open(&clients[n % connections])).collect();
     let per_stream = WATCHES / streams;
-    // Watch `n` is that of id `n / streams` on stream `n % streams`.
+    // Watch `n` gets id `n / streams` on stream `n % streams`.
     for n in 0..WATCHES {
         open[n % streams].ask(shape.request(n));
     }
@@ -69,48 +70,49 @@ fn watched(shape: Shape, connections: usize, streams: usize) {
             assert!(created.created && !created.canceled && created.watch_id == id as i64, "{created:?}");
         }
     }
-    tell(format!("{name}: all created"), format!("{:.2?}", begun.elapsed()));
-    tell_memory(&server, "with these watches");
+    report(format!("{name}: all created"), format!("{:.2?}", started.elapsed()));
+    report_memory(&server, "with these watches");
     let keys = shape.keys();
-    let seen: Vec<Vec<&String>> = (0..WATCHES).map(|n| keys.iter().filter(|key| shape.sees(n, key)).collect()).collect();
-    let wanted: usize = seen.iter().map(Vec::len).sum();
-    let begun = Instant::now();
-    beside(&server, "beside 10,000 watches", || {
+    let seen: Vec<Vec<&String>> = (0..WATCHES).map(|n| keys.iter().filter(|key| shape.matches(n, key)).collect()).collect();
+    let expected: usize = seen.iter().map(Vec::len).sum();
+    let started = Instant::now();
+    with_concurrent_client(&server, "with 10,000 watches", || {
         let requests: Vec<_> = keys.iter().map(|key| put(key, key)).collect();
-        for answer in server.client().call_all(&requests, 64) {
-            answer.unwrap();
+        for response in server.client().call_all(&requests, 64) {
+            response.unwrap();
         }
         for (at, stream) in open.iter_mut().enumerate() {
             let mut left: Vec<_> = (0..per_stream).map(|id| seen[id * streams + at].iter().copied().peekable()).collect();
             let mut missing: usize = (0..per_stream).map(|id| seen[id * streams + at].len()).sum();
             let mut newest = vec![0; per_stream];
             while missing > 0 {
-                let answer = stream.events();
-                let id = answer.watch_id as usize;
-                for event in answer.events {
+                let response = stream.events();
+                let id = response.watch_id as usize;
+                for event in response.events {
                     let kv = event.kv.unwrap();
-                    assert!(kv.mod_revision > newest[id], "watch {id} of stream {at}: an event twice or late");
+                    assert!(kv.mod_revision > newest[id], "watch {id} of stream {at}: duplicate or out-of-order event");
                     newest[id] = kv.mod_revision;
-                    // Puts that were under way together may change places, on one key they do not.
-                    assert!(left[id].next().is_some(), "watch {id} of stream {at}: more events than there are");
-                    assert!(shape.sees(id * streams + at, std::str::from_utf8(&kv.key).unwrap()), "{kv:?}");
+                    // Concurrent puts may be reordered, so only the number of events and their keys
+                    // are checked.
+                    assert!(left[id].next().is_some(), "watch {id} of stream {at}: too many events");
+                    assert!(shape.matches(id * streams + at, std::str::from_utf8(&kv.key).unwrap()), "{kv:?}");
                     missing -= 1;
                 }
             }
         }
-        // Nothing is left over: the next that comes is what is asked for now.
+        // No event may remain: the next response must be the progress notification.
         for stream in &mut open {
             stream.ask_progress();
-            let answer = stream.recv();
-            assert!(answer.events.is_empty(), "an event more than there should be: {answer:?}");
+            let response = stream.recv();
+            assert!(response.events.is_empty(), "unexpected event: {response:?}");
         }
     });
-    let took = begun.elapsed();
-    tell(format!("{name}: {wanted} events"), format!("{took:.2?}, {:.0} events/s", wanted as f64 / took.as_secs_f64()));
-    tell_memory(&server, "after these events");
+    let took = started.elapsed();
+    report(format!("{name}: {expected} events"), format!("{took:.2?}, {:.0} events/s", expected as f64 / took.as_secs_f64()));
+    report_memory(&server, "after these events");
     drop(open);
     drop(clients);
-    // All are given back: the server is as it was.
+    // After all watches are closed, a new one works normally.
     let client = server.client();
     let mut again = Watch::open(&client);
     again.create(watch("key/0"));
@@ -119,29 +121,29 @@ fn watched(shape: Shape, connections: usize, streams: usize) {
 }
 
 #[test]
-fn ten_thousand_watches_on_one_stream_each_see_their_own_key() {
-    watched(Shape::Distinct, 1, 1);
+fn distinct_keys_on_one_stream() {
+    check_watches(Shape::Distinct, 1, 1);
 }
 
 #[test]
-fn ten_thousand_streams_on_a_hundred_connections_each_see_all_of_a_prefix() {
-    watched(Shape::Same, 100, WATCHES);
+fn same_prefix_on_many_streams() {
+    check_watches(Shape::Same, 100, WATCHES);
 }
 
 #[test]
-#[ignore = "takes long: make limits"]
-fn ten_thousand_watches_within_each_other_see_what_lies_below_them() {
-    watched(Shape::Nested, 100, 100);
+#[ignore = "takes long"]
+fn soak_nested_prefixes() {
+    check_watches(Shape::Nested, 100, 100);
 }
 
 #[test]
-#[ignore = "takes long: make limits"]
-fn ten_thousand_streams_on_one_connection_each_see_their_own_key() {
-    watched(Shape::Distinct, 1, WATCHES);
+#[ignore = "takes long"]
+fn soak_distinct_keys_on_many_streams() {
+    check_watches(Shape::Distinct, 1, WATCHES);
 }
 
 #[test]
-#[ignore = "takes long: make limits"]
-fn ten_thousand_watches_of_one_prefix_on_one_stream_see_all_of_it() {
-    watched(Shape::Same, 1, 1);
+#[ignore = "takes long"]
+fn soak_same_prefix_on_one_stream() {
+    check_watches(Shape::Same, 1, 1);
 }

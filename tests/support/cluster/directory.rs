@@ -1,4 +1,5 @@
-//! Whom clients can ask: what a load balancer in front of the members would know.
+//! The members that clients can connect to, as a load balancer in front of the cluster would know
+//! them.
 
 use std::sync::Mutex;
 
@@ -8,54 +9,55 @@ use crate::support::server::Target;
 
 use super::net::Id;
 
-/// A member that runs. What it says may be nothing, or old.
+/// A running member. It may be unresponsive or stale.
 #[derive(Clone)]
 struct Entry {
     member: Id,
     target: Target,
-    /// Which process it is, of all that there were: see [`Operation::source`](crate::durability::linearizability::history::Operation::source).
+    /// Identifies the process among all that were started. The linearizability checker records it
+    /// with each operation.
     source: usize,
 }
 
 #[derive(Default)]
 struct Entries {
     running: Vec<Entry>,
-    /// How many processes were started.
+    /// The number of processes started.
     starts: usize,
-    /// How often everything that was asked before had been decided.
+    /// The number of times that all earlier requests were known to be decided.
     epoch: usize,
-    /// How often anything was struck out.
+    /// The number of entries removed.
     removals: usize,
-    /// Clients that ask at the moment, and whether more are let in.
-    guests: usize,
+    /// The number of clients with a request in progress. While `is_closed`, no more are admitted.
+    permits: usize,
     is_closed: bool,
 }
 
-/// The list that all clients share.
+/// The member list that all clients share.
 #[derive(Default)]
 pub struct Directory(Mutex<Entries>);
 
-/// A connection to a member, and whose state it is that it shows.
+/// A connection to a member, with the identity of its process.
 pub struct Contact {
     /// The connection.
     pub client: Client,
-    /// The load's epoch: nothing is undecided that was asked in another one.
+    /// The load's epoch. All requests of earlier epochs are decided.
     pub epoch: usize,
     /// The member's process.
     pub source: usize,
 }
 
-/// While it lasts, a client may ask.
+/// A permit for a client to send requests. It is released on drop.
 pub struct Visit<'a>(&'a Directory);
 
 impl Drop for Visit<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap().guests -= 1;
+        self.0.0.lock().unwrap().permits -= 1;
     }
 }
 
 impl Directory {
-    /// A new process.
+    /// Adds a newly started process.
     pub fn add(&self, member: Id, target: Target) {
         let mut entries = self.0.lock().unwrap();
         entries.starts += 1;
@@ -63,44 +65,46 @@ impl Directory {
         entries.running.push(Entry { member, target, source });
     }
 
-    /// Before a process ends.
+    /// Removes a member. Call this before its process exits.
     pub fn remove(&self, member: Id) {
         let mut entries = self.0.lock().unwrap();
         entries.running.retain(|entry| entry.member != member);
         entries.removals += 1;
     }
 
-    /// Lets in no more guests.
+    /// Stops issuing permits.
     pub fn close(&self) {
         self.0.lock().unwrap().is_closed = true;
     }
 
-    /// Whether all guests are gone.
+    /// Whether all permits have been released.
     pub fn is_left(&self) -> bool {
-        self.0.lock().unwrap().guests == 0
+        self.0.lock().unwrap().permits == 0
     }
 
-    /// Lets them in again, when everything that was asked before is decided.
+    /// Starts a new epoch and issues permits again. All earlier requests must be decided.
     pub fn begin_epoch(&self) {
         let mut entries = self.0.lock().unwrap();
         entries.is_closed = false;
         entries.epoch += 1;
     }
 
-    /// A connection to any of them for a client that asks; none: nobody was there, or guests are not let in.
+    /// Connects to a random member and takes a permit. `None` if the connection fails or the
+    /// directory is closed.
     pub fn visit(&self, random: &mut Random) -> Option<(Contact, Visit<'_>)> {
         let visit = {
             let mut entries = self.0.lock().unwrap();
             if entries.is_closed {
                 return None;
             }
-            entries.guests += 1;
+            entries.permits += 1;
             Visit(self)
         };
         Some((self.connect(random, None)?, visit))
     }
 
-    /// A connection to any of them, with a receive window of so many bytes; none: nobody was there.
+    /// Connects to a random member, optionally with a receive window of `window` bytes. `None` if
+    /// the connection fails.
     pub fn connect(&self, random: &mut Random, window: Option<u32>) -> Option<Contact> {
         let (Entry { target, source, .. }, epoch, removals) = {
             let entries = self.0.lock().unwrap();
@@ -112,8 +116,8 @@ impl Directory {
             Some(window) => Client::connect_with_window(&target, window),
             None => Client::connect(&target),
         };
-        // The next process listens at the same port.
+        // After a removal, the connection may have reached a restarted process on the same port.
         let is_known = self.0.lock().unwrap().removals == removals;
-        Some(Contact { client: client.ok().filter(|_| is_known)?.hanging_up_after(super::members::PATIENCE), epoch, source })
+        Some(Contact { client: client.ok().filter(|_| is_known)?.with_timeout(super::members::PATIENCE), epoch, source })
     }
 }

@@ -1,7 +1,9 @@
-//! The network between members: each one's peer URL is a port of ours, and all that is sent there passes through here. So a way can be
-//! cut, in one direction alone if need be, be slow, narrow, or lose what TCP then sends again.
+//! A fault-injecting TCP proxy for peer traffic. Each member's peer URL points at a port of the
+//! proxy. A link can be cut in either direction, delayed, limited in bandwidth, or given packet
+//! loss.
 //!
-//! Who connects is known by the process that the socket belongs to: nothing is read of what the members say, TLS or not.
+//! The proxy identifies the connecting member by the process that owns the socket. It never parses
+//! the traffic, so it works with TLS.
 
 use std::collections::HashMap;
 use std::fs;
@@ -19,40 +21,42 @@ use smol::{Executor, Timer, future};
 
 use crate::support::random::Random;
 
-/// A member by its number, from 0 on. Two clusters may share a network, and even their peer URLs: those of the second are numbered from
-/// [`MOST`] on.
+/// A member's index, from 0. Two clusters can share a proxy and even their peer URLs; the second
+/// cluster's indices start at [`MAX_MEMBERS`].
 pub type Id = usize;
-/// Members of a cluster at most.
-pub const MOST: usize = 64;
+/// The maximum size of a cluster.
+pub const MAX_MEMBERS: usize = 64;
 
-/// What bytes meet on their way from one member to another.
+/// The conditions of the link from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weather {
-    /// Nothing arrives. What was sent does later, when the way is open again, unless the connection is given up before.
+    /// Nothing arrives. Data is delivered when the link is restored, unless the connection was
+    /// closed first.
     pub is_cut: bool,
-    /// So long it takes.
+    /// One-way latency.
     pub delay: Duration,
-    /// Of a hundred pieces so many are lost. TCP sends them again, so they are late, and all that is behind them.
+    /// Percentage of chunks that are lost. TCP retransmits them, so they and all later data are
+    /// delayed.
     pub lost_percent: u64,
-    /// No more than so many bytes a second; none: as many as there are.
+    /// Bandwidth limit, or `None` for no limit.
     pub bytes_per_sec: Option<u64>,
 }
 
 impl Weather {
-    /// Nothing passes.
+    /// A link that delivers nothing.
     pub const CUT: Weather = Weather { is_cut: true, ..Weather::CLEAR };
-    /// As if there were nothing between.
+    /// A link without faults.
     pub const CLEAR: Weather = Weather { is_cut: false, delay: Duration::ZERO, lost_percent: 0, bytes_per_sec: None };
 }
 
-/// The shortest time after which TCP sends again.
-const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// What is read at once, and how many of those wait on a way.
-const PIECE: usize = 16 << 10;
-const PIECES: usize = 64;
+/// TCP's minimum retransmission timeout.
+const MIN_RTO: Duration = Duration::from_millis(200);
+/// The size of one read, and the number of chunks that a link buffers.
+const CHUNK_SIZE: usize = 16 << 10;
+const MAX_CHUNKS: usize = 64;
 
-/// All ways between members. Gone when dropped, with every connection.
-pub struct Net {
+/// The proxy. Dropping it closes all connections.
+pub struct Proxy {
     shared: Arc<Shared>,
     stop: smol::channel::Sender<()>,
     thread: Option<JoinHandle<()>>,
@@ -60,30 +64,30 @@ pub struct Net {
 }
 
 struct Shared {
-    /// The process of each member that runs.
+    /// The pid of each started member.
     processes: Mutex<HashMap<Id, u32>>,
-    /// Who stands behind each of our ports, one of each cluster, and the port where he listens.
-    behind: Mutex<HashMap<u16, Vec<(Id, u16)>>>,
-    ways: Mutex<Ways>,
-    /// The ways are not what they were.
+    /// For each proxy port: the members that it serves (one per cluster) and their peer ports.
+    routes: Mutex<HashMap<u16, Vec<(Id, u16)>>>,
+    links: Mutex<Links>,
+    /// Notified when `links` changes.
     changed: Event,
     random: Mutex<Random>,
 }
 
 #[derive(Default)]
-struct Ways {
-    weather: HashMap<(Id, Id), Weather>,
-    /// How often all connections were torn.
-    tears: u64,
+struct Links {
+    conditions: HashMap<(Id, Id), Weather>,
+    /// The number of times that all connections were closed.
+    resets: u64,
 }
 
-impl Net {
-    /// Clear weather everywhere. Chance decides what is lost.
-    pub fn new(random: Random) -> Net {
+impl Proxy {
+    /// Creates a proxy without faults. `random` decides which chunks are lost.
+    pub fn new(random: Random) -> Proxy {
         let shared = Shared {
             processes: Mutex::default(),
-            behind: Mutex::default(),
-            ways: Mutex::default(),
+            routes: Mutex::default(),
+            links: Mutex::default(),
             changed: Event::new(),
             random: Mutex::new(random),
         };
@@ -96,13 +100,13 @@ impl Net {
             }
         };
         let thread = std::thread::Builder::new().name("net".into()).spawn(run).expect("a thread");
-        Net { shared: Arc::new(shared), stop, thread: Some(thread), executor }
+        Proxy { shared: Arc::new(shared), stop, thread: Some(thread), executor }
     }
 
-    /// Takes connections at `port` on behalf of a member that listens at `peer_port`.
-    pub fn stand_for(&self, member: Id, port: u16, peer_port: u16) {
-        let mut behind = self.shared.behind.lock().unwrap();
-        let members = behind.entry(port).or_default();
+    /// Forwards connections to `port` to the member that listens on `peer_port`.
+    pub fn add_route(&self, member: Id, port: u16, peer_port: u16) {
+        let mut routes = self.shared.routes.lock().unwrap();
+        let members = routes.entry(port).or_default();
         members.push((member, peer_port));
         if members.len() > 1 {
             return;
@@ -111,45 +115,46 @@ impl Net {
         let listener = TcpListener::try_from(listener).expect("a socket");
         let (shared, executor) = (self.shared.clone(), Arc::downgrade(&self.executor));
         let accept = async move {
-            // Without an executor everything is over.
+            // The upgrade fails once the proxy is dropped.
             while let (Ok((socket, from)), Some(executor)) = (listener.accept().await, executor.upgrade()) {
                 let shared = shared.clone();
-                let carry = async move {
-                    // A connection that fails is closed at both ends, which is all that there is to say.
-                    let _ = shared.carry(socket, from, port).await;
+                let proxy = async move {
+                    // On an error both sockets are closed, which is how the members learn of it.
+                    let _ = shared.proxy(socket, from, port).await;
                 };
-                executor.spawn(carry).detach();
+                executor.spawn(proxy).detach();
             }
         };
         self.executor.spawn(accept).detach();
     }
 
-    /// Starts a member's process by `start`, which gives its pid. No connection of it is met before it is known.
-    pub fn introduce(&self, member: Id, start: impl FnOnce() -> u32) {
+    /// Registers a member's process, which `start` spawns. The lock is held meanwhile, so no
+    /// connection is accepted from an unknown pid.
+    pub fn register(&self, member: Id, start: impl FnOnce() -> u32) {
         let mut processes = self.shared.processes.lock().unwrap();
         processes.insert(member, start());
     }
 
-    /// From now on.
-    pub fn set(&self, from: Id, to: Id, weather: Weather) {
-        self.shared.ways.lock().unwrap().weather.insert((from, to), weather);
+    /// Sets the conditions of one link.
+    pub fn set(&self, from: Id, to: Id, conditions: Weather) {
+        self.shared.links.lock().unwrap().conditions.insert((from, to), conditions);
         self.shared.changed.notify(usize::MAX);
     }
 
-    /// Clear weather everywhere.
+    /// Removes the faults from all links.
     pub fn clear(&self) {
-        self.shared.ways.lock().unwrap().weather.clear();
+        self.shared.links.lock().unwrap().conditions.clear();
         self.shared.changed.notify(usize::MAX);
     }
 
-    /// Closes all connections; what was on its way is lost.
+    /// Closes all connections. Data in flight is lost.
     pub fn tear(&self) {
-        self.shared.ways.lock().unwrap().tears += 1;
+        self.shared.links.lock().unwrap().resets += 1;
         self.shared.changed.notify(usize::MAX);
     }
 }
 
-impl Drop for Net {
+impl Drop for Proxy {
     fn drop(&mut self) {
         let _ = self.stop.try_send(());
         if let Some(thread) = self.thread.take() {
@@ -159,93 +164,97 @@ impl Drop for Net {
 }
 
 impl Shared {
-    /// Carries what two members say to each other until one of them hangs up or the connection is torn.
-    async fn carry(&self, near: TcpStream, from: SocketAddr, port: u16) -> io::Result<()> {
+    /// Proxies one connection until a member closes it or all connections are closed.
+    async fn proxy(&self, client: TcpStream, from: SocketAddr, port: u16) -> io::Result<()> {
         let Some(caller) = self.owner(from.port(), port) else { return Ok(()) };
-        let is_near = |(member, _): &&(Id, u16)| member / MOST == caller / MOST;
-        let Some((to, peer_port)) = self.behind.lock().unwrap()[&port].iter().find(is_near).copied() else { return Ok(()) };
-        let tears = self.ways.lock().unwrap().tears;
-        let talk = async {
-            // A connection needs both ways to come about.
+        let is_same_cluster = |(member, _): &&(Id, u16)| member / MAX_MEMBERS == caller / MAX_MEMBERS;
+        let Some((to, peer_port)) = self.routes.lock().unwrap()[&port].iter().find(is_same_cluster).copied() else {
+            return Ok(());
+        };
+        let resets = self.links.lock().unwrap().resets;
+        let relay = async {
+            // The TCP handshake needs both directions.
             self.until_open(caller, to).await;
             self.until_open(to, caller).await;
-            let far = TcpStream::connect(("127.0.0.1", peer_port)).await?;
-            near.set_nodelay(true)?;
-            far.set_nodelay(true)?;
-            let there = self.pass(near.clone(), far.clone(), (caller, to));
-            let back = self.pass(far.clone(), near.clone(), (to, caller));
-            future::try_zip(there, back).await.map(drop)
+            let server = TcpStream::connect(("127.0.0.1", peer_port)).await?;
+            client.set_nodelay(true)?;
+            server.set_nodelay(true)?;
+            let outbound = self.forward(client.clone(), server.clone(), (caller, to));
+            let inbound = self.forward(server.clone(), client.clone(), (to, caller));
+            future::try_zip(outbound, inbound).await.map(drop)
         };
-        let torn = async {
-            self.until(|ways| ways.tears != tears).await;
+        let reset = async {
+            self.until(|links| links.resets != resets).await;
             Ok(())
         };
-        future::or(talk, torn).await
+        future::or(relay, reset).await
     }
 
-    /// Passes bytes on, one way, to their end.
-    async fn pass(&self, mut near: TcpStream, mut far: TcpStream, way: (Id, Id)) -> io::Result<()> {
-        let (queue, queued) = smol::channel::bounded::<(Instant, Vec<u8>)>(PIECES);
+    /// Forwards one direction of a connection until EOF.
+    async fn forward(&self, mut client: TcpStream, mut server: TcpStream, link: (Id, Id)) -> io::Result<()> {
+        let (queue, queued) = smol::channel::bounded::<(Instant, Vec<u8>)>(MAX_CHUNKS);
         let read = async {
             let mut free_at = Instant::now();
             loop {
-                let mut piece = vec![0; PIECE];
-                let length = near.read(&mut piece).await?;
-                piece.truncate(length);
-                free_at = self.arrival(way, length, free_at);
-                // The end comes in its turn too: as an empty piece.
-                if queue.send((free_at, piece)).await.is_err() || length == 0 {
+                let mut chunk = vec![0; CHUNK_SIZE];
+                let length = client.read(&mut chunk).await?;
+                chunk.truncate(length);
+                free_at = self.arrival(link, length, free_at);
+                // EOF is queued in order too, as an empty chunk.
+                if queue.send((free_at, chunk)).await.is_err() || length == 0 {
                     return io::Result::Ok(());
                 }
             }
         };
         let write = async {
-            while let Ok((due, piece)) = queued.recv().await {
+            while let Ok((due, chunk)) = queued.recv().await {
                 if due > Instant::now() {
                     Timer::at(due).await;
                 }
-                self.until_open(way.0, way.1).await;
-                if piece.is_empty() {
-                    return far.close().await;
+                self.until_open(link.0, link.1).await;
+                if chunk.is_empty() {
+                    return server.close().await;
                 }
-                far.write_all(&piece).await?;
+                server.write_all(&chunk).await?;
             }
             Ok(())
         };
         future::try_zip(read, write).await.map(drop)
     }
 
-    /// When a piece that is sent now arrives: never before what was sent earlier.
-    fn arrival(&self, way: (Id, Id), length: usize, earlier: Instant) -> Instant {
-        let Weather { delay, lost_percent, bytes_per_sec, .. } = self.weather(way);
+    /// The arrival time of a chunk that is sent now. It is never before `earlier`, the previous
+    /// chunk's.
+    fn arrival(&self, link: (Id, Id), length: usize, earlier: Instant) -> Instant {
+        let Weather { delay, lost_percent, bytes_per_sec, .. } = self.conditions(link);
         let mut due = Instant::now() + delay;
         if lost_percent > 0 && self.random.lock().unwrap().below(100) < lost_percent {
-            due += SENT_AGAIN_AFTER + 2 * delay;
+            due += MIN_RTO + 2 * delay;
         }
-        let narrow = bytes_per_sec.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(length as f64 / rate as f64));
-        due.max(earlier) + narrow
+        let transmit_time = bytes_per_sec.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(length as f64 / rate as f64));
+        due.max(earlier) + transmit_time
     }
 
-    fn weather(&self, way: (Id, Id)) -> Weather {
-        self.ways.lock().unwrap().weather.get(&way).copied().unwrap_or_default()
+    fn conditions(&self, link: (Id, Id)) -> Weather {
+        self.links.lock().unwrap().conditions.get(&link).copied().unwrap_or_default()
     }
 
     async fn until_open(&self, from: Id, to: Id) {
-        self.until(|ways| !ways.weather.get(&(from, to)).is_some_and(|weather| weather.is_cut)).await;
+        self.until(|links| !links.conditions.get(&(from, to)).is_some_and(|conditions| conditions.is_cut)).await;
     }
 
-    async fn until(&self, is: impl Fn(&Ways) -> bool) {
+    async fn until(&self, is: impl Fn(&Links) -> bool) {
         loop {
-            // First the ear, then the look: no change falls between.
+            // Listen before checking, so that no change is missed.
             let change = self.changed.listen();
-            if is(&self.ways.lock().unwrap()) {
+            if is(&self.links.lock().unwrap()) {
                 return;
             }
             change.await;
         }
     }
 
-    /// The member whose process has a connection from port `local` to port `remote`; none: it has hung up already, or is no member.
+    /// The member that owns the connection from port `local` to port `remote`. `None` if it is
+    /// already closed or belongs to no member.
     fn owner(&self, local: u16, remote: u16) -> Option<Id> {
         let processes = self.processes.lock().unwrap();
         let link = format!("socket:[{}]", inode(local, remote)?);
@@ -257,12 +266,12 @@ impl Shared {
     }
 }
 
-/// The socket between two ports of loopback, by sock_diag(7). To read `/proc/net/tcp` takes seconds on a busy machine, in which no
-/// heartbeat would be carried.
+/// The inode of the loopback socket between two ports, from sock_diag(7). Reading `/proc/net/tcp`
+/// instead takes seconds on a busy machine, during which no heartbeat would be forwarded.
 fn inode(local: u16, remote: u16) -> Option<u32> {
     const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
     const REQUEST_BYTES: u32 = 72;
-    /// Of `nlmsg_type` and `idiag_inode` in the answer.
+    /// Offsets of `nlmsg_type` and `idiag_inode` in the response.
     const TYPE_AT: usize = 4;
     const INODE_AT: usize = 84;
     let host = [&Ipv4Addr::LOCALHOST.octets()[..], &[0; 12]].concat();
@@ -273,18 +282,18 @@ fn inode(local: u16, remote: u16) -> Option<u32> {
     let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG));
     let mut kernel = fs::File::from(kernel.expect("a kernel with sock_diag"));
     kernel.write_all(&[header.concat(), kind.concat(), id.concat()].concat()).unwrap();
-    let mut answer = [0; 512];
-    let length = kernel.read(&mut answer).unwrap();
-    let inode = answer.get(INODE_AT..length)?.first_chunk()?;
-    answer[TYPE_AT..].starts_with(&SOCK_DIAG_BY_FAMILY).then_some(u32::from_ne_bytes(*inode))
+    let mut response = [0; 512];
+    let length = kernel.read(&mut response).unwrap();
+    let inode = response.get(INODE_AT..length)?.first_chunk()?;
+    response[TYPE_AT..].starts_with(&SOCK_DIAG_BY_FAMILY).then_some(u32::from_ne_bytes(*inode))
 }
 
 #[test]
-fn a_socket_is_found_by_its_ports() {
+fn socket_is_found_by_its_ports() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let near = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let (far, from) = listener.accept().unwrap();
-    for end in [near, far] {
+    let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (server, from) = listener.accept().unwrap();
+    for end in [client, server] {
         let found = inode(end.local_addr().unwrap().port(), end.peer_addr().unwrap().port());
         assert_eq!(found.map(u64::from), Some(rustix::fs::fstat(&end).unwrap().st_ino), "the kernel needs CONFIG_INET_DIAG");
     }

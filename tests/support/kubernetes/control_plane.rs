@@ -13,15 +13,15 @@ use crate::support::server::free_port;
 use crate::support::wait::until;
 use crate::support::{Certs, Server, oracle};
 
-/// What the apiserver tells the cluster its address is. It must not be loopback's (validation of Endpoints refuses that), and
-/// nothing ever connects to it here: an address that is nobody's (RFC 5737).
+/// The address that the apiserver advertises. Endpoints validation rejects loopback addresses, and
+/// nothing connects to it, so it is a documentation address (RFC 5737).
 const ADVERTISED: &str = "--advertise-address=198.51.100.1";
 const SERVICES: &str = "--service-cluster-ip-range=10.96.0.0/16";
 
-/// Where the apiserver keeps its objects.
+/// The etcd endpoints that the apiserver stores its objects in.
 pub struct Store<'s> {
     urls: Vec<String>,
-    /// None: anybody may ask.
+    /// `None` if the store does not use TLS.
     certs: Option<&'s Certs>,
 }
 
@@ -45,11 +45,12 @@ pub struct ControlPlane {
     _dir: TempDir,
 }
 
-/// What asks the apiserver as everybody does.
-const FOLLOWERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
+/// The leader-elected components, which are ordinary clients of the apiserver.
+const CONTROLLERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 impl ControlPlane {
-    /// Starts the three on a store and waits until the apiserver is ready and the other two lead.
+    /// Starts the components on a store. Waits until the apiserver is ready and the other two hold
+    /// their leases.
     pub fn start<'s>(store: impl Into<Store<'s>>) -> ControlPlane {
         let (store, dir) = (store.into(), tempfile::Builder::new().prefix("bramble-kube-").tempdir().unwrap());
         let files = Files::write(dir.path(), &store);
@@ -69,12 +70,12 @@ impl ControlPlane {
         self.run(self.files.apiserver(store));
         until("the apiserver to be ready", || {
             self.assert_running();
-            self.kubectl.try_raw("/readyz").filter(|answer| answer == "ok")
+            self.kubectl.try_raw("/readyz").filter(|body| body == "ok")
         });
-        for name in FOLLOWERS {
-            self.run(self.files.follower(name));
+        for name in CONTROLLERS {
+            self.run(self.files.controller(name));
         }
-        for name in FOLLOWERS {
+        for name in CONTROLLERS {
             until(&format!("{name} to lead"), || {
                 self.assert_running();
                 self.kubectl.try_json(&["get", "lease", name, "-n", "kube-system"])?["spec"]["holderIdentity"]
@@ -88,33 +89,34 @@ impl ControlPlane {
         self.components.push(Component::start(self._dir.path(), name, command));
     }
 
-    /// Starts those again that have ended because they could not renew their lease in time, as a node does.
+    /// Restarts the components that exited because they could not renew their lease in time, as a
+    /// kubelet does.
     pub fn revive(&mut self) {
         for at in 0..self.components.len() {
             let Component { name, child, .. } = &mut self.components[at];
-            if FOLLOWERS.contains(name) && child.try_wait().unwrap().is_some() {
-                println!("{name} starts again");
-                let (name, command) = self.files.follower(name);
+            if CONTROLLERS.contains(name) && child.try_wait().unwrap().is_some() {
+                println!("restarting {name}");
+                let (name, command) = self.files.controller(name);
                 self.components[at] = Component::start(self._dir.path(), name, command);
             }
         }
     }
 
-    /// Its administrator's client.
+    /// A kubectl with administrator rights.
     pub fn kubectl(&self) -> &Kubectl {
         &self.kubectl
     }
 
-    /// None has ended: a controller that panics, or that loses its lease, does.
+    /// Asserts that no component has exited. A controller exits if it panics or loses its lease.
     #[track_caller]
     pub fn assert_running(&mut self) {
         for component in &mut self.components {
             let ended = component.child.try_wait().unwrap();
-            assert!(ended.is_none(), "{} has ended: {}", component.name, ended.unwrap());
+            assert!(ended.is_none(), "{} has exited: {}", component.name, ended.unwrap());
         }
     }
 
-    /// What each has logged so far.
+    /// The name and the log of each component.
     pub fn logs(&self) -> Vec<(&'static str, String)> {
         self.components.iter().map(|component| (component.name, component.log())).collect()
     }
@@ -193,7 +195,7 @@ impl Files {
         self.path(&format!("{user}.conf"))
     }
 
-    /// A client certificate and the kubeconfig that names it. JSON is YAML.
+    /// Writes a client certificate and a kubeconfig for it, as JSON, which is valid YAML.
     fn user(&self, file: &str, name: &str, group: Option<&str>) {
         self.certs.issue(file, name, group, &[Usage::ClientAuth]);
         let (cert, key) = self.certs.pair(file);
@@ -245,7 +247,7 @@ impl Files {
         ("kube-apiserver", command)
     }
 
-    fn follower(&self, name: &'static str) -> (&'static str, Command) {
+    fn controller(&self, name: &'static str) -> (&'static str, Command) {
         let config = self.kubeconfig(name);
         let mut command = Command::new(oracle(name));
         command.args([

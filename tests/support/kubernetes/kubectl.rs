@@ -16,7 +16,7 @@ pub struct Kubectl {
 }
 
 impl Kubectl {
-    /// With a home of its own for its caches.
+    /// Creates a kubectl that keeps its caches in `home`.
     pub fn new(home: &Path, config: PathBuf) -> Kubectl {
         Kubectl { home: home.to_path_buf(), config }
     }
@@ -28,12 +28,12 @@ impl Kubectl {
         Running::start(command, stdin)
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     pub fn run(&self, args: &[&str], stdin: &str) -> Output {
         self.spawn(args, stdin).finish()
     }
 
-    /// Runs a command that has to succeed.
+    /// Runs a command that must succeed, and returns its stdout.
     #[track_caller]
     pub fn stdout(&self, args: &[&str]) -> String {
         let output = self.run(args, "");
@@ -41,32 +41,32 @@ impl Kubectl {
         output.text()
     }
 
-    /// Creates what a manifest describes.
+    /// Creates the object that a manifest describes.
     #[track_caller]
     pub fn create(&self, manifest: &Value) {
         let output = self.run(&["create", "-f", "-"], &manifest.to_string());
         assert_eq!(output.code, Some(0), "kubectl cannot create {manifest}: {}", output.stderr);
     }
 
-    /// `-o json` of a command; none if it fails.
+    /// Runs a command with `-o json`. `None` if it fails.
     pub fn try_json(&self, args: &[&str]) -> Option<Value> {
         let output = self.run(&[args, &["-o", "json"]].concat(), "");
         (output.code == Some(0)).then(|| serde_json::from_slice(&output.stdout).expect("kubectl prints JSON"))
     }
 
-    /// `-o json` of a command that has to succeed.
+    /// Runs a command with `-o json`. It must succeed.
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
         serde_json::from_str(&self.stdout(&[args, &["-o", "json"]].concat())).expect("kubectl prints JSON")
     }
 
-    /// GET of a path of the apiserver; none if it fails.
+    /// Gets a raw apiserver path. `None` if the request fails.
     pub fn try_raw(&self, path: &str) -> Option<String> {
         let output = self.run(&["get", "--raw", path], "");
         (output.code == Some(0)).then(|| output.text())
     }
 
-    /// GET of a path of the apiserver.
+    /// Gets a raw apiserver path. The request must succeed.
     #[track_caller]
     pub fn raw(&self, path: &str) -> String {
         self.stdout(&["get", "--raw", path])

@@ -1,16 +1,17 @@
-//! What lies below `/registry`: the resources that kube-apiserver watches, and what a fresh cluster has of them.
+//! The resources under `/registry` that kube-apiserver watches, with their object counts and sizes
+//! in a fresh cluster.
 
 use bytes::Bytes;
 
-/// A resource.
+/// A Kubernetes resource type.
 pub struct Resource {
-    /// Its keys begin with `/registry/` and this.
+    /// The key prefix after `/registry/`.
     pub path: &'static str,
-    /// Objects lie in namespaces.
+    /// Whether its objects are namespaced.
     pub namespaced: bool,
-    /// Objects of a fresh cluster.
+    /// The number of objects in a fresh cluster.
     pub count: usize,
-    /// Bytes of a value, about.
+    /// The approximate size of a value in bytes.
     pub size: usize,
 }
 
@@ -83,12 +84,12 @@ pub const RESOURCES: [Resource; 58] = [
 const NAMESPACES: [&str; 4] = ["default", "kube-public", "kube-system", "monitoring"];
 
 impl Resource {
-    /// By its path.
+    /// Looks up a resource by its path.
     pub fn named(path: &str) -> &'static Resource {
         RESOURCES.iter().find(|resource| resource.path == path).unwrap_or_else(|| panic!("no resource {path}"))
     }
 
-    /// What its keys begin with.
+    /// The prefix of the resource's keys.
     pub fn prefix(&self) -> String {
         format!("/registry/{}/", self.path)
     }
@@ -104,7 +105,7 @@ impl Resource {
         format!("/registry/{}/{namespace}/{name}", self.path).into()
     }
 
-    /// The key of an object in none.
+    /// The key of a cluster-scoped object.
     pub fn key_of(&self, name: &str) -> Bytes {
         format!("/registry/{}/{name}", self.path).into()
     }

@@ -1,4 +1,5 @@
-//! Clients that call: each waits for its answer before it asks again, or all together begin so many calls a second.
+//! Drives unary requests and keepalives, either closed-loop (each client waits for its response) or
+//! at a fixed rate.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,87 +7,89 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::ask::{Ask, Writer};
-use super::connection::{Connection, End, Replies};
+use super::connection::{Connection, End, ResponseHandler};
 use super::engine::{Driver, Turn};
 use super::latency::Histogram;
+use super::workload::{Workload, Writer};
 
-/// A client, always on the same connection.
+/// A logical client, which always uses the same connection.
 #[derive(Clone)]
 struct Client {
-    /// When its call was begun or, of a paced load, was to begin.
-    begun: Instant,
-    /// Its own stream, if it keeps one.
+    /// When its current request was sent or, in a rate-limited load, was scheduled.
+    started: Instant,
+    /// Its long-lived stream, if the workload has one.
     stream: Option<u32>,
-    /// Whether the last answer held what was asked for.
-    answered: bool,
+    /// Whether the last response contained the requested data.
+    has_data: bool,
 }
 
-/// What became of the calls.
+/// The results of the requests.
 #[derive(Default)]
 pub struct Tally {
-    /// How long the successful ones took.
+    /// Latencies of the successful requests.
     pub latency: Histogram,
-    /// How many failed, by what was wrong.
+    /// Number of failed requests, by cause.
     pub failed: BTreeMap<String, u64>,
-    /// Paced calls that had to wait for a free client: a load with any was not the load it was said to be.
+    /// Number of scheduled requests that had to wait for an idle client. If nonzero, the load did
+    /// not keep its rate.
     pub late: u64,
-    /// From the first call to the last answer.
+    /// Time from the first request to the last response.
     pub took: Duration,
-    /// Of a paced load, every call that has ended.
+    /// Every completed request, if the load is rate-limited.
     pub paced: Vec<Paced>,
 }
 
-/// A call whose time was given.
+/// A completed request of a rate-limited load.
 #[derive(Clone, Copy, Debug)]
 pub struct Paced {
-    /// When it was to begin.
+    /// The scheduled send time.
     pub due: Instant,
-    /// From then to its end.
+    /// Time from `due` to the response.
     pub took: Duration,
     pub failed: bool,
 }
 
 /// The driver of one load.
 pub struct Calls {
-    ask: Ask,
+    workload: Workload,
     writer: Writer,
     clients: Vec<Client>,
-    /// Clients without a call, where calls are paced.
+    /// Clients without a request in flight.
     idle: Vec<u32>,
     total: u64,
-    begun: u64,
+    started: u64,
     ended: u64,
-    /// Calls a second; none: as many as the server answers.
+    /// Requests per second, or `None` for a closed loop.
     rate: Option<f64>,
-    /// No further call begins once this is set.
+    /// No new request is sent once this is set.
     stop: Option<Arc<AtomicBool>>,
-    /// Whether the next call is late already.
-    held_up: bool,
-    /// From when the stamps of values count.
+    /// Whether the next request has already been counted as late.
+    is_late: bool,
+    /// The epoch of the timestamps in values.
     stamps_from: Option<Instant>,
     first: Instant,
-    /// The first of its connections among those that it is given.
+    /// Index of this load's first connection in the slice that the engine passes.
     base: usize,
     connections: usize,
     tally: Tally,
 }
 
 impl Calls {
-    /// `total` calls of `clients` on `connections` that begin at `base`.
-    pub fn new(ask: Ask, base: usize, connections: usize, clients: usize, total: u64, rate: Option<f64>) -> Calls {
+    /// Prepares `total` requests from `clients` clients on the `connections` connections that start
+    /// at index `base`.
+    pub fn new(workload: Workload, base: usize, connections: usize, clients: usize, total: u64, rate: Option<f64>) -> Calls {
         let now = Instant::now();
         Calls {
-            writer: ask.writer(),
-            ask,
-            clients: vec![Client { begun: now, stream: None, answered: false }; clients],
+            writer: workload.writer(),
+            workload,
+            clients: vec![Client { started: now, stream: None, has_data: false }; clients],
             idle: (0..clients as u32).rev().collect(),
             total,
-            begun: 0,
+            started: 0,
             ended: 0,
             rate,
             stop: None,
-            held_up: false,
+            is_late: false,
             stamps_from: None,
             first: now,
             base,
@@ -95,113 +98,113 @@ impl Calls {
         }
     }
 
-    /// Puts the time since `from` into every value, in nanoseconds.
+    /// Embeds the time since `from`, in nanoseconds, in every value.
     pub fn stamp(&mut self, from: Instant) {
         self.stamps_from = Some(from);
     }
 
-    /// Has it end, when this is set, with the calls that are under way.
-    pub fn end_on(&mut self, stop: Arc<AtomicBool>) {
+    /// Makes the load finish its outstanding requests and stop once `stop` is set.
+    pub fn stop_on(&mut self, stop: Arc<AtomicBool>) {
         self.stop = Some(stop);
     }
 
-    /// Whether every call has ended.
+    /// Whether every request has completed.
     pub fn is_done(&self) -> bool {
         self.ended == self.total
     }
 
-    /// The result.
+    /// Returns the results.
     pub fn tally(self) -> Tally {
         self.tally
     }
 
-    /// `due`: when it was to begin; none: now.
-    fn begin(&mut self, on: &mut Connection, client: u32, due: Option<Instant>) -> io::Result<()> {
+    /// Sends a client's next request. `due` is its scheduled time, if it has one.
+    fn begin(&mut self, connection: &mut Connection, client: u32, due: Option<Instant>) -> io::Result<()> {
         let now = Instant::now();
         let stamp = self.stamps_from.map(|from| (now - from).as_nanos() as u64);
-        let keeps = self.ask.keeps_stream();
-        let own = &mut self.clients[client as usize];
-        own.begun = due.unwrap_or(now);
-        own.answered = false;
-        let stream = match own.stream {
+        let keeps = self.workload.keeps_stream();
+        let state = &mut self.clients[client as usize];
+        state.started = due.unwrap_or(now);
+        state.has_data = false;
+        let stream = match state.stream {
             Some(stream) => stream,
-            None => on.begin(client)?,
+            None => connection.begin(client)?,
         };
-        own.stream = keeps.then_some(stream);
-        on.send(stream, !keeps, |out| self.writer.write(self.begun, stamp, out));
-        self.begun += 1;
+        state.stream = keeps.then_some(stream);
+        connection.send(stream, !keeps, |out| self.writer.write(self.started, stamp, out));
+        self.started += 1;
         Ok(())
     }
 
-    /// One call is over; `why` says what was wrong with it.
-    fn over(&mut self, on: &mut Connection, client: u32, why: Option<String>) -> io::Result<()> {
+    /// Records a completed request. `failure` is the cause if it failed.
+    fn complete(&mut self, connection: &mut Connection, client: u32, failure: Option<String>) -> io::Result<()> {
         let now = Instant::now();
         self.ended += 1;
         self.tally.took = now - self.first;
-        let Client { begun, .. } = self.clients[client as usize];
+        let Client { started, .. } = self.clients[client as usize];
         if self.rate.is_some() {
-            self.tally.paced.push(Paced { due: begun, took: now - begun, failed: why.is_some() });
+            self.tally.paced.push(Paced { due: started, took: now - started, failed: failure.is_some() });
         }
-        match why {
-            None => self.tally.latency.add(now - begun),
-            Some(why) => *self.tally.failed.entry(why).or_default() += 1,
+        match failure {
+            None => self.tally.latency.add(now - started),
+            Some(failure) => *self.tally.failed.entry(failure).or_default() += 1,
         }
         if self.rate.is_some() {
             self.idle.push(client);
             return Ok(());
         }
-        if self.begun < self.total { self.begin(on, client, None) } else { Ok(()) }
+        if self.started < self.total { self.begin(connection, client, None) } else { Ok(()) }
     }
 
-    /// Begins the calls whose time has come; gives the time until the next.
+    /// Sends the requests that are due, and returns the time until the next one.
     fn begin_due(&mut self, connections: &mut [Connection], rate: f64) -> io::Result<Turn> {
         if self.stop.as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed)) {
-            self.total = self.begun;
+            self.total = self.started;
         }
-        while self.begun < self.total {
-            let due = self.first + Duration::from_secs_f64(self.begun as f64 / rate);
+        while self.started < self.total {
+            let due = self.first + Duration::from_secs_f64(self.started as f64 / rate);
             let wait = due.saturating_duration_since(Instant::now());
             if !wait.is_zero() {
                 return Ok(Turn::WaitAtMost(wait));
             }
             let Some(client) = self.idle.pop() else {
-                self.tally.late += u64::from(!std::mem::replace(&mut self.held_up, true));
+                self.tally.late += u64::from(!std::mem::replace(&mut self.is_late, true));
                 return Ok(Turn::Wait);
             };
-            self.held_up = false;
+            self.is_late = false;
             self.begin(&mut connections[self.base + client as usize % self.connections], client, Some(due))?;
         }
         if self.is_done() { Ok(Turn::Done) } else { Ok(Turn::Wait) }
     }
 }
 
-impl Replies for Calls {
+impl ResponseHandler for Calls {
     fn message(&mut self, from: &mut Connection, _: u32, client: u32, message: &[u8]) -> io::Result<()> {
-        let whole = message.len() >= self.ask.shortest_answer();
-        if self.ask.keeps_stream() {
-            return self.over(from, client, (!whole).then(|| "an answer without what was asked for".to_owned()));
+        let is_complete = message.len() >= self.workload.min_response_len();
+        if self.workload.keeps_stream() {
+            return self.complete(from, client, (!is_complete).then(|| "incomplete response".to_owned()));
         }
-        self.clients[client as usize].answered = whole;
+        self.clients[client as usize].has_data = is_complete;
         Ok(())
     }
 
     fn end(&mut self, from: &mut Connection, client: u32, end: End) -> io::Result<()> {
-        if self.ask.keeps_stream() {
-            return Err(io::Error::other(format!("a stream that was to stay ended: {end:?}")));
+        if self.workload.keeps_stream() {
+            return Err(io::Error::other(format!("a long-lived stream ended: {end:?}")));
         }
-        let why = match end {
-            _ if end.is_success() && self.clients[client as usize].answered => None,
-            _ if end.is_success() => Some("an answer without what was asked for".to_owned()),
+        let failure = match end {
+            _ if end.is_success() && self.clients[client as usize].has_data => None,
+            _ if end.is_success() => Some("incomplete response".to_owned()),
             End { status: Some(status @ 1..), .. } => Some(format!("grpc-status {status}")),
-            End { messages, status } => Some(format!("{messages} answers, grpc-status {status:?}")),
+            End { messages, status } => Some(format!("{messages} responses, grpc-status {status:?}")),
         };
-        self.over(from, client, why)
+        self.complete(from, client, failure)
     }
 }
 
 impl Driver for Calls {
     fn turn(&mut self, connections: &mut [Connection]) -> io::Result<Turn> {
-        if self.begun == 0 {
+        if self.started == 0 {
             self.first = Instant::now();
         }
         if self.is_done() {
@@ -210,7 +213,7 @@ impl Driver for Calls {
         if let Some(rate) = self.rate {
             return self.begin_due(connections, rate);
         }
-        while self.begun < self.total
+        while self.started < self.total
             && let Some(client) = self.idle.pop()
         {
             self.begin(&mut connections[self.base + client as usize % self.connections], client, None)?;

@@ -1,5 +1,5 @@
-//! One HTTP/2 connection with gRPC calls on it, as little of it as a client needs: it writes requests in place into one buffer that
-//! leaves in one write, and looks at replies where the socket's bytes lie.
+//! A minimal HTTP/2 client connection for gRPC. It encodes requests directly into one output buffer
+//! and parses responses in the input buffer.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -11,72 +11,73 @@ use crate::support::wire::{
 };
 
 use super::fields::Fields;
-use super::flow::{Stream, Streams, Waiting};
+use super::flow::{Blocked, Stream, Streams};
 
-/// PADDED and PRIORITY of HEADERS and DATA; ACK of SETTINGS and PING.
+/// Frame flags: PADDED and PRIORITY of HEADERS and DATA, ACK of SETTINGS and PING.
 const PADDED: u8 = 8;
 const PRIORITIZED: u8 = 0x20;
 const ACK: u8 = 1;
 const FRAME: usize = 9;
-/// In front of every gRPC message: compressed or not, length.
+/// Length of the gRPC message prefix: a compression flag and the message length.
 const PREFIX: usize = 5;
-/// SETTINGS_MAX_FRAME_SIZE that every server takes.
+/// The SETTINGS_MAX_FRAME_SIZE that every server must accept.
 pub const LARGEST_FRAME: usize = 16_384;
-/// What the server may send us before we give room again: on a stream and on the connection. Room is given when half is used.
-const STREAM_ROOM: u32 = 1 << 20;
-const CONNECTION_ROOM: u32 = 16 << 20;
+/// Our receive windows for a stream and for the connection. A WINDOW_UPDATE is sent when half is
+/// used.
+const STREAM_WINDOW: u32 = 1 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
 const INPUT: usize = 256 * 1024;
 
-/// How a stream ended.
+/// The outcome of a stream that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct End {
-    /// Whole messages that came.
+    /// Number of complete messages received.
     pub messages: u32,
-    /// `grpc-status`; none: the stream was reset, or ended without trailers.
+    /// `grpc-status`, or `None` if the stream was reset or ended without trailers.
     pub status: Option<u32>,
 }
 
 impl End {
-    /// Whether a unary call has done what it was asked for: an answer, and the word that it is one.
+    /// Whether a unary call succeeded: one response and status 0.
     pub fn is_success(self) -> bool {
         self == End { messages: 1, status: Some(0) }
     }
 }
 
-/// What takes replies as they come.
-pub trait Replies {
-    /// A whole message on a stream of `client`.
+/// Handles responses as they arrive.
+pub trait ResponseHandler {
+    /// Called for each complete message on a stream of `client`.
     fn message(&mut self, from: &mut Connection, stream: u32, client: u32, message: &[u8]) -> io::Result<()>;
-    /// A stream of `client` is over.
+    /// Called when a stream of `client` ends.
     fn end(&mut self, from: &mut Connection, client: u32, end: End) -> io::Result<()>;
 }
 
-/// The connection. All its calls are of one method.
+/// A connection whose calls all use the same method.
 pub struct Connection {
     socket: TcpStream,
-    /// Its number among its kind.
+    /// The connection's index within its load.
     pub number: usize,
-    /// The next call's header block: whole for the first, then a few bytes.
+    /// The next call's header block: literal fields for the first call, then HPACK indices.
     block: Vec<u8>,
     out: Vec<u8>,
     sent: usize,
     input: Vec<u8>,
     filled: usize,
     fields: Fields,
-    /// A header block of which a part has come: its stream, its frame's flags.
+    /// A partly received header block: stream id, flags of its HEADERS frame, and the bytes so far.
     unfinished: Option<(u32, u8, Vec<u8>)>,
     streams: Streams,
-    /// What we may send on the connection, and on each new stream.
+    /// The send window of the connection, and the initial send window of a stream.
     window: i64,
-    first_window: i64,
-    waiting: VecDeque<Waiting>,
-    taken: u32,
+    initial_window: i64,
+    waiting: VecDeque<Blocked>,
+    consumed: u32,
     /// SETTINGS_MAX_CONCURRENT_STREAMS
-    at_once: u32,
+    max_streams: u32,
 }
 
 impl Connection {
-    /// Connects for calls of this method.
+    /// Opens a connection for calls of the method `path`.
     pub fn open(to: SocketAddr, path: &str, number: usize) -> io::Result<Connection> {
         let socket = TcpStream::connect(to)?;
         socket.set_nodelay(true)?;
@@ -93,62 +94,63 @@ impl Connection {
             unfinished: None,
             streams: Streams::default(),
             window: 65_535,
-            first_window: 65_535,
+            initial_window: 65_535,
             waiting: VecDeque::new(),
-            taken: 0,
-            at_once: u32::MAX,
+            consumed: 0,
+            max_streams: u32::MAX,
         };
-        let mut room = vec![0, 4];
-        room.extend(STREAM_ROOM.to_be_bytes());
-        connection.frame(SETTINGS, 0, 0, &room);
-        connection.frame(WINDOW_UPDATE, 0, 0, &(CONNECTION_ROOM - 65_535).to_be_bytes());
+        let mut credit = vec![0, 4];
+        credit.extend(STREAM_WINDOW.to_be_bytes());
+        connection.frame(SETTINGS, 0, 0, &credit);
+        connection.frame(WINDOW_UPDATE, 0, 0, &(CONNECTION_WINDOW - 65_535).to_be_bytes());
         Ok(connection)
     }
 
-    /// Its socket, to be waited for.
+    /// The socket, for polling.
     pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
-    /// Whether bytes wait for the socket to take them.
+    /// Whether there are unwritten bytes.
     pub fn has_output(&self) -> bool {
         !self.out.is_empty()
     }
 
-    /// Opens a stream for `client`, without any message yet.
+    /// Opens a stream for `client` and returns its id. No message is sent yet.
     ///
     /// # Errors
-    /// When the server does not allow that many: the load could not be what it is said to be.
+    /// If the server's stream limit is reached, because the load could not have its stated
+    /// concurrency.
     pub fn begin(&mut self, client: u32) -> io::Result<u32> {
-        if self.streams.open() >= self.at_once {
-            return Err(io::Error::other(format!("the server takes {} calls a connection at once", self.at_once)));
+        if self.streams.open() >= self.max_streams {
+            return Err(io::Error::other(format!("the server allows only {} concurrent streams", self.max_streams)));
         }
-        let stream = self.streams.begin(client, self.first_window);
+        let stream = self.streams.begin(client, self.initial_window);
         let block = std::mem::take(&mut self.block);
         self.frame(HEADERS, END_HEADERS, stream, &block);
         self.block = if block.len() > again().len() { again() } else { block };
         Ok(stream)
     }
 
-    /// Sends the message that `write` makes; `last` ends our half of the stream.
+    /// Sends the message that `write` encodes. `last` half-closes the stream.
     pub fn send(&mut self, stream: u32, last: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.out.len();
         let flags = if last { END_STREAM } else { 0 };
-        self.head(0, DATA, flags, stream);
+        self.header(0, DATA, flags, stream);
         self.out.extend([0; PREFIX]);
         write(&mut self.out);
         let length = self.out.len() - start - FRAME;
         let message = ((length - PREFIX) as u32).to_be_bytes();
         self.out[start + FRAME + 1..][..4].copy_from_slice(&message);
         let window = self.streams.get(stream).map_or(0, |open| open.window);
-        let room = self.window.min(window);
-        if length <= LARGEST_FRAME && length as i64 <= room && self.waiting.is_empty() {
+        let credit = self.window.min(window);
+        if length <= LARGEST_FRAME && length as i64 <= credit && self.waiting.is_empty() {
             self.out[start..start + 3].copy_from_slice(&(length as u32).to_be_bytes()[1..]);
             self.spend(stream, length);
         } else {
             let bytes = self.out.split_off(start + FRAME);
             self.out.truncate(start);
-            self.waiting.push_back(Waiting { stream, bytes, sent: 0, last });
+            self.waiting.push_back(Blocked { stream, bytes, sent: 0, last });
             self.send_waiting();
         }
     }
@@ -160,22 +162,22 @@ impl Connection {
         }
     }
 
-    /// Sends as much of what waits for room as there is room for, the oldest first.
+    /// Sends as much of the blocked messages as flow control allows, oldest first.
     fn send_waiting(&mut self) {
         for mut data in std::mem::take(&mut self.waiting) {
             while let Some(open) = self.streams.get(data.stream) {
-                let room = self.window.min(open.window).clamp(0, LARGEST_FRAME as i64) as usize;
-                let length = room.min(data.bytes.len() - data.sent);
+                let credit = self.window.min(open.window).clamp(0, LARGEST_FRAME as i64) as usize;
+                let length = credit.min(data.bytes.len() - data.sent);
                 if length == 0 {
                     self.waiting.push_back(data);
                     break;
                 }
-                let piece = &data.bytes[data.sent..data.sent + length];
+                let chunk = &data.bytes[data.sent..data.sent + length];
                 data.sent += length;
                 let done = data.sent == data.bytes.len();
                 let flags = if done && data.last { END_STREAM } else { 0 };
-                head(&mut self.out, length, DATA, flags, data.stream);
-                self.out.extend_from_slice(piece);
+                header(&mut self.out, length, DATA, flags, data.stream);
+                self.out.extend_from_slice(chunk);
                 self.spend(data.stream, length);
                 if done {
                     break;
@@ -184,16 +186,16 @@ impl Connection {
         }
     }
 
-    fn head(&mut self, length: usize, kind: u8, flags: u8, stream: u32) {
-        head(&mut self.out, length, kind, flags, stream);
+    fn header(&mut self, length: usize, kind: u8, flags: u8, stream: u32) {
+        header(&mut self.out, length, kind, flags, stream);
     }
 
     fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        self.head(payload.len(), kind, flags, stream);
+        self.header(payload.len(), kind, flags, stream);
         self.out.extend_from_slice(payload);
     }
 
-    /// Writes what waits; what the socket does not take stays.
+    /// Writes buffered bytes until the socket would block.
     pub fn flush(&mut self) -> io::Result<()> {
         while self.sent < self.out.len() {
             match (&self.socket).write(&self.out[self.sent..]) {
@@ -208,72 +210,80 @@ impl Connection {
         Ok(())
     }
 
-    /// Takes what has come, once.
+    /// Reads from the socket once, and handles the complete frames.
     ///
     /// # Errors
-    /// When the server ends the connection or breaks the protocol.
-    pub fn receive(&mut self, replies: &mut impl Replies) -> io::Result<()> {
+    /// If the server closes the connection or violates the protocol.
+    pub fn receive(&mut self, handler: &mut impl ResponseHandler) -> io::Result<()> {
         match (&self.socket).read(&mut self.input[self.filled..]) {
-            Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the server hung up")),
+            Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the server closed the connection")),
             Ok(length) => self.filled += length,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
             Err(error) => return Err(error),
         }
-        // Out of the way while the replies in it are acted upon.
+        // Move the buffer out, so that handlers can borrow the connection mutably.
         let mut input = std::mem::take(&mut self.input);
-        let result = self.frames(&input[..self.filled], replies);
+        let result = self.frames(&input[..self.filled], handler);
         if let Ok(read) = result {
             input.copy_within(read..self.filled, 0);
             self.filled -= read;
         }
         self.input = input;
-        if self.taken > CONNECTION_ROOM / 2 {
-            let room = std::mem::take(&mut self.taken).to_be_bytes();
-            self.frame(WINDOW_UPDATE, 0, 0, &room);
+        if self.consumed > CONNECTION_WINDOW / 2 {
+            let credit = std::mem::take(&mut self.consumed).to_be_bytes();
+            self.frame(WINDOW_UPDATE, 0, 0, &credit);
         }
         result.map(|_| ())
     }
 
-    /// Reads the whole frames at the front of `input`; gives the bytes they took.
-    fn frames(&mut self, input: &[u8], replies: &mut impl Replies) -> io::Result<usize> {
+    /// Handles the complete frames at the start of `input`, and returns their total length.
+    fn frames(&mut self, input: &[u8], handler: &mut impl ResponseHandler) -> io::Result<usize> {
         let mut at = 0;
-        while let Some(head) = input.get(at..at + FRAME) {
-            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+        while let Some(header) = input.get(at..at + FRAME) {
+            let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             if length > LARGEST_FRAME {
-                return Err(broken("a frame larger than we allow"));
+                return Err(protocol_error("frame exceeds the maximum frame size"));
             }
             let Some(payload) = input.get(at + FRAME..at + FRAME + length) else { break };
-            let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & WIDE;
-            self.one_frame(head[3], head[4], stream, payload, replies)?;
+            let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & WIDE;
+            self.one_frame(header[3], header[4], stream, payload, handler)?;
             at += FRAME + length;
         }
         Ok(at)
     }
 
-    fn one_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8], replies: &mut impl Replies) -> io::Result<()> {
+    fn one_frame(
+        &mut self,
+        kind: u8,
+        flags: u8,
+        stream: u32,
+        payload: &[u8],
+        handler: &mut impl ResponseHandler,
+    ) -> io::Result<()> {
         match kind {
-            DATA => self.data(flags, stream, payload, replies),
-            HEADERS if flags & END_HEADERS != 0 => self.headers(flags, stream, unpadded(flags, payload)?, replies),
+            DATA => self.data(flags, stream, payload, handler),
+            HEADERS if flags & END_HEADERS != 0 => self.headers(flags, stream, unpadded(flags, payload)?, handler),
             HEADERS => {
                 self.unfinished = Some((stream, flags, unpadded(flags, payload)?.to_vec()));
                 Ok(())
             }
             CONTINUATION => {
-                let (begun, first, mut block) = self.unfinished.take().ok_or_else(|| broken("CONTINUATION of nothing"))?;
+                let (started, first, mut block) =
+                    self.unfinished.take().ok_or_else(|| protocol_error("CONTINUATION without HEADERS"))?;
                 block.extend_from_slice(payload);
                 if flags & END_HEADERS != 0 {
-                    return self.headers(first, begun, &block, replies);
+                    return self.headers(first, started, &block, handler);
                 }
-                self.unfinished = Some((begun, first, block));
+                self.unfinished = Some((started, first, block));
                 Ok(())
             }
-            RST_STREAM => self.over(stream, None, replies),
+            RST_STREAM => self.close_stream(stream, None, handler),
             SETTINGS if flags & ACK == 0 => self.settings(payload),
             PING if flags & ACK == 0 => {
                 self.frame(PING, ACK, 0, payload);
                 Ok(())
             }
-            GOAWAY => Err(broken(&format!("the server said GOAWAY: {}", String::from_utf8_lossy(payload)))),
+            GOAWAY => Err(protocol_error(&format!("the server sent GOAWAY: {}", String::from_utf8_lossy(payload)))),
             WINDOW_UPDATE => self.window_update(stream, payload),
             _ => Ok(()),
         }
@@ -283,10 +293,10 @@ impl Connection {
         for setting in payload.chunks_exact(6) {
             let value = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
             match setting[1] {
-                3 => self.at_once = value,
+                3 => self.max_streams = value,
                 4 => {
-                    let more = i64::from(value) - self.first_window;
-                    self.first_window = i64::from(value);
+                    let more = i64::from(value) - self.initial_window;
+                    self.initial_window = i64::from(value);
                     self.streams.each(|open| open.window += more);
                 }
                 _ => {}
@@ -298,7 +308,8 @@ impl Connection {
     }
 
     fn window_update(&mut self, stream: u32, payload: &[u8]) -> io::Result<()> {
-        let more = payload.try_into().map(u32::from_be_bytes).map_err(|_| broken("a WINDOW_UPDATE of another size"))?;
+        let more =
+            payload.try_into().map(u32::from_be_bytes).map_err(|_| protocol_error("WINDOW_UPDATE has the wrong length"))?;
         if stream == 0 {
             self.window += i64::from(more);
         } else if let Some(open) = self.streams.get(stream) {
@@ -310,13 +321,13 @@ impl Connection {
         Ok(())
     }
 
-    fn data(&mut self, flags: u8, stream: u32, payload: &[u8], replies: &mut impl Replies) -> io::Result<()> {
-        self.taken += payload.len() as u32;
+    fn data(&mut self, flags: u8, stream: u32, payload: &[u8], handler: &mut impl ResponseHandler) -> io::Result<()> {
+        self.consumed += payload.len() as u32;
         let mut rest = unpadded(flags & !PRIORITIZED, payload)?;
-        let Some(Stream { client, taken, partial, .. }) = self.streams.get(stream) else { return Ok(()) };
+        let Some(Stream { client, consumed, partial, .. }) = self.streams.get(stream) else { return Ok(()) };
         let client = *client;
-        *taken += payload.len() as u32;
-        let room = if *taken > STREAM_ROOM / 2 { std::mem::take(taken) } else { 0 };
+        *consumed += payload.len() as u32;
+        let credit = if *consumed > STREAM_WINDOW / 2 { std::mem::take(consumed) } else { 0 };
         let mut joined = std::mem::take(partial);
         if !joined.is_empty() {
             joined.extend_from_slice(rest);
@@ -328,7 +339,7 @@ impl Connection {
             if let Some(open) = self.streams.get(stream) {
                 open.messages += 1;
             }
-            replies.message(self, stream, client, message)?;
+            handler.message(self, stream, client, message)?;
         }
         let left = rest.len();
         let partial = if left == all && !joined.is_empty() { joined } else { rest.to_vec() };
@@ -338,35 +349,35 @@ impl Connection {
             open.partial = partial;
         }
         if flags & END_STREAM != 0 {
-            return self.over(stream, None, replies);
+            return self.close_stream(stream, None, handler);
         }
-        if room > 0 {
-            self.frame(WINDOW_UPDATE, 0, stream, &room.to_be_bytes());
+        if credit > 0 {
+            self.frame(WINDOW_UPDATE, 0, stream, &credit.to_be_bytes());
         }
         Ok(())
     }
 
-    fn headers(&mut self, flags: u8, stream: u32, block: &[u8], replies: &mut impl Replies) -> io::Result<()> {
-        let status = self.fields.read(block).map_err(|why| broken(&why))?;
-        if flags & END_STREAM != 0 { self.over(stream, status, replies) } else { Ok(()) }
+    fn headers(&mut self, flags: u8, stream: u32, block: &[u8], handler: &mut impl ResponseHandler) -> io::Result<()> {
+        let status = self.fields.read(block).map_err(|why| protocol_error(&why))?;
+        if flags & END_STREAM != 0 { self.close_stream(stream, status, handler) } else { Ok(()) }
     }
 
-    fn over(&mut self, stream: u32, status: Option<u32>, replies: &mut impl Replies) -> io::Result<()> {
+    fn close_stream(&mut self, stream: u32, status: Option<u32>, handler: &mut impl ResponseHandler) -> io::Result<()> {
         let Some(open) = self.streams.end(stream) else { return Ok(()) };
-        // A message of which only a part came makes no success.
+        // A call that ends within a message has failed.
         let status = if open.partial.is_empty() { status } else { None };
-        replies.end(self, open.client, End { messages: open.messages, status })
+        handler.end(self, open.client, End { messages: open.messages, status })
     }
 }
 
-fn head(out: &mut Vec<u8>, length: usize, kind: u8, flags: u8, stream: u32) {
+fn header(out: &mut Vec<u8>, length: usize, kind: u8, flags: u8, stream: u32) {
     let [_, a, b, c] = (length as u32).to_be_bytes();
     let [d, e, f, g] = stream.to_be_bytes();
     out.extend_from_slice(&[a, b, c, kind, flags, d, e, f, g]);
 }
 
-fn broken(what: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, what)
+fn protocol_error(message: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, message)
 }
 
 /// The payload without padding and priority.
@@ -374,20 +385,20 @@ fn unpadded(flags: u8, payload: &[u8]) -> io::Result<&[u8]> {
     let mut rest = payload;
     let mut padding = 0;
     if flags & PADDED != 0 {
-        let (&first, tail) = rest.split_first().ok_or_else(|| broken("a frame without its padding"))?;
+        let (&first, tail) = rest.split_first().ok_or_else(|| protocol_error("frame lacks its pad length"))?;
         (padding, rest) = (usize::from(first), tail);
     }
     if flags & PRIORITIZED != 0 {
-        rest = rest.get(5..).ok_or_else(|| broken("a frame without its priority"))?;
+        rest = rest.get(5..).ok_or_else(|| protocol_error("frame lacks its priority fields"))?;
     }
-    rest.len().checked_sub(padding).map(|end| &rest[..end]).ok_or_else(|| broken("a frame of more padding than bytes"))
+    rest.len().checked_sub(padding).map(|end| &rest[..end]).ok_or_else(|| protocol_error("padding exceeds the frame length"))
 }
 
-/// The first whole message, and what follows it.
+/// Splits off the first gRPC message, if it is complete.
 fn split_message(bytes: &[u8]) -> io::Result<Option<(&[u8], &[u8])>> {
     let Some((prefix, rest)) = bytes.split_at_checked(PREFIX) else { return Ok(None) };
     if prefix[0] != 0 {
-        return Err(broken("a compressed message, which nobody asked for"));
+        return Err(protocol_error("unexpected compressed message"));
     }
     let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
     Ok(rest.split_at_checked(length))

@@ -1,38 +1,38 @@
-//! One thread waits for all connections at once and lets a driver act on what has come.
+//! The generator's event loop: one thread polls all connections and passes responses to a driver.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use rustix::event::{Timespec, epoll};
 
-use super::connection::{Connection, Replies};
+use super::connection::{Connection, ResponseHandler};
 
-/// Decides what is asked when.
-pub trait Driver: Replies {
-    /// Begins what is due.
+/// Decides which requests are sent, and when.
+pub trait Driver: ResponseHandler {
+    /// Sends the requests that are due.
     fn turn(&mut self, connections: &mut [Connection]) -> io::Result<Turn>;
 }
 
-/// What a driver does next.
+/// The next step of a driver.
 pub enum Turn {
-    /// Nothing: it has all it wanted.
+    /// The driver has finished.
     Done,
-    /// It acts on replies.
+    /// The driver waits for responses.
     Wait,
-    /// The same, and begins something after so long.
+    /// The driver waits for responses, and has a request due after this time.
     WaitAtMost(Duration),
 }
 
-/// Runs a driver to its end.
+/// Runs a driver until it has finished.
 ///
 /// # Errors
-/// When a connection fails, or the end does not come within `patience`.
-pub fn drive(connections: &mut [Connection], driver: &mut impl Driver, patience: Duration) -> io::Result<()> {
+/// If a connection fails, or the driver does not finish within `timeout`.
+pub fn drive(connections: &mut [Connection], driver: &mut impl Driver, timeout: Duration) -> io::Result<()> {
     let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     for (number, connection) in connections.iter().enumerate() {
         epoll::add(&epoll, connection.socket(), epoll::EventData::new_u64(number as u64), epoll::EventFlags::IN)?;
     }
-    let end = Instant::now() + patience;
+    let end = Instant::now() + timeout;
     let mut blocked = vec![false; connections.len()];
     let mut events = Vec::with_capacity(1024);
     loop {
@@ -61,7 +61,7 @@ pub fn drive(connections: &mut [Connection], driver: &mut impl Driver, patience:
             connections[number].receive(driver)?;
         }
         if Instant::now() > end {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("the load is not done after {patience:?}")));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("the load is not done after {timeout:?}")));
         }
     }
 }

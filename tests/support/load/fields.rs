@@ -1,32 +1,34 @@
-//! Reads one thing out of reply headers: `grpc-status`. The rest of HPACK (RFC 7541) is followed only as far as that takes.
+//! Extracts `grpc-status` from response headers. It implements only as much of HPACK (RFC 7541) as
+//! that needs.
 //!
-//! A server names fields by their place in a table that both ends keep, so every field has to be counted. The true size of a field
-//! under Huffman's code is not computed but bounded from above: as long as the bounds fit the table, nothing can have been evicted,
-//! and places are certain. A connection on which they no longer fit is given up rather than guessed about.
+//! A server refers to fields by their index in the dynamic table, so every insertion is tracked.
+//! The size of a Huffman-coded field is bounded from above, not computed. While the bounds fit in
+//! the table, nothing can have been evicted and the indices are certain. Once they no longer fit,
+//! decoding fails.
 
 use std::collections::VecDeque;
 
-/// Fields of the static table (RFC 7541 appendix A), none of them `grpc-status`.
+/// Number of fields in the static table (RFC 7541 appendix A). None of them is `grpc-status`.
 const STATIC: usize = 61;
-/// SETTINGS_HEADER_TABLE_SIZE unless somebody changes it, and nobody here does.
+/// The default SETTINGS_HEADER_TABLE_SIZE, which this client never changes.
 const TABLE: usize = 4096;
 const NAME: &[u8] = b"grpc-status";
-/// [`NAME`] under Huffman's code.
+/// [`NAME`], Huffman-coded.
 const NAME_CODED: &[u8] = &[0x9a, 0xca, 0xc8, 0xb2, 0x12, 0x34, 0xda, 0x8f];
 
 #[derive(Clone, Copy)]
 struct Field {
     is_status: bool,
-    /// The number, if it is the status.
+    /// The status code, if this field is `grpc-status`.
     status: Option<u32>,
 }
 
-/// What the server's encoder has put into the table of one connection.
+/// The dynamic table of one connection.
 #[derive(Default)]
 pub struct Fields {
-    /// The youngest first.
+    /// Newest first.
     table: VecDeque<Field>,
-    /// At least as many bytes as the table has.
+    /// An upper bound on the table's size in bytes.
     size: usize,
 }
 
@@ -66,14 +68,16 @@ impl Fields {
         }
     }
 
-    /// A literal field and at least as many bytes as it takes in the table. Its name's place is in the low `bits` of the first byte.
+    /// Parses a literal field, and returns it with an upper bound on its size in the table. The
+    /// name's index is in the low `bits` of the first byte.
     fn literal(&self, rest: &mut &[u8], bits: u32) -> Result<(Field, usize), String> {
         let index = integer(rest, bits)?;
         let (is_status, name) = if index == 0 {
             let (coded, name) = string(rest)?;
             (name == if coded { NAME_CODED } else { NAME }, decoded_at_most(coded, name))
         } else {
-            // No name of the static table, and none that we have seen in the other, is longer.
+            // No name in the static table is longer than 32 bytes, and neither server sends a
+            // longer one.
             (self.at(index)?.is_status, 32)
         };
         let (coded, value) = string(rest)?;
@@ -89,9 +93,9 @@ fn integer(rest: &mut &[u8], bits: u32) -> Result<usize, String> {
         *rest = tail;
         Ok::<usize, String>(usize::from(byte))
     };
-    let most = (1 << bits) - 1;
-    let mut value = next()? & most;
-    if value < most {
+    let max = (1 << bits) - 1;
+    let mut value = next()? & max;
+    if value < max {
         return Ok(value);
     }
     for shift in (0..28).step_by(7) {
@@ -101,10 +105,10 @@ fn integer(rest: &mut &[u8], bits: u32) -> Result<usize, String> {
             return Ok(value);
         }
     }
-    Err("an endless number in a header block".to_owned())
+    Err("integer overflow in a header block".to_owned())
 }
 
-/// Whether a string is under Huffman's code, and its bytes (RFC 7541 §5.2).
+/// Parses a string literal (RFC 7541 §5.2). Returns whether it is Huffman-coded, and its bytes.
 fn string<'a>(rest: &mut &'a [u8]) -> Result<(bool, &'a [u8]), String> {
     let coded = rest.first().is_some_and(|first| first & 0x80 != 0);
     let length = integer(rest, 7)?;
@@ -113,17 +117,17 @@ fn string<'a>(rest: &mut &'a [u8]) -> Result<(bool, &'a [u8]), String> {
     Ok((coded, bytes))
 }
 
-/// The shortest code has five bits.
+/// An upper bound on the decoded length. The shortest Huffman code has five bits.
 fn decoded_at_most(coded: bool, bytes: &[u8]) -> usize {
     if coded { bytes.len() * 8 / 5 } else { bytes.len() }
 }
 
-/// A status in digits. Huffman's code has 5 bits for 0 to 2 (their values), 6 bits for 3 to 9 (22 more than theirs), and ones at
-/// the end.
+/// Parses a decimal status. The Huffman codes of 0 to 2 are their values in 5 bits, and those of 3
+/// to 9 are their values plus 22 in 6 bits. Padding consists of ones.
 fn number(coded: bool, bytes: &[u8]) -> Result<u32, String> {
-    let unclear = || format!("a grpc-status of the bytes {bytes:02x?}");
+    let malformed = || format!("malformed grpc-status {bytes:02x?}");
     if !coded {
-        return std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).ok_or_else(unclear);
+        return std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed);
     }
     let mut bits = bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| u32::from(byte >> at & 1)));
     let mut value = None;
@@ -132,11 +136,12 @@ fn number(coded: bool, bytes: &[u8]) -> Result<u32, String> {
         let code = five.iter().fold(0, |code, bit| code << 1 | bit);
         let digit = match (five.len(), code) {
             (5, 0..=2) => code,
-            (5, 12..=15) => {
-                (code << 1 | bits.next().ok_or_else(unclear)?).checked_sub(22).filter(|digit| *digit < 10).ok_or_else(unclear)?
-            }
-            (length, code) if code == (1 << length) - 1 => return value.ok_or_else(unclear),
-            _ => return Err(unclear()),
+            (5, 12..=15) => (code << 1 | bits.next().ok_or_else(malformed)?)
+                .checked_sub(22)
+                .filter(|digit| *digit < 10)
+                .ok_or_else(malformed)?,
+            (length, code) if code == (1 << length) - 1 => return value.ok_or_else(malformed),
+            _ => return Err(malformed()),
         };
         value = Some(value.unwrap_or(0) * 10 + digit);
     }
@@ -148,14 +153,14 @@ mod tests {
     use crate::support::wire::field;
 
     #[test]
-    fn a_status_is_read_as_literal_by_name_and_by_place() {
+    fn literal_and_indexed_status_is_read() {
         let mut fields = Fields::default();
         let ok = [&[0x88][..], &field(0x40, "content-type", b"application/grpc"), &field(0x40, "grpc-status", b"0")].concat();
         assert_eq!(fields.read(&ok), Ok(Some(0)));
-        // The youngest is field 62, the one before it 63.
+        // The newest field has index 62, and the one before it 63.
         assert_eq!(fields.read(&[0xbe]), Ok(Some(0)));
         assert_eq!(fields.read(&[0xbf]), Ok(None));
-        // Another value for the name of field 62: "14", and "8" (code 011110) under Huffman's code.
+        // New values for the name at index 62: "14", and a Huffman-coded "8" (011110).
         assert_eq!(fields.read(&[0x7e, 2, b'1', b'4']), Ok(Some(14)));
         assert_eq!(fields.read(&[0xbe]), Ok(Some(14)));
         assert_eq!(fields.read(&[0x0f, 0x2f, 0x81, 0b0111_1011]), Ok(Some(8)));
@@ -164,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_uncertain_is_an_error() {
+    fn malformed_or_uncertain_blocks_fail() {
         for block in [&[0xc0][..], &[0x80], &[0x40, 5, b'x'], &[0x3f, 0], &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff]] {
             assert!(Fields::default().read(block).is_err(), "{block:02x?}");
         }

@@ -1,35 +1,36 @@
-//! The open streams of a connection, and what waits for room to be sent on them.
+//! The open streams of a connection, and the messages that flow control has blocked.
 
 use std::collections::VecDeque;
 
 /// An open stream.
 pub struct Stream {
-    /// Whose it is.
+    /// The client that owns the stream.
     pub client: u32,
-    /// What we may still send on it; below zero after the server has made its windows smaller.
+    /// The send window. It is negative if the server has reduced its initial window size.
     pub window: i64,
-    /// What has come since we last gave room.
-    pub taken: u32,
-    /// Whole messages that came.
+    /// Bytes received since our last WINDOW_UPDATE.
+    pub consumed: u32,
+    /// Number of complete messages received.
     pub messages: u32,
-    /// The beginning of a message whose end has not come.
+    /// The start of an incomplete message.
     pub partial: Vec<u8>,
 }
 
-/// A message that has met a full window.
-pub struct Waiting {
+/// A message that is blocked by flow control.
+pub struct Blocked {
     pub stream: u32,
     pub bytes: Vec<u8>,
-    /// How many of them have been sent.
+    /// Number of bytes already sent.
     pub sent: usize,
-    /// Whether the stream's half is over after it.
+    /// Whether the message half-closes the stream.
     pub last: bool,
 }
 
-/// Streams by number. Numbers only grow and calls end in nearly the order they began in, so a queue finds each at once.
+/// Streams by id. Ids only increase and calls complete roughly in order, so a queue gives O(1)
+/// lookup.
 pub struct Streams {
     queue: VecDeque<Option<Stream>>,
-    /// The number of the queue's first.
+    /// The id of the stream at the front of the queue.
     first: u32,
     open: u32,
 }
@@ -41,29 +42,29 @@ impl Default for Streams {
 }
 
 impl Streams {
-    /// How many there are.
+    /// The number of open streams.
     pub fn open(&self) -> u32 {
         self.open
     }
 
-    /// A new one; its number.
+    /// Opens a stream and returns its id.
     pub fn begin(&mut self, client: u32, window: i64) -> u32 {
         let number = self.first + 2 * self.queue.len() as u32;
-        self.queue.push_back(Some(Stream { client, window, taken: 0, messages: 0, partial: Vec::new() }));
+        self.queue.push_back(Some(Stream { client, window, consumed: 0, messages: 0, partial: Vec::new() }));
         self.open += 1;
         number
     }
 
-    /// One that is open.
+    /// Looks up an open stream.
     pub fn get(&mut self, number: u32) -> Option<&mut Stream> {
-        let place = number.checked_sub(self.first)? / 2;
-        self.queue.get_mut(place as usize)?.as_mut()
+        let index = number.checked_sub(self.first)? / 2;
+        self.queue.get_mut(index as usize)?.as_mut()
     }
 
-    /// Takes one out.
+    /// Removes a stream.
     pub fn end(&mut self, number: u32) -> Option<Stream> {
-        let place = number.checked_sub(self.first)? / 2;
-        let ended = self.queue.get_mut(place as usize)?.take()?;
+        let index = number.checked_sub(self.first)? / 2;
+        let ended = self.queue.get_mut(index as usize)?.take()?;
         self.open -= 1;
         while let Some(None) = self.queue.front() {
             self.queue.pop_front();
@@ -72,7 +73,7 @@ impl Streams {
         Some(ended)
     }
 
-    /// Does something to each.
+    /// Applies `change` to every open stream.
     pub fn each(&mut self, mut change: impl FnMut(&mut Stream)) {
         self.queue.iter_mut().flatten().for_each(&mut change);
     }

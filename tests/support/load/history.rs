@@ -1,4 +1,4 @@
-//! A watch of what has been: everything from a revision on, as fast as the server tells it.
+//! Watches all keys from a past revision, as fast as the server sends the events.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,22 +7,22 @@ use std::time::{Duration, Instant};
 use bramble::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request};
 use prost::Message;
 
-use super::PATIENCE;
-use super::connection::{Connection, End, Replies};
+use super::TIMEOUT;
+use super::connection::{Connection, End, ResponseHandler};
 use super::engine::{Driver, Turn, drive};
-use super::watching::Told;
+use super::watching::WatchSummary;
 use crate::support::requests::WATCH;
 
-/// What is watched.
+/// The driver of a historical watch.
 pub struct History {
-    asked: bool,
+    is_requested: bool,
     request: WatchCreateRequest,
     events: u64,
     wanted: u64,
 }
 
 impl History {
-    /// Takes so many events of all keys, from revision `from` on. Gives how long it took.
+    /// Receives `wanted` events, starting at revision `from`. Returns the elapsed time.
     pub fn read(of: SocketAddr, from: i64, wanted: u64) -> io::Result<Duration> {
         let request = WatchCreateRequest {
             key: b"\0".to_vec().into(),
@@ -31,19 +31,19 @@ impl History {
             ..Default::default()
         };
         let mut connections = [Connection::open(of, WATCH, 0)?];
-        let begun = Instant::now();
-        drive(&mut connections, &mut History { asked: false, request, events: 0, wanted }, PATIENCE)?;
-        Ok(begun.elapsed())
+        let started = Instant::now();
+        drive(&mut connections, &mut History { is_requested: false, request, events: 0, wanted }, TIMEOUT)?;
+        Ok(started.elapsed())
     }
 }
 
-impl Replies for History {
+impl ResponseHandler for History {
     fn message(&mut self, _: &mut Connection, _: u32, _: u32, message: &[u8]) -> io::Result<()> {
-        let told = Told::of(message, |_| {}).ok_or_else(|| io::Error::other("a watch response that cannot be read"))?;
-        if told.canceled {
+        let summary = WatchSummary::of(message, |_| {}).ok_or_else(|| io::Error::other("malformed watch response"))?;
+        if summary.canceled {
             return Err(io::Error::other("the watch was canceled"));
         }
-        self.events += told.events;
+        self.events += summary.events;
         Ok(())
     }
 
@@ -57,10 +57,10 @@ impl Driver for History {
         if self.events >= self.wanted {
             return Ok(Turn::Done);
         }
-        if !std::mem::replace(&mut self.asked, true) {
+        if !std::mem::replace(&mut self.is_requested, true) {
             let request = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(self.request.clone())) };
             let stream = connections[0].begin(0)?;
-            connections[0].send(stream, false, |out| request.encode(out).expect("a vector has room for every message"));
+            connections[0].send(stream, false, |out| request.encode(out).expect("encoding into a Vec cannot fail"));
         }
         Ok(Turn::Wait)
     }

@@ -1,4 +1,4 @@
-//! Watches, and the puts that their events come from.
+//! Drives watches, and the puts that cause their events.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,58 +7,58 @@ use std::time::{Duration, Instant};
 use bramble::pb::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, watch_request};
 use prost::Message;
 
-use super::PATIENCE;
-use super::ask::{Ask, Keys};
+use super::TIMEOUT;
 use super::calls::{Calls, Tally};
-use super::connection::{Connection, End, Replies};
+use super::connection::{Connection, End, ResponseHandler};
 use super::engine::{Driver, Turn, drive};
 use super::latency::Histogram;
+use super::workload::{Keys, Workload};
 use crate::support::requests::{Unary, WATCH};
 
-/// How many watches there are, and of what.
+/// The number and the keys of a load's watches.
 #[derive(Clone, Copy, Debug)]
 pub struct Watches {
     pub connections: usize,
     pub streams: usize,
-    /// On each stream.
+    /// Watches per stream.
     pub watches: usize,
-    /// Keys that are watched; the watches take turns.
+    /// The watched keys, assigned to the watches round-robin.
     pub keys: Keys,
 }
 
 impl Watches {
-    /// All of all streams.
+    /// The total number of watches.
     pub fn all(&self) -> u64 {
         (self.streams * self.watches) as u64
     }
 }
 
-/// Watches that stand.
+/// Established watches.
 pub struct Watchers {
     of: Watches,
     connections: Vec<Connection>,
     driver: Watching,
 }
 
-/// How they came to stand.
+/// Timing of the watches' creation.
 pub struct Created {
     pub latency: Histogram,
     pub took: Duration,
 }
 
-/// What they were told.
+/// Timing of the event delivery.
 pub struct Delivered {
     pub events: u64,
-    /// From the first put to the last event.
+    /// Time from the first put to the last event.
     pub took: Duration,
-    /// From a put's request to its event.
+    /// Time from sending a put to receiving its event.
     pub latency: Histogram,
     pub puts: Tally,
 }
 
 struct Watching {
     of: Watches,
-    /// For each stream: watches asked for, when the last was.
+    /// For each stream: the number of create requests sent, and the time of the last one.
     streams: Vec<(usize, Instant)>,
     created: Histogram,
     events: u64,
@@ -70,7 +70,8 @@ struct Watching {
 }
 
 impl Watchers {
-    /// Opens the streams and their watches; each stream asks for its next watch when it has the one before, as etcd's client does.
+    /// Opens the streams and creates their watches. Like etcd's client, a stream sends its next
+    /// create request when the previous one is confirmed.
     pub fn create(to: SocketAddr, of: Watches) -> io::Result<(Watchers, Created)> {
         let open = |number| Connection::open(to, WATCH, number);
         let mut connections = (0..of.connections).map(open).collect::<io::Result<Vec<_>>>()?;
@@ -86,57 +87,57 @@ impl Watchers {
             latency: Histogram::default(),
             calls: None,
         };
-        drive(&mut connections, &mut driver, PATIENCE)?;
+        drive(&mut connections, &mut driver, TIMEOUT)?;
         let created = Created { latency: driver.created.clone(), took: now.elapsed() };
         Ok((Watchers { of, connections, driver }, created))
     }
 
-    /// Puts, each to the next of the watched keys, until every event has come.
+    /// Puts to the watched keys round-robin, and waits until every event has arrived.
     pub fn deliver(&mut self, to: SocketAddr, puts: &Puts) -> io::Result<Delivered> {
         let base = self.of.connections;
         for number in 0..puts.connections {
             self.connections.push(Connection::open(to, PutRequest::PATH, base + number)?);
         }
-        let ask = Ask::Put { keys: self.of.keys, value: puts.value };
-        let mut calls = Calls::new(ask, base, puts.connections, puts.clients, puts.total, puts.rate);
+        let workload = Workload::Put { keys: self.of.keys, value: puts.value };
+        let mut calls = Calls::new(workload, base, puts.connections, puts.clients, puts.total, puts.rate);
         let watches = self.of.all();
-        // Watch n has key n % keys, and so has put n.
+        // Watch n and put n both use key n % keys.
         let on_key = |key: u64, of: u64| of / self.of.keys.space + u64::from(key < of % self.of.keys.space);
         let driver = &mut self.driver;
         driver.expected = (0..self.of.keys.space).map(|key| on_key(key, watches) * on_key(key, puts.total)).sum();
         (driver.events, driver.latency, driver.from) = (0, Histogram::default(), Instant::now());
         calls.stamp(driver.from);
         driver.calls = Some(calls);
-        drive(&mut self.connections, driver, PATIENCE)?;
+        drive(&mut self.connections, driver, TIMEOUT)?;
         self.connections.truncate(base);
         let puts = driver.calls.take().map(Calls::tally).unwrap_or_default();
         Ok(Delivered { events: driver.events, took: driver.last_event - driver.from, latency: driver.latency.clone(), puts })
     }
 }
 
-/// The puts that make events.
+/// The puts that cause events.
 pub struct Puts {
     pub connections: usize,
     pub clients: usize,
     pub total: u64,
-    /// Puts a second; none: as many as the server answers.
+    /// Puts per second, or `None` for a closed loop.
     pub rate: Option<f64>,
     pub value: usize,
 }
 
 impl Watching {
-    fn ask(&mut self, on: &mut Connection, stream: u32, client: u32) {
-        let (asked, begun) = &mut self.streams[client as usize];
-        let n = client as usize * self.of.watches + *asked;
-        *asked += 1;
-        *begun = Instant::now();
+    fn send_create(&mut self, connection: &mut Connection, stream: u32, client: u32) {
+        let (requested, started) = &mut self.streams[client as usize];
+        let n = client as usize * self.of.watches + *requested;
+        *requested += 1;
+        *started = Instant::now();
         let create = WatchCreateRequest { key: self.of.keys.name(n as u64 % self.of.keys.space), ..Default::default() };
         let request = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-        on.send(stream, false, |out| request.encode(out).expect("a vector has room for every message"));
+        connection.send(stream, false, |out| request.encode(out).expect("encoding into a Vec cannot fail"));
     }
 }
 
-impl Replies for Watching {
+impl ResponseHandler for Watching {
     fn message(&mut self, from: &mut Connection, stream: u32, client: u32, message: &[u8]) -> io::Result<()> {
         if let Some(calls) = &mut self.calls
             && from.number >= self.of.connections
@@ -144,19 +145,20 @@ impl Replies for Watching {
             return calls.message(from, stream, client, message);
         }
         let now = Instant::now();
-        let told = Told::of(message, |stamp| self.latency.add((now - self.from).saturating_sub(Duration::from_nanos(stamp))));
-        let told = told.ok_or_else(|| io::Error::other("a watch response that cannot be read"))?;
-        if told.canceled {
+        let summary =
+            WatchSummary::of(message, |stamp| self.latency.add((now - self.from).saturating_sub(Duration::from_nanos(stamp))));
+        let summary = summary.ok_or_else(|| io::Error::other("malformed watch response"))?;
+        if summary.canceled {
             return Err(io::Error::other("a watch was canceled"));
         }
-        if told.created {
-            let (asked, begun) = self.streams[client as usize];
-            self.created.add(now - begun);
-            if asked < self.of.watches {
-                self.ask(from, stream, client);
+        if summary.created {
+            let (requested, started) = self.streams[client as usize];
+            self.created.add(now - started);
+            if requested < self.of.watches {
+                self.send_create(from, stream, client);
             }
         }
-        self.events += told.events;
+        self.events += summary.events;
         self.last_event = now;
         Ok(())
     }
@@ -174,9 +176,9 @@ impl Driver for Watching {
         if self.streams.is_empty() {
             for client in 0..self.of.streams {
                 self.streams.push((0, Instant::now()));
-                let on = &mut connections[client % self.of.connections];
-                let stream = on.begin(client as u32)?;
-                self.ask(on, stream, client as u32);
+                let connection = &mut connections[client % self.of.connections];
+                let stream = connection.begin(client as u32)?;
+                self.send_create(connection, stream, client as u32);
             }
         }
         let all = self.of.all();
@@ -191,24 +193,25 @@ impl Driver for Watching {
     }
 }
 
-/// What a `WatchResponse` says, as far as a load wants to know it.
+/// The parts of a `WatchResponse` that a load needs.
 #[derive(Default, Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct WatchSummary {
     pub created: bool,
     pub canceled: bool,
     pub events: u64,
 }
 
-impl Told {
-    /// Reads one; `stamp` is given the first 8 bytes of each event's value.
-    pub fn of(message: &[u8], mut stamp: impl FnMut(u64)) -> Option<Told> {
-        let mut told = Told::default();
+impl WatchSummary {
+    /// Parses a response, and calls `stamp` with the first 8 bytes of each event's value. Returns
+    /// `None` if the response is malformed.
+    pub fn of(message: &[u8], mut stamp: impl FnMut(u64)) -> Option<WatchSummary> {
+        let mut summary = WatchSummary::default();
         for field in Fields(message) {
             match field? {
-                (3, Field::Number(created)) => told.created = created != 0,
-                (4, Field::Number(canceled)) => told.canceled = canceled != 0,
+                (3, Field::Number(created)) => summary.created = created != 0,
+                (4, Field::Number(canceled)) => summary.canceled = canceled != 0,
                 (11, Field::Bytes(event)) => {
-                    told.events += 1;
+                    summary.events += 1;
                     let value = nested(event, 2).and_then(|kv| nested(kv, 5));
                     if let Some(bytes) = value.and_then(|value| value.first_chunk()) {
                         stamp(u64::from_be_bytes(*bytes));
@@ -217,7 +220,7 @@ impl Told {
                 _ => {}
             }
         }
-        Some(told)
+        Some(summary)
     }
 }
 
@@ -234,7 +237,8 @@ enum Field<'a> {
     Bytes(&'a [u8]),
 }
 
-/// A message's fields by number, without a copy. Events come by the million, and of each only this much is needed.
+/// Iterates over a protobuf message's fields without copying. Fully decoding millions of events
+/// would make the generator the bottleneck.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {

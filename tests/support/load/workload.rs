@@ -1,4 +1,4 @@
-//! What is asked: the same shapes as the loads of etcd's own benchmark.
+//! The kinds of request that the generator sends. They match the loads of etcd's `benchmark` tool.
 
 use bramble::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
@@ -9,24 +9,24 @@ use prost::Message;
 use crate::support::random::Random;
 use crate::support::requests::{KEEP_ALIVE, Unary};
 
-/// Which keys are named.
+/// The key space of a workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys {
-    /// Bytes of each key, 20 at least: a number is written in it.
+    /// Key length in bytes. At least 20, because a key is a zero-padded number.
     pub size: usize,
-    /// How many there are.
+    /// Number of distinct keys.
     pub space: u64,
-    /// Whether they come by chance or one after the other.
+    /// Whether keys are chosen at random or sequentially.
     pub random: bool,
 }
 
 impl Keys {
-    /// So many keys of 24 bytes, one after the other.
+    /// `space` keys of 24 bytes, chosen sequentially.
     pub fn in_order(space: u64) -> Keys {
         Keys { size: 24, space, random: false }
     }
 
-    /// The same keys by chance.
+    /// `space` keys of 24 bytes, chosen at random.
     pub fn at_random(space: u64) -> Keys {
         Keys { random: true, ..Keys::in_order(space) }
     }
@@ -41,83 +41,85 @@ impl Keys {
     }
 }
 
-/// One kind of call.
+/// One kind of request. `value` is the value size in bytes.
 #[derive(Clone, Debug)]
-pub enum Ask {
-    /// A put of so many bytes.
+pub enum Workload {
+    /// A put.
     Put { keys: Keys, value: usize },
     /// A transaction of one put and no compares.
     TxnPut { keys: Keys, value: usize },
-    /// A transaction of so many puts, a divisor of the number of keys, in order.
+    /// A transaction that puts `puts` consecutive keys. `puts` must divide the number of keys.
     TxnPuts { keys: Keys, value: usize, puts: u64 },
-    /// A range of one key that is known to hold so many bytes.
+    /// A range of one existing key.
     Range { keys: Keys, value: usize, serializable: bool },
-    /// A range of the first so many keys, in one answer.
+    /// A range of the first `rows` keys.
     Rows { keys: Keys, value: usize, rows: u64 },
-    /// A lease, the n-th with the id n + 1.
+    /// A lease grant. Request n grants the lease id n + 1.
     Grant { ttl_secs: i64 },
-    /// A keepalive of one of so many leases, as [`Ask::Grant`] made them; on a stream that is opened for it alone, as etcd's benchmark
-    /// does, or on one that each client keeps open, as clients do.
+    /// A keepalive of one of `leases` leases that [`Workload::Grant`] created. With `once`, each
+    /// keepalive has its own stream, as in etcd's `benchmark` tool. Otherwise each client keeps one
+    /// stream open, as real clients do.
     KeepAlive { leases: u64, once: bool },
-    /// These bytes to this method: for what should be refused.
+    /// An already encoded message for any method.
     Raw { path: &'static str, message: Vec<u8> },
 }
 
-/// So many bytes that no file system or store compresses. Always the same.
+/// Returns `length` incompressible bytes, which depend only on `length`.
 pub fn filler(length: usize) -> Bytes {
     let mut random = Random::from_seed(length as u64);
     (0..length).map(|_| random.next() as u8).collect()
 }
 
-impl Ask {
-    /// The method.
+impl Workload {
+    /// The gRPC method's path.
     pub fn path(&self) -> &'static str {
         match self {
-            Ask::Put { .. } => PutRequest::PATH,
-            Ask::TxnPut { .. } | Ask::TxnPuts { .. } => TxnRequest::PATH,
-            Ask::Range { .. } | Ask::Rows { .. } => RangeRequest::PATH,
-            Ask::Grant { .. } => LeaseGrantRequest::PATH,
-            Ask::KeepAlive { .. } => KEEP_ALIVE,
-            Ask::Raw { path, .. } => path,
+            Workload::Put { .. } => PutRequest::PATH,
+            Workload::TxnPut { .. } | Workload::TxnPuts { .. } => TxnRequest::PATH,
+            Workload::Range { .. } | Workload::Rows { .. } => RangeRequest::PATH,
+            Workload::Grant { .. } => LeaseGrantRequest::PATH,
+            Workload::KeepAlive { .. } => KEEP_ALIVE,
+            Workload::Raw { path, .. } => path,
         }
     }
 
     /// Whether a client keeps one stream for all its calls.
     pub fn keeps_stream(&self) -> bool {
-        matches!(self, Ask::KeepAlive { once: false, .. })
+        matches!(self, Workload::KeepAlive { once: false, .. })
     }
 
-    /// A shorter answer does not hold what was asked for.
-    pub fn shortest_answer(&self) -> usize {
+    /// The minimum size in bytes of a response that contains the requested data.
+    pub fn min_response_len(&self) -> usize {
         match self {
-            Ask::Range { keys, value, .. } => keys.size + value,
-            Ask::Rows { keys, value, rows } => (keys.size + value) * *rows as usize,
-            Ask::KeepAlive { .. } => 4,
+            Workload::Range { keys, value, .. } => keys.size + value,
+            Workload::Rows { keys, value, rows } => (keys.size + value) * *rows as usize,
+            Workload::KeepAlive { .. } => 4,
             _ => 0,
         }
     }
 
-    /// What makes its messages.
+    /// Returns the encoder of this workload's requests.
     pub fn writer(&self) -> Writer {
         let value = match self {
-            Ask::Put { value, .. } | Ask::TxnPut { value, .. } | Ask::TxnPuts { value, .. } => filler(*value),
+            Workload::Put { value, .. } | Workload::TxnPut { value, .. } | Workload::TxnPuts { value, .. } => filler(*value),
             _ => Bytes::new(),
         };
-        Writer { ask: self.clone(), value, random: Random::from_seed(1) }
+        Writer { workload: self.clone(), value, random: Random::from_seed(1) }
     }
 }
 
-/// Makes the messages of a load.
+/// Encodes the requests of a workload.
 pub struct Writer {
-    ask: Ask,
+    workload: Workload,
     value: Bytes,
     random: Random,
 }
 
 impl Writer {
-    /// Appends the n-th message. A put of 8 bytes or more begins with `stamp`, if one is given.
+    /// Appends request number `n`. If `stamp` is given, it replaces the first 8 bytes of a put's
+    /// value, unless the value is shorter.
     pub fn write(&mut self, n: u64, stamp: Option<u64>, out: &mut Vec<u8>) {
-        let Writer { ask, value, random } = self;
+        let Writer { workload, value, random } = self;
         let put = |keys: &Keys, random: &mut Random| {
             let value = match stamp {
                 Some(stamp) if value.len() >= 8 => [&stamp.to_be_bytes(), &value[8..]].concat().into(),
@@ -125,31 +127,31 @@ impl Writer {
             };
             PutRequest { key: keys.choose(n, random), value, ..Default::default() }
         };
-        let written = match ask {
-            Ask::Put { keys, .. } => put(keys, random).encode(out),
-            Ask::TxnPut { keys, .. } => {
+        let written = match workload {
+            Workload::Put { keys, .. } => put(keys, random).encode(out),
+            Workload::TxnPut { keys, .. } => {
                 let op = RequestOp { request: Some(request_op::Request::RequestPut(put(keys, random))) };
                 TxnRequest { success: vec![op], ..Default::default() }.encode(out)
             }
-            Ask::TxnPuts { keys, puts, .. } => {
+            Workload::TxnPuts { keys, puts, .. } => {
                 let put =
                     |at| PutRequest { key: keys.name((n * *puts + at) % keys.space), value: value.clone(), ..Default::default() };
                 let op = |at| RequestOp { request: Some(request_op::Request::RequestPut(put(at))) };
                 TxnRequest { success: (0..*puts).map(op).collect(), ..Default::default() }.encode(out)
             }
-            Ask::Range { keys, serializable, .. } => {
+            Workload::Range { keys, serializable, .. } => {
                 RangeRequest { key: keys.choose(n, random), serializable: *serializable, ..Default::default() }.encode(out)
             }
-            Ask::Rows { keys, rows, .. } => {
+            Workload::Rows { keys, rows, .. } => {
                 RangeRequest { key: keys.name(0), range_end: keys.name(*rows), ..Default::default() }.encode(out)
             }
-            Ask::Grant { ttl_secs } => LeaseGrantRequest { ttl: *ttl_secs, id: n as i64 + 1 }.encode(out),
-            Ask::KeepAlive { leases, .. } => LeaseKeepAliveRequest { id: (n % *leases) as i64 + 1 }.encode(out),
-            Ask::Raw { message, .. } => {
+            Workload::Grant { ttl_secs } => LeaseGrantRequest { ttl: *ttl_secs, id: n as i64 + 1 }.encode(out),
+            Workload::KeepAlive { leases, .. } => LeaseKeepAliveRequest { id: (n % *leases) as i64 + 1 }.encode(out),
+            Workload::Raw { message, .. } => {
                 out.extend_from_slice(message);
                 Ok(())
             }
         };
-        written.expect("a vector has room for every message");
+        written.expect("encoding into a Vec cannot fail");
     }
 }

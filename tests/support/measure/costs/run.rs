@@ -1,4 +1,5 @@
-//! One run of the server under valgrind's callgrind, which counts its instructions and tells its system calls.
+//! Runs the server once under valgrind's callgrind, which counts instructions and traces system
+//! calls.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,10 +10,10 @@ use std::process::Command;
 use super::load::Load;
 use crate::support::Server;
 
-/// What a server has done from its start to its end.
+/// The totals of one server process, from start to exit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Counts {
-    /// Instructions outside the kernel.
+    /// User-space instructions.
     pub instructions: u64,
     /// System calls by name.
     pub calls: BTreeMap<String, u64>,
@@ -22,12 +23,13 @@ pub struct Counts {
     pub sent: u64,
 }
 
-/// Whether there is a valgrind to run it with.
-pub fn is_possible() -> bool {
+/// Whether valgrind is installed.
+pub fn has_valgrind() -> bool {
     Command::new("valgrind").arg("--version").output().is_ok_and(|output| output.status.success())
 }
 
-/// Starts `binary`, gives it `requests` of the load and ends it in good order. What callgrind knows by function goes to `profile`.
+/// Starts `binary`, makes `requests` requests of the load and shuts the server down cleanly.
+/// Callgrind writes its profile to `profile`.
 pub fn run(binary: &Path, load: &Load, requests: u64, profile: &Path) -> Counts {
     let dir = tempfile::tempdir().unwrap();
     let (program, trace) = (dir.path().join("bramble"), dir.path().join("trace"));
@@ -41,7 +43,7 @@ pub fn run(binary: &Path, load: &Load, requests: u64, profile: &Path) -> Counts 
     fs::set_permissions(&program, PermissionsExt::from_mode(0o700)).unwrap();
     let mut server = Server::builder().binary(program).start();
     load.prepare(&server);
-    load.ask(&server, requests);
+    load.run(&server, requests);
     let files = files(server.pid());
     server.terminate();
     read(&fs::read_to_string(&trace).unwrap(), &files)
@@ -54,28 +56,29 @@ fn files(pid: u32) -> BTreeMap<String, PathBuf> {
     named.filter(|(_, path)| path.is_absolute()).collect()
 }
 
-/// Where bytes are written to.
+/// The destination of a write.
 #[derive(Clone, Copy, PartialEq)]
-enum To {
-    Log,
+enum Destination {
+    Wal,
     Socket,
-    /// The checkpoint, the server's own log, another thread's bell.
+    /// The checkpoint, the server's log output, or another thread's waker.
     Elsewhere,
 }
 
-/// Reads valgrind's log. A call is a line, `SYSCALL[pid,thread](number) sys_name ( arguments ) --> result`; if it may wait, the result
-/// follows on a line of its own, with the same brackets and no name.
+/// Parses valgrind's log. Each system call is a line `SYSCALL[pid,thread](number) sys_name (
+/// arguments ) --> result`. If the call can block, its result follows on a separate line with the
+/// same prefix and no name.
 fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
     let mut counts = Counts::default();
-    // What each thread is about to write to.
-    let mut writing: BTreeMap<&str, To> = BTreeMap::new();
+    // The destination of each thread's current system call.
+    let mut writing: BTreeMap<&str, Destination> = BTreeMap::new();
     for line in trace.lines() {
         let Some((thread, rest)) = line.strip_prefix("SYSCALL[").and_then(|line| line.split_once("](")) else { continue };
         if let Some((_, call)) = rest.split_once(") sys_") {
             let name = call.split([' ', '(', '[']).next().unwrap();
             let fd = call.split_once("( ").map_or("", |(_, arguments)| arguments.split([',', ' ']).next().unwrap());
-            writing.insert(thread, target(name, files.get(fd)));
-            // Outside valgrind it is no call: the kernel's page of clocks is read.
+            writing.insert(thread, destination(name, files.get(fd)));
+            // Outside valgrind, `clock_gettime` goes through the vDSO and is not a system call.
             if name != "clock_gettime" {
                 *counts.calls.entry(name.to_owned()).or_default() += 1;
             }
@@ -83,24 +86,24 @@ fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
         if let Some((_, result)) = rest.split_once("Success(0x") {
             let bytes = u64::from_str_radix(result.split(')').next().unwrap(), 16).unwrap();
             match writing.get(thread) {
-                Some(To::Log) => counts.logged += bytes,
-                Some(To::Socket) => counts.sent += bytes,
+                Some(Destination::Wal) => counts.logged += bytes,
+                Some(Destination::Socket) => counts.sent += bytes,
                 _ => {}
             }
         }
     }
-    // Callgrind tells it last.
-    let (_, number) = trace.rsplit_once("Collected : ").expect("valgrind tells what it has counted");
+    // Callgrind prints the total last.
+    let (_, number) = trace.rsplit_once("Collected : ").expect("valgrind's log ends with the instruction count");
     counts.instructions = number.lines().next().unwrap().trim().parse().unwrap();
     counts
 }
 
-fn target(call: &str, file: Option<&PathBuf>) -> To {
+fn destination(call: &str, file: Option<&PathBuf>) -> Destination {
     match (call, file) {
         ("pwrite64" | "pwritev" | "write" | "writev", Some(file)) if file.extension().is_some_and(|kind| kind == "wal") => {
-            To::Log
+            Destination::Wal
         }
-        ("writev" | "sendto" | "sendmsg", None) => To::Socket,
-        _ => To::Elsewhere,
+        ("writev" | "sendto" | "sendmsg", None) => Destination::Socket,
+        _ => Destination::Elsewhere,
     }
 }

@@ -1,4 +1,4 @@
-//! The counters tell the truth: what is known to be written is what they count.
+//! Checks the device counters against known writes, and the device cost of a small put.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,11 +11,11 @@ use crate::support::requests::put;
 use crate::support::volume::Volume;
 
 const PAGE: usize = 4096;
-/// What a file's times and a commit of the journal may add.
+/// Upper bound in bytes on the writes for file timestamps and one journal commit.
 const METADATA: u64 = 64 << 10;
 
 #[test]
-fn the_device_counts_each_page_that_is_written_and_synced() {
+fn system_device_counts_each_synced_page() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
     let file = File::create(volume.path().join("file")).unwrap();
     file.write_all_at(&[1; 200 * PAGE], 0).unwrap();
@@ -33,7 +33,7 @@ fn the_device_counts_each_page_that_is_written_and_synced() {
 }
 
 #[test]
-fn what_is_only_in_memory_is_counted_too() {
+fn system_wear_includes_dirty_pages() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
     let before = volume.settle();
     File::create(volume.path().join("file")).unwrap().write_all_at(&[1; 256 * PAGE], 0).unwrap();
@@ -44,7 +44,7 @@ fn what_is_only_in_memory_is_counted_too() {
 }
 
 #[test]
-fn a_file_system_that_nobody_writes_to_wears_nothing() {
+fn system_idle_file_system_has_no_wear() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
     File::create(volume.path().join("file")).unwrap().write_all_at(b"x", 0).unwrap();
     let before = volume.settle();
@@ -60,16 +60,14 @@ fn has_direct_writes(dir: &Path) -> bool {
     stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && (1..=512).contains(&stat.stx_dio_offset_align)
 }
 
-/// A server whose log went through the page cache would write 4 KiB for each, and one whose every write had the file's times in the
-/// journal 12 KiB.
+/// A WAL written through the page cache would cost 4 KiB per put, and 12 KiB if each write also
+/// journaled the file's timestamps.
 #[test]
-fn a_small_put_costs_the_device_a_sector() {
+fn system_small_put_writes_one_sector() {
     const PUTS: u64 = 200;
     let Some(volume) = Volume::mount(64 << 20) else { return };
     if !has_direct_writes(volume.path()) {
-        return crate::support::skipped(
-            "this kernel does not say whether ext4 has direct writes of sectors (statx, since Linux 6.1)",
-        );
+        return crate::support::skipped("statx does not report sector-aligned direct I/O for ext4 (needs Linux 6.1)");
     }
     let server = Server::builder().data_dir(volume.path().join("data")).start();
     let client = server.client();

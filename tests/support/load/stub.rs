@@ -1,5 +1,5 @@
-//! A server that understands nothing: to each request that ends it throws the same ready answer. What the generator reaches against it
-//! is the most that it could measure.
+//! A stub server that sends the same prepared response to every request. The rate that the
+//! generator reaches against it is the highest that it can measure.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -12,33 +12,33 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::connection::LARGEST_FRAME;
 use crate::support::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, WINDOW_UPDATE, field, frame};
 
-/// The server, on one thread. It ends when dropped.
-pub struct Canned {
+/// A single-threaded stub server. It stops when dropped.
+pub struct StubServer {
     addr: SocketAddr,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Canned {
-    /// Answers every request with this message.
-    pub fn start(message: &[u8]) -> Canned {
+impl StubServer {
+    /// Starts a server that responds to every request with `message`.
+    pub fn start(message: &[u8]) -> StubServer {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
         listener.set_nonblocking(true).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
-        let answer = Answer::of(message);
-        let told = stop.clone();
-        let thread = Some(std::thread::spawn(move || serve(&listener, &answer, &told)));
-        Canned { addr, stop, thread }
+        let response = Response::of(message);
+        let stop_flag = stop.clone();
+        let thread = Some(std::thread::spawn(move || serve(&listener, &response, &stop_flag)));
+        StubServer { addr, stop, thread }
     }
 
-    /// Where it listens.
+    /// The listening address.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 }
 
-impl Drop for Canned {
+impl Drop for StubServer {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -47,21 +47,21 @@ impl Drop for Canned {
     }
 }
 
-/// The bytes of an answer, and where its frames have the stream's number.
-struct Answer {
+/// The encoded frames of a response, and the offsets of their stream ids.
+struct Response {
     bytes: Vec<u8>,
     streams: Vec<usize>,
 }
 
-impl Answer {
-    fn of(message: &[u8]) -> Answer {
-        let begin = [&[0x88][..], &field(0, "content-type", b"application/grpc")].concat();
+impl Response {
+    fn of(message: &[u8]) -> Response {
+        let headers = [&[0x88][..], &field(0, "content-type", b"application/grpc")].concat();
         let body = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
-        let mut answer = Answer { bytes: Vec::new(), streams: Vec::new() };
-        answer.add(&frame(HEADERS, END_HEADERS, 0, &begin));
-        body.chunks(LARGEST_FRAME).for_each(|piece| answer.add(&frame(DATA, 0, 0, piece)));
-        answer.add(&frame(HEADERS, END_HEADERS | END_STREAM, 0, &field(0, "grpc-status", b"0")));
-        answer
+        let mut response = Response { bytes: Vec::new(), streams: Vec::new() };
+        response.add(&frame(HEADERS, END_HEADERS, 0, &headers));
+        body.chunks(LARGEST_FRAME).for_each(|chunk| response.add(&frame(DATA, 0, 0, chunk)));
+        response.add(&frame(HEADERS, END_HEADERS | END_STREAM, 0, &field(0, "grpc-status", b"0")));
+        response
     }
 
     fn add(&mut self, frame: &[u8]) {
@@ -78,16 +78,16 @@ impl Answer {
     }
 }
 
-/// A connection and what of its input is not read yet.
+/// A connection and its unparsed input.
 struct Peer {
     socket: TcpStream,
     input: Vec<u8>,
-    greeted: bool,
+    has_preface: bool,
 }
 
 impl Peer {
-    /// Answers what has come; false: the connection is over.
-    fn serve(&mut self, answer: &Answer, out: &mut Vec<u8>) -> bool {
+    /// Responds to the requests that have arrived. Returns false if the connection has closed.
+    fn serve(&mut self, response: &Response, out: &mut Vec<u8>) -> bool {
         let mut bytes = [0; 65_536];
         match self.socket.read(&mut bytes) {
             Ok(0) => return false,
@@ -96,49 +96,50 @@ impl Peer {
         }
         out.clear();
         let mut at = 0;
-        if !self.greeted && self.input.len() >= PREFACE.len() {
+        if !self.has_preface && self.input.len() >= PREFACE.len() {
             at = PREFACE.len();
-            self.greeted = true;
-            // Room on the connection for as long as any load lasts.
+            self.has_preface = true;
+            // A connection window large enough for any load.
             out.extend(frame(SETTINGS, 0, 0, &[]));
             out.extend(frame(WINDOW_UPDATE, 0, 0, &(0x7fff_ffff_u32 - 65_535).to_be_bytes()));
         }
-        while let Some(head) = self.input[at..].first_chunk::<9>() {
-            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+        while let Some(header) = self.input[at..].first_chunk::<9>() {
+            let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             if self.input.len() < at + 9 + length {
                 break;
             }
-            if head[3] == DATA && head[4] & END_STREAM != 0 {
-                answer.write([head[5], head[6], head[7], head[8]], out);
+            if header[3] == DATA && header[4] & END_STREAM != 0 {
+                response.write([header[5], header[6], header[7], header[8]], out);
             }
             at += 9 + length;
         }
         self.input.drain(..at);
-        // The generator reads all the time: waiting for it holds up nobody else for long.
+        // The generator reads continuously, so a blocking write does not delay other connections
+        // for long.
         let blocking = self.socket.set_nonblocking(false);
         blocking.and_then(|()| self.socket.write_all(out)).and_then(|()| self.socket.set_nonblocking(true)).is_ok()
     }
 }
 
-fn serve(listener: &TcpListener, answer: &Answer, stop: &AtomicBool) {
+fn serve(listener: &TcpListener, response: &Response, stop: &AtomicBool) {
     let mut peers: Vec<Peer> = Vec::new();
     let mut out = Vec::new();
-    let patience = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+    let timeout = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
     while !stop.load(Ordering::Relaxed) {
         let mut sources: Vec<PollFd> = peers.iter().map(|peer| PollFd::new(&peer.socket, PollFlags::IN)).collect();
         sources.push(PollFd::new(listener, PollFlags::IN));
-        if poll(&mut sources, Some(&patience)).is_err() {
+        if poll(&mut sources, Some(&timeout)).is_err() {
             continue;
         }
         let ready: Vec<bool> = sources.iter().map(|source| !source.revents().is_empty()).collect();
         let mut number = 0;
         peers.retain_mut(|peer| {
             number += 1;
-            !ready[number - 1] || peer.serve(answer, &mut out)
+            !ready[number - 1] || peer.serve(response, &mut out)
         });
         while let Ok((socket, _)) = listener.accept() {
             socket.set_nodelay(true).and_then(|()| socket.set_nonblocking(true)).unwrap();
-            peers.push(Peer { socket, input: Vec::new(), greeted: false });
+            peers.push(Peer { socket, input: Vec::new(), has_preface: false });
         }
     }
 }

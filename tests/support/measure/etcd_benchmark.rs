@@ -1,51 +1,51 @@
-//! etcd's own load generator, driven and read.
+//! Runs etcd's own `benchmark` tool and parses its output.
 
 use std::process::{Command, Stdio};
 
-use crate::support::load::{Ask, Crowd, Puts, Watches};
+use crate::support::load::{LoadSpec, Puts, Watches, Workload};
 use crate::support::{Server, oracle};
 
-/// One of its summaries.
+/// One summary section of the tool's output.
 pub struct Summary {
     pub per_second: f64,
-    /// Seconds.
+    /// Median latency in seconds. `p99` and `max` have the same unit.
     pub p50: f64,
     pub p99: f64,
     pub max: f64,
 }
 
-/// Calls by the benchmark, which has to have no errors.
-pub fn calls(server: &Server, ask: &Ask, crowd: Crowd) -> Summary {
-    let total = crowd.total;
-    let args = match ask {
-        Ask::Put { keys, value } => {
+/// Runs a workload of unary requests or keepalives. Panics if any request fails.
+pub fn calls(server: &Server, workload: &Workload, spec: LoadSpec) -> Summary {
+    let total = spec.total;
+    let args = match workload {
+        Workload::Put { keys, value } => {
             format!(
                 "put --sequential-keys --key-size={} --key-space-size={} --val-size={value} --total={total}",
                 keys.size, keys.space
             )
         }
-        Ask::TxnPut { keys, value } => {
+        Workload::TxnPut { keys, value } => {
             format!("txn-put --key-size={} --key-space-size={} --val-size={value} --total={total}", keys.size, keys.space)
         }
-        Ask::Range { keys, serializable, .. } => {
+        Workload::Range { keys, serializable, .. } => {
             let consistency = if *serializable { "s" } else { "l" };
             format!("range {} --consistency={consistency} --total={total}", String::from_utf8_lossy(&keys.name(0)))
         }
-        Ask::KeepAlive { .. } => format!("lease-keepalive --total={total}"),
-        Ask::TxnPuts { .. } | Ask::Rows { .. } | Ask::Grant { .. } | Ask::Raw { .. } => {
-            panic!("the benchmark has no such load: {ask:?}")
+        Workload::KeepAlive { .. } => format!("lease-keepalive --total={total}"),
+        Workload::TxnPuts { .. } | Workload::Rows { .. } | Workload::Grant { .. } | Workload::Raw { .. } => {
+            panic!("etcd's benchmark tool does not support {workload:?}")
         }
     };
-    run(server, crowd.connections, crowd.clients, &args).pop().expect("a summary")
+    run(server, spec.connections, spec.clients, &args).pop().expect("a summary")
 }
 
-/// Watches and events: how watches came to stand, and what they were told.
+/// Runs the `watch` benchmark. Returns the summaries of watch creation and of event delivery.
 pub fn watch(server: &Server, watches: &Watches, puts: &Puts) -> [Summary; 2] {
     let args = format!("watch --streams={} --watch-per-stream={} --put-total={}", watches.streams, watches.watches, puts.total);
     run(server, watches.connections, puts.clients, &args).try_into().ok().expect("two summaries")
 }
 
-/// Events of paced puts.
+/// Runs the `watch-latency` benchmark with rate-limited puts. Returns the summary of the events.
 pub fn watch_latency(server: &Server, watches: &Watches, puts: &Puts) -> Summary {
     let rate = puts.rate.expect("paced puts");
     let (streams, each, total) = (watches.streams, watches.watches, puts.total);
@@ -67,13 +67,13 @@ fn run(server: &Server, connections: usize, clients: usize, args: &str) -> Vec<S
 }
 
 fn summary(text: &str) -> Summary {
-    let number = |begin: &str| -> Option<f64> {
-        let rest = text.lines().find_map(|line| line.trim().strip_prefix(begin))?;
+    let number = |label: &str| -> Option<f64> {
+        let rest = text.lines().find_map(|line| line.trim().strip_prefix(label))?;
         rest.trim().trim_end_matches(" secs.").parse().ok()
     };
     Summary {
         per_second: number("Requests/sec:").expect("Requests/sec"),
-        // Very fast events have no line for the lowest shares.
+        // The tool omits the low percentiles when events are very fast.
         p50: number("50% in").unwrap_or(0.0),
         p99: number("99% in").unwrap_or(0.0),
         max: number("Slowest:").expect("Slowest"),
@@ -81,7 +81,7 @@ fn summary(text: &str) -> Summary {
 }
 
 #[test]
-fn a_summary_is_read() {
+fn summary_is_parsed() {
     let text = "\n  Total:\t1.5979 secs.\n  Slowest:\t0.0125 secs.\n  Requests/sec:\t625.8037\n\nLatency distribution:\n  \
                 10% in 0.0003 secs.\n  50% in 0.0009 secs.\n  99% in 0.0082 secs.\n  99.9% in 0.0125 secs.\n";
     let Summary { per_second, p50, p99, max } = summary(text);

@@ -1,24 +1,26 @@
-//! What a server's process costs, read from the kernel.
+//! CPU time, disk writes and peak memory of a process, read from `/proc`.
 
 use std::time::Duration;
 
-/// What a process has used since it began.
+/// The resources that a process has used since it started.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
-    /// Processor time of all its threads, ended ones included. The kernel keeps nanoseconds but tells hundredths of a second.
+    /// CPU time of all threads, including those that have exited. The resolution is one clock tick
+    /// (10 ms).
     pub cpu: Duration,
-    /// Bytes it has caused to be written to storage: `write_bytes`, without the file system's own.
+    /// Bytes written to storage (`write_bytes`), excluding file system metadata.
     pub written: u64,
-    /// The most memory that was resident since [`forget_peak`], in bytes.
+    /// Peak RSS in bytes since the last [`reset_peak`].
     pub peak: u64,
 }
 
 impl Usage {
-    /// Of a process that runs.
+    /// Reads the counters of a running process.
     pub fn of(pid: u32) -> Usage {
         let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap();
         let stat = read("stat");
-        // The name in brackets may hold anything; utime and stime are fields 14 and 15, counted from 1.
+        // The command name in parentheses may contain any character. proc(5) numbers utime and
+        // stime 14 and 15.
         let after_name = &stat[stat.rfind(')').unwrap() + 2..];
         let ticks: u64 = after_name.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum();
         let cpu = Duration::from_secs(ticks) / rustix::param::clock_ticks_per_second() as u32;
@@ -26,8 +28,8 @@ impl Usage {
     }
 }
 
-/// Lets the peak of a process's memory begin anew.
-pub fn forget_peak(pid: u32) {
+/// Resets the peak RSS of a process to its current RSS.
+pub fn reset_peak(pid: u32) {
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
 }
 

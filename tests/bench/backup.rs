@@ -1,19 +1,23 @@
-//! Save and restore beside etcd's, at two store sizes: `make bench-backup`.
+//! Compares snapshot save and restore with etcd's, at two store sizes.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{FULL, Pair, Report, Side, Work, feel, milliseconds, rows};
-use crate::e2e::backup::Snapshot;
-use crate::support::load::{Ask, fill};
+use super::Missed;
+use super::report::Report;
+use crate::support::load::{Workload, fill};
+use crate::support::measure::background::{FULL, Job, measure_job, rows};
+use crate::support::measure::{Pair, Side, milliseconds};
 use crate::support::process::Memory;
+use crate::support::snapshot::Snapshot;
 use crate::support::{Server, oracle, under_test};
 
 const VALUE_BYTES: usize = 2000;
 const ROUNDS: usize = 5;
-const SAVE: Work = Work { name: "snapshot save", once: false, run: |server, _| drop(Snapshot::of(server)) };
+const SAVE: Job = Job { name: "snapshot save", once: false, run: |server, _| drop(Snapshot::of(server)) };
 
-/// Seconds to save, extra megabytes of anonymous memory meanwhile, megabytes of the file, and seconds to restore it.
+/// Returns the save time in seconds, the extra anonymous memory during the save in MB, the file
+/// size in MB, and the restore time in seconds.
 fn save_and_restore(server: &Server, side: Side) -> [f64; 4] {
     let (before, started) = (Memory::of(server).own, Instant::now());
     let mut peak = before;
@@ -34,9 +38,9 @@ fn save_and_restore(server: &Server, side: Side) -> [f64; 4] {
 
 /// The 99th percentile of put latency in milliseconds, before and during back-to-back saves.
 fn put_latency(server: &Server, _: Side) -> [f64; 2] {
-    let felt = feel(server, &FULL, &SAVE);
-    assert_eq!(felt.failed, 0);
-    [&felt.calm, &felt.beside].map(|puts| milliseconds(puts.at(0.99)))
+    let latencies = measure_job(server, &FULL, &SAVE);
+    assert_eq!(latencies.failed, 0);
+    [&latencies.baseline, &latencies.during].map(|puts| milliseconds(puts.at(0.99)))
 }
 
 /// The sorted samples of each figure, from interleaved rounds.
@@ -53,20 +57,19 @@ fn sample<const N: usize>(servers: &Pair<Server>, measure: fn(&Server, Side) -> 
     figures
 }
 
-#[test]
-#[ignore = "make bench-backup: measures the static binary for about eight minutes"]
-fn table_of_save_and_restore() {
-    let mut report = Report::begin("backup", "one for both servers and the snapshot files");
+/// Runs the `backup` benchmark.
+pub fn run() -> Missed {
+    let mut report = Report::new("backup", "shared by both servers and the snapshot files");
     report.note(&format!(
         "Medians of {ROUNDS} rounds; memory is the maximum. Values of {VALUE_BYTES} bytes. Both are saved with etcdctl."
     ));
-    report.note(&format!("Latency: {} puts a second during {:?} of back-to-back saves.", FULL.rate, FULL.stretch));
+    report.note(&format!("Latency: {} puts a second during {:?} of back-to-back saves.", FULL.rate, FULL.duration));
     let median = |figure: &Pair<Vec<f64>>| figure.map(|samples| samples[ROUNDS / 2]);
     let limit = |value: f64| Some((value * 100.0).round() / 100.0);
     for megabytes in [50, 500] {
         let servers = Pair { ours: Side::Bramble.start(), etcd: Side::Etcd.start() };
         let keys = megabytes * 1_000_000 / VALUE_BYTES as u64;
-        servers.map(|server| fill(server.addr(), &Ask::Put { keys: rows(keys), value: VALUE_BYTES }, keys));
+        servers.map(|server| fill(server.addr(), &Workload::Put { keys: rows(keys), value: VALUE_BYTES }, keys));
         let [save, memory, file, restore] = sample(&servers, save_and_restore);
         report.row(&format!("{megabytes} MB of values: save, s"), median(&save), limit(1.5 * median(&save).etcd));
         report.row("  extra anonymous memory, MB", memory.map(|samples| samples[ROUNDS - 1]), Some(16.0));
@@ -79,5 +82,5 @@ fn table_of_save_and_restore() {
             report.raw(&format!("{megabytes} MB, {name}"), &figure.map(|samples| format!("{samples:.2?}")));
         }
     }
-    report.end();
+    report.finish()
 }

@@ -1,6 +1,8 @@
-//! A device that takes its time for each flush: a file in a file system of our own (FUSE) whose `fsync` sleeps, under a loop device with
-//! ext4 on it. So both servers wait at the same place and for the same reason, whatever way they sync. As on an SD card, nothing else
-//! goes through meanwhile; what is in the page cache is read as ever.
+//! A block device with a configurable flush latency: ext4 on a loop device, backed by a file in a
+//! FUSE file system whose `fsync` sleeps.
+//!
+//! Both servers therefore wait at the same point, however they sync. As on an SD card, no other I/O
+//! reaches the device during a flush. Reads from the page cache are unaffected.
 
 use std::ffi::OsStr;
 use std::io;
@@ -21,64 +23,65 @@ const BYTES: usize = 1 << 29;
 const NAME: &str = "image";
 const ROOT: u64 = 1;
 const IMAGE: u64 = 2;
-/// Nothing changes but through the kernel, so it may remember what it was told.
-const REMEMBERED: Duration = Duration::from_secs(3600);
+/// How long the kernel may cache attributes. They never change except through the kernel.
+const ATTRIBUTE_TTL: Duration = Duration::from_secs(3600);
 
-/// An ext4 file system on such a device. Fields in the order in which they have to end.
+/// An ext4 file system on a slow device. The fields are in drop order.
 pub struct SlowVolume {
     /// The file system.
     pub volume: Volume,
-    pace: Pace,
+    flush_state: FlushState,
     _session: BackgroundSession,
     _dir: TempDir,
 }
 
 impl SlowVolume {
-    /// Mounts one, as fast as memory for now; none, and says so, where that is not allowed.
+    /// Mounts a volume, initially without a delay. Reports a skipped test and returns `None` if
+    /// mounting is not permitted.
     pub fn mount() -> Option<SlowVolume> {
         let dir = tempfile::Builder::new().prefix("bramble-slow-").tempdir().unwrap();
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("slow-device".to_owned()), MountOption::NoAtime];
-        let pace = Pace::default();
-        let device = Device { content: Mutex::new(vec![0; BYTES]), pace: pace.clone() };
+        let flush_state = FlushState::default();
+        let device = Device { content: Mutex::new(vec![0; BYTES]), flush_state: flush_state.clone() };
         match fuser::spawn_mount(device, dir.path(), &config) {
             Ok(session) => {
                 let own = tempfile::Builder::new().prefix("bramble-volume-").tempdir().unwrap();
                 let volume = Volume::mount_image(&dir.path().join(NAME), "noatime", own)?;
-                Some(SlowVolume { volume, pace, _session: session, _dir: dir })
+                Some(SlowVolume { volume, flush_state, _session: session, _dir: dir })
             }
             Err(why) => {
-                crate::support::skipped(&format!("this test needs a device of its own, and FUSE cannot be mounted here: {why}"));
+                crate::support::skipped(&format!("cannot mount FUSE for a slow device: {why}"));
                 None
             }
         }
     }
 
-    /// From now on each flush takes so long.
+    /// Sets the duration of every later flush.
     pub fn set_flush_time(&self, time: Duration) {
-        self.pace.nanos.store(time.as_nanos() as u64, Ordering::SeqCst);
+        self.flush_state.nanos.store(time.as_nanos() as u64, Ordering::SeqCst);
     }
 
-    /// Flushes so far.
+    /// The number of flushes so far.
     pub fn flushes(&self) -> u64 {
-        self.pace.flushes.load(Ordering::SeqCst)
+        self.flush_state.flushes.load(Ordering::SeqCst)
     }
 }
 
 #[derive(Clone, Default)]
-struct Pace {
+struct FlushState {
     nanos: Arc<AtomicU64>,
     flushes: Arc<AtomicU64>,
 }
 
 struct Device {
     content: Mutex<Vec<u8>>,
-    pace: Pace,
+    flush_state: FlushState,
 }
 
 impl Device {
     fn content(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.content.lock().expect("nothing in here panics")
+        self.content.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -109,23 +112,23 @@ fn attributes(node: u64) -> FileAttr {
 
 impl Filesystem for Device {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // The most that the kernel sends at once; it cuts it down to what it likes.
+        // The kernel lowers this to its own maximum write size.
         let _ = config.set_max_write(1 << 20);
         Ok(())
     }
 
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name == NAME {
-            true => reply.entry(&REMEMBERED, &attributes(IMAGE), Generation(0)),
+            true => reply.entry(&ATTRIBUTE_TTL, &attributes(IMAGE), Generation(0)),
             false => reply.error(Errno::ENOENT),
         }
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&REMEMBERED, &attributes(ino.0));
+        reply.attr(&ATTRIBUTE_TTL, &attributes(ino.0));
     }
 
-    /// Times and modes: nobody asks for them again.
+    /// Ignores changes to times and modes, which nothing reads back.
     fn setattr(
         &self,
         _: &Request,
@@ -144,7 +147,7 @@ impl Filesystem for Device {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        reply.attr(&REMEMBERED, &attributes(ino.0));
+        reply.attr(&ATTRIBUTE_TTL, &attributes(ino.0));
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -180,8 +183,8 @@ impl Filesystem for Device {
         reply: ReplyWrite,
     ) {
         match self.content().get_mut(offset as usize..offset as usize + data.len()) {
-            Some(place) => {
-                place.copy_from_slice(data);
+            Some(range) => {
+                range.copy_from_slice(data);
                 reply.written(data.len() as u32);
             }
             None => reply.error(Errno::ENOSPC),
@@ -189,8 +192,8 @@ impl Filesystem for Device {
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.pace.flushes.fetch_add(1, Ordering::SeqCst);
-        std::thread::sleep(Duration::from_nanos(self.pace.nanos.load(Ordering::SeqCst)));
+        self.flush_state.flushes.fetch_add(1, Ordering::SeqCst);
+        std::thread::sleep(Duration::from_nanos(self.flush_state.nanos.load(Ordering::SeqCst)));
         reply.ok();
     }
 }
@@ -204,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_waits_for_the_device_and_nothing_else_does() {
+    fn system_sync_waits_for_the_flush_delay() {
         let Some(slow) = SlowVolume::mount() else { return };
         let path = slow.volume.path().join("file");
         let file = File::options().read(true).write(true).create(true).truncate(true).open(path).unwrap();
@@ -213,12 +216,12 @@ mod tests {
         let time = Duration::from_millis(50);
         slow.set_flush_time(time);
         let before = slow.flushes();
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all_at(&[2; 4096], 0).unwrap();
         file.sync_data().unwrap();
-        assert!(begun.elapsed() >= time, "a device that is in no hurry is waited for");
+        assert!(started.elapsed() >= time, "the sync returned before the flush delay");
         let after = slow.flushes();
-        assert!(after > before, "a sync is a flush");
+        assert!(after > before, "the sync did not flush the device");
         slow.set_flush_time(Duration::ZERO);
         let mut read = [0; 8192];
         file.read_exact_at(&mut read, 0).unwrap();

@@ -1,34 +1,35 @@
-//! Reads callgrind's output (valgrind's manual, "Callgrind Format Specification"): costs by function and by file, and who calls malloc.
+//! Parses callgrind's output into costs by function and file, and allocations by caller. See
+//! "Callgrind Format Specification" in the valgrind manual.
 
 use std::collections::{BTreeMap, HashMap};
 
 use regex_lite::Regex;
 
-/// Where instructions stand.
+/// The origin of some instructions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
-    /// The file they were written in, or the library.
+pub struct Location {
+    /// The source file below `src/`, or the name of the library.
     pub file: String,
-    /// The function they were compiled into.
+    /// The function that the instructions were compiled or inlined into.
     pub function: String,
 }
 
-impl Place {
-    /// The room or library.
-    pub fn room(&self) -> String {
+impl Location {
+    /// The top-level module or the library.
+    pub fn module(&self) -> String {
         match self.file.split_once('/') {
-            Some((room, _)) => format!("{room}/"),
+            Some((module, _)) => format!("{module}/"),
             None => self.file.clone(),
         }
     }
 }
 
-/// A run.
+/// The counts of one run.
 #[derive(Debug, Default)]
 pub struct Profile {
-    /// Instructions by where they stand.
-    pub instructions: BTreeMap<Place, i64>,
-    /// Calls of malloc, calloc, realloc and their like, by caller.
+    /// Instructions by origin.
+    pub instructions: BTreeMap<Location, i64>,
+    /// Calls of malloc, calloc, realloc and the aligned allocators, by caller.
     pub allocations: BTreeMap<String, i64>,
 }
 
@@ -36,12 +37,13 @@ const MALLOC: &str = "malloc";
 const ALLOCATORS: [&str; 5] = ["malloc", "calloc", "realloc", "posix_memalign", "aligned_alloc"];
 
 impl Profile {
-    /// Reads a file of it.
+    /// Parses the contents of a callgrind output file.
     pub fn read(text: &str) -> Profile {
         let mut profile = Profile::default();
         let (mut files, mut functions) = (Names::default(), Names::default());
         let (mut file, mut function, mut callee) = (0, 0, 0);
-        // The line after `calls=` holds what the callee took, which stands under its own name too.
+        // The line after `calls=` is the callee's inclusive cost, which is also listed under the
+        // callee.
         let mut calls = None;
         let mut costs: HashMap<(u32, u32), i64> = HashMap::new();
         for line in text.lines() {
@@ -66,16 +68,16 @@ impl Profile {
         }
         for ((file, function), cost) in costs {
             let file = origin(files.name(file));
-            // The parts of malloc say nothing by themselves.
+            // Merge malloc's internal functions, which mean little separately.
             let function = if file == MALLOC { "malloc and free".to_owned() } else { short(functions.name(function)) };
-            let place = Place { file, function };
-            *profile.instructions.entry(place).or_default() += cost;
+            let location = Location { file, function };
+            *profile.instructions.entry(location).or_default() += cost;
         }
         profile
     }
 }
 
-/// Names are written once, `(7) name`, and are `(7)` afterwards.
+/// Callgrind's name compression: a name is defined once as `(7) name`, and is `(7)` afterwards.
 #[derive(Default)]
 struct Names(HashMap<u32, String>);
 
@@ -94,7 +96,7 @@ impl Names {
     }
 }
 
-/// A file of ours below `src/`, or the name of a library.
+/// Maps a source path to a file below `src/` or to the name of a library.
 fn origin(path: &str) -> String {
     let dependency = Regex::new(r"/registry/src/[^/]+/([A-Za-z0-9_-]+?)-\d").unwrap();
     let ours = Regex::new(&format!(r"^(?:{}/)?src/(.+)$", env!("CARGO_MANIFEST_DIR"))).unwrap();
@@ -108,7 +110,7 @@ fn origin(path: &str) -> String {
     } else if file.contains("malloc") || file.contains("arena") {
         MALLOC.to_owned()
     } else if file.starts_with("mem") {
-        "memcpy and its like".to_owned()
+        "memcpy and similar".to_owned()
     } else if path.contains("/out/") {
         "pb/".to_owned() + file
     } else {
@@ -116,7 +118,8 @@ fn origin(path: &str) -> String {
     }
 }
 
-/// A function without its hash, its generics, and, if it is not ours, all but the end of its path.
+/// Strips the hash and generics from a function name. For other crates, keeps only the end of the
+/// path.
 fn short(name: &str) -> String {
     let name = Regex::new(r"::h[0-9a-f]{16}").unwrap().replace_all(name, "").replace("{{closure}}", "{closure}");
     let path = without_generics(&name);
@@ -132,10 +135,10 @@ fn short(name: &str) -> String {
 fn without_generics(name: &str) -> String {
     let mut path = String::new();
     let mut rest = name;
-    while let Some(begin) = rest.find('<') {
-        let end = closing(&rest[begin..]).map_or(rest.len(), |length| begin + length);
-        let inside = rest[begin..end].trim_start_matches('<').trim_end_matches('>');
-        path += &rest[..begin];
+    while let Some(start) = rest.find('<') {
+        let end = closing(&rest[start..]).map_or(rest.len(), |length| start + length);
+        let inside = rest[start..end].trim_start_matches('<').trim_end_matches('>');
+        path += &rest[..start];
         if path.is_empty() || path.ends_with("::") {
             let subject = inside.trim_start_matches("impl ").split(" as ").next().unwrap_or_default();
             path = without_generics(subject);
@@ -145,7 +148,8 @@ fn without_generics(name: &str) -> String {
     path + rest
 }
 
-/// The length of what stands in angle brackets at the beginning; the bracket of `->` is none.
+/// The length of the angle-bracketed group that `text` starts with. The `>` of `->` is not a
+/// bracket.
 fn closing(text: &str) -> Option<usize> {
     let mut depth = 0;
     let mut last = ' ';
@@ -168,18 +172,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costs_are_exclusive_and_calls_of_malloc_have_their_callers() {
+    fn exclusive_costs_and_allocations_are_parsed() {
         let text = "events: Ir\n\nfl=(1) /rustc/1/library/core/a.rs\nfn=(1) bramble::x::y::h0123456789abcdef\n10 5\n+3 7\ncfn=(2) malloc\n\
                     calls=3 20 \n* 900\nfi=(2) src/wal/mod.rs\n12 1\nfe=(1)\n* 2\n\nfn=(2)\n20 900\n";
         let profile = Profile::read(text);
-        let place = |file: &str, function: &str| Place { file: file.to_owned(), function: function.to_owned() };
-        let expected = [(place("std", "malloc"), 900), (place("std", "x::y"), 14), (place("wal/mod.rs", "x::y"), 1)];
+        let location = |file: &str, function: &str| Location { file: file.to_owned(), function: function.to_owned() };
+        let expected = [(location("std", "malloc"), 900), (location("std", "x::y"), 14), (location("wal/mod.rs", "x::y"), 1)];
         assert_eq!(profile.instructions, expected.into());
         assert_eq!(profile.allocations, [("x::y".to_owned(), 3)].into());
     }
 
     #[test]
-    fn names_are_short() {
+    fn function_names_are_shortened() {
         for (long, expected) in [
             ("bramble::rpc::http2::Connection<A,F>::turn::h00112233445566aa", "rpc::http2::Connection::turn"),
             ("<bramble::pb::Range as prost::message::Message>::encode_raw", "pb::Range::encode_raw"),

@@ -1,0 +1,137 @@
+//! Compares the footprint of an idle server and its startup time with etcd's.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use bramble::pb::etcdserverpb::RangeRequest;
+
+use super::Missed;
+use super::report::Report;
+use crate::support::measure::{Pair, milliseconds};
+use crate::support::process::Memory;
+use crate::support::requests::{Revision, key, put};
+use crate::support::volume::on_disk;
+use crate::support::wait::DEADLINE;
+use crate::support::{Client, Server, oracle, under_test};
+
+const KEYS: usize = 10_000;
+const REVISIONS: i64 = 1_000_000;
+const STARTS: usize = 5;
+
+/// The footprint and startup times of one server. Sizes are in bytes.
+pub struct Footprint {
+    pub binary: u64,
+    /// RSS of an empty, idle server.
+    pub idle: u64,
+    /// Disk usage of a fresh data directory.
+    pub fresh: u64,
+    /// Startup time with [`KEYS`] keys.
+    pub start_small: Duration,
+    /// Startup time with [`REVISIONS`] revisions.
+    pub start_large: Duration,
+    /// Startup time with [`REVISIONS`] revisions and a cold page cache.
+    pub start_large_cold: Duration,
+    pub memory_large: Memory,
+    pub data_large: u64,
+}
+
+impl Footprint {
+    /// Measures a server binary. This takes several minutes.
+    pub fn measure(binary: &Path) -> Footprint {
+        let start = || Server::builder().binary(binary.to_owned()).flag("--quota-backend-bytes=8589934592").start();
+        let mut server = start();
+        // Let the server finish its startup work and release the memory that it needed for it.
+        std::thread::sleep(Duration::from_secs(3));
+        let idle = Memory::of(&server).resident;
+        let fresh = on_disk(server.data_dir());
+        let puts: Vec<_> = (0..KEYS).map(|n| put(format!("/registry/pods/default/{n:05}"), vec![b'x'; 256])).collect();
+        assert!(server.client().call_all(&puts, 200).iter().all(Result::is_ok));
+        let start_small = median_start(&mut server, KEYS as i64, false);
+        drop(server);
+        let mut server = start();
+        load(&server);
+        let start_large = median_start(&mut server, REVISIONS, false);
+        let memory_large = Memory::of(&server);
+        let data_large = on_disk(server.data_dir());
+        let start_large_cold = median_start(&mut server, REVISIONS, true);
+        let binary = std::fs::metadata(binary).unwrap().len();
+        Footprint { binary, idle, fresh, start_small, start_large, start_large_cold, memory_large, data_large }
+    }
+}
+
+/// Stores a million keys with etcd's `benchmark` tool.
+fn load(server: &Server) {
+    let status = Command::new(oracle("benchmark"))
+        .arg(format!("--endpoints=127.0.0.1:{}", server.ports().client))
+        .args(["--conns=100", "--clients=1000", "put", "--sequential-keys", "--key-size=24", "--val-size=256"])
+        .args([format!("--total={REVISIONS}"), format!("--key-space-size={REVISIONS}")])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status()
+        .unwrap();
+    assert!(status.success(), "etcd's benchmark tool failed: {status}");
+}
+
+/// Returns the median time from a restart after SIGKILL to the first linearizable response.
+/// `revisions` is the number of writes made so far, and `cold` evicts the data from the page cache
+/// first.
+pub fn median_start(server: &mut Server, revisions: i64, cold: bool) -> Duration {
+    let mut times: Vec<Duration> = (0..STARTS)
+        .map(|_| {
+            server.kill();
+            if cold {
+                evict(server.data_dir());
+            }
+            let started = Instant::now();
+            server.spawn();
+            let response = loop {
+                let request = RangeRequest { limit: 1, ..key("first?") };
+                let response = Client::connect(&server.target()).ok().and_then(|client| client.try_call(&request).ok());
+                if let Some(response) = response {
+                    break response;
+                }
+                assert!(started.elapsed() < DEADLINE, "no response after {DEADLINE:?}: {}", server.log());
+                std::thread::sleep(Duration::from_micros(300));
+            };
+            let took = started.elapsed();
+            assert_eq!(response.revision(), revisions + 1, "revisions were lost");
+            took
+        })
+        .collect();
+    times.sort();
+    times[STARTS / 2]
+}
+
+/// Evicts all files below `dir` from the page cache, as a power loss does.
+fn evict(dir: &Path) {
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            evict(&path);
+        } else {
+            let file = File::open(path).unwrap();
+            file.sync_all().unwrap();
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        }
+    }
+}
+
+/// Runs the `footprint` benchmark.
+pub fn run() -> Missed {
+    let both = Pair { ours: Footprint::measure(&under_test()), etcd: Footprint::measure(&oracle("etcd")) };
+    let size = |field: fn(&Footprint) -> u64| both.map(|footprint| field(footprint) as f64 / 1e6);
+    let time = |field: fn(&Footprint) -> Duration| both.map(|footprint| milliseconds(field(footprint)));
+    let mut report = Report::new("footprint", "shared by both servers");
+    report.row("RSS, idle, MB", size(|of| of.idle), Some(8.0));
+    report.row("fresh data directory, MB on disk", size(|of| of.fresh), Some(10.0));
+    report.row("binary, MB", size(|of| of.binary), Some(6.0));
+    report.row("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.start_small), Some(50.0));
+    report.row("SIGKILL to first linearizable read, 1 M revisions, ms", time(|of| of.start_large), Some(2_000.0));
+    report.row("  with a cold page cache, ms", time(|of| of.start_large_cold), None);
+    report.row("RSS after that start (1 M keys), MB", size(|of| of.memory_large.resident), None);
+    report.row("  anonymous memory, MB", size(|of| of.memory_large.own), None);
+    report.row("data directory with 1 M revisions, MB", size(|of| of.data_large), None);
+    report.finish()
+}

@@ -1,0 +1,76 @@
+//! The benchmarks: `cargo bench --profile load --bench bench -- NAME`.
+//!
+//! Comparisons run Bramble and etcd in the same run, on the same disk, with fsync enabled and with
+//! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be a release
+//! build. `costs` and `profile` use `RELEASE_BIN`.
+//!
+//! A benchmark prints and saves its [`results`], then exits with status 1 if it missed a target.
+
+mod background;
+mod backup;
+mod cluster;
+mod costs;
+mod flash;
+mod footprint;
+mod growth;
+mod loads;
+mod machine;
+mod profile;
+mod report;
+mod results;
+mod samples;
+mod slow_disk;
+// The benchmarks use only part of the test support, and its tests are not built here.
+#[allow(dead_code, unused_imports)]
+#[path = "../support/mod.rs"]
+mod support;
+mod table;
+mod throughput;
+
+use std::process::ExitCode;
+
+/// A description of each target that a benchmark missed.
+type Missed = Vec<String>;
+
+/// Name, entry point and description of a benchmark.
+type Benchmark = (&'static str, fn() -> Missed, &'static str);
+
+const BENCHMARKS: &[Benchmark] = &[
+    ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
+    ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),
+    ("growth", growth::run, "Costs by value size and by number of clients, keys and watchers (LOADS, ROUNDS)"),
+    ("charts", growth::draw_charts, "Redraw docs/img/growth-*.svg from the stored growth results"),
+    ("flash", flash::run, "Writes that reach the block device; needs root (MINUTES, NODES, MOUNT)"),
+    ("flash-kube", flash::kube::run, "Device writes under an idle Kubernetes control plane; needs root (MINUTES, MOUNT)"),
+    ("slow-disk", slow_disk::run, "Latency while each flush takes 20 to 500 ms; needs root (LENGTH)"),
+    ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
+    ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
+    ("footprint", footprint::run, "Idle memory, size on disk and startup time"),
+    ("costs", costs::run, "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)"),
+    ("profile", profile::run, "Instructions per request by function; needs valgrind and symbols (LOAD)"),
+];
+
+fn main() -> ExitCode {
+    // Cargo appends `--bench` to the arguments.
+    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
+    if args.is_empty() {
+        print!("{}", usage());
+        return ExitCode::SUCCESS;
+    }
+    let Some((name, run, _)) = BENCHMARKS.iter().find(|(name, ..)| args == [*name]) else {
+        eprint!("unknown benchmark {:?}\n\n{}", args.join(" "), usage());
+        return ExitCode::from(2);
+    };
+    let missed = run();
+    if missed.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    eprintln!("\n{name} missed these targets:\n  {}", missed.join("\n  "));
+    ExitCode::FAILURE
+}
+
+fn usage() -> String {
+    let mut text = "Usage: cargo bench --profile load --bench bench -- NAME\n\n".to_owned();
+    text.extend(BENCHMARKS.iter().map(|(name, _, description)| format!("  {name:<11} {description}\n")));
+    text + "\nThe names in parentheses are optional environment variables.\n"
+}
