@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::allowance::Allowance;
 use super::call::PIECE;
-use crate::grpc::metadata;
 use super::status::{Code, Status};
+use crate::grpc::metadata;
 use crate::http2::Head;
 use crate::net::BoxFuture;
 use bytes::Bytes;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::frame::Segment;
 use super::grpc::Gone;
-use crate::grpc::metadata::percent_encode;
 use super::status::{Code, Status};
 use super::streams::Answer;
+use crate::grpc::metadata::percent_encode;
 
 const CONTENT_TYPE: &[u8] = b"application/grpc";
 /// A longer subtype is not repeated: the answer would take more on its way back than the call counted for.

@@ -44,8 +44,9 @@ impl Panel {
     fn draw(&self, area: &DrawingArea<SVGBackend<'_>, Shift>) -> Result<(), Box<dyn Error>> {
         let points = || self.curves.iter().flat_map(|curve| &curve.points);
         let (x, y) = (extent(points().map(|point| point.0)), extent(points().map(|point| point.1)));
-        // Leave space above the curves for the legend.
-        let y = y.start / 1.5..y.end * (y.end / y.start).sqrt().max(2.0);
+        // plotters labels a logarithmic axis from its first power of ten, so the axis must include one
+        // at the bottom. The extra height leaves space for the legend.
+        let y = 0.99 * 10_f64.powf(y.start.log10().floor())..y.end * 3.0;
         let mut chart = ChartBuilder::on(area)
             .caption(&self.title, ("sans-serif", 16))
             .margin(10)
