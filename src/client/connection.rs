@@ -1,5 +1,6 @@
-//! One connection to one member: gRPC (its PROTOCOL-HTTP2.md) over [`crate::http2::Client`]. Whoever waits for an answer
-//! reads the socket for all calls; what belongs to others is kept for them.
+//! gRPC calls (see gRPC's PROTOCOL-HTTP2.md) on one [`crate::http2::Client`] connection. A caller
+//! that waits for a response reads the socket for all calls, and data for the other calls is
+//! buffered.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -18,29 +19,29 @@ use rustls::pki_types::ServerName;
 
 use super::endpoint::{Address, Endpoint, Tls};
 use super::{Failure, Options, Unary, within};
+use crate::grpc::Code;
+use crate::grpc::frame::PREFIX;
 use crate::http2::{self, Event, Field, Reason};
 use crate::net::reach::{connect, resolve};
 use crate::net::stream::Stream;
 use crate::net::tls::client_config;
 use crate::pb::etcdserverpb::AuthenticateRequest;
-use crate::rpc::frame::PREFIX;
-use crate::rpc::status::Code;
 
-/// Servers send clients away that ask more often whether they are there.
-const LEAST_KEEPALIVE: Duration = Duration::from_secs(10);
-/// Time for the addresses of a name, if no other is given.
-const CONNECT: Duration = Duration::from_secs(4);
-/// Bytes that are read at once.
-const BUFFER: usize = 64 * 1024;
+/// The minimum PING interval. Servers disconnect clients that ping more often.
+const MIN_KEEPALIVE_TIME: Duration = Duration::from_secs(10);
+/// The time limit for connecting to a host's addresses when the dial timeout is zero.
+const DEFAULT_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// The size of the read buffer, in bytes.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Metadata of calls that have to end when their member has lost its leader.
+/// Metadata that makes the server end a call when it loses its leader.
 pub const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
 
-/// Names a call to its [`Connection`].
+/// Identifies a call on its [`Connection`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(u32);
 
-/// A connection.
+/// A gRPC connection to one member.
 pub struct Connection {
     name: String,
     authority: String,
@@ -49,23 +50,23 @@ pub struct Connection {
     io: Stream,
     buffer: Vec<u8>,
     http2: http2::Client,
-    calls: BTreeMap<u32, Answers>,
-    longest_request: usize,
-    longest_answer: usize,
+    calls: BTreeMap<u32, CallState>,
+    max_request_bytes: usize,
+    max_response_bytes: usize,
     keepalive_time: Duration,
     keepalive_timeout: Duration,
-    /// Whether the server was asked if it is there, and has not said anything since.
-    is_asked: bool,
+    /// Whether a keepalive PING was sent and nothing has been received since.
+    ping_pending: bool,
 }
 
-/// What has come for a call.
+/// The data received so far for one call.
 #[derive(Default)]
-struct Answers {
+struct CallState {
     bytes: BytesMut,
-    has_head: bool,
+    has_headers: bool,
     end: Option<Result<(), Failure>>,
-    /// It is no call but a page: no status follows.
-    is_page: bool,
+    /// Whether this is a plain HTTP request, which has no gRPC status.
+    is_plain_http: bool,
     http_status: u16,
 }
 
@@ -76,9 +77,9 @@ impl Connection {
         let mut io = match &endpoint.address {
             Address::Tcp(address) => {
                 let found = resolve(address).await.map_err(lost)?;
-                let time = if options.dial_timeout.is_zero() { CONNECT } else { options.dial_timeout };
+                let time = if options.dial_timeout.is_zero() { DEFAULT_DIAL_TIMEOUT } else { options.dial_timeout };
                 let socket = connect(&found, time).await.map_err(lost)?;
-                // A socket that refuses is used as it is.
+                // `TCP_NODELAY` is only an optimisation, so a failure is ignored.
                 let _ = socket.set_nodelay(true);
                 Stream::new(socket)
             }
@@ -87,13 +88,13 @@ impl Connection {
         let is_secure = match endpoint.tls {
             Tls::Always => true,
             Tls::Never => false,
-            Tls::IfThereAreFiles => options.wants_tls(),
+            Tls::IfConfigured => options.wants_tls(),
         };
         if is_secure {
             let mut config = (*client_config(&options.tls).map_err(Failure::Options)?).clone();
             config.alpn_protocols = vec![b"h2".to_vec()];
             let name = ServerName::try_from(endpoint.server_name())
-                .map_err(|_| Failure::Options(format!("{} names no host that a certificate could be for", endpoint.text)))?;
+                .map_err(|_| Failure::Options(format!("cannot use TLS with {}: invalid host name", endpoint.text)))?;
             io = Stream::new(TlsConnector::from(Arc::new(config)).connect(name, io).await.map_err(lost)?);
         }
         Ok(Connection {
@@ -102,70 +103,70 @@ impl Connection {
             scheme: if is_secure { "https" } else { "http" },
             token: None,
             io,
-            buffer: vec![0; BUFFER],
+            buffer: vec![0; READ_BUFFER_BYTES],
             http2: http2::Client::new(),
             calls: BTreeMap::new(),
-            longest_request: options.max_request_bytes,
-            longest_answer: options.max_answer_bytes,
-            keepalive_time: options.keepalive_time.max(LEAST_KEEPALIVE),
+            max_request_bytes: options.max_request_bytes,
+            max_response_bytes: options.max_answer_bytes,
+            keepalive_time: options.keepalive_time.max(MIN_KEEPALIVE_TIME),
             keepalive_timeout: options.keepalive_timeout,
-            is_asked: false,
+            ping_pending: false,
         })
     }
 
-    /// Asks for a token in exchange for a password.
+    /// Exchanges a user name and password for an authentication token.
     pub async fn authenticate(&mut self, name: &str, password: &str) -> Result<String, Failure> {
         let request = AuthenticateRequest { name: name.into(), password: password.into() };
-        self.call(&request, None).await.map(|reply| reply.token)
+        self.call(&request, None).await.map(|response| response.token)
     }
 
-    /// Calls are made with this token from now on.
+    /// Sets the authentication token for subsequent calls.
     pub fn set_token(&mut self, token: String) {
         self.token = Some(token);
     }
 
-    /// Whether the server answers nothing new.
+    /// Whether the server has sent GOAWAY and accepts no new calls.
     pub fn is_leaving(&self) -> bool {
         self.http2.farewell().is_some()
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a unary request and waits for the response. `limit` is sent as `grpc-timeout`.
     pub async fn call<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
         decode(self.exchange(R::PATH, frame(request), limit).await?)
     }
 
-    /// The same, in bytes: what is the same for all kinds of requests is in the binary once.
+    /// The non-generic part of [`Connection::call`], so that the binary contains it once.
     pub(super) async fn exchange(&mut self, path: &str, request: Bytes, limit: Option<Duration>) -> Result<Bytes, Failure> {
         let call = self.begin(path, limit, None);
         self.send_frame(call, request, true)?;
-        let none = || Failure::Status { code: Code::Internal, message: "the server has answered nothing".into() };
-        let reply = self.next_message(call).await?.ok_or_else(none)?;
-        // Its status follows.
+        let none = || Failure::Status { code: Code::Internal, message: "the server sent no response message".into() };
+        let response = self.next_message(call).await?.ok_or_else(none)?;
+        // Wait for the trailers, which carry the status.
         self.next_message(call).await?;
-        Ok(reply)
+        Ok(response)
     }
 
-    /// Asks for one of the server's pages in this form: its HTTP status, and the page.
-    pub async fn get(&mut self, path: &str, form: &str) -> Result<(u16, Bytes), Failure> {
-        let head =
-            [(":method", "GET"), (":scheme", self.scheme), (":path", path), (":authority", &self.authority), ("accept", form)];
-        let stream = self.http2.begin(head);
+    /// Sends an HTTP GET with `accept` as its Accept header. Returns the status code and the body.
+    pub async fn get(&mut self, path: &str, accept: &str) -> Result<(u16, Bytes), Failure> {
+        let headers =
+            [(":method", "GET"), (":scheme", self.scheme), (":path", path), (":authority", &self.authority), ("accept", accept)];
+        let stream = self.http2.begin(headers);
         self.http2.send(stream, Bytes::new(), true);
-        self.calls.insert(stream, Answers { is_page: true, ..Answers::default() });
+        self.calls.insert(stream, CallState { is_plain_http: true, ..CallState::default() });
         while self.calls[&stream].end.is_none() {
             self.turn().await?;
         }
-        let answers = self.calls.remove(&stream).expect("it was looked at");
-        answers.end.unwrap_or(Ok(()))?;
-        Ok((answers.http_status, answers.bytes.freeze()))
+        let state = self.calls.remove(&stream).expect("inserted above");
+        state.end.unwrap_or(Ok(()))?;
+        Ok((state.http_status, state.bytes.freeze()))
     }
 
-    /// Begins a call of a method.
+    /// Starts a call to the method at `path`. `limit` is sent as `grpc-timeout`.
     pub fn begin(&mut self, path: &str, limit: Option<Duration>, metadata: Option<(&str, &str)>) -> CallId {
         let timeout = limit.map(|limit| format!("{}m", limit.as_millis().clamp(1, 99_999_999)));
         let optional = |name, value: Option<&'_ str>| value.map(|value| (name, value.to_owned()));
         let more = [optional("grpc-timeout", timeout.as_deref()), optional("token", self.token.as_deref())];
-        let head = [
+        let headers = [
             (":method", "POST"),
             (":scheme", self.scheme),
             (":path", path),
@@ -175,38 +176,39 @@ impl Connection {
             ("user-agent", concat!("bramble/", env!("CARGO_PKG_VERSION"))),
         ];
         let more = more.iter().flatten().map(|(name, value)| (*name, value.as_str()));
-        let stream = self.http2.begin(head.into_iter().chain(metadata).chain(more));
-        self.calls.insert(stream, Answers::default());
+        let stream = self.http2.begin(headers.into_iter().chain(metadata).chain(more));
+        self.calls.insert(stream, CallState::default());
         CallId(stream)
     }
 
-    /// Sends a message; `ends`: no other follows. It leaves when somebody waits for an answer.
+    /// Queues a request message; `ends` marks it as the last. The message is written when a caller
+    /// next waits on the connection. Fails if it exceeds the request size limit.
     pub fn send(&mut self, call: CallId, message: &impl Message, ends: bool) -> Result<(), Failure> {
         self.send_frame(call, frame(message), ends)
     }
 
     fn send_frame(&mut self, call: CallId, frame: Bytes, ends: bool) -> Result<(), Failure> {
         let length = frame.len() - PREFIX;
-        if length > self.longest_request {
-            let message = format!("trying to send message larger than max ({length} vs. {})", self.longest_request);
+        if length > self.max_request_bytes {
+            let message = format!("trying to send message larger than max ({length} vs. {})", self.max_request_bytes);
             return Err(Failure::Status { code: Code::ResourceExhausted, message });
         }
         self.http2.send(call.0, frame, ends);
         Ok(())
     }
 
-    /// The next answer to a call. None: that was the last one, and all went well.
+    /// Waits for the call's next response. Returns `None` once the call has ended with status OK.
     pub async fn next<R: Message + Default>(&mut self, call: CallId) -> Result<Option<R>, Failure> {
         self.next_message(call).await?.map(decode).transpose()
     }
 
     async fn next_message(&mut self, call: CallId) -> Result<Option<Bytes>, Failure> {
         loop {
-            let answers = self.calls.entry(call.0).or_insert_with(|| Answers { end: Some(Ok(())), ..Answers::default() });
-            if let Some(message) = answers.message(self.longest_answer)? {
+            let state = self.calls.entry(call.0).or_insert_with(|| CallState { end: Some(Ok(())), ..CallState::default() });
+            if let Some(message) = state.message(self.max_response_bytes)? {
                 return Ok(Some(message));
             }
-            if let Some(end) = answers.end.take() {
+            if let Some(end) = state.end.take() {
                 self.calls.remove(&call.0);
                 return end.map(|()| None);
             }
@@ -214,31 +216,34 @@ impl Connection {
         }
     }
 
-    /// Gives a call up.
+    /// Cancels a call and discards its buffered responses.
     pub fn cancel(&mut self, call: CallId) {
         self.http2.cancel(call.0);
         self.calls.remove(&call.0);
     }
 
-    /// Sends what waits, and takes what comes next. A server that is silent for too long is asked whether it is there.
+    /// Writes pending output and waits for one read. Sends a PING if the server has been idle for
+    /// the keepalive time, and fails with [`Failure::Lost`] if that PING times out.
     pub async fn turn(&mut self) -> Result<(), Failure> {
-        let patience = if self.is_asked { self.keepalive_timeout } else { self.keepalive_time };
-        match within(Some(patience), poll_fn(|cx| self.poll_turn(cx))).await {
+        let timeout = if self.ping_pending { self.keepalive_timeout } else { self.keepalive_time };
+        match within(Some(timeout), poll_fn(|cx| self.poll_io(cx))).await {
             Some(Ok(())) => {
-                self.is_asked = false;
+                self.ping_pending = false;
                 Ok(())
             }
             Some(Err(why)) => Err(Failure::Lost(format!("{}: {why}", self.name))),
-            None if self.is_asked => Err(Failure::Lost(format!("{} has been silent for {patience:?}", self.name))),
+            None if self.ping_pending => {
+                Err(Failure::Lost(format!("{}: no response to a keepalive ping within {timeout:?}", self.name)))
+            }
             None => {
                 self.http2.ping();
-                self.is_asked = true;
+                self.ping_pending = true;
                 Ok(())
             }
         }
     }
 
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
+    fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
         let failed = |error: io::Error| error.to_string();
         while self.http2.outgoing() > 0 {
             let mut slices = [IoSlice::new(&[]); 8];
@@ -248,78 +253,78 @@ impl Connection {
                 Poll::Pending => break,
             }
         }
-        // What TLS holds back has to leave too.
+        // Flush the records that the TLS layer has buffered.
         if let Poll::Ready(Err(error)) = Pin::new(&mut self.io).poll_flush(cx) {
             return Poll::Ready(Err(failed(error)));
         }
         let Poll::Ready(count) = Pin::new(&mut self.io).poll_read(cx, &mut self.buffer) else { return Poll::Pending };
         let count = count.map_err(failed)?;
         if count == 0 {
-            let why = self.http2.farewell().unwrap_or("the server has closed the connection");
+            let why = self.http2.farewell().unwrap_or("the server closed the connection");
             return Poll::Ready(Err(why.to_owned()));
         }
         let calls = &mut self.calls;
-        let received = self.http2.receive(&self.buffer[..count], &mut |event| take(calls, event));
-        Poll::Ready(received.map_err(|broken| format!("this is no gRPC: {broken}")))
+        let received = self.http2.receive(&self.buffer[..count], &mut |event| handle_event(calls, event));
+        Poll::Ready(received.map_err(|error| format!("HTTP/2 protocol error (is this a gRPC endpoint?): {error}")))
     }
 }
 
-/// A message as it is sent: its length before it.
+/// Encodes a message with gRPC's length prefix.
 pub(super) fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut bytes = BytesMut::with_capacity(PREFIX + length);
     bytes.put_u8(0);
     bytes.put_u32(length as u32);
-    message.encode(&mut bytes).expect("there is room for it");
+    message.encode(&mut bytes).expect("BytesMut grows as needed");
     bytes.freeze()
 }
 
 pub(super) fn decode<R: Message + Default>(message: Bytes) -> Result<R, Failure> {
-    R::decode(message).map_err(|error| Failure::Status { code: Code::Internal, message: format!("undecodable answer: {error}") })
+    R::decode(message)
+        .map_err(|error| Failure::Status { code: Code::Internal, message: format!("cannot decode the response: {error}") })
 }
 
-fn take(calls: &mut BTreeMap<u32, Answers>, event: Event) {
+/// Records an HTTP/2 event in the state of the call that it belongs to.
+fn handle_event(calls: &mut BTreeMap<u32, CallState>, event: Event) {
     let (stream, ends) = match &event {
         Event::Fields { stream, ends, .. } | Event::Data { stream, ends, .. } => (*stream, *ends),
         Event::Reset { stream, .. } => (*stream, true),
     };
-    let Some(answers) = calls.get_mut(&stream) else { return };
+    let Some(state) = calls.get_mut(&stream) else { return };
     let end = match event {
         Event::Data { bytes, .. } => {
-            answers.bytes.extend_from_slice(&bytes);
+            state.bytes.extend_from_slice(&bytes);
             None
         }
         Event::Fields { fields, .. } => {
-            let is_head = !std::mem::replace(&mut answers.has_head, true);
-            if answers.is_page {
+            let is_headers = !std::mem::replace(&mut state.has_headers, true);
+            if state.is_plain_http {
                 let status = fields.iter().find(|field| field.name == ":status");
                 let number = status.and_then(|field| std::str::from_utf8(&field.value).ok()?.parse().ok());
-                answers.http_status = number.unwrap_or(answers.http_status);
+                state.http_status = number.unwrap_or(state.http_status);
                 None
             } else {
-                status(&fields, is_head)
+                status(&fields, is_headers)
             }
         }
-        Event::Reset { reason: Reason::REFUSED_STREAM, .. } => {
-            Some(Err(Failure::Lost("the server has not taken the call".into())))
-        }
+        Event::Reset { reason: Reason::REFUSED_STREAM, .. } => Some(Err(Failure::Lost("the server refused the stream".into()))),
         Event::Reset { reason, .. } => {
-            Some(Err(Failure::Lost(format!("the server has broken the call off (HTTP/2 error {})", reason.0))))
+            Some(Err(Failure::Lost(format!("the server reset the stream (HTTP/2 error {})", reason.0))))
         }
     };
-    let without_status = || Err(Failure::Status { code: Code::Internal, message: "the server's answer has no status".into() });
-    if answers.end.is_none() {
-        let otherwise = || if answers.is_page { Ok(()) } else { without_status() };
-        answers.end = end.or_else(|| ends.then(otherwise));
+    let without_status = || Err(Failure::Status { code: Code::Internal, message: "the response has no gRPC status".into() });
+    if state.end.is_none() {
+        let otherwise = || if state.is_plain_http { Ok(()) } else { without_status() };
+        state.end = end.or_else(|| ends.then(otherwise));
     }
 }
 
-/// How a call has ended, by the fields before or after its answers. None: it has not.
-fn status(fields: &[Field], is_head: bool) -> Option<Result<(), Failure>> {
+/// Extracts the call's result from its headers or trailers. Returns `None` if the call continues.
+fn status(fields: &[Field], is_headers: bool) -> Option<Result<(), Failure>> {
     let get =
         |name: &str| fields.iter().find(|field| field.name == name.as_bytes()).map(|field| String::from_utf8_lossy(&field.value));
     let Some(number) = get("grpc-status") else {
-        let http = get(":status").filter(|status| is_head && status != "200")?;
+        let http = get(":status").filter(|status| is_headers && status != "200")?;
         let message = format!("unexpected HTTP status code received from server: {http}");
         return Some(Err(Failure::Status { code: Code::Unavailable, message }));
     };
@@ -328,7 +333,7 @@ fn status(fields: &[Field], is_head: bool) -> Option<Result<(), Failure>> {
     Some(if code == Code::Ok { Ok(()) } else { Err(Failure::Status { code, message }) })
 }
 
-/// `grpc-message` is percent-encoded; what makes no sense stays as it is.
+/// Percent-decodes `grpc-message`. Malformed escapes are kept unchanged.
 fn unescape(text: &str) -> String {
     let mut plain = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -348,17 +353,20 @@ fn unescape(text: &str) -> String {
     String::from_utf8_lossy(&plain).into_owned()
 }
 
-impl Answers {
-    /// The next whole message.
-    fn message(&mut self, longest: usize) -> Result<Option<Bytes>, Failure> {
+impl CallState {
+    /// Removes and returns the next message, if it has arrived completely.
+    fn message(&mut self, max_bytes: usize) -> Result<Option<Bytes>, Failure> {
         let Some([flags, length @ ..]) = self.bytes.first_chunk::<PREFIX>().copied() else { return Ok(None) };
         let length = u32::from_be_bytes(length) as usize;
-        if length > longest {
-            let message = format!("received message larger than max ({length} vs. {longest})");
+        if length > max_bytes {
+            let message = format!("received message larger than max ({length} vs. {max_bytes})");
             return Err(Failure::Status { code: Code::ResourceExhausted, message });
         }
         if flags != 0 {
-            return Err(Failure::Status { code: Code::Internal, message: "a compressed answer, which was not asked for".into() });
+            return Err(Failure::Status {
+                code: Code::Internal,
+                message: "the server sent a compressed response, which was not negotiated".into(),
+            });
         }
         if self.bytes.len() < PREFIX + length {
             return Ok(None);
@@ -380,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_read_wherever_it_stands() {
+    fn status_from_headers_or_trailers() {
         assert_eq!(status(&fields(&[(":status", "200")]), true), None);
         assert_eq!(status(&fields(&[("grpc-status", "0")]), false), Some(Ok(())));
         let refused = status(&fields(&[(":status", "200"), ("grpc-status", "11"), ("grpc-message", "a%20b%zz%")]), true);
@@ -393,13 +401,13 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_cut_out_of_what_has_come() {
-        let mut answers = Answers::default();
-        answers.bytes.extend_from_slice(&[0, 0, 0, 0, 2, 7]);
-        assert_eq!(answers.message(10), Ok(None));
-        answers.bytes.extend_from_slice(&[8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 11]);
-        assert_eq!(answers.message(10), Ok(Some(Bytes::from_static(&[7, 8]))));
-        assert_eq!(answers.message(10), Ok(Some(Bytes::new())));
-        assert!(answers.message(10).is_err(), "eleven bytes are too many");
+    fn splits_buffered_messages() {
+        let mut state = CallState::default();
+        state.bytes.extend_from_slice(&[0, 0, 0, 0, 2, 7]);
+        assert_eq!(state.message(10), Ok(None));
+        state.bytes.extend_from_slice(&[8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 11]);
+        assert_eq!(state.message(10), Ok(Some(Bytes::from_static(&[7, 8]))));
+        assert_eq!(state.message(10), Ok(Some(Bytes::new())));
+        assert!(state.message(10).is_err(), "11 bytes exceed the limit");
     }
 }

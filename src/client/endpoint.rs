@@ -1,40 +1,41 @@
-//! Endpoints in the spellings that etcd's client takes: `host:port`, `http://`, `https://`, `unix://path` and `unixs://path`.
+//! Parses endpoints in the forms that etcd's client accepts: `host:port`, `http://`, `https://`,
+//! `unix://path` and `unixs://path`.
 
 use std::path::PathBuf;
 
-/// Where a member is.
+/// The client address of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// As given.
+    /// The endpoint as the user wrote it.
     pub text: String,
-    /// The socket.
+    /// The address to connect to.
     pub address: Address,
-    /// Whether TLS is spoken there.
+    /// Whether the scheme requires TLS.
     pub tls: Tls,
 }
 
-/// A socket's address.
+/// A socket address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
-    /// Host and port; the host may be a name.
+    /// `host:port`; the host may be a DNS name.
     Tcp(String),
-    /// A path.
+    /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
-/// Whether TLS is spoken.
+/// Whether an endpoint uses TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tls {
     /// `https`, `unixs`
     Always,
     /// `http`
     Never,
-    /// As soon as there are files for it.
-    IfThereAreFiles,
+    /// Any other scheme, or none: the client's options decide.
+    IfConfigured,
 }
 
 impl Endpoint {
-    /// Reads one. What makes no sense shows when it is connected to.
+    /// Parses an endpoint. An invalid address is reported only when connecting.
     pub fn parse(text: &str) -> Endpoint {
         let (scheme, rest) = match text.split_once("://") {
             Some((scheme, rest)) => (scheme, rest),
@@ -46,7 +47,7 @@ impl Endpoint {
         let tls = match scheme {
             "https" | "unixs" => Tls::Always,
             "http" => Tls::Never,
-            _ => Tls::IfThereAreFiles,
+            _ => Tls::IfConfigured,
         };
         let address = match scheme {
             "unix" | "unixs" => Address::Unix(rest.into()),
@@ -55,12 +56,14 @@ impl Endpoint {
         Endpoint { text: text.to_owned(), address, tls }
     }
 
-    /// What a certificate has to name: the host, or the last part of a unix socket's path.
+    /// The name that the server's certificate must match: the host, or the file name of a Unix
+    /// socket.
     pub fn server_name(&self) -> String {
         match &self.address {
             Address::Tcp(address) => {
                 let host = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
-                // The zone of a link-local address is our own word for the way there.
+                // The zone of a link-local address names a local interface and is not part of the
+                // host.
                 let host = host.split('%').next().unwrap_or_default();
                 host.trim_start_matches('[').trim_end_matches(']').to_owned()
             }
@@ -82,17 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_spelling_is_understood() {
+    fn parses_all_endpoint_forms() {
         let tcp = |address: &str| Address::Tcp(address.into());
         let unix = |path: &str| Address::Unix(path.into());
         let cases = [
-            ("127.0.0.1:2379", tcp("127.0.0.1:2379"), Tls::IfThereAreFiles, "127.0.0.1"),
+            ("127.0.0.1:2379", tcp("127.0.0.1:2379"), Tls::IfConfigured, "127.0.0.1"),
             ("http://pi1:2379", tcp("pi1:2379"), Tls::Never, "pi1"),
             ("https://[::1]:2379/", tcp("[::1]:2379"), Tls::Always, "::1"),
             ("https://[fe80::1%25eth0]:2379", tcp("[fe80::1%25eth0]:2379"), Tls::Always, "fe80::1"),
-            ("unix:///run/bramble.sock", unix("/run/bramble.sock"), Tls::IfThereAreFiles, "bramble.sock"),
+            ("unix:///run/bramble.sock", unix("/run/bramble.sock"), Tls::IfConfigured, "bramble.sock"),
             ("unixs://here:1", unix("here:1"), Tls::Always, "here:1"),
-            ("unix:local", unix("local"), Tls::IfThereAreFiles, "local"),
+            ("unix:local", unix("local"), Tls::IfConfigured, "local"),
         ];
         for (text, address, tls, name) in cases {
             let endpoint = Endpoint::parse(text);

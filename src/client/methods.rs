@@ -1,4 +1,4 @@
-//! Which request belongs to which method, and what its answer is.
+//! Maps each request type to its gRPC method and response type.
 
 use std::fmt::Debug;
 
@@ -6,32 +6,32 @@ use prost::Message;
 
 use crate::pb::etcdserverpb::*;
 
-/// A request of any method.
+/// A request message, which identifies a gRPC method.
 pub trait Method: Message {
-    /// `/package.Service/Method`
+    /// The HTTP/2 path: `/package.Service/Method`.
     const PATH: &'static str;
-    /// What is answered.
+    /// The response message.
     type Reply: Message + Default + Debug;
-    /// Whether it changes nothing, so that it may be asked twice.
+    /// Whether the request is safe to retry after a connection failure.
     const ONLY_READS: bool;
 }
 
-/// A request that has one answer.
+/// A method with exactly one request and one response.
 pub trait Unary: Method {}
 
 macro_rules! methods {
-    ($($request:ty, $path:literal, $reply:ty, $only_reads:literal;)*) => {
+    ($($request:ty, $path:literal, $response:ty, $read_only:literal;)*) => {
         $(impl Method for $request {
             const PATH: &'static str = concat!("/etcdserverpb.", $path);
-            type Reply = $reply;
-            const ONLY_READS: bool = $only_reads;
+            type Reply = $response;
+            const ONLY_READS: bool = $read_only;
         })*
     };
 }
 
 macro_rules! unary {
-    ($($request:ty, $path:literal, $reply:ty, $only_reads:literal;)*) => {
-        methods! { $($request, $path, $reply, $only_reads;)* }
+    ($($request:ty, $path:literal, $response:ty, $read_only:literal;)*) => {
+        methods! { $($request, $path, $response, $read_only;)* }
         $(impl Unary for $request {})*
     };
 }
@@ -65,5 +65,5 @@ unary! {
     AuthenticateRequest, "Auth/Authenticate", AuthenticateResponse, true;
 }
 
-/// Takes a [`RangeRequest`] too, and answers it in parts.
+/// The path of `RangeStream`, which takes a [`RangeRequest`] and streams the response in chunks.
 pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";

@@ -1,16 +1,16 @@
-//! A client of etcd's API, for the commands of our own binary.
+//! The etcd v3 client that the [`crate::ctl`] commands use.
 //!
 //! ```text
-//! endpoint.rs    what `--endpoints` names, in etcd's spellings
-//! connection.rs  one connection: gRPC calls over `http2`, on TCP, a unix socket, or TLS over either
-//! methods.rs     which request belongs to which method, and what its answer is
+//! endpoint.rs    parses the addresses in `--endpoints`
+//! connection.rs  gRPC calls on one HTTP/2 connection: TCP or a Unix socket, with optional TLS
+//! methods.rs     maps each request type to its gRPC method and response type
 //! ```
 //!
-//! In: requests, and a time within which they have to be answered. Out: answers, or a [`Failure`] in the words of etcd's own client.
-//! Always: what may have been taken by a server is not sent again, unless it only reads.
+//! A call returns a response or a [`Failure`], which is worded like the errors of etcd's Go client.
+//! A request that a server may have received is retried only if it is read-only.
 //!
-//! Everything runs in the task of whoever asks: there is no thread and no task in the background, and a future that is dropped
-//! loses nothing that has arrived.
+//! All I/O runs in the caller's task; there are no background threads or tasks. Dropping a future
+//! loses no data that has already arrived.
 
 mod connection;
 mod endpoint;
@@ -26,29 +26,29 @@ pub use endpoint::Endpoint;
 pub use methods::{Method, RANGE_STREAM, Unary};
 
 use crate::config::Tls;
-use crate::rpc::status::Code;
+use crate::grpc::Code;
 
-/// The pause before all endpoints are tried again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay before the endpoint list is tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Why there is no answer. Its text is what etcd's client says.
+/// The reason a call failed. `Display` matches the error texts of etcd's Go client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The server's own words.
+    /// The call ended with a gRPC status other than OK.
     Status {
-        /// gRPC's code.
+        /// The gRPC status code.
         code: Code,
-        /// For people.
+        /// The status message.
         message: String,
     },
-    /// There was no answer in time.
+    /// The deadline passed before a response arrived.
     TimedOut {
-        /// What went wrong meanwhile, if that is known.
+        /// The last connection error before the deadline, if there was one.
         because: Option<String>,
     },
-    /// The connection was lost; whether the request was carried out, nobody knows.
+    /// The connection failed. The server may or may not have executed the request.
     Lost(String),
-    /// The options make no sense.
+    /// The [`Options`] are invalid.
     Options(String),
 }
 
@@ -64,100 +64,97 @@ impl fmt::Display for Failure {
     }
 }
 
-/// How to reach a cluster.
+/// Connection settings of a [`Client`].
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Where its members are; one of them is enough.
+    /// Addresses of cluster members. One reachable member is enough.
     pub endpoints: Vec<Endpoint>,
-    /// How to speak TLS where it is spoken.
+    /// Certificates and settings for the endpoints that use TLS.
     pub tls: Tls,
-    /// TLS also where neither a file nor a URL asks for it.
+    /// Use TLS for endpoints without a scheme even if no certificate file is configured.
     pub always_tls: bool,
-    /// Name and password, or a token that stands for them.
+    /// The credentials to authenticate with.
     pub credentials: Credentials,
-    /// So long the addresses of an endpoint are tried, and one of several endpoints before it is the next one's turn; zero: as
-    /// long as it takes.
+    /// The time limit for connecting to an endpoint's addresses. With several endpoints it also
+    /// covers the TLS handshake, after which the next endpoint is tried. Zero selects a default of
+    /// 4 seconds for the addresses and no limit for the handshake.
     pub dial_timeout: Duration,
-    /// After so long without a byte, the server is asked whether it is there.
+    /// The idle time after which the client sends an HTTP/2 PING. Values below 10 seconds count as
+    /// 10.
     pub keepalive_time: Duration,
-    /// So long it may take to answer that.
+    /// The time that the server has to respond to a PING.
     pub keepalive_timeout: Duration,
-    /// The longest request, in bytes.
+    /// The maximum size of a request message, in bytes.
     pub max_request_bytes: usize,
-    /// The longest answer, in bytes.
+    /// The maximum size of a response message, in bytes.
     pub max_answer_bytes: usize,
 }
 
 impl Options {
-    /// Whether TLS is spoken where an endpoint leaves that open.
+    /// Whether to use TLS for an endpoint whose scheme does not decide it.
     fn wants_tls(&self) -> bool {
         let Tls { trusted_ca_file, client_cert_file, auto_tls, .. } = &self.tls;
         self.always_tls || *auto_tls || trusted_ca_file.is_some() || client_cert_file.is_some()
     }
 }
 
-/// Who asks.
+/// How the client authenticates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Credentials {
-    /// Anybody.
+    /// No authentication.
     #[default]
     None,
-    /// `--auth-jwt-token`
+    /// An existing token (`--auth-jwt-token`).
     Token(String),
-    /// `--user` and `--password`
+    /// A user name and a password (`--user`, `--password`), which are exchanged for a token.
     User(String, String),
 }
 
-/// A cluster, by way of one of its members.
+/// A cluster client that holds one connection at a time and fails over between endpoints.
 pub struct Client {
     options: Options,
     connection: Option<Connection>,
-    /// The endpoint that is tried next.
+    /// The index of the endpoint to try next.
     next: usize,
-    /// Why the last connection was of no use.
-    lost: Option<String>,
+    /// The error that ended the previous connection.
+    last_error: Option<String>,
     token: Option<String>,
 }
 
 impl Client {
-    /// Connects when it is first asked something.
+    /// Creates a client. It connects on first use.
     pub fn new(options: Options) -> Client {
         let token = match &options.credentials {
             Credentials::Token(token) => Some(token.clone()),
             Credentials::None | Credentials::User(..) => None,
         };
-        Client { options, connection: None, next: 0, lost: None, token }
+        Client { options, connection: None, next: 0, last_error: None, token }
     }
 
-    /// How it reaches its cluster.
+    /// The settings that the client was created with.
     pub fn options(&self) -> &Options {
         &self.options
     }
 
-    /// Asks, and waits for the answer; without a limit for as long as it takes.
+    /// Sends a unary request and waits up to `limit` for the response (`None`: indefinitely).
+    /// Read-only requests are retried on a new connection if the connection fails.
     pub async fn call<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
         connection::decode(self.exchange(R::PATH, R::ONLY_READS, connection::frame(request), limit).await?)
     }
 
-    async fn exchange(
-        &mut self,
-        path: &str,
-        only_reads: bool,
-        request: Bytes,
-        limit: Option<Duration>,
-    ) -> Result<Bytes, Failure> {
+    async fn exchange(&mut self, path: &str, read_only: bool, request: Bytes, limit: Option<Duration>) -> Result<Bytes, Failure> {
         let deadline = limit.map(|limit| Instant::now() + limit);
         loop {
-            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let connection = self.connection(deadline).await?;
-            let failure = match within(left, connection.exchange(path, request.clone(), left)).await {
-                Some(Ok(reply)) => return Ok(reply),
+            let failure = match within(remaining, connection.exchange(path, request.clone(), remaining)).await {
+                Some(Ok(response)) => return Ok(response),
                 Some(Err(failure)) => failure,
                 None => Failure::TimedOut { because: None },
             };
             match failure {
-                // Another member may know more.
-                Failure::Lost(why) if only_reads => self.lose(why),
+                // A read is safe to retry on another member.
+                Failure::Lost(why) if read_only => self.lose(why),
                 Failure::Lost(_) | Failure::TimedOut { .. } => {
                     self.connection = None;
                     return Err(failure);
@@ -167,20 +164,23 @@ impl Client {
         }
     }
 
-    /// The connection, made if there is none: each endpoint is tried in turn until the deadline.
+    /// Returns the current connection, or tries the endpoints in turn until one connects. Fails
+    /// with [`Failure::TimedOut`] at `deadline`, and at once if the options or credentials are
+    /// rejected.
     pub async fn connection(&mut self, deadline: Option<Instant>) -> Result<&mut Connection, Failure> {
         if self.connection.as_ref().is_some_and(Connection::is_leaving) {
             self.connection = None;
         }
         if self.connection.is_none() {
-            let left = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            let mut because = self.lost.take();
+            let remaining = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let mut because = self.last_error.take();
             self.connection = Some(loop {
-                // One that was lost when it was used, as servers do that miss a certificate, is no better than none.
-                if because.is_some() && self.next == 0 && within(left(), smol::Timer::after(PAUSE)).await.is_none() {
+                // Also back off if the last connection failed only on first use, as it does when
+                // the server requires a client certificate.
+                if because.is_some() && self.next == 0 && within(remaining(), smol::Timer::after(RETRY_DELAY)).await.is_none() {
                     return Err(Failure::TimedOut { because });
                 }
-                match within(left(), self.connect()).await {
+                match within(remaining(), self.connect()).await {
                     None => return Err(Failure::TimedOut { because }),
                     Some(Ok(connection)) => break connection,
                     Some(Err(Failure::Lost(why))) => because = Some(why),
@@ -188,24 +188,24 @@ impl Client {
                 }
             });
         }
-        Ok(self.connection.as_mut().expect("it was just made"))
+        Ok(self.connection.as_mut().expect("connected above"))
     }
 
-    /// The connection, if there is one.
+    /// Returns the current connection without connecting.
     pub fn connected(&mut self) -> Option<&mut Connection> {
         self.connection.as_mut()
     }
 
-    /// Tries the next endpoint.
+    /// Connects to the next endpoint and authenticates.
     async fn connect(&mut self) -> Result<Connection, Failure> {
         let Some(endpoint) = self.options.endpoints.get(self.next) else {
-            return Err(Failure::Options("no endpoint is given: see --endpoints".into()));
+            return Err(Failure::Options("no endpoints to connect to: set --endpoints".into()));
         };
         self.next = (self.next + 1) % self.options.endpoints.len();
-        // One that swallows packets would take minutes from the others.
+        // An endpoint that drops packets would otherwise delay the others by minutes.
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero() && self.options.endpoints.len() > 1);
-        let late = || Err(Failure::Lost(format!("cannot reach {}: no answer in time", endpoint.text)));
-        let mut connection = within(limit, Connection::open(endpoint, &self.options)).await.unwrap_or_else(late)?;
+        let timed_out = || Err(Failure::Lost(format!("cannot reach {}: connection timed out", endpoint.text)));
+        let mut connection = within(limit, Connection::open(endpoint, &self.options)).await.unwrap_or_else(timed_out)?;
         if let Credentials::User(name, password) = &self.options.credentials
             && self.token.is_none()
         {
@@ -217,28 +217,29 @@ impl Client {
         Ok(connection)
     }
 
-    /// Lets go of a connection that is of no use any more, and says why.
+    /// Drops the connection. `why` is reported if reconnecting times out.
     pub fn lose(&mut self, why: String) {
         self.connection = None;
-        self.lost = Some(why);
+        self.last_error = Some(why);
     }
 }
 
-/// Runs a future to its end, in this thread. What drives sockets and timers is in the binary once, not for each kind of future.
+/// Runs a future to completion on this thread. The future is type-erased so that the binary
+/// contains one instance of `block_on`.
 pub fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut outcome = None;
     smol::block_on(pin!(async { outcome = Some(future.await) }) as Pin<&mut dyn Future<Output = ()>>);
-    outcome.expect("it has come to its end")
+    outcome.expect("the future has completed")
 }
 
-/// What comes of a future within a time. None: nothing.
+/// Awaits `future` for at most `limit` (`None`: indefinitely). Returns `None` on timeout.
 pub async fn within<T>(limit: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
     let Some(limit) = limit else { return Some(future.await) };
-    let late = async {
+    let timed_out = async {
         smol::Timer::after(limit).await;
         None
     };
-    futures_lite::future::or(async { Some(future.await) }, late).await
+    futures_lite::future::or(async { Some(future.await) }, timed_out).await
 }
 
 #[cfg(test)]
@@ -252,15 +253,15 @@ mod tests {
     use crate::pb::etcdserverpb::RangeRequest;
 
     #[test]
-    fn an_endpoint_that_swallows_packets_leaves_the_next_one_its_turn() {
-        let (hole, there) = (Hole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
-        let endpoints = [hole.addr, there.local_addr().unwrap()].map(|addr| Endpoint::parse(&addr.to_string())).into();
+    fn unresponsive_endpoint_fails_over() {
+        let (hole, live) = (Hole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let endpoints = [hole.addr, live.local_addr().unwrap()].map(|addr| Endpoint::parse(&addr.to_string())).into();
         let mut client = Client::new(Options { endpoints, dial_timeout: Duration::from_millis(50), ..Options::default() });
         assert!(wait(client.connection(Some(Instant::now() + Duration::from_secs(20)))).is_ok());
     }
 
     #[test]
-    fn a_server_that_hangs_up_on_everybody_is_not_flooded() {
+    fn reconnects_back_off() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoints = vec![Endpoint::parse(&server.local_addr().unwrap().to_string())];
         let calls = Arc::new(AtomicUsize::new(0));
@@ -271,9 +272,9 @@ mod tests {
             })
         });
         let mut client = Client::new(Options { endpoints, max_answer_bytes: 1000, ..Options::default() });
-        let failure = wait(client.call(&RangeRequest::default(), Some(PAUSE * 5))).unwrap_err();
+        let failure = wait(client.call(&RangeRequest::default(), Some(RETRY_DELAY * 5))).unwrap_err();
         assert!(matches!(&failure, Failure::TimedOut { because: Some(_) }), "{failure:?}");
-        // One at once, and one after each pause.
+        // One initial attempt, and one after each delay.
         assert!(calls.load(Ordering::Relaxed) <= 6, "{calls:?}");
     }
 }
