@@ -6,50 +6,50 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::Exit;
-use super::answers::{Checked, Hashes, Health, States};
-use super::flags::{Flag, Line, flag, switch};
+use super::flags::{CommandLine, Flag, flag, switch};
+use super::format::{HashReport, Health, HealthReport, StatusReport};
 use super::session::Session;
 use crate::client::{Client, Failure, Unary, wait};
 use crate::config::value::{Form, Nanos, show_duration};
+use crate::grpc::Code;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest};
-use crate::rpc::status::Code;
 
 /// Flags of `endpoint` and of `defrag`.
-pub const FLAGS: &[Flag] = &[switch("cluster", "all members of the cluster instead of the endpoints alone")];
+pub const FLAGS: &[Flag] = &[switch("cluster", "use all members of the cluster, not only those in --endpoints")];
 /// Flags of `endpoint hashkv`.
-pub const HASH: &[Flag] = &[flag("rev", Form::Number, "0", "hash the history up to this revision; 0 for all")];
+pub const HASH: &[Flag] = &[flag("rev", Form::Number, "0", "hash the history up to this revision; 0 means the latest")];
 
-/// The endpoints that a command is for.
-pub fn endpoints(line: &Line, session: &mut Session) -> Result<Vec<String>, Exit> {
+/// The endpoints to act on: `--endpoints`, or with `--cluster` the client URLs of all members.
+pub fn endpoints(line: &CommandLine, session: &mut Session) -> Result<Vec<String>, Exit> {
     if !line.is_on("cluster") {
         return Ok(line.list("endpoints"));
     }
-    let reply = session.ask(&MemberListRequest { linearizable: true });
-    let because = |exit: Exit| Exit::error(format!("failed to fetch endpoints from etcd cluster member list: {}", exit.text));
-    Ok(reply.map_err(because)?.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    let response = session.call(&MemberListRequest { linearizable: true });
+    let add_context = |exit: Exit| Exit::error(format!("failed to fetch endpoints from etcd cluster member list: {}", exit.text));
+    Ok(response.map_err(add_context)?.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-/// The time since then, as Go writes it.
+/// The time elapsed since `start`, formatted like a Go duration.
 pub fn took(start: Instant) -> String {
     show_duration(Nanos(i64::try_from(start.elapsed().as_nanos()).unwrap_or(i64::MAX)))
 }
 
-/// `endpoint health`: all at once, in the order in which they answer.
-pub fn health(line: &Line) -> Result<(), Exit> {
+/// `endpoint health`: checks all endpoints concurrently and reports them in completion order.
+pub fn health(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let limit = session.limit;
+    let limit = session.timeout;
     let endpoints = endpoints(line, &mut session)?;
     let checks: FuturesUnordered<_> = endpoints
         .into_iter()
         .map(|endpoint| {
-            let mut client = session.client_of(std::slice::from_ref(&endpoint));
+            let mut client = session.client_for(std::slice::from_ref(&endpoint));
             async move {
                 let start = Instant::now();
                 let key = bytes::Bytes::from_static(b"health");
                 let read = client.call(&RangeRequest { key, ..RangeRequest::default() }, Some(limit)).await;
                 let took = took(start);
                 let error = match read {
-                    // Whoever is told that has been answered by a cluster.
+                    // A permission error still proves that the cluster serves requests.
                     Ok(_) | Err(Failure::Status { code: Code::PermissionDenied, .. }) => alarms(&mut client, limit).await,
                     Err(failure) => failure.to_string(),
                 };
@@ -57,60 +57,61 @@ pub fn health(line: &Line) -> Result<(), Exit> {
             }
         })
         .collect();
-    let checked = Checked(wait(checks.collect()));
-    session.show(&checked)?;
-    if checked.0.iter().any(|health| !health.is_healthy) {
+    let report = HealthReport(wait(checks.collect()));
+    session.show(&report)?;
+    if report.0.iter().any(|health| !health.is_healthy) {
         return Err(Exit::error("unhealthy cluster"));
     }
     Ok(())
 }
 
-/// What is said of the alarms that are raised; empty: there are none.
+/// Describes the active alarms. Returns an empty string if there are none.
 async fn alarms(client: &mut Client, limit: std::time::Duration) -> String {
-    let Ok(reply) = client.call(&AlarmRequest::default(), Some(limit)).await else {
+    let Ok(response) = client.call(&AlarmRequest::default(), Some(limit)).await else {
         return "Unable to fetch the alarm list".into();
     };
-    if reply.alarms.is_empty() {
+    if response.alarms.is_empty() {
         return String::new();
     }
     let name = |alarm: i32| match AlarmType::try_from(alarm) {
         Ok(kind @ (AlarmType::Nospace | AlarmType::Corrupt)) => kind.as_str_name(),
         _ => "UNKNOWN",
     };
-    reply.alarms.iter().fold("Active Alarm(s): ".to_owned(), |text, alarm| text + name(alarm.alarm) + " ")
+    response.alarms.iter().fold("Active Alarm(s): ".to_owned(), |text, alarm| text + name(alarm.alarm) + " ")
 }
 
-/// What endpoints have answered, and the last trouble with one.
-type Answered<R> = (Vec<(String, R)>, Option<Exit>);
+/// The responses by endpoint, and the last failure.
+type Responses<R> = (Vec<(String, R)>, Option<Exit>);
 
-/// Asks each endpoint the same; those that do not answer are named.
-fn ask_all<R: Unary>(line: &Line, session: &mut Session, what: &str, request: &R) -> Result<Answered<R::Reply>, Exit> {
-    let (mut replies, mut trouble) = (Vec::new(), None);
+/// Sends `request` to each endpoint in turn. Failures are reported on stderr, using `what` to name
+/// the requested data.
+fn call_each<R: Unary>(line: &CommandLine, session: &mut Session, what: &str, request: &R) -> Result<Responses<R::Reply>, Exit> {
+    let (mut responses, mut last_error) = (Vec::new(), None);
     for endpoint in endpoints(line, session)? {
-        session.client = session.client_of(std::slice::from_ref(&endpoint));
-        match session.ask(request) {
-            Ok(reply) => replies.push((endpoint, reply)),
+        session.client = session.client_for(std::slice::from_ref(&endpoint));
+        match session.call(request) {
+            Ok(response) => responses.push((endpoint, response)),
             Err(exit) => {
-                complain!("Failed to get the {what} of endpoint {endpoint} ({})", exit.text);
-                trouble = Some(exit);
+                eprintln_lossy!("Failed to get the {what} of endpoint {endpoint} ({})", exit.text);
+                last_error = Some(exit);
             }
         }
     }
-    Ok((replies, trouble))
+    Ok((responses, last_error))
 }
 
 /// `endpoint status`
-pub fn status(line: &Line) -> Result<(), Exit> {
+pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let (replies, trouble) = ask_all(line, &mut session, "status", &StatusRequest {})?;
-    session.show(&States(replies))?;
-    trouble.map_or(Ok(()), |_| Err(Exit::error("")))
+    let (responses, last_error) = call_each(line, &mut session, "status", &StatusRequest {})?;
+    session.show(&StatusReport(responses))?;
+    last_error.map_or(Ok(()), |_| Err(Exit::error("")))
 }
 
 /// `endpoint hashkv`
-pub fn hashkv(line: &Line) -> Result<(), Exit> {
+pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let (replies, trouble) = ask_all(line, &mut session, "hash", &HashKvRequest { revision: line.number("rev") })?;
-    session.show(&Hashes(replies))?;
-    trouble.map_or(Ok(()), Err)
+    let (responses, last_error) = call_each(line, &mut session, "hash", &HashKvRequest { revision: line.number("rev") })?;
+    session.show(&HashReport(responses))?;
+    last_error.map_or(Ok(()), Err)
 }

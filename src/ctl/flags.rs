@@ -1,7 +1,7 @@
-//! Command lines as etcdctl takes them: flags of a command and of all commands, before, between and behind the arguments.
+//! Parses command lines with etcdctl's syntax and error texts into a [`CommandLine`].
 //!
-//! In: words. Out: a [`Line`]. `argh` knows neither flags between arguments nor `--flag=value` nor `-wjson`, so this is by hand; the
-//! texts of errors are those of etcdctl's own parser.
+//! Command flags and global flags may appear before, between and after the arguments. The parser is
+//! hand-written because argh supports neither `--flag=value` nor `-wjson`, nor etcdctl's errors.
 
 use std::io::Read;
 use std::time::Duration;
@@ -9,55 +9,66 @@ use std::time::Duration;
 use super::Exit;
 use crate::config::value::{Form, Value, duration, quote};
 
-/// A flag.
+/// The declaration of a flag.
+#[derive(Clone, Copy)]
 pub struct Flag {
-    /// Behind two dashes.
+    /// The long name, without dashes.
     pub name: &'static str,
-    /// Behind one.
+    /// The one-letter name, if any.
     pub short: Option<char>,
-    /// What its value is.
+    /// The type of the value.
     pub form: Form,
-    /// Unless it is given.
+    /// The value used when the flag is absent.
     pub default: &'static str,
-    /// What it does.
+    /// The help text.
     pub about: &'static str,
 }
 
-/// A flag without a short name.
+/// Declares a flag without a short name.
 pub const fn flag(name: &'static str, form: Form, default: &'static str, about: &'static str) -> Flag {
     Flag { name, short: None, form, default, about }
 }
 
-/// A flag that is on or off.
+/// Declares a boolean flag that defaults to false.
 pub const fn switch(name: &'static str, about: &'static str) -> Flag {
     flag(name, Form::Bool, "false", about)
 }
 
-/// What was given.
+/// A parsed command line. The getters panic if asked for an undeclared flag.
 #[derive(Clone, Default)]
-pub struct Line {
-    flags: Vec<&'static Flag>,
+pub struct CommandLine {
+    flags: Vec<Flag>,
     given: Vec<(&'static str, String)>,
-    /// All that are no flags.
+    /// The positional arguments.
     pub args: Vec<String>,
-    /// How many of them stand before `--`, if there is one.
+    /// The number of positional arguments before `--`, if `--` is present.
     pub before_dashes: Option<usize>,
-    /// `-h` or `--help`
-    pub asks_for_help: bool,
+    /// Whether `-h` or `--help` is present.
+    pub wants_help: bool,
 }
 
-impl Line {
-    /// Nothing given yet, of these flags.
-    pub fn new(flags: &'static [Flag]) -> Line {
-        Line { flags: flags.iter().collect(), ..Line::default() }
+impl CommandLine {
+    /// Creates an empty command line that accepts `flags`.
+    pub fn new(flags: &[Flag]) -> CommandLine {
+        CommandLine { flags: flags.to_vec(), ..CommandLine::default() }
     }
 
-    /// More flags may follow.
-    pub fn allow(&mut self, flags: &'static [Flag]) {
+    /// Accepts `flags` too from here on.
+    pub fn allow(&mut self, flags: &[Flag]) {
         self.flags.extend(flags);
     }
 
-    /// Reads words up to the first one that is no flag, and hands that out.
+    /// Parses all remaining words as flags and positional arguments.
+    pub fn parse_rest<'w>(&mut self, words: &mut impl Iterator<Item = &'w str>) -> Result<(), String> {
+        while let Some(word) = self.read_to_word(words)? {
+            self.args.push(word.to_owned());
+        }
+        self.args.extend(words.map(str::to_owned));
+        Ok(())
+    }
+
+    /// Parses flags up to the next positional word and returns it. Returns `None` at `--` or at the
+    /// end of `words`.
     pub fn read_to_word<'w>(&mut self, words: &mut impl Iterator<Item = &'w str>) -> Result<Option<&'w str>, String> {
         while let Some(word) = words.next() {
             if word == "--" {
@@ -66,11 +77,11 @@ impl Line {
             } else if let Some(long) = word.strip_prefix("--") {
                 let (name, value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
                 if name == "help" {
-                    self.asks_for_help = true;
+                    self.wants_help = true;
                     continue;
                 }
-                let flag = self.flags.iter().find(|flag| flag.name == name).ok_or_else(|| format!("unknown flag: --{name}"))?;
-                self.take(flag, value, words, || format!("--{name}"))?;
+                let flag = *self.flags.iter().find(|flag| flag.name == name).ok_or_else(|| format!("unknown flag: --{name}"))?;
+                self.read_value(flag, value, words, || format!("--{name}"))?;
             } else if word.len() > 1 && word.starts_with('-') {
                 self.read_short(word, words)?;
             } else {
@@ -80,7 +91,7 @@ impl Line {
         Ok(None)
     }
 
-    /// `-i`, `-w json`, `-wjson`, `-w=json`
+    /// Parses a group of short flags: `-i`, `-w json`, `-wjson` or `-w=json`.
     fn read_short<'w>(&mut self, word: &str, words: &mut impl Iterator<Item = &'w str>) -> Result<(), String> {
         let mut rest = &word[1..];
         while let Some(letter) = rest.chars().next() {
@@ -88,7 +99,7 @@ impl Line {
             let known = self.flags.iter().find(|flag| flag.short == Some(letter)).copied();
             let Some(flag) = known else {
                 if letter == 'h' {
-                    self.asks_for_help = true;
+                    self.wants_help = true;
                     continue;
                 }
                 return Err(format!("unknown shorthand flag: {letter:?} in {word}"));
@@ -98,7 +109,7 @@ impl Line {
                 None if flag.form != Form::Bool && !rest.is_empty() => Some(rest),
                 None => None,
             };
-            self.take(flag, value, words, || format!("{} in {word}", quote(&letter.to_string()).replace('"', "'")))?;
+            self.read_value(flag, value, words, || format!("{} in {word}", quote(&letter.to_string()).replace('"', "'")))?;
             if value.is_some() {
                 break;
             }
@@ -106,9 +117,10 @@ impl Line {
         Ok(())
     }
 
-    fn take<'w>(
+    /// Sets `flag` to its inline `value` or to the next word. `spelling` names the flag in errors.
+    fn read_value<'w>(
         &mut self,
-        flag: &'static Flag,
+        flag: Flag,
         value: Option<&str>,
         words: &mut impl Iterator<Item = &'w str>,
         spelling: impl Fn() -> String,
@@ -124,7 +136,7 @@ impl Line {
         })
     }
 
-    fn set(&mut self, flag: &'static Flag, value: &str) -> Result<(), String> {
+    fn set(&mut self, flag: Flag, value: &str) -> Result<(), String> {
         let parsing = |function: &str, why: &str| {
             let why = if why == "parse error" { "invalid syntax" } else { why };
             format!("strconv.{function}: parsing {}: {why}", quote(value))
@@ -139,8 +151,8 @@ impl Line {
         Ok(())
     }
 
-    /// Takes flags that were not given from variables: `PREFIX_WRITE_OUT` for `--write-out`. Both together are an error, because nobody
-    /// could tell which was meant; its text is returned.
+    /// Sets `flags` from environment variables: `PREFIX_WRITE_OUT` for `--write-out`. Empty
+    /// variables are ignored. Setting both a flag and its variable is ambiguous, and an error.
     pub fn read_env(&mut self, prefix: &str, flags: &'static [Flag], env: &[(String, String)]) -> Result<(), String> {
         for flag in flags {
             let variable = format!("{prefix}_{}", flag.name.to_ascii_uppercase().replace('-', "_"));
@@ -148,23 +160,23 @@ impl Line {
             if self.is_given(flag.name) {
                 return Err(format!("both --{} and {variable} are set: unset one of them", flag.name));
             }
-            self.set(flag, value).map_err(|why| format!("invalid value {} for {variable}: {why}", quote(value)))?;
+            self.set(*flag, value).map_err(|why| format!("invalid value {} for {variable}: {why}", quote(value)))?;
         }
         Ok(())
     }
 
-    /// Whether a flag was given.
+    /// Whether the flag was set, on the command line or by its environment variable.
     pub fn is_given(&self, name: &str) -> bool {
         self.given.iter().any(|(given, _)| *given == name)
     }
 
-    /// The value of a flag: the last one that was given.
+    /// The last value given for the flag, or its default.
     pub fn text(&self, name: &str) -> &str {
         let given = self.given.iter().rfind(|(given, _)| *given == name).map(|(_, value)| value.as_str());
-        given.unwrap_or_else(|| self.flags.iter().find(|flag| flag.name == name).expect("a flag of this command").default)
+        given.unwrap_or_else(|| self.flags.iter().find(|flag| flag.name == name).expect("the flag is declared").default)
     }
 
-    /// All values of a flag that is a list.
+    /// All values of a list flag, which may be repeated or comma-separated.
     pub fn list(&self, name: &str) -> Vec<String> {
         let given: Vec<&str> = self.given.iter().filter(|(given, _)| *given == name).map(|(_, value)| value.as_str()).collect();
         let values = if given.is_empty() { vec![self.text(name)] } else { given };
@@ -176,24 +188,24 @@ impl Line {
             .collect()
     }
 
-    /// Whether a flag is on.
+    /// The value of a boolean flag.
     pub fn is_on(&self, name: &str) -> bool {
-        bool::parse(self.text(name)).expect("it was checked")
+        bool::parse(self.text(name)).expect("validated when parsed")
     }
 
-    /// The value of a flag that is a number.
+    /// The value of an integer flag.
     pub fn number(&self, name: &str) -> i64 {
-        i64::parse(self.text(name)).expect("it was checked")
+        i64::parse(self.text(name)).expect("validated when parsed")
     }
 
-    /// The value of a flag that is a time.
-    pub fn span(&self, name: &str) -> Duration {
-        duration(self.text(name)).expect("it was checked").span()
+    /// The value of a duration flag.
+    pub fn duration(&self, name: &str) -> Duration {
+        duration(self.text(name)).expect("validated when parsed").span()
     }
 
-    /// An argument, or all of stdin in its place.
-    pub fn arg_or_stdin(&self, place: usize) -> Option<Vec<u8>> {
-        if let Some(arg) = self.args.get(place) {
+    /// The positional argument at `index`, or else all of stdin. `None` if stdin is empty too.
+    pub fn arg_or_stdin(&self, index: usize) -> Option<Vec<u8>> {
+        if let Some(arg) = self.args.get(index) {
             return Some(arg.clone().into_bytes());
         }
         let mut bytes = Vec::new();
@@ -201,7 +213,8 @@ impl Line {
     }
 }
 
-/// A number as Go's `strconv` reads it, in base 10 or 16; the error is its.
+/// Parses an integer like Go's `strconv.ParseInt` or `ParseUint` (named by `function`), with the
+/// same error texts.
 pub fn integer<T: TryFrom<i128>>(text: &str, base: u32, function: &str) -> Result<T, String> {
     let digits = text.strip_prefix(['+', '-']).filter(|_| function == "ParseInt").unwrap_or(text);
     let fail = |why: &str| format!("strconv.{function}: parsing {}: {why}", quote(text));
@@ -213,12 +226,12 @@ pub fn integer<T: TryFrom<i128>>(text: &str, base: u32, function: &str) -> Resul
     T::try_from(number).map_err(|_| fail("value out of range"))
 }
 
-/// The id of a lease, in hexadecimal.
-pub fn lease_id(text: &str, what: &str) -> Result<i64, Exit> {
-    integer(text, 16, "ParseInt").map_err(|why| Exit::bad_args(format!("bad lease ID{what} ({why}), expecting ID in Hex")))
+/// Parses a hexadecimal lease id. `suffix` completes etcdctl's error text, which varies by command.
+pub fn lease_id(text: &str, suffix: &str) -> Result<i64, Exit> {
+    integer(text, 16, "ParseInt").map_err(|why| Exit::bad_args(format!("bad lease ID{suffix} ({why}), expecting ID in Hex")))
 }
 
-/// The id of a member, in hexadecimal.
+/// Parses a hexadecimal member id.
 pub fn member_id(text: &str) -> Result<u64, Exit> {
     integer(text, 16, "ParseUint").map_err(|why| Exit::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex")))
 }
@@ -235,26 +248,22 @@ mod tests {
         flag("endpoints", Form::List, "a:1", ""),
     ];
 
-    fn read(words: &[&str]) -> Result<Line, String> {
-        let mut line = Line::new(FLAGS);
-        let mut words = words.iter().copied();
-        while let Some(word) = line.read_to_word(&mut words)? {
-            line.args.push(word.to_owned());
-        }
-        line.args.extend(words.map(str::to_owned));
+    fn read(words: &[&str]) -> Result<CommandLine, String> {
+        let mut line = CommandLine::new(FLAGS);
+        line.parse_rest(&mut words.iter().copied())?;
         Ok(line)
     }
 
     #[test]
-    fn leases_are_named_as_they_are_shown() {
+    fn lease_ids_round_trip() {
         for id in [1, i64::MAX, -1, i64::MIN] {
-            assert_eq!(lease_id(&crate::ctl::answers::lease_id(id), "").ok(), Some(id));
+            assert_eq!(lease_id(&crate::ctl::format::lease_id(id), "").ok(), Some(id));
         }
-        assert_eq!(crate::ctl::answers::lease_id(-1), "-000000000000001");
+        assert_eq!(crate::ctl::format::lease_id(-1), "-000000000000001");
     }
 
     #[test]
-    fn flags_stand_anywhere_in_every_spelling() {
+    fn flags_parse_in_any_position_and_form() {
         for words in [
             &["a", "-w", "json", "b", "-i"][..],
             &["-wjson", "-i", "a", "b"],
@@ -269,11 +278,11 @@ mod tests {
         let line = read(&["--endpoints=x,y", "--endpoints", " z"]).unwrap();
         assert_eq!(line.list("endpoints"), ["x", "y", "z"]);
         assert_eq!(read(&[]).unwrap().list("endpoints"), ["a:1"]);
-        assert!(read(&["-h"]).unwrap().asks_for_help && read(&["--help"]).unwrap().asks_for_help);
+        assert!(read(&["-h"]).unwrap().wants_help && read(&["--help"]).unwrap().wants_help);
     }
 
     #[test]
-    fn what_is_wrong_is_said_as_etcdctl_says_it() {
+    fn errors_match_etcdctl() {
         let cases = [
             (&["--nope=1"][..], "unknown flag: --nope"),
             (&["-x"], "unknown shorthand flag: 'x' in -x"),
@@ -292,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_stand_in_for_flags_and_never_against_them() {
+    fn env_sets_flags_and_conflicts_with_them() {
         let env = [("X_WRITE_OUT".to_owned(), "json".to_owned()), ("X_LIMIT".to_owned(), String::new())];
         let mut line = read(&["a"]).unwrap();
         line.read_env("X", FLAGS, &env).unwrap();
@@ -302,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_are_read_as_go_reads_them() {
+    fn integers_parse_like_go() {
         assert_eq!(integer::<i64>("-7f", 16, "ParseInt"), Ok(-127));
         assert_eq!(integer::<u64>("ffffffffffffffff", 16, "ParseUint"), Ok(u64::MAX));
         assert_eq!(integer::<i64>("1.5", 10, "ParseInt"), Err("strconv.ParseInt: parsing \"1.5\": invalid syntax".into()));

@@ -4,8 +4,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::Exit;
-use super::flags::{Flag, Line, flag, lease_id, switch};
-use super::page::Format;
+use super::flags::{CommandLine, Flag, flag, lease_id, switch};
+use super::output::Format;
 use super::session::Session;
 use crate::client::{Failure, RANGE_STREAM, wait, within};
 use crate::config::value::{Form, quote};
@@ -14,41 +14,44 @@ use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Rang
 
 /// Flags of `get`.
 pub const GET: &[Flag] = &[
-    switch("prefix", "all keys that begin with the given one"),
-    switch("from-key", "all keys from the given one on"),
-    flag("limit", Form::Number, "0", "no more results than these; 0 for all"),
-    flag("rev", Form::Number, "0", "as it was at this revision"),
-    flag("order", Form::Text, "", "ASCEND or DESCEND"),
-    flag("sort-by", Form::Text, "", "CREATE, KEY, MODIFY, VALUE or VERSION"),
-    switch("keys-only", "without values"),
-    switch("count-only", "only how many there are; for --write-out=fields"),
-    switch("print-value-only", "without keys; for --write-out=simple"),
-    flag("consistency", Form::Text, "l", "l: linearizable; s: serializable, what the asked member knows"),
-    flag("min-mod-rev", Form::Number, "0", "changed at this revision or later"),
-    flag("max-mod-rev", Form::Number, "0", "changed at this revision or earlier"),
-    flag("min-create-rev", Form::Number, "0", "created at this revision or later"),
-    flag("max-create-rev", Form::Number, "0", "created at this revision or earlier"),
-    switch("stream", "take the answer in parts (RangeStream)"),
+    switch("prefix", "read all keys that start with KEY"),
+    switch("from-key", "read all keys that sort at or after KEY"),
+    flag("limit", Form::Number, "0", "return at most this many keys; 0 means no limit"),
+    flag("rev", Form::Number, "0", "read the keys as they were at this revision; 0 means the latest"),
+    flag("order", Form::Text, "", "sort direction: ASCEND or DESCEND"),
+    flag("sort-by", Form::Text, "", "field to sort by: CREATE, KEY, MODIFY, VALUE or VERSION"),
+    switch("keys-only", "print keys without their values"),
+    switch("count-only", "print only the number of keys; requires --write-out=fields"),
+    switch("print-value-only", "print values without their keys; requires --write-out=simple"),
+    flag("consistency", Form::Text, "l", CONSISTENCY_HELP),
+    flag("min-mod-rev", Form::Number, "0", "skip keys last modified before this revision"),
+    flag("max-mod-rev", Form::Number, "0", "skip keys last modified after this revision"),
+    flag("min-create-rev", Form::Number, "0", "skip keys created before this revision"),
+    flag("max-create-rev", Form::Number, "0", "skip keys created after this revision"),
+    switch("stream", "receive the result in chunks, using the RangeStream RPC"),
 ];
+
+/// The help text of `--consistency`.
+pub const CONSISTENCY_HELP: &str = "l for a linearizable read; s for a serializable read, which needs no quorum but may be stale";
 
 /// Flags of `put`.
 pub const PUT: &[Flag] = &[
-    flag("lease", Form::Text, "0", "the lease that the key ends with, in hexadecimal"),
-    switch("prev-kv", "show what was there before"),
-    switch("ignore-value", "keep the value that is there"),
-    switch("ignore-lease", "keep the lease that is there"),
+    flag("lease", Form::Text, "0", "attach the key to this lease (hexadecimal id), so that it expires with the lease"),
+    switch("prev-kv", "also print the previous key and value"),
+    switch("ignore-value", "keep the key's current value"),
+    switch("ignore-lease", "keep the key's current lease"),
 ];
 
 /// Flags of `del`.
 pub const DEL: &[Flag] = &[
-    switch("prefix", "all keys that begin with the given one"),
-    switch("from-key", "all keys from the given one on"),
-    switch("range", "do not wait two seconds before a range is deleted"),
-    switch("prev-kv", "show what was there before"),
+    switch("prefix", "delete all keys that start with KEY"),
+    switch("from-key", "delete all keys that sort at or after KEY"),
+    switch("range", "delete from KEY to END without the two-second safety delay"),
+    switch("prev-kv", "also print the deleted keys and values"),
 ];
 
-/// The range that `--prefix`, `--from-key` or a second argument makes of a key.
-fn range(line: &Line) -> Result<(Vec<u8>, Vec<u8>), Exit> {
+/// Returns the key and range end selected by the arguments, `--prefix` and `--from-key`.
+fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), Exit> {
     let key = line.args[0].clone().into_bytes();
     let (prefix, from_key) = (line.is_on("prefix"), line.is_on("from-key"));
     if let Some(end) = line.args.get(1) {
@@ -60,7 +63,7 @@ fn range(line: &Line) -> Result<(Vec<u8>, Vec<u8>), Exit> {
     }
     Ok(match (prefix, from_key) {
         (false, false) => (key, Vec::new()),
-        // From the first key that there can be.
+        // An empty key selects the whole key space.
         _ if key.is_empty() => (vec![0], vec![0]),
         (true, _) => {
             let end = prefix_end(&key);
@@ -70,21 +73,21 @@ fn range(line: &Line) -> Result<(Vec<u8>, Vec<u8>), Exit> {
     })
 }
 
-/// Where the keys end that begin with a prefix; a zero byte stands for the end of all.
+/// Returns the range end for all keys with `prefix`. A single zero byte means no upper bound.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let kept = prefix.iter().rposition(|byte| *byte < 0xff);
     kept.map_or(vec![0], |last| prefix[..last].iter().copied().chain([prefix[last] + 1]).collect())
 }
 
-fn only_one(line: &Line, one: &str, other: &str) -> Result<(), Exit> {
+fn check_exclusive(line: &CommandLine, one: &str, other: &str) -> Result<(), Exit> {
     if line.is_on(one) && line.is_on(other) {
         return Err(Exit::bad_args(format!("`--{one}` and `--{other}` cannot be set at the same time, choose one")));
     }
     Ok(())
 }
 
-/// `--consistency`: whether any member may answer by what it knows.
-pub fn is_serializable(line: &Line) -> Result<bool, Exit> {
+/// Whether `--consistency` selects a serializable read.
+pub fn is_serializable(line: &CommandLine) -> Result<bool, Exit> {
     match line.text("consistency") {
         "s" => Ok(true),
         "l" => Ok(false),
@@ -92,13 +95,13 @@ pub fn is_serializable(line: &Line) -> Result<bool, Exit> {
     }
 }
 
-/// What `get` asks.
-pub fn range_request(line: &Line) -> Result<RangeRequest, Exit> {
+/// Builds the request of `get`.
+pub fn range_request(line: &CommandLine) -> Result<RangeRequest, Exit> {
     if line.args.is_empty() {
         return Err(Exit::bad_args("get command needs one argument as key and an optional argument as range_end"));
     }
-    only_one(line, "prefix", "from-key")?;
-    only_one(line, "keys-only", "count-only")?;
+    check_exclusive(line, "prefix", "from-key")?;
+    check_exclusive(line, "keys-only", "count-only")?;
     let serializable = is_serializable(line)?;
     let (key, range_end) = range(line)?;
     let order = match &*line.text("order").to_uppercase() {
@@ -115,12 +118,13 @@ pub fn range_request(line: &Line) -> Result<RangeRequest, Exit> {
         "VERSION" => SortTarget::Version,
         _ => return Err(Exit::bad_feature(format!("bad sort target {}", line.text("sort-by")))),
     };
-    // Keys come in this order anyway; a server that is asked to sort reads them all first.
+    // Ascending key order is the default, and an explicit sort makes the server read all keys
+    // first.
     let order = if (target, order) == (SortTarget::Key, SortOrder::Ascend) { SortOrder::None } else { order };
     let bound = |name: &str| line.number(name).max(0);
-    for (least, most, names) in [("min-create-rev", "max-create-rev", "CreateRev"), ("min-mod-rev", "max-mod-rev", "ModRev")] {
-        if bound(most) > 0 && bound(least) > bound(most) {
-            let why = format!("getMin{names}(={}) > getMax{names}(={})", bound(least), bound(most));
+    for (min, max, names) in [("min-create-rev", "max-create-rev", "CreateRev"), ("min-mod-rev", "max-mod-rev", "ModRev")] {
+        if bound(max) > 0 && bound(min) > bound(max) {
+            let why = format!("getMin{names}(={}) > getMax{names}(={})", bound(min), bound(max));
             return Err(Exit::bad_feature(why));
         }
     }
@@ -142,43 +146,43 @@ pub fn range_request(line: &Line) -> Result<RangeRequest, Exit> {
 }
 
 /// `get KEY [END]`
-pub fn get(line: &Line) -> Result<(), Exit> {
+pub fn get(line: &CommandLine) -> Result<(), Exit> {
     let request = range_request(line)?;
     let mut session = Session::open(line)?;
-    let reply = if line.is_on("stream") { in_parts(&mut session, &request)? } else { session.ask(&request)? };
+    let response = if line.is_on("stream") { range_stream(&mut session, &request)? } else { session.call(&request)? };
     if request.count_only && session.format != Format::Fields {
         return Err(Exit::bad_args("--count-only is only for `--write-out=fields`"));
     }
-    session.page.only_values = line.is_on("print-value-only");
-    if session.page.only_values && session.format != Format::Simple {
+    session.out.values_only = line.is_on("print-value-only");
+    if session.out.values_only && session.format != Format::Simple {
         return Err(Exit::bad_args("print-value-only is only for `--write-out=simple`"));
     }
-    session.show(&reply)
+    session.show(&response)
 }
 
-/// An answer that comes in parts, put together.
-fn in_parts(session: &mut Session, request: &RangeRequest) -> Result<RangeResponse, Exit> {
-    let limit = session.limit;
-    let asked = async {
+/// Calls `RangeStream` and merges the chunks into one response.
+fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeResponse, Exit> {
+    let limit = session.timeout;
+    let receive = async {
         let connection = session.client.connection(None).await?;
         let call = connection.begin(RANGE_STREAM, Some(limit), None);
         connection.send(call, request, true)?;
-        let mut whole = RangeResponse::default();
-        while let Some(part) = connection.next::<RangeStreamResponse>(call).await? {
-            let part = part.range_response.unwrap_or_default();
-            whole.header = part.header.or(whole.header);
-            whole.kvs.extend(part.kvs);
-            whole.more |= part.more;
-            whole.count = part.count.max(whole.count);
+        let mut merged = RangeResponse::default();
+        while let Some(chunk) = connection.next::<RangeStreamResponse>(call).await? {
+            let chunk = chunk.range_response.unwrap_or_default();
+            merged.header = chunk.header.or(merged.header);
+            merged.kvs.extend(chunk.kvs);
+            merged.more |= chunk.more;
+            merged.count = chunk.count.max(merged.count);
         }
-        Ok(whole)
+        Ok(merged)
     };
-    let late = Err(Failure::TimedOut { because: None });
-    Ok(wait(within(Some(limit), asked)).unwrap_or(late)?)
+    let timed_out = Err(Failure::TimedOut { because: None });
+    Ok(wait(within(Some(limit), receive)).unwrap_or(timed_out)?)
 }
 
-/// What `put` asks. A value that is no argument comes from stdin.
-pub fn put_request(line: &Line) -> Result<PutRequest, Exit> {
+/// Builds the request of `put`. Reads the value from stdin if it is not an argument.
+pub fn put_request(line: &CommandLine) -> Result<PutRequest, Exit> {
     let too_few = || Exit::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
     let key = line.args.first().ok_or_else(too_few)?.clone();
     let ignore_value = line.is_on("ignore-value");
@@ -197,24 +201,25 @@ pub fn put_request(line: &Line) -> Result<PutRequest, Exit> {
 }
 
 /// `put KEY [VALUE]`
-pub fn put(line: &Line) -> Result<(), Exit> {
+pub fn put(line: &CommandLine) -> Result<(), Exit> {
     let request = put_request(line)?;
     let mut session = Session::open(line)?;
-    let reply = session.ask(&request)?;
-    session.show(&reply)
+    let response = session.call(&request)?;
+    session.show(&response)
 }
 
-/// What `del` asks. A range that is not called one is waited with, so that it can be thought better of.
-pub fn delete_request(line: &Line) -> Result<DeleteRangeRequest, Exit> {
+/// Builds the request of `del`. For two arguments without `--range`, it warns and sleeps for two
+/// seconds so that the user can cancel.
+pub fn delete_request(line: &CommandLine) -> Result<DeleteRangeRequest, Exit> {
     if line.args.is_empty() || line.args.len() > 2 {
         return Err(Exit::bad_args("del command needs one argument as key and an optional argument as range_end"));
     }
-    only_one(line, "prefix", "from-key")?;
+    check_exclusive(line, "prefix", "from-key")?;
     let (key, range_end) = range(line)?;
     if let [from, to] = &line.args[..]
         && !line.is_on("range")
     {
-        complain!(
+        eprintln_lossy!(
             "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. You can \
              provide `--range` flag to avoid the delay.",
             quote(from),
@@ -226,11 +231,11 @@ pub fn delete_request(line: &Line) -> Result<DeleteRangeRequest, Exit> {
 }
 
 /// `del KEY [END]`
-pub fn del(line: &Line) -> Result<(), Exit> {
+pub fn del(line: &CommandLine) -> Result<(), Exit> {
     let request = delete_request(line)?;
     let mut session = Session::open(line)?;
-    let reply = session.ask(&request)?;
-    session.show(&reply)
+    let response = session.call(&request)?;
+    session.show(&response)
 }
 
 #[cfg(test)]
@@ -238,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
+    fn prefix_end_is_the_next_prefix() {
         for (prefix, end) in [(&b"a"[..], &b"b"[..]), (b"a/", b"a0"), (b"a\xff", b"b"), (b"\xff\xff", b"\0"), (b"", b"\0")] {
             assert_eq!(prefix_end(prefix), end, "{prefix:?}");
         }

@@ -6,122 +6,128 @@ use futures_lite::future;
 use smol::Timer;
 
 use super::Exit;
-use super::answers::{self, Revoked, TimeToLive};
-use super::flags::{Flag, Line, integer, lease_id, switch};
-use super::page::Format;
+use super::flags::{CommandLine, Flag, integer, lease_id, switch};
+use super::format::{self, Revoked, TimeToLive};
+use super::output::Format;
 use super::session::Session;
 use crate::client::{Client, Connection, Failure, Method, wait, within};
+use crate::grpc::Code;
 use crate::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
 };
-use crate::rpc::status::Code;
 
 /// Flags of `lease timetolive`.
-pub const TIME_TO_LIVE: &[Flag] = &[switch("keys", "show the keys that end with it")];
+pub const TIME_TO_LIVE: &[Flag] = &[switch("keys", "also list the keys attached to the lease")];
 /// Flags of `lease keep-alive`.
-pub const KEEP_ALIVE: &[Flag] = &[switch("once", "renew it once, and end")];
+pub const KEEP_ALIVE: &[Flag] = &[switch("once", "renew the lease once and exit")];
 
 /// `lease grant TTL`
-pub fn grant(line: &Line) -> Result<(), Exit> {
+pub fn grant(line: &CommandLine) -> Result<(), Exit> {
     let [ttl] = &line.args[..] else { return Err(Exit::bad_args("lease grant command needs TTL argument")) };
     let ttl = integer(ttl, 10, "ParseInt").map_err(|why| Exit::bad_args(format!("bad TTL ({why})")))?;
     let mut session = Session::open(line)?;
-    let reply = session.ask(&LeaseGrantRequest { ttl, id: 0 });
-    let reply = reply.map_err(|exit| Exit { text: format!("failed to grant lease ({})", exit.text), ..exit })?;
-    session.show(&reply)
+    let response = session.call(&LeaseGrantRequest { ttl, id: 0 });
+    let response = response.map_err(|exit| Exit { text: format!("failed to grant lease ({})", exit.text), ..exit })?;
+    session.show(&response)
 }
 
 /// `lease revoke ID`
-pub fn revoke(line: &Line) -> Result<(), Exit> {
+pub fn revoke(line: &CommandLine) -> Result<(), Exit> {
     let [id] = &line.args[..] else { return Err(Exit::bad_args("lease revoke command needs 1 argument")) };
     let id = lease_id(id, " arg")?;
     let mut session = Session::open(line)?;
-    let reply = session.ask(&LeaseRevokeRequest { id });
-    let reply = reply.map_err(|exit| Exit { text: format!("failed to revoke lease ({})", exit.text), ..exit })?;
-    session.show(&Revoked(id, reply))
+    let response = session.call(&LeaseRevokeRequest { id });
+    let response = response.map_err(|exit| Exit { text: format!("failed to revoke lease ({})", exit.text), ..exit })?;
+    session.show(&Revoked(id, response))
 }
 
-/// These commands call every failure one of the connection.
-fn lost(exit: Exit) -> Exit {
+/// etcdctl uses the exit code of a connection error for every failure of these commands.
+fn as_connection_error(exit: Exit) -> Exit {
     Exit::bad_connection(exit.text)
 }
 
 /// `lease timetolive ID`
-pub fn time_to_live(line: &Line) -> Result<(), Exit> {
+pub fn time_to_live(line: &CommandLine) -> Result<(), Exit> {
     let [id] = &line.args[..] else { return Err(Exit::bad_args("lease timetolive command needs lease ID as argument")) };
     let (id, keys) = (lease_id(id, " arg")?, line.is_on("keys"));
     let mut session = Session::open(line)?;
-    let reply = session.ask_patiently(&LeaseTimeToLiveRequest { id, keys }).map_err(lost)?;
-    session.show(&TimeToLive(reply, keys))
+    let response = session.call_without_timeout(&LeaseTimeToLiveRequest { id, keys }).map_err(as_connection_error)?;
+    session.show(&TimeToLive(response, keys))
 }
 
 /// `lease list`
-pub fn list(line: &Line) -> Result<(), Exit> {
+pub fn list(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let reply = session.ask_patiently(&LeaseLeasesRequest {}).map_err(lost)?;
-    session.show(&reply)
+    let response = session.call_without_timeout(&LeaseLeasesRequest {}).map_err(as_connection_error)?;
+    session.show(&response)
 }
 
 /// `lease keep-alive ID`
-pub fn keep_alive(line: &Line) -> Result<(), Exit> {
+pub fn keep_alive(line: &CommandLine) -> Result<(), Exit> {
     let [id] = &line.args[..] else { return Err(Exit::bad_args("lease keep-alive command needs lease ID as argument")) };
     let id = lease_id(id, " arg")?;
     let mut session = Session::open(line)?;
     if line.is_on("once") {
-        let reply = wait(renew(&mut session.client, id, None)).map_err(|failure| lost(failure.into()))?;
-        if reply.ttl <= 0 {
+        let response = wait(renew(&mut session.client, id, None)).map_err(|failure| as_connection_error(failure.into()))?;
+        if response.ttl <= 0 {
             return Err(Exit::bad_connection("etcdserver: requested lease not found"));
         }
-        return session.show(&reply);
+        return session.show(&response);
     }
-    let mut kept = Kept { id, ttl: Duration::ZERO, end: None };
-    while let Some(reply) = wait(kept.renewed(&mut session.client)).map_err(|failure| lost(failure.into()))? {
-        session.show(&reply)?;
+    let mut keep_alive = KeepAlive { id, ttl: Duration::ZERO, expiry: None };
+    while let Some(response) =
+        wait(keep_alive.renew_when_due(&mut session.client)).map_err(|failure| as_connection_error(failure.into()))?
+    {
+        session.show(&response)?;
     }
     if session.format == Format::Simple {
-        session.page.line(format_args!("lease {} expired or revoked.", answers::lease_id(id)));
+        session.out.line(format_args!("lease {} expired or revoked.", format::lease_id(id)));
     }
-    session.page.finish()
+    session.out.flush()
 }
 
-/// A lease that is renewed again a third of its time after it was renewed, until it is gone.
-pub struct Kept {
+/// Renews a lease after every third of its TTL.
+pub struct KeepAlive {
     id: i64,
-    /// The time that it was given last; none: it is not known yet.
+    /// The most recently granted TTL; zero before the first renewal.
     ttl: Duration,
-    /// When that is over.
-    end: Option<Instant>,
+    /// When that TTL runs out.
+    expiry: Option<Instant>,
 }
 
-impl Kept {
-    /// One that was just made.
-    pub fn granted(lease: &LeaseGrantResponse) -> Kept {
+impl KeepAlive {
+    /// Starts tracking a lease that was just granted.
+    pub fn granted(lease: &LeaseGrantResponse) -> KeepAlive {
         let ttl = Duration::from_secs(lease.ttl.unsigned_abs());
-        Kept { id: lease.id, ttl, end: Some(Instant::now() + ttl) }
+        KeepAlive { id: lease.id, ttl, expiry: Some(Instant::now() + ttl) }
     }
 
-    /// Renews it when it is time to. None: it is gone.
-    pub async fn renewed(&mut self, client: &mut Client) -> Result<Option<LeaseKeepAliveResponse>, Failure> {
-        rest(client, self.ttl / 3).await;
-        let begun = Instant::now();
-        let left = self.end.map(|end| end.saturating_duration_since(begun));
-        // It may run out before a server answers.
-        let patience = Some(self.ttl / 6).filter(|patience| !patience.is_zero());
-        let Some(reply) = within(left, renew(client, self.id, patience)).await.transpose()? else { return Ok(None) };
-        self.ttl = Duration::from_secs(reply.ttl.max(0).unsigned_abs());
-        self.end = Some(begun + self.ttl);
-        Ok(Some(reply).filter(|reply| reply.ttl > 0))
+    /// Waits until the next renewal is due and renews the lease. Returns `None` if the lease has
+    /// expired or was revoked.
+    pub async fn renew_when_due(&mut self, client: &mut Client) -> Result<Option<LeaseKeepAliveResponse>, Failure> {
+        sleep(client, self.ttl / 3).await;
+        let started = Instant::now();
+        let remaining = self.expiry.map(|expiry| expiry.saturating_duration_since(started));
+        // Leave time to try other members before the lease expires.
+        let attempt_timeout = Some(self.ttl / 6).filter(|attempt_timeout| !attempt_timeout.is_zero());
+        let Some(response) = within(remaining, renew(client, self.id, attempt_timeout)).await.transpose()? else {
+            return Ok(None);
+        };
+        self.ttl = Duration::from_secs(response.ttl.max(0).unsigned_abs());
+        self.expiry = Some(started + self.ttl);
+        Ok(Some(response).filter(|response| response.ttl > 0))
     }
 }
 
-/// Renews a lease, on another connection if one is lost, or leads to a member that knows no leader just now, or says nothing for so long: that of a
-/// board without power looks like any other for a while.
-async fn renew(client: &mut Client, id: i64, patience: Option<Duration>) -> Result<LeaseKeepAliveResponse, Failure> {
+/// Renews a lease. Reconnects and retries if the connection fails, the member has no leader, or no
+/// response arrives within `attempt_timeout`. The timeout is needed because a connection to a
+/// machine that lost power reports no error for a long time.
+async fn renew(client: &mut Client, id: i64, attempt_timeout: Option<Duration>) -> Result<LeaseKeepAliveResponse, Failure> {
     loop {
         let connection = client.connection(None).await?;
-        let renewed = within(patience, renew_on(connection, id)).await;
-        match renewed.unwrap_or_else(|| Err(Failure::Lost("no answer in time".into()))) {
+        let result = within(attempt_timeout, renew_on(connection, id)).await;
+        match result.unwrap_or_else(|| Err(Failure::Lost("the keep-alive request timed out".into()))) {
             Err(Failure::Lost(why) | Failure::Status { code: Code::Unavailable, message: why }) => client.lose(why),
             outcome => return outcome,
         }
@@ -131,13 +137,13 @@ async fn renew(client: &mut Client, id: i64, patience: Option<Duration>) -> Resu
 async fn renew_on(connection: &mut Connection, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
     let call = connection.begin(LeaseKeepAliveRequest::PATH, None, None);
     connection.send(call, &LeaseKeepAliveRequest { id }, false)?;
-    let reply = connection.next(call).await?;
+    let response = connection.next(call).await?;
     connection.cancel(call);
-    reply.ok_or_else(|| Failure::Lost("the server has ended the stream".into()))
+    response.ok_or_else(|| Failure::Lost("the server closed the keep-alive stream".into()))
 }
 
-/// Waits, and answers what the server wants to know meanwhile.
-async fn rest(client: &mut Client, time: Duration) {
+/// Sleeps for `time` while driving the connection, so that the server's PINGs are acknowledged.
+async fn sleep(client: &mut Client, time: Duration) {
     let listen = async {
         if let Ok(connection) = client.connection(Some(Instant::now())).await {
             while connection.turn().await.is_ok() {}

@@ -1,4 +1,5 @@
-//! `make-mirror`: copies keys to another cluster, then whatever is written to them. Leases stay behind: a copied key does not end.
+//! `make-mirror`: copies keys to another cluster and then forwards changes to them. Leases are not
+//! mirrored, so a copied key has no lease.
 
 use std::time::{Duration, Instant};
 
@@ -7,10 +8,10 @@ use futures_lite::future;
 use smol::Timer;
 
 use super::Exit;
-use super::events::{Events, reason};
-use super::flags::{Flag, Line, flag, switch};
+use super::flags::{CommandLine, Flag, flag, switch};
 use super::kv::prefix_end;
-use super::session::{Files, Session, credentials, tls};
+use super::session::{Session, TlsFlags, credentials, tls};
+use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, Endpoint, Failure, Options, wait};
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::request_op::Request;
@@ -19,54 +20,54 @@ use crate::pb::mvccpb::event::EventType;
 
 /// Flags of `make-mirror`.
 pub const FLAGS: &[Flag] = &[
-    flag("prefix", Form::Text, "", "only keys that begin like this"),
-    flag("dest-prefix", Form::Text, "", "what they begin with there instead"),
-    switch("no-dest-prefix", "they lose their prefix there"),
-    flag("rev", Form::Number, "0", "only what was written at this revision or later"),
-    flag("max-txn-ops", Form::Number, "128", "keys that are written there at once"),
-    switch("once", "end when everything that was there at the beginning is copied"),
-    flag("dest-cacert", Form::Text, "", "authorities that the other cluster's certificate must come from, a PEM file"),
-    flag("dest-cert", Form::Text, "", "our certificate there, a PEM file"),
-    flag("dest-key", Form::Text, "", "its key, a PEM file"),
-    flag("dest-insecure-transport", Form::Bool, "true", "false: speak TLS there also where nothing asks for it"),
-    flag("dest-user", Form::Text, "", "name[:password] there"),
-    flag("dest-password", Form::Text, "", "the password there, if it does not stand behind the name"),
+    flag("prefix", Form::Text, "", "mirror only the keys that start with this prefix"),
+    flag("dest-prefix", Form::Text, "", "replace --prefix with this prefix in the destination"),
+    switch("no-dest-prefix", "strip --prefix from the keys in the destination"),
+    flag("rev", Form::Number, "0", "skip the initial copy and mirror the changes from this revision on"),
+    flag("max-txn-ops", Form::Number, "128", "maximum number of operations per destination transaction"),
+    switch("once", "exit after the initial copy instead of following changes"),
+    flag("dest-cacert", Form::Text, "", "PEM file with the CA certificates that verify the destination"),
+    flag("dest-cert", Form::Text, "", "PEM file with the client certificate for the destination"),
+    flag("dest-key", Form::Text, "", "PEM file with the private key of --dest-cert"),
+    flag("dest-insecure-transport", Form::Bool, "true", "like --insecure-transport, for the destination"),
+    flag("dest-user", Form::Text, "", "log in to the destination as NAME or NAME:PASSWORD"),
+    flag("dest-password", Form::Text, "", "password for --dest-user, which is then taken as the name only"),
 ];
 
-/// Keys that are read at once.
+/// The number of keys per range request.
 const BATCH: i64 = 1000;
-/// Bytes of a transaction, well below what any etcd takes.
-const MOST_BYTES: usize = 1 << 20;
-/// How often it is told how many keys were copied.
-const REPORT: Duration = Duration::from_secs(30);
+/// The payload limit of a transaction, well below etcd's default request size limit.
+const MAX_TXN_BYTES: usize = 1 << 20;
+/// How often the number of mirrored keys is printed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Where the copies go.
-struct Copy {
-    there: Client,
+/// Batches writes to the destination cluster into transactions.
+struct Mirror {
+    destination: Client,
     prefix: Vec<u8>,
     new_prefix: Vec<u8>,
-    most_ops: usize,
-    waiting: Vec<RequestOp>,
+    max_ops: usize,
+    pending: Vec<RequestOp>,
     bytes: usize,
     count: u64,
     reported: Instant,
 }
 
-impl Copy {
+impl Mirror {
     fn key(&self, key: &[u8]) -> Bytes {
         [&self.new_prefix, key.strip_prefix(&*self.prefix).unwrap_or(key)].concat().into()
     }
 
     async fn add(&mut self, request: Request, bytes: usize) -> Result<(), Failure> {
-        if self.waiting.len() >= self.most_ops || self.bytes + bytes > MOST_BYTES {
+        if self.pending.len() >= self.max_ops || self.bytes + bytes > MAX_TXN_BYTES {
             self.flush().await?;
         }
-        self.waiting.push(RequestOp { request: Some(request) });
+        self.pending.push(RequestOp { request: Some(request) });
         self.bytes += bytes;
         self.count += 1;
-        if self.reported.elapsed() > REPORT {
+        if self.reported.elapsed() > REPORT_INTERVAL {
             self.reported = Instant::now();
-            say!("{}", self.count);
+            println_lossy!("{}", self.count);
         }
         Ok(())
     }
@@ -78,9 +79,9 @@ impl Copy {
     }
 
     async fn flush(&mut self) -> Result<(), Failure> {
-        if !self.waiting.is_empty() {
-            let success = std::mem::take(&mut self.waiting);
-            self.there.call(&TxnRequest { success, ..TxnRequest::default() }, None).await?;
+        if !self.pending.is_empty() {
+            let success = std::mem::take(&mut self.pending);
+            self.destination.call(&TxnRequest { success, ..TxnRequest::default() }, None).await?;
         }
         self.bytes = 0;
         Ok(())
@@ -88,8 +89,8 @@ impl Copy {
 }
 
 /// `make-mirror DESTINATION`
-pub fn make_mirror(line: &Line) -> Result<(), Exit> {
-    let [destination] = &line.args[..] else { return Err(Exit::bad_args("make-mirror takes one destination argument")) };
+pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
+    let [endpoint] = &line.args[..] else { return Err(Exit::bad_args("make-mirror takes one destination argument")) };
     if line.is_on("no-dest-prefix") && !line.text("dest-prefix").is_empty() {
         let why = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(Exit::bad_args(why));
@@ -102,90 +103,92 @@ pub fn make_mirror(line: &Line) -> Result<(), Exit> {
         other => other,
     };
     let options = Options {
-        endpoints: vec![Endpoint::parse(destination)],
-        tls: tls(line, &Files { authorities: "dest-cacert", cert: "dest-cert", key: "dest-key" })?,
+        endpoints: vec![Endpoint::parse(endpoint)],
+        tls: tls(line, &TlsFlags { ca: "dest-cacert", cert: "dest-cert", key: "dest-key" })?,
         always_tls: !line.is_on("dest-insecure-transport"),
         credentials: credentials("", line.text("dest-user"), line.text("dest-password"))?,
         ..session.client.options().clone()
     };
-    let mut copy = Copy {
-        there: Client::new(options),
+    let mut mirror = Mirror {
+        destination: Client::new(options),
         prefix: prefix.into(),
         new_prefix: new_prefix.into(),
-        most_ops: usize::try_from(line.number("max-txn-ops")).ok().filter(|most| *most > 0).unwrap_or(1),
-        waiting: Vec::new(),
+        max_ops: usize::try_from(line.number("max-txn-ops")).ok().filter(|max| *max > 0).unwrap_or(1),
+        pending: Vec::new(),
         bytes: 0,
         count: 0,
         reported: Instant::now(),
     };
     let since = line.number("rev");
     wait(async {
-        let revision = if since > 0 { since - 1 } else { past(&mut session.client, &mut copy).await? };
+        let revision = if since > 0 { since - 1 } else { copy_existing(&mut session.client, &mut mirror).await? };
         if line.is_on("once") {
-            say!("{}", copy.count);
+            println_lossy!("{}", mirror.count);
             return Ok(());
         }
-        present(&mut session.client, &mut copy, revision + 1).await
+        follow_changes(&mut session.client, &mut mirror, revision + 1).await
     })
 }
 
-/// Copies what there is, as it was at one revision, which is returned.
-async fn past(here: &mut Client, copy: &mut Copy) -> Result<i64, Exit> {
-    let end = prefix_end(&copy.prefix);
-    let key = if copy.prefix.is_empty() { vec![0] } else { copy.prefix.clone() };
+/// Copies all existing keys at a single revision, and returns that revision.
+async fn copy_existing(source: &mut Client, mirror: &mut Mirror) -> Result<i64, Exit> {
+    let end = prefix_end(&mirror.prefix);
+    let key = if mirror.prefix.is_empty() { vec![0] } else { mirror.prefix.clone() };
     let mut request = RangeRequest { key: key.into(), range_end: end.into(), limit: BATCH, ..RangeRequest::default() };
     loop {
-        let reply = here.call(&request, None).await?;
+        let response = source.call(&request, None).await?;
         if request.revision == 0 {
-            request.revision = reply.header.unwrap_or_default().revision;
+            request.revision = response.header.unwrap_or_default().revision;
         }
-        let last = reply.kvs.last().map(|kv| kv.key.clone());
-        for kv in reply.kvs {
-            copy.put(&kv.key, kv.value).await?;
+        let last = response.kvs.last().map(|kv| kv.key.clone());
+        for kv in response.kvs {
+            mirror.put(&kv.key, kv.value).await?;
         }
-        match last.filter(|_| reply.more) {
+        match last.filter(|_| response.more) {
             Some(last) => request.key = [&last[..], &[0]].concat().into(),
             None => break,
         }
     }
-    copy.flush().await?;
+    mirror.flush().await?;
     Ok(request.revision)
 }
 
-/// Copies what is written, in its order; what was written together is written together there.
-async fn present(here: &mut Client, copy: &mut Copy, start_revision: i64) -> Result<(), Exit> {
-    let key = if copy.prefix.is_empty() { vec![0] } else { copy.prefix.clone() };
-    let range_end = prefix_end(&copy.prefix).into();
-    let mut events = Events::default();
-    events.add(here, WatchCreateRequest { key: key.into(), range_end, start_revision, ..WatchCreateRequest::default() })?;
+/// Forwards changes in revision order. The changes of one revision share a transaction unless they
+/// exceed its limits.
+async fn follow_changes(source: &mut Client, mirror: &mut Mirror, start_revision: i64) -> Result<(), Exit> {
+    let key = if mirror.prefix.is_empty() { vec![0] } else { mirror.prefix.clone() };
+    let range_end = prefix_end(&mirror.prefix).into();
+    let mut events = WatchStream::default();
+    events.add(source, WatchCreateRequest { key: key.into(), range_end, start_revision, ..WatchCreateRequest::default() })?;
     loop {
-        let told = future::or(async { events.next(here).await.map(Some) }, async {
-            Timer::after(REPORT).await;
+        let notification = future::or(async { events.next(source).await.map(Some) }, async {
+            Timer::after(REPORT_INTERVAL).await;
             Ok(None)
         });
-        let Some(told) = told.await? else {
-            say!("{}", copy.count);
+        let Some(notification) = notification.await? else {
+            println_lossy!("{}", mirror.count);
             continue;
         };
-        if told.reply.canceled {
-            return Err(Exit::error(reason(&told.reply)));
+        if notification.response.canceled {
+            return Err(Exit::error(reason(&notification.response)));
         }
         let mut revision = 0;
-        for event in told.reply.events {
+        for event in notification.response.events {
             let is_put = event.r#type() == EventType::Put;
             let kv = event.kv.unwrap_or_default();
             if kv.mod_revision != revision {
-                copy.flush().await?;
+                mirror.flush().await?;
                 revision = kv.mod_revision;
             }
             if is_put {
-                copy.put(&kv.key, kv.value).await?;
+                mirror.put(&kv.key, kv.value).await?;
             } else {
-                let key = copy.key(&kv.key);
-                copy.add(Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }), kv.key.len())
+                let key = mirror.key(&kv.key);
+                mirror
+                    .add(Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }), kv.key.len())
                     .await?;
             }
         }
-        copy.flush().await?;
+        mirror.flush().await?;
     }
 }

@@ -1,67 +1,72 @@
-//! Commands for whoever runs a cluster: etcdctl's, with its flags, variables, formats and exit codes, so that one file on the board is
-//! enough.
+//! The operator commands. They accept etcdctl's flags and environment variables and match its
+//! output formats and exit codes, so that a machine needs only the one binary.
 //!
 //! ```text
-//! tree.rs      which commands there are, and their help
-//! flags.rs     command lines
-//! session.rs   flags and variables to a client, questions and answers
-//! page.rs      stdout: lines, JSON, tables
-//! events.rs    watches that outlive their connection
-//! answers/     each kind of answer in each format
+//! commands.rs      the command table and dispatch
+//! help.rs          help for the etcdctl-compatible commands
+//! flags.rs         the parser for etcdctl's command-line syntax
+//! native.rs        the adapter from that syntax to argh, for Bramble's own commands
+//! session.rs       global flags, and the client and output that they configure
+//! output.rs        buffered stdout and tables
+//! format/          each response type in each output format
+//! watch_stream.rs  watches that resume after a reconnect
+//! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
 //!
-//! `registry/`, `status.rs` and `verify.rs` are ours alone; the other files are etcdctl's commands. In: words and variables. Out: stdout, stderr and an exit code. `tests/side_by_side` holds what is
-//! printed against etcdctl 3.7.3.
+//! `registry/`, `status.rs` and `verify.rs` are Bramble's own commands. The remaining files
+//! implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
 
-/// A line to stdout. Nobody is left to be told if it cannot be written; `println!` would end the process with a panic.
-macro_rules! say {
+/// Like `println!`, but ignores write errors instead of panicking.
+macro_rules! println_lossy {
     ($($text:tt)*) => {{
         use std::io::Write as _;
         _ = writeln!(std::io::stdout(), $($text)*);
     }};
 }
 
-/// The same to stderr.
-macro_rules! complain {
+/// Like `eprintln!`, but ignores write errors instead of panicking.
+macro_rules! eprintln_lossy {
     ($($text:tt)*) => {{
         use std::io::Write as _;
         _ = writeln!(std::io::stderr(), $($text)*);
     }};
 }
 
-mod answers;
+mod commands;
 mod endpoint;
-mod events;
 mod flags;
+mod format;
+mod help;
 mod kv;
 mod lease;
 mod lock;
 mod maintenance;
 mod member;
 mod mirror;
-mod page;
+mod native;
+mod output;
 mod progress;
 mod registry;
 mod session;
 mod snapshot;
 mod status;
-mod tree;
+mod tokenize;
 mod txn;
 mod verify;
 mod watch;
-mod words;
+mod watch_stream;
 
 use crate::client::Failure;
 use crate::error::Fault;
 
-pub use tree::{is_command, run};
+pub use commands::{is_command, run};
 
-/// How a command ends before its time: etcdctl's exit codes, and the text behind `Error:`.
+/// A command's failure: one of etcdctl's exit codes, and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exit {
     /// The exit code.
     pub code: u8,
-    /// Empty: everything has been said.
+    /// The message to print after `Error:`. If it is empty, nothing is printed.
     pub text: String,
 }
 
@@ -70,32 +75,32 @@ impl Exit {
         Exit { code, text: text.into() }
     }
 
-    /// Whatever has no code of its own.
+    /// Exit code 1: a general error.
     pub fn error(text: impl Into<String>) -> Exit {
         Exit::new(1, text)
     }
 
-    /// No connection, or none any more.
+    /// Exit code 2: the connection failed.
     pub fn bad_connection(text: impl Into<String>) -> Exit {
         Exit::new(2, text)
     }
 
-    /// What came from stdin cannot be read.
+    /// Exit code 3: invalid input on stdin.
     pub fn invalid_input(text: impl Into<String>) -> Exit {
         Exit::new(3, text)
     }
 
-    /// A flag has a value that it cannot have.
+    /// Exit code 4: an unsupported flag value.
     pub fn bad_feature(text: impl Into<String>) -> Exit {
         Exit::new(4, text)
     }
 
-    /// It was ended from outside.
+    /// Exit code 5: the operation was interrupted.
     pub fn interrupted(text: impl Into<String>) -> Exit {
         Exit::new(5, text)
     }
 
-    /// Arguments that make no sense.
+    /// Exit code 128: invalid arguments.
     pub fn bad_args(text: impl Into<String>) -> Exit {
         Exit::new(128, text)
     }
@@ -112,7 +117,7 @@ impl From<Failure> for Exit {
         match failure {
             Failure::Options(why) => Exit::bad_args(why),
             Failure::TimedOut { because: Some(why) } => {
-                complain!("{why}");
+                eprintln_lossy!("{why}");
                 Exit::error(Failure::TimedOut { because: None }.to_string())
             }
             failure => Exit::error(failure.to_string()),

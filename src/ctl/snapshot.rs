@@ -5,17 +5,19 @@ use std::path::Path;
 use std::time::Instant;
 
 use super::Exit;
-use super::flags::{Flag, Line, flag, switch};
-use super::page::{Format, Page};
+use super::flags::{CommandLine, Flag, flag, switch};
+use super::output::{Format, Output};
 use super::progress::with_progress;
 use super::session::{Session, show};
-use super::verify::{WAL_DIR, open_member};
+use super::verify::open_member;
 use crate::backup::{self, PendingFile, Progress, RestoreOptions, SnapshotStatus, Verifier};
 use crate::client::{Failure, Method, wait, within};
 use crate::config::value::Form;
 use crate::config::{self, Cause, Command, Config, Program};
 use crate::error::Fault;
 use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+
+const WAL_DIR: Flag = flag("wal-dir", Form::Text, "", "the member's WAL directory, if it is outside the data directory");
 
 /// Flags of `snapshot save`.
 pub const SAVE: &[Flag] =
@@ -36,7 +38,7 @@ pub const RESTORE: &[Flag] = &[
 ];
 
 /// `snapshot save FILE`
-pub fn save(line: &Line) -> Result<(), Exit> {
+pub fn save(line: &CommandLine) -> Result<(), Exit> {
     let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot save expects one argument <filename>")) };
     let version = if line.is_given("data-dir") || line.is_given("wal-dir") {
         save_stopped(line, Path::new(path))?;
@@ -46,26 +48,26 @@ pub fn save(line: &Line) -> Result<(), Exit> {
         // etcdctl has one exit code for every failure of the transfer.
         save_running(line, &mut session, Path::new(path)).map_err(|exit| Exit::interrupted(exit.text))?
     };
-    say!("Snapshot saved at {path}");
+    println_lossy!("Snapshot saved at {path}");
     if !version.is_empty() {
-        say!("Server version {}", version.escape_debug());
+        println_lossy!("Server version {}", version.escape_debug());
     }
     Ok(())
 }
 
-fn save_stopped(line: &Line, path: &Path) -> Result<(), Exit> {
-    let mut member = open_member(line, backup::parent(path))?;
+fn save_stopped(line: &CommandLine, path: &Path) -> Result<(), Exit> {
+    let mut member = open_member(line.text("data-dir"), line.text("wal-dir"), backup::parent(path))?;
     let file = PendingFile::create(path)?;
     let verified = member.verify().map_err(super::verify::suggest_salvage)?;
     if verified.last_index.0 == 0 {
         return Err(Exit::error("the member has not received any data from its cluster yet"));
     }
-    verified.notes.iter().for_each(|note| complain!("Note: {note}"));
+    verified.notes.iter().for_each(|note| eprintln_lossy!("Note: {note}"));
     Ok(with_progress(|progress| backup::save(verified.view, file, progress))?)
 }
 
 /// Returns the server's storage version.
-fn save_running(line: &Line, session: &mut Session, path: &Path) -> Result<String, Exit> {
+fn save_running(line: &CommandLine, session: &mut Session, path: &Path) -> Result<String, Exit> {
     let endpoints = line.list("endpoints");
     if endpoints.len() != 1 {
         return Err(Exit::error(format!(
@@ -75,7 +77,7 @@ fn save_running(line: &Line, session: &mut Session, path: &Path) -> Result<Strin
     }
     let mut file = PendingFile::create(path)?;
     // As in etcdctl, the transfer has no time limit by default.
-    let limit = line.is_given("command-timeout").then_some(session.limit);
+    let limit = line.is_given("command-timeout").then_some(session.timeout);
     let downloaded = with_progress(|progress| wait(within(limit, download(session, &mut file, progress))));
     let version = downloaded.ok_or(Failure::TimedOut { because: None })??;
     file.commit()?;
@@ -83,7 +85,7 @@ fn save_running(line: &Line, session: &mut Session, path: &Path) -> Result<Strin
 }
 
 async fn download(session: &mut Session, file: &mut PendingFile, progress: Progress<'_>) -> Result<String, Exit> {
-    let connection = session.client.connection(Some(Instant::now() + session.limit)).await?;
+    let connection = session.client.connection(Some(Instant::now() + session.timeout)).await?;
     let call = connection.begin(SnapshotRequest::PATH, None, None);
     connection.send(call, &SnapshotRequest {}, true)?;
     let (mut verifier, mut version, mut done) = (Verifier::new(), String::new(), 0);
@@ -99,15 +101,15 @@ async fn download(session: &mut Session, file: &mut PendingFile, progress: Progr
 }
 
 /// `snapshot status FILE`
-pub fn status(line: &Line) -> Result<(), Exit> {
+pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot status requires exactly one argument")) };
     let format = Format::requested(line)?;
     let status = with_progress(|progress| SnapshotStatus::read(Path::new(path), progress))?;
-    show(&status, format, &mut Page::new(false))
+    show(&status, format, &mut Output::new(false))
 }
 
 /// `snapshot restore FILE`. Like etcdutl, it reports on stderr only.
-pub fn restore(line: &Line) -> Result<(), Exit> {
+pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot restore requires exactly one argument")) };
     let bump_revision =
         u64::try_from(line.number("bump-revision")).map_err(|_| Exit::error("--bump-revision cannot be negative"))?;
@@ -117,8 +119,8 @@ pub fn restore(line: &Line) -> Result<(), Exit> {
     let options = RestoreOptions { skip_hash_check: line.is_on("skip-hash-check"), bump_revision };
     let config = member_config(line)?;
     let restored = with_progress(|progress| backup::restore(Path::new(path), &config, options, progress))?;
-    restored.warnings.iter().for_each(|warning| complain!("Warning: {warning}"));
-    complain!(
+    restored.warnings.iter().for_each(|warning| eprintln_lossy!("Warning: {warning}"));
+    eprintln_lossy!(
         "Restored {} keys at revision {} into {:?}, as {}",
         restored.keys,
         restored.revision,
@@ -129,7 +131,7 @@ pub fn restore(line: &Line) -> Result<(), Exit> {
 }
 
 /// Validates the flags that a restore shares with the server by the server's own rules.
-fn member_config(line: &Line) -> Result<Box<Config>, Exit> {
+fn member_config(line: &CommandLine) -> Result<Box<Config>, Exit> {
     let names = ["name", "data-dir", "wal-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
     match config::read(Program::Bramble, &names.map(|name| format!("--{name}={}", line.text(name))), &[]) {
         Ok(Command::Serve(config)) => Ok(config),

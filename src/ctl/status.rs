@@ -1,43 +1,59 @@
-//! `status`: each member's own view of itself, as its page shows it to browsers.
+//! `status`: prints the status page of each endpoint.
+
+use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use super::flags::Line;
-use super::page::Format;
+use super::flags::CommandLine;
+use super::native::Run;
+use super::output::Format;
 use super::session::Session;
 use crate::client::{Failure, wait, within};
 
-/// `status`
-pub fn status(line: &Line) -> Result<(), Exit> {
+/// Show a summary of a Bramble member's health, cluster and storage.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    help_triggers("-h", "--help"),
+    example = "{command_name} --endpoints pi1:2379,pi2:2379\n{command_name} -w json",
+    note = "Prints the /status page of each member in --endpoints.\nFor an etcd server, use `endpoint status` instead."
+)]
+pub struct Status {}
+
+impl Run for Status {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        status(line)
+    }
+}
+
+fn status(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let form = match session.format {
+    let accept = match session.format {
         Format::Simple => "text/plain",
         Format::Json => "application/json",
         format => return Err(Exit::bad_feature(format!("{} not supported as output format", format.name()))),
     };
     let mut failed = None;
     for (at, endpoint) in line.list("endpoints").iter().enumerate() {
-        let mut client = session.client_of(std::slice::from_ref(endpoint));
-        let asked =
-            async { client.connection(Some(std::time::Instant::now() + session.limit)).await?.get("/status", form).await };
-        let late = Err(Failure::TimedOut { because: None });
-        let (code, page) = match wait(within(Some(session.limit), asked)).unwrap_or(late) {
-            Ok(answer) => answer,
+        let mut client = session.client_for(std::slice::from_ref(endpoint));
+        let request =
+            async { client.connection(Some(std::time::Instant::now() + session.timeout)).await?.get("/status", accept).await };
+        let timed_out = Err(Failure::TimedOut { because: None });
+        let (code, body) = match wait(within(Some(session.timeout), request)).unwrap_or(timed_out) {
+            Ok(response) => response,
             Err(failure) => {
-                complain!("{endpoint} does not answer: {failure}");
+                eprintln_lossy!("cannot get the status of {endpoint}: {failure}");
                 failed = Some(Exit { text: String::new(), ..failure.into() });
                 continue;
             }
         };
         if code != 200 {
-            let why =
-                format!("{endpoint} has no such page (HTTP {code}): is it a Bramble? `endpoint status` works with any etcd");
+            let why = format!("cannot get /status from {endpoint}: HTTP {code}. If it is an etcd server, use `endpoint status`");
             return Err(Exit::error(why));
         }
         if at > 0 && session.format == Format::Simple {
-            session.page.line("");
+            session.out.line("");
         }
-        session.page.bytes(&page);
-        session.page.finish()?;
+        session.out.bytes(&body);
+        session.out.flush()?;
     }
     failed.map_or(Ok(()), Err)
 }

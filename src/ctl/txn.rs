@@ -1,10 +1,11 @@
-//! `txn`: comparisons and operations from stdin, a paragraph each.
+//! `txn`: reads comparisons, success operations and failure operations from stdin. An empty line
+//! ends each section.
 
 use std::io::{self, BufRead};
 
-use super::flags::{Flag, Line, integer, switch};
+use super::flags::{CommandLine, Flag, integer, switch};
 use super::session::Session;
-use super::words::{split, unquote};
+use super::tokenize::{split, unquote};
 use super::{Exit, kv};
 use crate::config::value::quote;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -12,33 +13,34 @@ use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 /// Flags of `txn`.
-pub const FLAGS: &[Flag] = &[Flag { short: Some('i'), ..switch("interactive", "say what is to be typed next") }];
+pub const FLAGS: &[Flag] =
+    &[Flag { short: Some('i'), ..switch("interactive", "print a prompt before each section of the input") }];
 
 /// `txn`
-pub fn txn(line: &Line) -> Result<(), Exit> {
+pub fn txn(line: &CommandLine) -> Result<(), Exit> {
     if !line.args.is_empty() {
         return Err(Exit::bad_args("txn command does not accept argument"));
     }
     let mut session = Session::open(line)?;
-    let mut ask_for = |what: &str| match line.is_on("interactive") {
+    let mut prompt = |text: &str| match line.is_on("interactive") {
         true => {
-            session.page.line(what);
-            session.page.finish()
+            session.out.line(text);
+            session.out.flush()
         }
         false => Ok(()),
     };
-    ask_for("compares:")?;
-    let compare = paragraph(compare)?;
-    ask_for("success requests (get, put, del):")?;
-    let success = paragraph(operation)?;
-    ask_for("failure requests (get, put, del):")?;
-    let failure = paragraph(operation)?;
-    let reply = session.ask_patiently(&TxnRequest { compare, success, failure })?;
-    session.show(&reply)
+    prompt("compares:")?;
+    let compare = read_section(compare)?;
+    prompt("success requests (get, put, del):")?;
+    let success = read_section(operation)?;
+    prompt("failure requests (get, put, del):")?;
+    let failure = read_section(operation)?;
+    let response = session.call_without_timeout(&TxnRequest { compare, success, failure })?;
+    session.show(&response)
 }
 
-/// Lines up to an empty one.
-fn paragraph<T>(read: impl Fn(&str) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
+/// Parses each line of stdin with `read`, up to an empty line.
+fn read_section<T>(read: impl Fn(&str) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
     let mut found = Vec::new();
     loop {
         let mut line = String::new();
@@ -53,7 +55,7 @@ fn paragraph<T>(read: impl Fn(&str) -> Result<T, Exit>) -> Result<Vec<T>, Exit> 
     }
 }
 
-/// `put a 1`, with the flags of the command of that name.
+/// Parses an operation such as `put a 1`. It accepts the flags of the command with that name.
 fn operation(text: &str) -> Result<RequestOp, Exit> {
     let words = split(text).map_err(Exit::invalid_input)?;
     if words.len() < 2 {
@@ -66,12 +68,8 @@ fn operation(text: &str) -> Result<RequestOp, Exit> {
         "del" => kv::DEL,
         _ => return Err(invalid()),
     };
-    let mut line = Line::new(flags);
-    let mut rest = words[1..].iter().map(String::as_str);
-    while let Some(word) = line.read_to_word(&mut rest).map_err(|_| invalid())? {
-        line.args.push(word.to_owned());
-    }
-    line.args.extend(rest.map(str::to_owned));
+    let mut line = CommandLine::new(flags);
+    line.parse_rest(&mut words[1..].iter().map(String::as_str)).map_err(|_| invalid())?;
     let request = match &*words[0] {
         "get" => Request::RequestRange(kv::range_request(&line)?),
         "put" => Request::RequestPut(kv::put_request(&line)?),
@@ -80,11 +78,11 @@ fn operation(text: &str) -> Result<RequestOp, Exit> {
     Ok(RequestOp { request: Some(request) })
 }
 
-/// `mod("a") = "2"`
+/// Parses a comparison such as `mod("a") = "2"`.
 fn compare(text: &str) -> Result<Compare, Exit> {
     let malformed = |why: &str| Exit::invalid_input(format!("malformed comparison: {text}{why}"));
     let (target, rest) = text.split_once('(').ok_or_else(|| malformed(""))?;
-    // As far as it can be read, so that it can be said how far that was.
+    // Keep the parts that parse, because etcdctl's error message quotes them.
     let (mut key, mut operator, mut value) = (String::new(), "", None);
     if let Some((found, rest)) = unquote(rest) {
         key = found;
@@ -129,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_comparison_is_read_or_refused_by_name() {
+    fn parses_comparisons() {
         let read = compare(r#"mod("a b") > "2""#).unwrap();
         assert_eq!(
             (&*read.key, read.result(), read.target_union),
@@ -149,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_has_the_flags_of_its_command() {
+    fn operations_accept_command_flags() {
         let Some(Request::RequestRange(range)) = operation("get a/ --prefix --limit 2").unwrap().request else {
             panic!("a range")
         };

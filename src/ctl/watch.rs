@@ -1,4 +1,5 @@
-//! `watch`: events as they come, from several watches on one stream if asked interactively, or a command run for each event.
+//! `watch`: prints events as they arrive, and optionally runs a command for each. In interactive
+//! mode several watches share one stream.
 
 use std::io::BufRead;
 use std::process::{Command, ExitStatus};
@@ -8,11 +9,11 @@ use futures_lite::future;
 use smol::channel::{self, Receiver};
 
 use super::Exit;
-use super::events::{Events, Told, reason};
-use super::flags::{Flag, Line, flag, switch};
+use super::flags::{CommandLine, Flag, flag, switch};
 use super::kv::prefix_end;
 use super::session::Session;
-use super::words::split;
+use super::tokenize::split;
+use super::watch_stream::{Notification, WatchStream, reason};
 use crate::client::wait;
 use crate::config::value::{Form, quote, quote_bytes};
 use crate::pb::etcdserverpb::WatchCreateRequest;
@@ -20,29 +21,29 @@ use crate::pb::mvccpb::event::EventType;
 
 /// Flags of `watch`.
 pub const FLAGS: &[Flag] = &[
-    switch("prefix", "all keys that begin with the given one"),
-    flag("rev", Form::Number, "0", "from this revision on; 0 for now"),
-    switch("prev-kv", "show what was there before"),
-    switch("progress-notify", "be told now and then how far the server is"),
-    Flag { short: Some('i'), ..switch("interactive", "read `watch KEY` and `progress` from stdin") },
+    switch("prefix", "watch all keys that start with KEY"),
+    flag("rev", Form::Number, "0", "replay changes from this revision on; 0 means new changes only"),
+    switch("prev-kv", "also print the previous key and value"),
+    switch("progress-notify", "periodically print the server's revision while there are no events"),
+    Flag { short: Some('i'), ..switch("interactive", "read `watch KEY` and `progress` commands from stdin") },
 ];
-/// What `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END` say.
+/// Settings that exist only as `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
 pub const VARIABLES: &[Flag] = &[
-    flag("watch-key", Form::Text, "", "the key, without an argument"),
-    flag("watch-range-end", Form::Text, "", "the end of a range"),
+    flag("watch-key", Form::Text, "", "the key to watch, instead of an argument"),
+    flag("watch-range-end", Form::Text, "", "the end of the range to watch"),
 ];
 
 const NO_KEY: &str = "bad number of arguments";
 
-/// All watches of one session, and what is run for each event of each.
+/// The watches of one session, each with the command to run per event (empty for none).
 struct Watches {
     session: Session,
-    events: Events,
+    events: WatchStream,
     commands: Vec<Vec<String>>,
 }
 
 /// `watch [KEY [END]] [-- COMMAND...]`
-pub fn watch(line: &Line) -> Result<(), Exit> {
+pub fn watch(line: &CommandLine) -> Result<(), Exit> {
     let (key, end) = (line.text("watch-key"), line.text("watch-range-end"));
     if key.is_empty() && !end.is_empty() {
         let why = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", quote(end));
@@ -51,18 +52,19 @@ pub fn watch(line: &Line) -> Result<(), Exit> {
     if line.is_on("interactive") {
         return interactive(line);
     }
-    let asked = asked(line, line).map_err(Exit::bad_args)?;
+    let request = watch_request(line, line).map_err(Exit::bad_args)?;
     let mut watches = Watches::open(line)?;
-    watches.add(asked)?;
+    watches.add(request)?;
     while !watches.events.is_empty() {
-        let told = wait(watches.events.next(&mut watches.session.client))?;
-        watches.show(&told)?;
+        let notification = wait(watches.events.next(&mut watches.session.client))?;
+        watches.show(&notification)?;
     }
     Err(Exit::interrupted("watch is canceled by the server"))
 }
 
-/// What a line asks for, and the command that is run for each event; the variables come with the process's own line.
-fn asked(line: &Line, variables: &Line) -> Result<(WatchCreateRequest, Vec<String>), String> {
+/// Builds the watch request and the per-event command from `line`. `variables` is the process's own
+/// command line, which holds the environment settings.
+fn watch_request(line: &CommandLine, variables: &CommandLine) -> Result<(WatchCreateRequest, Vec<String>), String> {
     let before = line.before_dashes.unwrap_or(line.args.len());
     let (mut keys, command) = (line.args[..before].to_vec(), line.args[before..].to_vec());
     if line.before_dashes.is_some() && command.is_empty() {
@@ -84,7 +86,7 @@ fn asked(line: &Line, variables: &Line) -> Result<(WatchCreateRequest, Vec<Strin
         [key, ..] => (key.clone().into_bytes(), Vec::new()),
     };
     let create = WatchCreateRequest {
-        // The first key that there can be.
+        // An empty key stands for the smallest possible key.
         key: if key.is_empty() { vec![0] } else { key }.into(),
         range_end: end.into(),
         start_revision: line.number("rev"),
@@ -96,31 +98,31 @@ fn asked(line: &Line, variables: &Line) -> Result<(WatchCreateRequest, Vec<Strin
 }
 
 enum Next {
-    /// A line, or the end of stdin.
+    /// A line of input, or `None` at the end of stdin.
     Typed(Option<String>),
-    Told(Told),
+    Notification(Notification),
 }
 
-fn interactive(line: &Line) -> Result<(), Exit> {
+fn interactive(line: &CommandLine) -> Result<(), Exit> {
     let mut watches = Watches::open(line)?;
     let lines = stdin();
     loop {
         let typed = async { Ok(Next::Typed(lines.recv().await.ok())) };
-        let told = async {
+        let notification = async {
             match watches.events.is_empty() {
                 true => future::pending().await,
-                false => watches.events.next(&mut watches.session.client).await.map(Next::Told),
+                false => watches.events.next(&mut watches.session.client).await.map(Next::Notification),
             }
         };
-        match wait(future::or(typed, told))? {
-            Next::Told(told) => watches.show(&told)?,
-            Next::Typed(Some(text)) => watches.obey(&text, line)?,
+        match wait(future::or(typed, notification))? {
+            Next::Notification(notification) => watches.show(&notification)?,
+            Next::Typed(Some(text)) => watches.execute(&text, line)?,
             Next::Typed(None) => return Err(Exit::invalid_input("error reading watch request line: EOF")),
         }
     }
 }
 
-/// Lines of stdin, read by a thread, because reading them blocks.
+/// Returns the lines of stdin. A thread reads them, because reading blocks.
 fn stdin() -> Receiver<String> {
     let (sender, receiver) = channel::bounded(1);
     thread::spawn(move || {
@@ -134,8 +136,8 @@ fn stdin() -> Receiver<String> {
 }
 
 impl Watches {
-    fn open(line: &Line) -> Result<Watches, Exit> {
-        Ok(Watches { session: Session::open(line)?, events: Events::default(), commands: Vec::new() })
+    fn open(line: &CommandLine) -> Result<Watches, Exit> {
+        Ok(Watches { session: Session::open(line)?, events: WatchStream::default(), commands: Vec::new() })
     }
 
     fn add(&mut self, (create, command): (WatchCreateRequest, Vec<String>)) -> Result<(), Exit> {
@@ -144,70 +146,66 @@ impl Watches {
         Ok(())
     }
 
-    /// Shows what the server has said, for each watch that it is about.
-    fn show(&mut self, told: &Told) -> Result<(), Exit> {
-        for watch in &told.watches {
-            if told.reply.canceled {
-                complain!("watch was canceled ({})", reason(&told.reply));
+    /// Prints a notification once for each watch that it applies to, and runs that watch's command.
+    fn show(&mut self, notification: &Notification) -> Result<(), Exit> {
+        for watch in &notification.watches {
+            if notification.response.canceled {
+                eprintln_lossy!("watch was canceled ({})", reason(&notification.response));
             }
-            if told.is_progress() {
-                self.session.page.line(format_args!("progress notify: {}", told.revision()));
+            if notification.is_progress() {
+                self.session.out.line(format_args!("progress notify: {}", notification.revision()));
             }
-            self.session.show(&told.reply)?;
+            self.session.show(&notification.response)?;
             if !self.commands[*watch].is_empty() {
-                run_for_each(&self.commands[*watch], told)?;
+                run_for_each(&self.commands[*watch], notification)?;
             }
         }
         Ok(())
     }
 
-    /// A line that was typed.
-    fn obey(&mut self, text: &str, variables: &Line) -> Result<(), Exit> {
+    /// Executes one line of interactive input.
+    fn execute(&mut self, text: &str, variables: &CommandLine) -> Result<(), Exit> {
         let words = split(text).map_err(Exit::invalid_input)?;
         match words.first().map(String::as_str) {
-            None => complain!("Invalid command: {text} (watch and progress supported)"),
-            Some("progress") => self.events.ask_progress(&mut self.session.client)?,
+            None => eprintln_lossy!("Invalid command: {text} (watch and progress supported)"),
+            Some("progress") => self.events.request_progress(&mut self.session.client)?,
             Some("watch") if words.len() < 2 && variables.text("watch-key").is_empty() => {
-                complain!("Invalid command {text} (command type or key is not provided)");
+                eprintln_lossy!("Invalid command {text} (command type or key is not provided)");
             }
             Some("watch") => {
-                let mut line = Line::new(FLAGS);
-                let mut rest = words[1..].iter().map(String::as_str);
-                while let Some(word) = line.read_to_word(&mut rest).map_err(Exit::bad_args)? {
-                    line.args.push(word.to_owned());
-                }
-                line.args.extend(rest.map(str::to_owned));
-                self.add(asked(&line, variables).map_err(Exit::bad_args)?)?;
+                let mut line = CommandLine::new(FLAGS);
+                line.parse_rest(&mut words[1..].iter().map(String::as_str)).map_err(Exit::bad_args)?;
+                self.add(watch_request(&line, variables).map_err(Exit::bad_args)?)?;
             }
-            Some(_) => complain!("Invalid command {text} (only support watch)"),
+            Some(_) => eprintln_lossy!("Invalid command {text} (only support watch)"),
         }
         Ok(())
     }
 }
 
-/// How a command has ended; exit codes as Go says them.
+/// Formats a child's exit status as Go does.
 pub fn ended(status: ExitStatus) -> String {
     status.to_string().replace("exit status: ", "exit status ")
 }
 
-fn run_for_each(command: &[String], told: &Told) -> Result<(), Exit> {
-    for event in &told.reply.events {
+fn run_for_each(command: &[String], notification: &Notification) -> Result<(), Exit> {
+    for event in &notification.response.events {
         let kv = event.kv.clone().unwrap_or_default();
         let kind = if event.r#type() == EventType::Put { "PUT" } else { "DELETE" };
         let status = Command::new(&command[0])
             .args(&command[1..])
-            .env("ETCD_WATCH_REVISION", told.revision().to_string())
+            .env("ETCD_WATCH_REVISION", notification.revision().to_string())
             .env("ETCD_WATCH_EVENT_TYPE", quote(kind))
             .env("ETCD_WATCH_KEY", quote_bytes(&kv.key))
             .env("ETCD_WATCH_VALUE", quote_bytes(&kv.value))
             .status();
-        let trouble = match status {
+        let error = match status {
             Ok(status) if status.success() => continue,
             Ok(status) => ended(status),
             Err(error) => error.to_string(),
         };
         let words: Vec<String> = command.iter().map(|word| quote(word)).collect();
-        complain!("command [{}] error ({trouble})", words.join(" "));
+        eprintln_lossy!("command [{}] error ({error})", words.join(" "));
         return Err(Exit::error(""));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Events between two revisions or for a while, and what they come to.
+//! Replays events over a revision range or a time span, and sums them up per key.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,36 +10,36 @@ use smol::Timer;
 use super::names::Name;
 use crate::client::wait;
 use crate::ctl::Exit;
-use crate::ctl::events::{Events, reason};
 use crate::ctl::kv::prefix_end;
-use crate::ctl::page::Page;
+use crate::ctl::output::Output;
 use crate::ctl::session::Session;
+use crate::ctl::watch_stream::{WatchStream, reason};
 use crate::pb::etcdserverpb::WatchCreateRequest;
 use crate::pb::mvccpb::Event;
 use crate::pb::mvccpb::event::EventType;
 
-/// How often a server is asked how far it is.
-const PROGRESS: Duration = Duration::from_millis(100);
+/// How often progress is requested while waiting for a revision.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When enough was seen.
+/// When [`follow`] stops.
 #[derive(Clone, Copy, Debug)]
 pub enum Until {
-    /// Everything up to this revision.
+    /// After all events up to this revision.
     Revision(i64),
-    /// So long from now.
+    /// After this much time.
     Time(Duration),
     Never,
 }
 
-/// Tells `each` of the events below a path, from a revision on (0: from now on). The first revision stands for all that there are: where
-/// the past is compacted, it begins later.
+/// Calls `each` for every event under `path`, starting at revision `from` (0: new events only). A
+/// `from` of 1 means all retained history. Any other compacted revision is an error.
 pub fn follow(
     session: &mut Session,
     path: &str,
     from: i64,
     prev_kv: bool,
     until: Until,
-    mut each: impl FnMut(&mut Page, &Event) -> Result<(), Exit>,
+    mut each: impl FnMut(&mut Output, &Event) -> Result<(), Exit>,
 ) -> Result<(), Exit> {
     let create = WatchCreateRequest {
         key: path.to_owned().into(),
@@ -48,96 +48,96 @@ pub fn follow(
         prev_kv,
         ..WatchCreateRequest::default()
     };
-    let mut events = Events::default();
+    let mut events = WatchStream::default();
     events.add(&mut session.client, create.clone())?;
     let start = Instant::now();
     loop {
         let pause = match until {
-            Until::Revision(_) => PROGRESS,
+            Until::Revision(_) => PROGRESS_INTERVAL,
             Until::Time(time) => time.saturating_sub(start.elapsed()),
             Until::Never => Duration::MAX,
         };
         let next = async { events.next(&mut session.client).await.map(Some) };
-        let rest = async {
+        let timeout = async {
             Timer::after(pause).await;
             Ok(None)
         };
-        let told = wait(future::or(next, rest))?;
-        let Some(told) = told else {
+        let notification = wait(future::or(next, timeout))?;
+        let Some(notification) = notification else {
             if matches!(until, Until::Time(_)) {
                 return Ok(());
             }
-            events.ask_progress(&mut session.client)?;
+            events.request_progress(&mut session.client)?;
             continue;
         };
-        if told.reply.canceled {
-            let oldest = told.reply.compact_revision;
+        if notification.response.canceled {
+            let oldest = notification.response.compact_revision;
             if oldest > 0 && from == 1 {
                 events.add(&mut session.client, WatchCreateRequest { start_revision: oldest, ..create.clone() })?;
                 continue;
             }
-            let hint = if oldest > 0 { format!("; the oldest one that is left is {oldest}") } else { String::new() };
-            return Err(Exit::error(format!("{}{hint}", reason(&told.reply))));
+            let hint = if oldest > 0 { format!("; the oldest available revision is {oldest}") } else { String::new() };
+            return Err(Exit::error(format!("{}{hint}", reason(&notification.response))));
         }
-        for event in &told.reply.events {
+        for event in &notification.response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             if matches!(until, Until::Revision(last) if revision > last) {
                 return Ok(());
             }
-            each(&mut session.page, event)?;
+            each(&mut session.out, event)?;
         }
-        if matches!(until, Until::Revision(last) if told.is_progress() && told.revision() >= last) {
+        if matches!(until, Until::Revision(last) if notification.is_progress() && notification.revision() >= last) {
             return Ok(());
         }
     }
 }
 
-/// What has become of keys.
+/// The net change of each object.
 #[derive(Default)]
 pub struct Changes(BTreeMap<Name, Change>);
 
-/// What has become of a key.
+/// The net change of one object.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// How often it was written or deleted.
+    /// The number of puts and deletes.
     pub writes: u64,
-    /// Bytes of all values that were written.
+    /// The total size of the written values.
     pub bytes: u64,
     /// The value before the first write, if values are kept.
     pub before: Option<Bytes>,
     /// The value after the last one, if values are kept.
     pub after: Option<Bytes>,
-    was_there: bool,
-    is_there: bool,
+    existed: bool,
+    exists: bool,
 }
 
 impl Changes {
-    /// One more event of a key.
+    /// Accounts for one event. Values are kept only if `with_values` is set.
     pub fn add(&mut self, name: Name, event: &Event, with_values: bool) {
         let Some(kv) = &event.kv else { return };
         let is_put = event.r#type() == EventType::Put;
         let change = self.0.entry(name).or_insert_with(|| Change {
             before: event.prev_kv.as_ref().filter(|_| with_values).map(|kv| kv.value.clone()),
-            // Whoever is deleted has been there.
-            was_there: !is_put || kv.version > 1,
+            // A delete implies that the key existed.
+            existed: !is_put || kv.version > 1,
             ..Change::default()
         });
         change.writes += 1;
         change.bytes += kv.value.len() as u64;
-        change.is_there = is_put;
+        change.exists = is_put;
         change.after = (is_put && with_values).then(|| kv.value.clone());
     }
 
-    /// By name.
+    /// Iterates in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, &Change)> {
         self.0.iter()
     }
 }
 
 impl Change {
-    /// What has become of it, in a word.
+    /// The net effect. `passed` means that the object was created and deleted again.
     pub fn kind(&self) -> &'static str {
-        match (self.was_there, self.is_there) {
+        match (self.existed, self.exists) {
             (false, true) => "created",
             (true, true) => "changed",
             (true, false) => "deleted",
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn many_writes_come_to_one_change() {
+    fn events_sum_to_one_change() {
         let cases: [(&[i64], &str, u64); 5] = [
             (&[1, 2, 3], "created", 3),
             (&[7], "changed", 1),

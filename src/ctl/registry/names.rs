@@ -1,45 +1,45 @@
-//! Keys of kube-apiserver: `/registry/RESOURCE/[NAMESPACE/]NAME`. Resources are called here as kubectl calls them: `nodes`, `services`,
-//! `backups.example.com`.
+//! Maps kube-apiserver's keys (`/registry/RESOURCE/[NAMESPACE/]NAME`) to and from the resource
+//! names that kubectl uses: `nodes`, `services`, `backups.example.com`.
 
-/// Where kube-apiserver keeps its keys, unless `--etcd-prefix` says otherwise.
+/// The default of kube-apiserver's `--etcd-prefix`.
 pub const PREFIX: &str = "/registry";
 
-/// Resources whose keys do not begin with their name.
-const KEPT_ELSEWHERE: [(&str, &str); 5] = [
+/// Resources whose key path differs from their name, as (name, path).
+const IRREGULAR_PATHS: [(&str, &str); 5] = [
     ("nodes", "minions"),
     ("services", "services/specs"),
     ("endpoints", "services/endpoints"),
     ("replicationcontrollers", "controllers"),
     ("ingresses", "ingress"),
 ];
-/// Resources that kubectl calls by their name alone, though their keys have a group.
+/// Resources whose key path has an API group that kubectl omits, as (name, path).
 const WITHOUT_GROUP: [(&str, &str); 2] = [
     ("customresourcedefinitions", "apiextensions.k8s.io/customresourcedefinitions"),
     ("apiservices", "apiregistration.k8s.io/apiservices"),
 ];
 
-/// What a key names.
+/// The identity of a Kubernetes object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
-    /// `pods`
+    /// The plural resource name, such as `pods`.
     pub resource: String,
-    /// Empty: it belongs to no namespace.
+    /// The namespace; empty for cluster-scoped objects.
     pub namespace: String,
-    /// Its own.
+    /// The object's name.
     pub name: String,
 }
 
 impl Name {
-    /// Of a key below `prefix`. None: it is none of Kubernetes' keys.
-    pub fn of(key: &[u8], prefix: &str) -> Option<Name> {
+    /// Parses a key under `prefix`. Returns `None` if it is not the key of a Kubernetes object.
+    pub fn parse(key: &[u8], prefix: &str) -> Option<Name> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.strip_prefix('/')?;
-        let special = KEPT_ELSEWHERE.iter().chain(&WITHOUT_GROUP).find(|(_, kept)| below(path, kept).is_some());
+        let special = IRREGULAR_PATHS.iter().chain(&WITHOUT_GROUP).find(|(_, stored)| strip_resource(path, stored).is_some());
         let (resource, rest) = match special {
-            Some((resource, kept)) => ((*resource).to_owned(), below(path, kept)?),
+            Some((resource, stored)) => ((*resource).to_owned(), strip_resource(path, stored)?),
             None => {
                 let (first, rest) = path.split_once('/')?;
                 match rest.split_once('/') {
-                    // Only groups have dots.
+                    // Only API groups contain dots.
                     Some((plural, rest)) if first.contains('.') => (format!("{plural}.{first}"), rest),
                     _ => (first.to_owned(), rest),
                 }
@@ -50,7 +50,7 @@ impl Name {
     }
 }
 
-fn below<'p>(path: &'p str, resource: &str) -> Option<&'p str> {
+fn strip_resource<'p>(path: &'p str, resource: &str) -> Option<&'p str> {
     path.strip_prefix(resource)?.strip_prefix('/')
 }
 
@@ -61,16 +61,17 @@ impl std::fmt::Display for Name {
     }
 }
 
-/// Where the keys of a resource begin: `pod`, `pods` and `backups.example.com` to a path with a slash at its end.
+/// Returns the key prefix, with a trailing slash, of a resource such as `pod`, `pods` or
+/// `backups.example.com`.
 pub fn path(resource: &str, prefix: &str) -> String {
     let plural = plural(&resource.to_lowercase());
-    let known = KEPT_ELSEWHERE.iter().chain(&WITHOUT_GROUP).find(|(name, _)| *name == plural);
-    let kept = match (known, plural.split_once('.')) {
-        (Some((_, kept)), _) => (*kept).to_owned(),
+    let known = IRREGULAR_PATHS.iter().chain(&WITHOUT_GROUP).find(|(name, _)| *name == plural);
+    let stored = match (known, plural.split_once('.')) {
+        (Some((_, stored)), _) => (*stored).to_owned(),
         (None, Some((plural, group))) => format!("{group}/{plural}"),
         (None, None) => plural,
     };
-    format!("{prefix}/{kept}/")
+    format!("{prefix}/{stored}/")
 }
 
 fn plural(word: &str) -> String {
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_named_as_kubectl_names_them() {
+    fn keys_map_to_kubectl_names() {
         for (key, name) in [
             ("/registry/pods/default/web-1", "pods/default/web-1"),
             ("/registry/minions/pi-1", "nodes/pi-1"),
@@ -102,14 +103,14 @@ mod tests {
             ("/registry/example.com/backups/default/nightly", "backups.example.com/default/nightly"),
             ("/registry/masterleases/192.168.1.10", "masterleases/192.168.1.10"),
         ] {
-            assert_eq!(Name::of(key.as_bytes(), PREFIX).unwrap().to_string(), name);
+            assert_eq!(Name::parse(key.as_bytes(), PREFIX).unwrap().to_string(), name);
         }
-        assert_eq!((Name::of(b"compact_rev_key", PREFIX), Name::of(b"/registry/\xff/a", PREFIX)), (None, None));
+        assert_eq!((Name::parse(b"compact_rev_key", PREFIX), Name::parse(b"/registry/\xff/a", PREFIX)), (None, None));
     }
 
     #[test]
-    fn resources_are_found_by_what_people_call_them() {
-        for (resource, path_is) in [
+    fn resource_names_map_to_key_prefixes() {
+        for (resource, expected) in [
             ("pod", "/registry/pods/"),
             ("gateway.gateway.networking.k8s.io", "/registry/gateway.networking.k8s.io/gateways/"),
             ("Pods", "/registry/pods/"),
@@ -121,7 +122,7 @@ mod tests {
             ("backup.example.com", "/registry/example.com/backups/"),
             ("apiservice", "/registry/apiregistration.k8s.io/apiservices/"),
         ] {
-            assert_eq!(path(resource, PREFIX), path_is, "{resource}");
+            assert_eq!(path(resource, PREFIX), expected, "{resource}");
         }
     }
 }

@@ -1,38 +1,40 @@
-//! Values of kube-apiserver, as far as they can be read without Kubernetes' schemas: everything about an object's metadata by name, the
-//! rest by the numbers of its protobuf fields; JSON as it is. What a Secret holds is left out unless it is asked for.
+//! Decodes kube-apiserver's values without the Kubernetes schemas. Protobuf metadata is shown by
+//! field name and the rest by field number; JSON is pretty-printed. The contents of Secrets are
+//! hidden unless requested.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use prost::encoding::{WireType, decode_key, decode_varint};
+use serde::Deserialize;
 
 use crate::config::value::quote_bytes;
 use crate::logging::timestamp;
 
-/// How a value begins that is protobuf.
+/// The magic prefix of a protobuf value.
 const PROTOBUF: &[u8] = b"k8s\0";
-/// How one begins that is encrypted.
+/// The prefix of a value that is encrypted at rest.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
-/// How CBOR says that it is.
+/// The self-described CBOR tag (RFC 8949, section 3.4.6).
 const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
-/// Messages in messages that are looked into.
-const DEPTH: usize = 24;
-/// Longer bytes that are no text are only counted.
-const LONGEST_BYTES: usize = 32;
+/// The maximum nesting depth of decoded protobuf messages.
+const MAX_DEPTH: usize = 24;
+/// Binary fields longer than this are shown only by their size.
+const MAX_BINARY_BYTES: usize = 32;
 
-/// An object.
+/// A decoded Kubernetes object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Object {
-    /// `v1`, if it can be told.
+    /// The API version, such as `v1`; empty if unknown.
     pub api_version: String,
-    /// `Pod`, likewise.
+    /// The kind, such as `Pod`; empty if unknown.
     pub kind: String,
-    /// All that is known of it, each line with the path to it.
+    /// The contents, one field per line.
     pub lines: Vec<String>,
-    /// What it holds is left out.
+    /// Whether the contents were hidden because the object is a Secret.
     pub is_hidden: bool,
 }
 
-/// A field of a message.
+/// A field of a protobuf message.
 struct Field<'m> {
     number: u32,
     value: Value<'m>,
@@ -60,7 +62,7 @@ const OWNER: &[(u32, &str, Shape)] = &[
     (6, "controller", Shape::Plain),
     (7, "blockOwnerDeletion", Shape::Plain),
 ];
-/// Who wrote which fields, without the fields.
+/// `ManagedFieldsEntry`, without its bulky `fieldsV1`.
 const MANAGER: &[(u32, &str, Shape)] =
     &[(1, "manager", Shape::Plain), (2, "operation", Shape::Plain), (4, "time", Shape::Time), (8, "subresource", Shape::Plain)];
 /// `ObjectMeta` (k8s.io/apimachinery): field 1 of every object.
@@ -81,10 +83,11 @@ const METADATA: &[(u32, &str, Shape)] = &[
 ];
 
 impl Object {
-    /// Reads a value. `may_be_secret`: its key is one of a Secret's; `open`: secrets are shown.
-    pub fn read(value: &[u8], may_be_secret: bool, open: bool) -> Object {
+    /// Decodes a value. `may_be_secret` is set if the key belongs to a Secret.
+    pub fn read(value: &[u8], may_be_secret: bool, show_secrets: bool) -> Object {
         if let Some(rest) = value.strip_prefix(PROTOBUF) {
-            return Object::protobuf(rest, may_be_secret, open).unwrap_or_else(|| Object::bytes("damaged protobuf", value));
+            return Object::protobuf(rest, may_be_secret, show_secrets)
+                .unwrap_or_else(|| Object::bytes("corrupt protobuf", value));
         }
         if let Some(rest) = value.strip_prefix(ENCRYPTED) {
             let provider =
@@ -93,45 +96,46 @@ impl Object {
         }
         match std::str::from_utf8(value) {
             _ if value.starts_with(CBOR) => Object::bytes("CBOR", value),
-            Ok(text) if text.starts_with('{') => Object::json(text, may_be_secret, open),
-            Ok(_) if may_be_secret && !open => Object { is_hidden: true, ..Object::bytes("hidden", value) },
+            Ok(text) if text.starts_with('{') => Object::json(text, may_be_secret, show_secrets),
+            Ok(_) if may_be_secret && !show_secrets => Object { is_hidden: true, ..Object::bytes("hidden", value) },
             Ok(text) => Object { lines: text.lines().map(str::to_owned).collect(), ..Object::default() },
             Err(_) => Object::bytes("unknown", value),
         }
     }
 
-    fn bytes(what: &str, value: &[u8]) -> Object {
-        Object { lines: vec![format!("({what}, {} bytes)", value.len())], ..Object::default() }
+    fn bytes(description: &str, value: &[u8]) -> Object {
+        Object { lines: vec![format!("({description}, {} bytes)", value.len())], ..Object::default() }
     }
 
-    /// `runtime.Unknown`: 1 type {1 apiVersion, 2 kind}, 2 the object.
-    fn protobuf(envelope: &[u8], may_be_secret: bool, open: bool) -> Option<Object> {
+    /// Decodes a `runtime.Unknown`: field 1 is the type {1 apiVersion, 2 kind}, field 2 the object.
+    fn protobuf(envelope: &[u8], may_be_secret: bool, show_secrets: bool) -> Option<Object> {
         let envelope = fields(envelope)?;
         let type_meta = fields(bytes_of(&envelope, 1).unwrap_or_default())?;
         let text = |number| String::from_utf8_lossy(bytes_of(&type_meta, number).unwrap_or_default()).into_owned();
         let (api_version, kind) = (text(1), text(2));
-        let is_hidden = !open && (may_be_secret || kind == "Secret");
+        let is_hidden = !show_secrets && (may_be_secret || kind == "Secret");
         let mut object = Object { api_version, kind, is_hidden, ..Object::default() };
         for field in fields(bytes_of(&envelope, 2)?)? {
             match field.value {
                 Value::Bytes(metadata) if field.number == 1 => {
                     for field in fields(metadata)? {
-                        // What was last applied holds everything that was.
+                        // The last-applied-configuration annotation repeats a Secret's data.
                         if !(is_hidden && field.number == 12) {
                             named("metadata", METADATA, &field, &mut object.lines);
                         }
                     }
                 }
                 Value::Bytes(entry) if is_hidden => object.lines.push(hidden(field.number, entry)),
-                value => numbered(&format!("#{}", field.number), &value, DEPTH, &mut object.lines),
+                value => numbered(&format!("#{}", field.number), &value, MAX_DEPTH, &mut object.lines),
             }
         }
         Some(object)
     }
 
-    fn json(text: &str, may_be_secret: bool, open: bool) -> Object {
-        let (api_version, kind) = (json_text(text, "apiVersion"), json_text(text, "kind"));
-        let is_hidden = !open && (may_be_secret || kind == "Secret");
+    fn json(text: &str, may_be_secret: bool, show_secrets: bool) -> Object {
+        // Malformed JSON is still shown, with an unknown type.
+        let TypeMeta { api_version, kind } = serde_json::from_str(text).unwrap_or_default();
+        let is_hidden = !show_secrets && (may_be_secret || kind == "Secret");
         let lines = match is_hidden {
             true => vec![format!("(hidden, {} bytes)", text.len())],
             false => indented(text),
@@ -140,7 +144,7 @@ impl Object {
     }
 }
 
-/// An entry of a Secret: its name, if it is one of a map, and how much it holds.
+/// Describes a field of a Secret by its size, and by its key if it is a map entry.
 fn hidden(number: u32, entry: &[u8]) -> String {
     let entry_fields = fields(entry).unwrap_or_default();
     match (bytes_of(&entry_fields, 1), bytes_of(&entry_fields, 2)) {
@@ -151,7 +155,7 @@ fn hidden(number: u32, entry: &[u8]) -> String {
     }
 }
 
-/// The fields of a message. None: it is none.
+/// Splits a protobuf message into fields. Returns `None` if it is malformed.
 fn fields(mut message: &[u8]) -> Option<Vec<Field<'_>>> {
     let mut found = Vec::new();
     while !message.is_empty() {
@@ -188,7 +192,7 @@ fn bytes_of<'m>(fields: &[Field<'m>], number: u32) -> Option<&'m [u8]> {
     })
 }
 
-/// A field of a message that is known by name; others are left out.
+/// Formats a field that `names` lists, and skips any other.
 fn named(path: &str, names: &[(u32, &str, Shape)], field: &Field<'_>, lines: &mut Vec<String>) {
     let Some((_, name, shape)) = names.iter().find(|(number, ..)| *number == field.number) else { return };
     let path = format!("{path}.{name}");
@@ -218,7 +222,8 @@ fn named(path: &str, names: &[(u32, &str, Shape)], field: &Field<'_>, lines: &mu
     }
 }
 
-/// A field that nobody has told us of. Bytes are text if they look like it, then a message if they can be one.
+/// Formats a field without a schema. Bytes are shown as text if they look like text, and otherwise
+/// as a nested message if they parse as one.
 fn numbered(path: &str, value: &Value<'_>, depth: usize, lines: &mut Vec<String>) {
     let bytes = match value {
         Value::Number(number) => return lines.push(format!("{path}: {number}")),
@@ -233,27 +238,29 @@ fn numbered(path: &str, value: &Value<'_>, depth: usize, lines: &mut Vec<String>
                 numbered(&format!("{path}.{}", field.number), &field.value, depth - 1, lines);
             }
         }
-        None if bytes.len() > LONGEST_BYTES && std::str::from_utf8(bytes).is_err() => {
+        None if bytes.len() > MAX_BINARY_BYTES && std::str::from_utf8(bytes).is_err() => {
             lines.push(format!("{path}: ({} bytes)", bytes.len()));
         }
         None => lines.push(format!("{path}: {}", quote_bytes(bytes))),
     }
 }
 
-/// A message begins with a control character wherever its first field has a number below 4.
+/// Whether bytes look like text. A message whose first field number is below 4 starts with a
+/// control character.
 fn is_text(bytes: &[u8]) -> bool {
     let text = std::str::from_utf8(bytes).unwrap_or("\0");
     !text.starts_with(char::is_control) && !text.contains(|c: char| c.is_control() && !c.is_whitespace())
 }
 
-/// The value of a text field of a JSON object, wherever it first stands.
-fn json_text(json: &str, name: &str) -> String {
-    let found = json.split_once(&format!("\"{name}\"")).and_then(|(_, rest)| rest.trim_start().strip_prefix(':'));
-    let text = found.and_then(|rest| rest.trim_start().strip_prefix('"')).and_then(|rest| rest.split_once('"'));
-    text.map_or(String::new(), |(text, _)| text.to_owned())
+/// The top-level type fields of a JSON object.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct TypeMeta {
+    api_version: String,
+    kind: String,
 }
 
-/// JSON, a line for each value.
+/// Indents JSON, one value per line. It works on the text to preserve key order and number formats.
 fn indented(json: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     let (mut depth, mut is_string, mut is_escaped) = (0_usize, false, false);
@@ -277,7 +284,7 @@ fn indented(json: &str) -> Vec<String> {
             }
             _ => {}
         }
-        let line = lines.last_mut().expect("there is one");
+        let line = lines.last_mut().expect("lines is never empty");
         line.push(c);
         if c == ':' && !is_string {
             line.push(' ');
@@ -292,7 +299,7 @@ fn indented(json: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Field `number` with these bytes.
+    /// Encodes a length-delimited field.
     fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
         let mut field = vec![number << 3 | 2, bytes.len() as u8];
         field.extend_from_slice(bytes);
@@ -311,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_read_by_name_and_the_rest_by_number() {
+    fn decodes_protobuf_objects() {
         let spec = field(2, &[field(1, b"nginx"), vec![2 << 3, 7], field(3, b"\xff\xfe")].concat());
         let object = Object::read(&stored("Pod", &[metadata(), spec]), false, false);
         assert_eq!((&*object.api_version, &*object.kind), ("v1", "Pod"));
@@ -329,12 +336,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_secret_holds_is_shown_only_if_asked_for() {
+    fn secrets_are_hidden_by_default() {
         let data = field(2, &[field(1, b"password"), field(2, b"hunter2")].concat());
         let applied = field(1, &field(12, &[field(1, b"last-applied"), field(2, b"hunter2")].concat()));
         let value = stored("Secret", &[metadata(), applied, data]);
-        let said = Object::read(&value, false, false).lines.join("\n");
-        assert!(said.contains("#2[password]: (hidden, 7 bytes)") && !said.contains("hunter2"), "{said}");
+        let text = Object::read(&value, false, false).lines.join("\n");
+        assert!(text.contains("#2[password]: (hidden, 7 bytes)") && !text.contains("hunter2"), "{text}");
         assert!(Object::read(&value, true, true).lines.join("\n").contains("hunter2"));
         let json = br#"{"kind":"Secret","data":{"password":"hunter2"}}"#;
         assert_eq!(Object::read(json, true, false).lines, ["(hidden, 47 bytes)"]);
@@ -342,7 +349,19 @@ mod tests {
     }
 
     #[test]
-    fn json_is_shown_whole_and_others_by_what_they_are() {
+    fn json_type_ignores_nested_fields() {
+        let json =
+            br#"{"metadata":{"ownerReferences":[{"apiVersion":"v1","kind":"Secret"}]},"apiVersion":"x/v1","kind":"Backup"}"#;
+        let object = Object::read(json, false, false);
+        assert_eq!((&*object.api_version, &*object.kind, object.is_hidden), ("x/v1", "Backup", false));
+        let secret = br#"{"metadata":{"ownerReferences":[{"kind":"Backup"}]},"kind":"Secret"}"#;
+        assert!(Object::read(secret, false, false).is_hidden);
+        assert_eq!(Object::read(br#"{"spec":{"kind":"Pod"}}"#, false, false).kind, "");
+        assert!(Object::read(br#"{"data":"truncated"#, true, false).is_hidden);
+    }
+
+    #[test]
+    fn decodes_json_and_opaque_values() {
         let object = Object::read(br#"{"kind":"Backup", "apiVersion":"x/v1","spec":{"a":[1,"b, {c\""],"d":{}}}"#, false, false);
         assert_eq!((&*object.api_version, &*object.kind), ("x/v1", "Backup"));
         let expected = "{\n  \"kind\": \"Backup\",\n  \"apiVersion\": \"x/v1\",\n  \"spec\": {\n    \"a\": [\n      1,\n      \"b, {c\\\"\"\n    ],\n    \"d\": {}\n  }\n}";
@@ -350,7 +369,7 @@ mod tests {
         let lines = |value: &[u8]| Object::read(value, false, false).lines.join("\n");
         assert_eq!(lines(b"k8s:enc:aescbc:v1:key1:\0\0"), "(encrypted by aescbc:v1:key1, 25 bytes)");
         assert_eq!(lines(b"12345"), "12345");
-        assert_eq!(lines(b"k8s\0\xff"), "(damaged protobuf, 5 bytes)");
+        assert_eq!(lines(b"k8s\0\xff"), "(corrupt protobuf, 5 bytes)");
         assert_eq!(lines(&[0xd9, 0xd9, 0xf7, 0]), "(CBOR, 4 bytes)");
     }
 }

@@ -1,16 +1,18 @@
-//! Lines of stdin, taken apart as etcdctl does it: words with quotes, and comparisons.
+//! Splits the input lines of `txn` and interactive `watch` with etcdctl's quoting rules.
 
 use std::str::Chars;
 
-/// Splits a line at white space outside of quotes. What stands in double quotes is a Go string.
+/// Splits a line at whitespace outside quotes. Double-quoted text is a Go string literal.
 pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
         let (word, after) = match first {
-            '"' => unquote(rest).ok_or_else(|| format!("a string without its end, or with bytes that are no text: {rest}"))?,
+            '"' => {
+                unquote(rest).ok_or_else(|| format!("string is unterminated, has an invalid escape or is not UTF-8: {rest}"))?
+            }
             '\'' if rest[1..].contains('\'') => {
-                let (word, after) = rest[1..].split_once('\'').expect("it is there");
+                let (word, after) = rest[1..].split_once('\'').expect("checked by the match guard");
                 (word.to_owned(), after)
             }
             _ => {
@@ -24,7 +26,8 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-/// The Go string that a text begins with, and what follows it. None: there is none.
+/// Parses the Go string literal at the start of `text`. Returns its value and the remaining text,
+/// or `None` if there is no valid literal.
 pub fn unquote(text: &str) -> Option<(String, &str)> {
     if let Some(raw) = text.strip_prefix('`') {
         return raw.split_once('`').map(|(raw, after)| (raw.to_owned(), after));
@@ -33,7 +36,7 @@ pub fn unquote(text: &str) -> Option<(String, &str)> {
     let mut bytes = Vec::new();
     loop {
         match chars.next()? {
-            // Other bytes than text are refused: what is stored would not be what was said.
+            // Reject invalid UTF-8: a lossy conversion would store something other than the input.
             '"' => return Some((String::from_utf8(bytes).ok()?, chars.as_str())),
             '\\' => escape(&mut chars, &mut bytes)?,
             c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
@@ -41,7 +44,7 @@ pub fn unquote(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// Behind a backslash.
+/// Decodes the escape sequence after a backslash and appends it to `bytes`.
 fn escape(chars: &mut Chars<'_>, bytes: &mut Vec<u8>) -> Option<()> {
     let first = chars.next()?;
     let mut number = |digits: usize, base: u32, so_far: u32| {
@@ -72,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_held_together_by_quotes() {
+    fn quotes_group_words() {
         let words = |line| split(line).unwrap();
         assert_eq!(words("  put a  \"b c\" 'd \"e'  --prefix "), ["put", "a", "b c", "d \"e", "--prefix"]);
         assert_eq!(words("get \"\" it's"), ["get", "", "it's"]);
@@ -81,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_gos() {
+    fn unquotes_go_strings() {
         let parse = |text| unquote(text).map(|(string, after)| (string, after.to_owned()));
         assert_eq!(parse(r#""a\"\\\n\x41\101\u00e9" rest"#), Some(("a\"\\\nAAé".into(), " rest".into())));
         assert_eq!(parse("`a\\`b"), Some(("a\\".into(), "b".into())));

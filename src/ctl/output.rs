@@ -1,12 +1,12 @@
-//! What is printed: lines and tables as etcdctl writes them.
+//! Buffered stdout, and tables in etcdctl's layout.
 
 use std::fmt::{Display, Write as _};
 use std::io::{self, BufWriter, Stdout, Write as _};
 
 use super::Exit;
-use super::flags::Line;
+use super::flags::CommandLine;
 
-/// `--write-out`
+/// An output format, selected by `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // named after its values
 pub enum Format {
@@ -19,12 +19,12 @@ pub enum Format {
 
 impl Format {
     /// The format that `--write-out` selects.
-    pub fn requested(line: &Line) -> Result<Format, Exit> {
-        Format::of(line.text("write-out")).ok_or_else(|| Exit::bad_feature("unsupported output format"))
+    pub fn requested(line: &CommandLine) -> Result<Format, Exit> {
+        Format::parse(line.text("write-out")).ok_or_else(|| Exit::bad_feature("unsupported output format"))
     }
 
-    /// By its name.
-    pub fn of(name: &str) -> Option<Format> {
+    /// Parses a value of `--write-out`.
+    pub fn parse(name: &str) -> Option<Format> {
         Some(match name {
             "simple" => Format::Simple,
             "fields" => Format::Fields,
@@ -35,7 +35,7 @@ impl Format {
         })
     }
 
-    /// Its name.
+    /// The format's name in `--write-out`.
     pub fn name(self) -> &'static str {
         match self {
             Format::Simple => "simple",
@@ -47,74 +47,74 @@ impl Format {
     }
 }
 
-/// Stdout, in pieces that are worth a system call.
-pub struct Page {
-    out: BufWriter<Stdout>,
-    /// What went wrong first: nobody wants to read the rest then.
-    trouble: Option<io::Error>,
-    /// `--hex`
+/// Buffered stdout with the formatting options. Write errors are reported by [`Output::flush`].
+pub struct Output {
+    stdout: BufWriter<Stdout>,
+    /// The first write error. Output after it is discarded.
+    write_error: Option<io::Error>,
+    /// Print keys, values and ids in hexadecimal (`--hex`).
     pub hex: bool,
-    /// `--print-value-only`
-    pub only_values: bool,
+    /// Omit keys (`--print-value-only`).
+    pub values_only: bool,
 }
 
-impl Page {
-    /// An empty one.
-    pub fn new(hex: bool) -> Page {
-        Page { out: BufWriter::new(io::stdout()), trouble: None, hex, only_values: false }
+impl Output {
+    /// Creates an output with an empty buffer.
+    pub fn new(hex: bool) -> Output {
+        Output { stdout: BufWriter::new(io::stdout()), write_error: None, hex, values_only: false }
     }
 
-    /// Bytes as they are.
+    /// Writes raw bytes.
     pub fn bytes(&mut self, bytes: &[u8]) {
-        if self.trouble.is_none() {
-            self.trouble = self.out.write_all(bytes).err();
+        if self.write_error.is_none() {
+            self.write_error = self.stdout.write_all(bytes).err();
         }
     }
 
-    /// A line.
+    /// Writes `text` and a newline.
     pub fn line(&mut self, text: impl Display) {
         self.bytes(format!("{text}\n").as_bytes());
     }
 
-    /// `"Name" : value`
+    /// Writes one line of the `fields` format: `"Name" : value`.
     pub fn field(&mut self, name: &str, value: impl Display) {
         self.line(format_args!("\"{name}\" : {value}"));
     }
 
-    /// Everything leaves now.
-    pub fn finish(&mut self) -> Result<(), Exit> {
-        let flushed = self.out.flush();
-        match self.trouble.take().or(flushed.err()) {
+    /// Flushes the buffer and reports the first write error.
+    pub fn flush(&mut self) -> Result<(), Exit> {
+        let flushed = self.stdout.flush();
+        match self.write_error.take().or(flushed.err()) {
             None => Ok(()),
-            // Whoever reads has enough. A shell expects the code of SIGPIPE then.
+            // The reader closed the pipe. Shells expect the exit code of SIGPIPE, and no message.
             Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Exit { code: 141, text: String::new() }),
             Some(error) => Err(Exit::error(format!("cannot write to stdout: {error}"))),
         }
     }
 }
 
-/// Rows below a head.
+/// A table of text cells. `Display` draws it with borders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
-    /// What the columns are.
-    pub head: Vec<&'static str>,
-    /// Each as long as the head.
+    /// The column names.
+    pub columns: Vec<&'static str>,
+    /// The rows, each with one cell per column.
     pub rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A line for each row, with commas.
-    pub fn simple(&self, page: &mut Page) {
-        self.rows.iter().for_each(|row| page.line(row.join(", ")));
+    /// Writes each row as a comma-separated line, without the column names.
+    pub fn simple(&self, out: &mut Output) {
+        self.rows.iter().for_each(|row| out.line(row.join(", ")));
     }
 }
 
 impl Display for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let head: Vec<String> = self.head.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
+        let columns: Vec<String> = self.columns.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
         let width = |text: &String| text.chars().count();
-        let widths: Vec<usize> = (0..head.len())
-            .map(|at| self.rows.iter().map(|row| width(&row[at])).max().unwrap_or(0).max(width(&head[at])))
+        let widths: Vec<usize> = (0..columns.len())
+            .map(|at| self.rows.iter().map(|row| width(&row[at])).max().unwrap_or(0).max(width(&columns[at])))
             .collect();
         let border = |f: &mut std::fmt::Formatter<'_>, [left, middle, right]: [char; 3]| {
             let lines: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
@@ -122,7 +122,7 @@ impl Display for Table {
         };
         border(f, ['┌', '┬', '┐'])?;
         f.write_str("\n│")?;
-        for (name, width) in head.iter().zip(&widths) {
+        for (name, width) in columns.iter().zip(&widths) {
             write!(f, " {name:^width$} │")?;
         }
         f.write_char('\n')?;
@@ -143,8 +143,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_has_its_head_in_the_middle_and_its_cells_to_the_right() {
-        let table = Table { head: vec!["ID", "hash_name"], rows: vec![vec!["12345".into(), "x".into()]] };
+    fn table_centres_headers_and_right_aligns_cells() {
+        let table = Table { columns: vec!["ID", "hash_name"], rows: vec![vec!["12345".into(), "x".into()]] };
         let expected = "\
 ┌───────┬───────────┐
 │  ID   │ HASH NAME │

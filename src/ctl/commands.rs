@@ -1,0 +1,309 @@
+//! The command table, and dispatch from a command line to a command.
+
+use super::Exit;
+use super::flags::{CommandLine, Flag, flag};
+use super::help::{global_flags, usage};
+use super::native::Native;
+use super::registry::Registry;
+use super::status::Status;
+use super::verify::Verify;
+use super::{endpoint, kv, lease, lock, maintenance, member, mirror, session, snapshot, txn, watch};
+use crate::config::ETCD_VERSION;
+use crate::config::value::{Form, quote};
+
+/// A command or a group of commands.
+pub struct Command {
+    /// The word that selects the command. Empty for the root.
+    pub name: &'static str,
+    /// The positional arguments, as shown in the usage line.
+    pub arguments: &'static str,
+    /// The one-line help text.
+    pub about: &'static str,
+    /// The command's flags. A group's flags apply to all of its commands.
+    pub flags: &'static [Flag],
+    /// The implementation.
+    pub action: Action,
+}
+
+/// The implementation of a [`Command`].
+pub enum Action {
+    /// An etcdctl-compatible command.
+    Run(Run),
+    /// A group of subcommands.
+    Group(&'static [Command]),
+    /// One of Bramble's own commands, whose arguments and help are declared with argh.
+    Native(Native),
+}
+
+type Run = fn(&CommandLine) -> Result<(), Exit>;
+
+const fn command(name: &'static str, arguments: &'static str, about: &'static str, flags: &'static [Flag], run: Run) -> Command {
+    Command { name, arguments, about, flags, action: Action::Run(run) }
+}
+
+const fn group(name: &'static str, about: &'static str, flags: &'static [Flag], commands: &'static [Command]) -> Command {
+    Command { name, arguments: "COMMAND", about, flags, action: Action::Group(commands) }
+}
+
+const fn native(name: &'static str, about: &'static str, native: Native) -> Command {
+    Command { name, arguments: "", about, flags: &[], action: Action::Native(native) }
+}
+
+const SNAPSHOT: Command = group(
+    "snapshot",
+    "Back up and restore, in etcd's snapshot format",
+    &[],
+    &[
+        command("save", "FILE", "Save a snapshot of a running or stopped member", snapshot::SAVE, snapshot::save),
+        command("status", "FILE", "Check a snapshot and show its hash, revision, key count and size", &[], snapshot::status),
+        command("restore", "FILE", "Create a member's data directory from a snapshot", snapshot::RESTORE, snapshot::restore),
+    ],
+);
+const VERIFY: Command =
+    native("verify", "Check a stopped member's data directory, or salvage a corrupt one", Native::of::<Verify>());
+const OPTIONS: Command = command("options", "", "List the global flags, such as --endpoints and --cacert", &[], global_flags);
+
+/// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
+/// `ver` means `version`.
+const LOW_PRIORITY: [&str; 2] = [SNAPSHOT.name, VERIFY.name];
+
+/// The commands when the binary is named `etcdutl`.
+static ETCDUTL: Command = group(
+    "",
+    "Commands that work on snapshot files and data directories.",
+    &[flag("timeout", Form::Duration, "10s", "ignored; accepted for compatibility with etcdutl")],
+    &[SNAPSHOT, VERIFY, command("version", "", "Print the version", &[], |_| version("etcdutl")), OPTIONS],
+);
+
+static ROOT: Command = group(
+    "",
+    "Read and write keys, and operate a Bramble or etcd cluster. Accepts etcdctl's syntax.",
+    &[],
+    &[
+        command("get", "KEY [END]", "Read a key, or the keys from KEY up to but excluding END", kv::GET, kv::get),
+        command("put", "KEY [VALUE]", "Write a key; reads the value from stdin if VALUE is omitted", kv::PUT, kv::put),
+        command("del", "KEY [END]", "Delete a key, or the keys from KEY up to but excluding END", kv::DEL, kv::del),
+        command("txn", "", "Run a transaction read from stdin; use -i to be prompted for its parts", txn::FLAGS, txn::txn),
+        command(
+            "watch",
+            "[KEY [END]] [-- COMMAND...]",
+            "Print changes to keys as they happen, optionally running COMMAND for each",
+            watch::FLAGS,
+            watch::watch,
+        ),
+        group(
+            "lease",
+            "Manage leases, which delete their keys unless they are renewed in time",
+            &[],
+            &[
+                command("grant", "SECONDS", "Create a lease with a TTL of SECONDS and print its id", &[], lease::grant),
+                command("revoke", "ID", "Revoke a lease and delete its keys", &[], lease::revoke),
+                command("timetolive", "ID", "Show the time until a lease expires", lease::TIME_TO_LIVE, lease::time_to_live),
+                command("list", "", "List the ids of all leases", &[], lease::list),
+                command("keep-alive", "ID", "Keep renewing a lease until interrupted", lease::KEEP_ALIVE, lease::keep_alive),
+            ],
+        ),
+        command(
+            "lock",
+            "NAME [COMMAND...]",
+            "Acquire a lock and hold it while COMMAND runs, or until interrupted",
+            lock::LOCK,
+            lock::lock,
+        ),
+        command(
+            "elect",
+            "NAME [VALUE]",
+            "Campaign in a leader election with VALUE, or observe it with --listen",
+            lock::ELECT,
+            lock::elect,
+        ),
+        command(
+            "compaction",
+            "REVISION",
+            "Discard the key history before REVISION",
+            maintenance::COMPACTION,
+            maintenance::compaction,
+        ),
+        group(
+            "endpoint",
+            "Check the health and status of endpoints",
+            endpoint::FLAGS,
+            &[
+                command("health", "", "Check that each endpoint serves reads and has no alarms", &[], endpoint::health),
+                command("status", "", "Show each endpoint's version, database size and Raft state", &[], endpoint::status),
+                command(
+                    "hashkv",
+                    "",
+                    "Hash each endpoint's key history, to detect diverged members",
+                    endpoint::HASH,
+                    endpoint::hashkv,
+                ),
+            ],
+        ),
+        group(
+            "member",
+            "List, add, update and remove cluster members",
+            &[],
+            &[
+                command("add", "NAME", "Add a member and print the settings to start it with", member::ADD, member::add),
+                command("remove", "ID", "Remove a member from the cluster permanently", &[], member::remove),
+                command("update", "ID", "Change a member's peer URLs", member::UPDATE, member::update),
+                command("list", "", "List the members with their ids and URLs", member::LIST, member::list),
+                command("promote", "ID", "Promote a learner to a voting member", &[], member::promote),
+            ],
+        ),
+        command(
+            "move-leader",
+            "ID",
+            "Transfer leadership to member ID; --endpoints must include the leader",
+            &[],
+            member::move_leader,
+        ),
+        command("defrag", "", "Return unused database space to the file system", endpoint::FLAGS, maintenance::defrag),
+        group(
+            "alarm",
+            "List and clear the alarms that block writes (NOSPACE, CORRUPT)",
+            &[],
+            &[
+                command("list", "", "List the active alarms", &[], maintenance::alarm_list),
+                command("disarm", "", "Clear all alarms; fix their cause first", &[], maintenance::alarm_disarm),
+            ],
+        ),
+        native("registry", "Inspect the objects that Kubernetes stores, and its writes", Native::of::<Registry>()),
+        native("status", "Show a summary of a Bramble member's health, cluster and storage", Native::of::<Status>()),
+        command(
+            "make-mirror",
+            "DESTINATION",
+            "Copy keys to the cluster at DESTINATION and keep them up to date",
+            mirror::FLAGS,
+            mirror::make_mirror,
+        ),
+        SNAPSHOT,
+        VERIFY,
+        command("version", "", "Print the version", &[], |_| version("etcdctl")),
+        OPTIONS,
+    ],
+);
+
+/// Whether `args` name one of these commands, as opposed to being flags for the server.
+pub fn is_command(args: &[String]) -> bool {
+    let mut line = initial_line(&ROOT, args);
+    let found = line.read_to_word(&mut args.iter().map(String::as_str));
+    found.is_ok_and(|word| word.is_some_and(|word| word == "help" || ROOT.find(word).is_some()))
+}
+
+/// Runs the command in `args` and returns its exit code. `name` is the program name: it appears in
+/// help, and `etcdutl` selects that tool's commands.
+pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
+    // etcdutl reads no environment variables.
+    let (root, env) = if name == "etcdutl" { (&ETCDUTL, &[][..]) } else { (&ROOT, env) };
+    let mut line = initial_line(root, args);
+    let mut words = args.iter().map(String::as_str);
+    let mut path = vec![root];
+    loop {
+        let current = path[path.len() - 1];
+        if let Action::Native(native) = &current.action {
+            return exit_code(native.run(name, current.name, line, &mut words, |line| apply_env(line, env)));
+        }
+        let word = match line.read_to_word(&mut words) {
+            Ok(word) => word,
+            Err(why) => {
+                eprintln_lossy!("Error: {why}\n{}", usage(name, &path));
+                return 1;
+            }
+        };
+        match (word, &current.action) {
+            (Some("help"), Action::Group(_)) if path.len() == 1 => line.wants_help = true,
+            (Some(word), Action::Group(_)) => match current.find(word) {
+                Some(found) => {
+                    line.allow(found.flags);
+                    path.push(found);
+                }
+                None if path.len() == 1 => {
+                    eprintln_lossy!("Error: unknown command {} for {}\nRun '{name} --help' for usage.", quote(word), quote(name));
+                    return 1;
+                }
+                None => line.wants_help = true,
+            },
+            (Some(word), _) => line.args.push(word.to_owned()),
+            (None, _) => break,
+        }
+    }
+    line.args.extend(words.map(str::to_owned));
+    match path[path.len() - 1].action {
+        Action::Run(run) if !line.wants_help => exit_code(apply_env(&mut line, env).and_then(|()| run(&line))),
+        _ => {
+            println_lossy!("{}\n\n{}", path[path.len() - 1].about, usage(name, &path));
+            0
+        }
+    }
+}
+
+/// Declares the flags that may precede the command. They include the flags of `snapshot restore`,
+/// because runbooks write `etcdutl --data-dir DIR snapshot restore`.
+fn initial_line(root: &Command, args: &[String]) -> CommandLine {
+    let mut line = CommandLine::new(session::FLAGS);
+    line.allow(root.flags);
+    let mut restore = line.clone();
+    restore.allow(snapshot::RESTORE);
+    let (mut trial, mut words) = (restore.clone(), args.iter().map(String::as_str));
+    let is_restore = ["snapshot", "restore"].into_iter().all(|name| trial.read_to_word(&mut words) == Ok(Some(name)));
+    if is_restore { restore } else { line }
+}
+
+/// Applies the `ETCDCTL_*` environment variables.
+fn apply_env(line: &mut CommandLine, env: &[(String, String)]) -> Result<(), Exit> {
+    line.allow(watch::VARIABLES);
+    for flags in [session::FLAGS, watch::VARIABLES] {
+        line.read_env("ETCDCTL", flags, env).map_err(Exit::error)?;
+    }
+    Ok(())
+}
+
+/// Prints the error message, if there is one, and returns the exit code.
+fn exit_code(outcome: Result<(), Exit>) -> u8 {
+    let Err(exit) = outcome else { return 0 };
+    if !exit.text.is_empty() {
+        eprintln_lossy!("Error: {}", exit.text);
+    }
+    exit.code
+}
+
+impl Command {
+    /// Finds a subcommand by its name or by an unambiguous prefix.
+    fn find(&self, word: &str) -> Option<&'static Command> {
+        let Action::Group(commands) = self.action else { return None };
+        let exact = commands.iter().find(|command| command.name == word);
+        let mut similar: Vec<&Command> = commands.iter().filter(|command| command.name.starts_with(word)).collect();
+        if similar.len() > 1 {
+            similar.retain(|command| !LOW_PRIORITY.contains(&command.name));
+        }
+        exact.or_else(|| similar.pop().filter(|_| similar.is_empty()))
+    }
+}
+
+/// `version`: prints etcdctl's two lines, then Bramble's own version.
+fn version(program: &str) -> Result<(), Exit> {
+    let minor = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor);
+    println_lossy!("{program} version: {ETCD_VERSION}\nAPI version: {minor}\nbramble version: {}", env!("CARGO_PKG_VERSION"));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names_command(line: &str) -> bool {
+        is_command(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn commands_are_distinct_from_server_flags() {
+        for line in ["get a", "compact 5", "--endpoints=x get a", "-w json --hex member list", "help", "endpoint"] {
+            assert!(names_command(line), "{line}");
+        }
+        for line in ["", "--name=x", "--data-dir get", "--name get", "nonsense", "--help", "m", "gateway start"] {
+            assert!(!names_command(line), "{line}");
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The output of `snapshot status` in each of etcdutl's formats.
+
+use super::{Printable, json};
+use crate::backup::SnapshotStatus;
+use crate::config::value::show_bytes;
+use crate::ctl::output::{Output, Table};
+
+impl Printable for SnapshotStatus {
+    fn simple(&self, out: &mut Output) {
+        self.table().iter().for_each(|table| table.simple(out));
+    }
+
+    fn fields(&self, out: &mut Output) -> bool {
+        out.field("Hash", self.hash);
+        out.field("Revision", self.revision);
+        out.field("Keys", self.keys);
+        out.field("Size", self.size);
+        out.field("Version", &self.version);
+        true
+    }
+
+    fn json(&self, _: bool) -> String {
+        json::snapshot_status(self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn table(&self) -> Option<Table> {
+        let SnapshotStatus { hash, revision, keys, size, version } = self;
+        let row = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), show_bytes(*size), version.clone()];
+        Some(Table { columns: vec!["hash", "revision", "total keys", "total size", "version"], rows: vec![row] })
+    }
+}

@@ -1,0 +1,169 @@
+//! Runs Bramble's own commands, whose arguments and help are declared with argh.
+//!
+//! These commands accept the same syntax as the etcdctl-compatible ones, which argh does not:
+//! global flags in any position, `--flag=value`, `-nvalue`, `--switch=false`, repeated flags and
+//! abbreviated subcommands. [`normalise`] removes the global flags and rewrites the remaining
+//! words into the form that argh parses.
+
+use argh::{ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, FromArgs, Optionality, SubCommandInfo};
+
+use super::Exit;
+use super::flags::{CommandLine, Flag, flag, switch};
+use super::help::global_flags_hint;
+use crate::config::value::Form;
+
+/// The parsed arguments of a command that argh declares.
+pub trait Run: ArgsInfo + FromArgs {
+    /// Runs the command. `globals` holds the global flags.
+    fn run(self, globals: &CommandLine) -> Result<(), Exit>;
+}
+
+/// Parses normalised arguments and runs the command. The first parameter is the command's path.
+type ParseAndRun = fn(&[&str], &[&str], &CommandLine) -> Result<Result<(), Exit>, EarlyExit>;
+
+/// A type-erased [`Run`], for the command table.
+pub struct Native {
+    info: fn() -> CommandInfoWithArgs,
+    parse_and_run: ParseAndRun,
+}
+
+impl Native {
+    /// The command whose arguments are `T`.
+    pub const fn of<T: Run>() -> Native {
+        Native { info: T::get_args_info, parse_and_run: |path, args, globals| Ok(T::from_args(path, args)?.run(globals)) }
+    }
+
+    /// Runs the command `name`, or prints its help. `line` holds the global flags that preceded the
+    /// name, and `words` are the words after it.
+    pub fn run<'w>(
+        &self,
+        program: &str,
+        name: &str,
+        mut line: CommandLine,
+        words: &mut impl Iterator<Item = &'w str>,
+        apply_env: impl FnOnce(&mut CommandLine) -> Result<(), Exit>,
+    ) -> Result<(), Exit> {
+        let with_hint = |error: &str| format!("{}\nRun `{program} {name} --help` for usage.", error.trim_end());
+        let args = normalise(&(self.info)(), &mut line, words).map_err(|error| Exit::error(with_hint(&error)))?;
+        if !line.wants_help {
+            apply_env(&mut line)?;
+        }
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        match (self.parse_and_run)(&[program, name], &args, &line) {
+            Ok(result) => result,
+            Err(EarlyExit { output, status: Ok(()) }) => {
+                println_lossy!("{output}\n{}", global_flags_hint(program));
+                Ok(())
+            }
+            // Like etcdctl, exit with 1 for a bad flag and with 128 for bad positional arguments.
+            Err(EarlyExit { output, .. }) => Err(match output.strip_prefix("Error parsing option") {
+                Some(detail) => Exit::error(with_hint(&format!("cannot parse option{detail}"))),
+                None => Exit::bad_args(with_hint(&output.replace("Error parsing", "cannot parse"))),
+            }),
+        }
+    }
+}
+
+/// Parses `words` into `line` and returns the command's own arguments in the form
+/// `[SUBCOMMAND] [--flag [VALUE]]... -- [POSITIONAL]...`, or `[SUBCOMMAND] --help`.
+fn normalise<'w>(
+    mut command: &CommandInfoWithArgs,
+    line: &mut CommandLine,
+    words: &mut impl Iterator<Item = &'w str>,
+) -> Result<Vec<String>, String> {
+    let mut args = Vec::new();
+    if let Some(first) = command.commands.first() {
+        // Flags that all subcommands share may precede the subcommand's name.
+        let is_shared = |flag: &Flag| command.commands.iter().all(|sub| flags(&sub.command).any(|own| own.name == flag.name));
+        line.allow(&flags(&first.command).filter(is_shared).collect::<Vec<_>>());
+        match line.read_to_word(words)?.and_then(|word| find(&command.commands, word)) {
+            Some(subcommand) => {
+                args.push(subcommand.name.to_owned());
+                command = &subcommand.command;
+            }
+            None => line.wants_help = true,
+        }
+    }
+    line.allow(&flags(command).collect::<Vec<_>>());
+    line.parse_rest(words)?;
+    if line.wants_help {
+        args.push("--help".to_owned());
+        return Ok(args);
+    }
+    for flag in flags(command).filter(|flag| line.is_given(flag.name)) {
+        let name = format!("--{}", flag.name);
+        match flag.form {
+            Form::Bool => args.extend(line.is_on(flag.name).then_some(name)),
+            _ => args.extend([name, line.text(flag.name).to_owned()]),
+        }
+    }
+    // As with etcdctl's `member list`, a command that requires no argument ignores surplus ones.
+    if command.positionals.iter().all(|positional| positional.optionality == Optionality::Optional) {
+        line.args.truncate(command.positionals.len());
+    }
+    args.push("--".to_owned());
+    args.append(&mut line.args);
+    Ok(args)
+}
+
+/// The flags that argh declares for `command`. Their values are left for argh to validate.
+fn flags(command: &CommandInfoWithArgs) -> impl Iterator<Item = Flag> {
+    command.flags.iter().filter(|info| info.long != "--help").map(|FlagInfo { kind, long, short, .. }| {
+        let name = long.trim_start_matches('-');
+        match kind {
+            FlagInfoKind::Switch => Flag { short: *short, ..switch(name, "") },
+            FlagInfoKind::Option { .. } => Flag { short: *short, ..flag(name, Form::Text, "", "") },
+        }
+    })
+}
+
+/// Finds a subcommand by its name or by an unambiguous prefix.
+fn find<'c>(subcommands: &'c [SubCommandInfo], word: &str) -> Option<&'c SubCommandInfo> {
+    let mut similar = subcommands.iter().filter(|subcommand| subcommand.name.starts_with(word));
+    let exact = subcommands.iter().find(|subcommand| subcommand.name == word);
+    exact.or_else(|| similar.next().filter(|_| similar.next().is_none()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ctl::registry::Registry;
+    use crate::ctl::session;
+
+    /// Normalises the words after `registry`. Returns argh's arguments and the value of `-w`.
+    fn registry(words: &str) -> Result<(String, String), String> {
+        let mut line = CommandLine::new(session::FLAGS);
+        let args = normalise(&Registry::get_args_info(), &mut line, &mut words.split_whitespace())?;
+        Ok((args.join(" "), line.text("write-out").to_owned()))
+    }
+
+    #[test]
+    fn flag_forms_are_normalised() {
+        for words in [
+            "ls pods --namespace a -w json",
+            "-n a -wjson ls pods",
+            "l --namespace=a pods --write-out=json",
+            "ls -na -w=json -- pods",
+            "-n b ls -n=a --show-secrets --show-secrets=false pods surplus -w json",
+        ] {
+            assert_eq!(registry(words), Ok(("ls --namespace a -- pods".into(), "json".into())), "{words}");
+        }
+        assert_eq!(registry("diff --values=true -- -1").unwrap().0, "diff --values -- -1");
+        assert_eq!(registry("get pod help").unwrap().0, "get -- pod help");
+    }
+
+    #[test]
+    fn help_is_requested_from_argh() {
+        for (words, expected) in
+            [("", "--help"), ("unknown", "--help"), ("-h top", "top --help"), ("top --help -n a", "top --help")]
+        {
+            assert_eq!(registry(words).unwrap().0, expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn flags_of_other_subcommands_are_rejected() {
+        assert_eq!(registry("ls --values"), Err("unknown flag: --values".into()));
+        assert_eq!(registry("--limit 1 top"), Err("unknown flag: --limit".into()));
+    }
+}

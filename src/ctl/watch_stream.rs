@@ -1,0 +1,207 @@
+//! Watches on one gRPC stream. After a reconnect, each watch resumes after the last revision that
+//! it received.
+
+use crate::client::{CallId, Client, Failure, Method, REQUIRE_LEADER};
+use crate::grpc::Code;
+use crate::pb::etcdserverpb::watch_request::RequestUnion;
+use crate::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+
+/// A set of watches that share a stream.
+#[derive(Default)]
+pub struct WatchStream {
+    call: Option<CallId>,
+    open: Vec<OpenWatch>,
+    /// The number of watches ever added.
+    count: usize,
+    /// Whether progress was requested while no stream was open.
+    wants_progress: bool,
+}
+
+struct OpenWatch {
+    number: usize,
+    /// The request that resumes the watch from its current position.
+    create: WatchCreateRequest,
+    /// The watch id assigned by the server, once the watch is created.
+    id: Option<i64>,
+}
+
+/// A watch response and the watches that it applies to.
+pub struct Notification {
+    /// The numbers that [`WatchStream::add`] returned for those watches.
+    pub watches: Vec<usize>,
+    /// The server's response.
+    pub response: WatchResponse,
+}
+
+impl Notification {
+    /// Whether this is a progress notification: all events up to the header's revision were sent.
+    pub fn is_progress(&self) -> bool {
+        self.response.events.is_empty() && !self.response.canceled && self.response.compact_revision == 0
+    }
+
+    /// The header's revision.
+    pub fn revision(&self) -> i64 {
+        self.response.header.unwrap_or_default().revision
+    }
+}
+
+fn request(union: RequestUnion) -> WatchRequest {
+    WatchRequest { request_union: Some(union) }
+}
+
+impl WatchStream {
+    /// Whether no watch is open.
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Adds a watch and returns its number. Numbers count from 0.
+    pub fn add(&mut self, client: &mut Client, create: WatchCreateRequest) -> Result<usize, Failure> {
+        let number = self.count;
+        self.count += 1;
+        self.open.push(OpenWatch { number, create: create.clone(), id: None });
+        self.send(client, request(RequestUnion::CreateRequest(create)))?;
+        Ok(number)
+    }
+
+    /// Requests a progress notification. The server responds once it has sent all earlier events.
+    pub fn request_progress(&mut self, client: &mut Client) -> Result<(), Failure> {
+        self.wants_progress = self.call.is_none();
+        self.send(client, request(RequestUnion::ProgressRequest(WatchProgressRequest {})))
+    }
+
+    /// Sends `request` if a stream is open. A new stream starts by recreating all open watches.
+    fn send(&mut self, client: &mut Client, request: WatchRequest) -> Result<(), Failure> {
+        match (self.call, client.connected()) {
+            (Some(call), Some(connection)) => connection.send(call, &request, false),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for the next notification, reconnecting as needed. The future is cancel-safe.
+    pub async fn next(&mut self, client: &mut Client) -> Result<Notification, Failure> {
+        loop {
+            let connection = client.connection(None).await?;
+            let call = match self.call {
+                Some(call) => call,
+                None => {
+                    let call = connection.begin(WatchRequest::PATH, None, Some(REQUIRE_LEADER));
+                    for watch in &mut self.open {
+                        watch.id = None;
+                        connection.send(call, &request(RequestUnion::CreateRequest(watch.create.clone())), false)?;
+                    }
+                    if std::mem::take(&mut self.wants_progress) {
+                        connection.send(call, &request(RequestUnion::ProgressRequest(WatchProgressRequest {})), false)?;
+                    }
+                    *self.call.insert(call)
+                }
+            };
+            match connection.next(call).await {
+                Ok(Some(response)) => {
+                    if let Some(notification) = self.track(response) {
+                        if notification.response.canceled {
+                            // The server keeps the watch until the client cancels it too, and sends
+                            // no progress while that watch lags.
+                            let cancel = WatchCancelRequest { watch_id: notification.response.watch_id };
+                            connection.send(call, &request(RequestUnion::CancelRequest(cancel)), false)?;
+                        }
+                        return Ok(notification);
+                    }
+                }
+                Ok(None) | Err(Failure::Lost(_) | Failure::Status { code: Code::Unavailable, .. }) => {
+                    client.lose("the server closed the watch stream".into());
+                    self.call = None;
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Advances the resume revision of each affected watch. Returns `None` if the response needs no
+    /// handling by the caller.
+    fn track(&mut self, response: WatchResponse) -> Option<Notification> {
+        let revision = response.header.unwrap_or_default().revision;
+        if response.created {
+            // The server creates watches in request order.
+            let watch = self.open.iter_mut().find(|watch| watch.id.is_none())?;
+            watch.id = Some(response.watch_id);
+            if watch.create.start_revision == 0 {
+                watch.create.start_revision = revision + 1;
+            }
+            if !response.canceled {
+                return None;
+            }
+        }
+        let mut notification = Notification { watches: Vec::new(), response };
+        for watch in &mut self.open {
+            // A requested progress notification has watch id -1 and applies to all watches.
+            if watch.id != Some(notification.response.watch_id)
+                && !(notification.is_progress() && notification.response.watch_id == -1)
+            {
+                continue;
+            }
+            notification.watches.push(watch.number);
+            let last = notification.response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+            if let Some(last) = last.or(notification.is_progress().then_some(revision)) {
+                watch.create.start_revision = last + 1;
+            }
+        }
+        if notification.response.canceled {
+            self.open.retain(|watch| watch.id != Some(notification.response.watch_id));
+        }
+        // Ignore responses for watches that are already closed.
+        (!notification.watches.is_empty()).then_some(notification)
+    }
+}
+
+/// The reason for a cancellation, worded as in etcd's Go client.
+pub fn reason(response: &WatchResponse) -> &str {
+    match &*response.cancel_reason {
+        _ if response.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted",
+        "" => "etcdserver: mvcc: required revision is a future revision",
+        reason => reason,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::etcdserverpb::ResponseHeader;
+    use crate::pb::mvccpb::{Event, KeyValue};
+
+    fn response(revision: i64, watch_id: i64) -> WatchResponse {
+        WatchResponse { header: Some(ResponseHeader { revision, ..Default::default() }), watch_id, ..Default::default() }
+    }
+
+    fn watching(starts: &[i64]) -> WatchStream {
+        let open = |(number, start): (usize, &i64)| OpenWatch {
+            number,
+            create: WatchCreateRequest { start_revision: *start, ..Default::default() },
+            id: None,
+        };
+        WatchStream { open: starts.iter().enumerate().map(open).collect(), count: starts.len(), ..WatchStream::default() }
+    }
+
+    fn starts(events: &WatchStream) -> Vec<i64> {
+        events.open.iter().map(|watch| watch.create.start_revision).collect()
+    }
+
+    #[test]
+    fn watch_resumes_after_last_revision() {
+        let mut events = watching(&[0, 3]);
+        assert!(events.track(WatchResponse { created: true, ..response(10, 7) }).is_none());
+        assert!(events.track(WatchResponse { created: true, ..response(10, 8) }).is_none());
+        assert_eq!(starts(&events), [11, 3], "after the current revision, and at the requested one");
+        let event = Event { kv: Some(KeyValue { mod_revision: 5, ..Default::default() }), ..Default::default() };
+        let notification = events.track(WatchResponse { events: vec![event], ..response(10, 8) }).unwrap();
+        assert_eq!((notification.watches, starts(&events)), (vec![1], vec![11, 6]));
+        let notification = events.track(response(20, -1)).unwrap();
+        assert_eq!((notification.watches, starts(&events)), (vec![0, 1], vec![21, 21]), "progress applies to all watches");
+        let notification = events.track(WatchResponse { canceled: true, compact_revision: 30, ..response(40, 7) }).unwrap();
+        assert_eq!((notification.watches, events.open.len()), (vec![0], 1));
+        assert!(
+            events.track(WatchResponse { canceled: true, ..response(40, 7) }).is_none(),
+            "the response to our own cancel is ignored"
+        );
+    }
+}
