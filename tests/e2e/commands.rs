@@ -1,9 +1,12 @@
-//! Our own commands where etcdctl has nothing to compare with, or does otherwise.
+//! Tests of the operator commands that cannot be compared with etcdctl, because etcdctl lacks the
+//! command or behaves differently.
 
+use std::process::Command;
 use std::time::Duration;
 
 use bramble::pb::etcdserverpb::LeaseRevokeRequest;
 
+use crate::support::command::{Output, Running};
 use crate::support::requests::{prefix, put};
 use crate::support::server::{Ports, free_port};
 use crate::support::wait::{DEADLINE, until};
@@ -14,32 +17,32 @@ fn run(server: &Server, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_mirror_has_what_is_there_and_what_comes() {
-    let (here, there) = (Server::start(), Server::start());
-    let client = here.client();
+fn mirror_copies_keys_and_follows_changes() {
+    let (source, destination) = (Server::start(), Server::start());
+    let client = source.client();
     for n in 0..300 {
         client.call(&put(format!("from/{n}"), n.to_string()));
     }
-    let copied = run(&here, &["make-mirror", &there.url(), "--prefix=from/", "--dest-prefix=to/", "--once"]);
+    let copied = run(&source, &["make-mirror", &destination.url(), "--prefix=from/", "--dest-prefix=to/", "--once"]);
     assert_eq!(copied, "300\n");
-    let all = there.client().call(&prefix("to/"));
+    let all = destination.client().call(&prefix("to/"));
     assert_eq!((all.count, &*all.kvs[0].key, &*all.kvs[0].value), (300, &b"to/0"[..], &b"0"[..]));
 
-    let revision = there.client().call(&prefix("to/")).header.unwrap().revision;
-    let mut going_on =
-        Etcdctl::new(Version::Own, &here).spawn(&["make-mirror", &there.url(), "--prefix=from/", "--no-dest-prefix"], "");
-    let mut watch = Etcdctl::new(Version::Own, &there).spawn(&["watch", "new", &format!("--rev={}", revision + 1)], "");
+    let revision = destination.client().call(&prefix("to/")).header.unwrap().revision;
+    let mut mirror =
+        Etcdctl::new(Version::Own, &source).spawn(&["make-mirror", &destination.url(), "--prefix=from/", "--no-dest-prefix"], "");
+    let mut watch = Etcdctl::new(Version::Own, &destination).spawn(&["watch", "new", &format!("--rev={}", revision + 1)], "");
     client.call(&put("from/new", "1"));
     client.call(&put("from/new", "2"));
-    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("new\n2\n")), "{:?}", going_on.so_far());
-    assert!(!going_on.wait_for(Duration::ZERO, |_| false));
+    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("new\n2\n")), "{:?}", mirror.so_far());
+    assert!(!mirror.wait_for(Duration::ZERO, |_| false));
 }
 
 #[test]
-fn a_watch_outlives_its_server() {
+fn watch_resumes_after_server_restart() {
     let mut server = Server::start();
     let mut watch = Etcdctl::new(Version::Own, &server).spawn(&["watch", "a"], "");
-    // Whether it watches yet shows only by an event.
+    // Only a received event proves that the watch has started.
     let client = server.client();
     let mut count = 0;
     while !watch.wait_for(Duration::from_millis(50), |text| !text.is_empty()) {
@@ -55,11 +58,11 @@ fn a_watch_outlives_its_server() {
     let values: Vec<&str> = text.lines().skip(2).step_by(3).collect();
     let mut sorted = values.clone();
     sorted.dedup();
-    assert_eq!(values, sorted, "no event comes twice");
+    assert_eq!(values, sorted, "an event was delivered twice");
 }
 
 #[test]
-fn we_and_etcdctl_wait_for_each_others_locks() {
+fn locks_interoperate_with_etcdctl() {
     let server = Server::start();
     let client = server.client();
     let [ours, theirs] = [Version::Own, Version::V37].map(|version| Etcdctl::new(version, &server));
@@ -67,7 +70,7 @@ fn we_and_etcdctl_wait_for_each_others_locks() {
         let mut held = holder.spawn(&["lock", "l"], "");
         assert!(held.wait_for(DEADLINE, |text| text.starts_with("l/")), "{:?}", held.so_far());
         let waiting = waiter.spawn(&["lock", "l", "echo", "now"], "");
-        until("the other to stand behind", || (client.call(&prefix("l/")).count == 2).then_some(()));
+        until("the second locker to queue", || (client.call(&prefix("l/")).count == 2).then_some(()));
         assert_eq!(waiting.so_far().text(), "");
         assert_eq!(held.terminate().code, Some(0));
         assert_eq!(waiting.finish().text(), "now\n");
@@ -76,7 +79,7 @@ fn we_and_etcdctl_wait_for_each_others_locks() {
 }
 
 #[test]
-fn a_lock_ends_with_its_lease() {
+fn lock_fails_when_lease_is_revoked() {
     let server = Server::start();
     let mut held = Etcdctl::new(Version::Own, &server).spawn(&["lock", "l"], "");
     assert!(held.wait_for(DEADLINE, |text| text.starts_with("l/")), "{:?}", held.so_far());
@@ -87,12 +90,9 @@ fn a_lock_ends_with_its_lease() {
 }
 
 #[test]
-fn who_cannot_be_reached_is_named() {
+fn error_names_unreachable_endpoint() {
     let url = format!("http://127.0.0.1:{}", free_port());
-    let output = std::process::Command::new(under_test())
-        .args(["--endpoints", &url, "--command-timeout=300ms", "get", "a"])
-        .output()
-        .unwrap();
+    let output = Command::new(under_test()).args(["--endpoints", &url, "--command-timeout=300ms", "get", "a"]).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(
@@ -102,17 +102,80 @@ fn who_cannot_be_reached_is_named() {
 }
 
 #[test]
-fn a_status_is_there_for_terminals_and_for_browsers() {
+fn status_as_text_and_json() {
     let ports = Ports::free();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics);
     let server = Server::builder().security(Security::Mutual).ports(ports).flag(&metrics).start();
     server.client().call(&put("a", "1"));
     let text = run(&server, &["status"]);
     assert!(text.contains("\nhealth    good\n") && text.contains("store     1 keys at revision 2\n"), "{text}");
-    assert!(text.ends_with("a minute  other keys\n"), "also what no checkpoint has yet: {text}");
+    assert!(text.ends_with("a minute  other keys\n"), "writes after the last checkpoint are missing: {text}");
     let json: serde_json::Value = serde_json::from_str(&run(&server, &["status", "-w", "json"])).unwrap();
     assert_eq!((&json["keys"], &json["members"][0]["isLeader"]), (&1.into(), &true.into()));
     let page = http::get_plain(ports.metrics, "/status");
     assert_eq!(page.status, 200);
-    assert!(page.body.starts_with("member "), "whoever does not ask for HTML gets text: {}", page.body);
+    assert!(page.body.starts_with("member "), "expected plain text without an Accept header: {}", page.body);
+}
+
+/// Runs the binary with the space-separated `args` and no environment except `env`.
+fn bramble(args: &str, env: &[(&str, &str)]) -> Output {
+    let mut command = Command::new(under_test());
+    command.args(args.split(' ')).env_clear().envs(env.iter().copied());
+    Running::start(command, "").finish()
+}
+
+#[test]
+fn native_commands_accept_etcdctl_syntax() {
+    let server = Server::start();
+    let url = server.url();
+    for key in ["/registry/pods/a/web", "/registry/pods/b/db"] {
+        server.client().call(&put(key, "x"));
+    }
+    let expected = "[{\"namespace\":\"a\",\"name\":\"web\",\"kind\":\"\",\"revision\":2,\"writes\":1,\"bytes\":1}]\n";
+    for args in [
+        format!("--endpoints {url} -w json registry ls pods --namespace a"),
+        format!("registry ls pods -n a -wjson --endpoints={url}"),
+        format!("registry -na --endpoints {url} ls --write-out=json pods"),
+        format!("reg l --namespace=b -n=a --show-secrets=false -w=json --endpoints={url} -- pods"),
+    ] {
+        assert_eq!(bramble(&args, &[]).success(), expected, "{args}");
+    }
+    let env = [("ETCDCTL_ENDPOINTS", &*url), ("ETCDCTL_WRITE_OUT", "json")];
+    assert_eq!(bramble("registry ls pods -n a", &env).success(), expected);
+    assert!(bramble("status", &env).success().starts_with('{'));
+    bramble("status -w json", &env).failure(1, "both --write-out and ETCDCTL_WRITE_OUT are set");
+}
+
+#[test]
+fn native_commands_use_etcdctl_exit_codes() {
+    // None of these gets as far as connecting. The endpoint only keeps them off the default port.
+    let endpoint = format!("127.0.0.1:{}", free_port());
+    for (args, code, message) in [
+        ("status --nope", 1, "unknown flag: --nope"),
+        ("registry top --limit", 1, "flag needs an argument: --limit"),
+        ("registry top --limit=x", 1, "'--limit'"),
+        ("registry top --time 5", 1, "missing unit"),
+        ("registry diff", 128, "from"),
+        ("registry diff x", 128, "invalid syntax"),
+        ("registry diff 1 2 3", 128, "3"),
+        ("registry get pod", 128, "needs an object"),
+        ("verify", 128, "--data-dir"),
+        ("verify dir", 128, "takes no arguments"),
+        ("verify --allow-gaps", 128, "requires --salvage"),
+        ("-w table status", 4, "not supported"),
+    ] {
+        bramble(args, &[("ETCDCTL_ENDPOINTS", &endpoint)]).failure(code, message);
+    }
+}
+
+#[test]
+fn native_commands_print_help() {
+    for (command, expected) in
+        [("status", "/status"), ("verify", "--salvage"), ("registry", "Commands:"), ("registry top", "--limit")]
+    {
+        let help = bramble(&format!("{command} --help"), &[]).success();
+        assert!(help.starts_with(&format!("Usage: bramble {command}")) && help.contains(expected), "{help}");
+        assert_eq!(bramble(&format!("{command} -h"), &[]).success(), help);
+        assert_eq!(bramble(&format!("help {command}"), &[]).success(), help);
+    }
 }

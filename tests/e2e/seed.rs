@@ -1,23 +1,26 @@
-//! The seed story: the store of a small Kubernetes cluster, seen through etcdctl over mutual TLS.
+//! Seeds a server with the keys of a small Kubernetes cluster, and inspects them over mutual TLS
+//! with etcdctl and the `registry` commands.
 
 mod registry;
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 
 use crate::support::requests::{IntoOp, cmp, compact, grant, put_leased, txn};
 use crate::support::{Client, Etcdctl, Security, Server, Version};
 use registry::Entry;
 
-/// As kube-apiserver creates: only if it is not there.
+/// Creates a key as kube-apiserver does: in a transaction that requires it to be absent.
 fn create(client: &Client, entry: &Entry) {
     let absent = cmp(&entry.key, CompareResult::Equal, TargetUnion::ModRevision(0));
-    let reply = client.call(&txn(vec![absent], vec![put_leased(&entry.key, &entry.value, entry.lease).op()], vec![]));
-    assert!(reply.succeeded, "{} is there already", entry.key);
+    let response = client.call(&txn(vec![absent], vec![put_leased(&entry.key, &entry.value, entry.lease).op()], vec![]));
+    assert!(response.succeeded, "{} already exists", entry.key);
 }
 
-/// A server with a small cluster's keys.
+/// Starts a server that holds the keys of a small cluster.
 fn small_cluster(security: Security) -> Server {
     let server = Server::builder().security(security).start();
     let client = server.client();
@@ -32,8 +35,8 @@ fn small_cluster(security: Security) -> Server {
     server
 }
 
-/// `etcdctl get "" --prefix -w json`: keys and values.
-fn listed(etcdctl: &Etcdctl) -> BTreeMap<String, Vec<u8>> {
+/// Reads all keys and values with `etcdctl get "" --prefix -w json`.
+fn all_keys(etcdctl: &Etcdctl) -> BTreeMap<String, Vec<u8>> {
     let json: serde_json::Value = serde_json::from_str(&etcdctl.stdout(&["get", "", "--prefix", "-w", "json"])).unwrap();
     let rows = json["kvs"].as_array().expect("rows");
     assert_eq!(json["count"].as_u64(), Some(rows.len() as u64));
@@ -45,60 +48,41 @@ fn listed(etcdctl: &Etcdctl) -> BTreeMap<String, Vec<u8>> {
 }
 
 fn base64(text: &str) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let (mut bits, mut count) = (0u32, 0);
-    for byte in text.bytes().filter(|byte| *byte != b'=') {
-        let value = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => panic!("not base64: {text}"),
-        };
-        bits = bits << 6 | u32::from(value);
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            bytes.push((bits >> count) as u8);
-            bits &= (1 << count) - 1;
-        }
-    }
-    bytes
+    BASE64_STANDARD.decode(text).unwrap_or_else(|error| panic!("invalid base64 {text:?}: {error}"))
 }
 
 #[test]
-fn a_new_pod_is_exactly_the_difference_in_the_store() {
+fn new_pod_adds_only_its_own_keys() {
     let mut server = small_cluster(Security::Mutual);
     let client = server.client();
     let cluster = registry::small_cluster();
     let expected: BTreeMap<String, Vec<u8>> = cluster.iter().map(|entry| (entry.key.clone(), entry.value.clone())).collect();
     for version in [Version::V34, Version::V37] {
-        assert_eq!(listed(&Etcdctl::new(version, &server)), expected, "with etcdctl {version:?}");
+        assert_eq!(all_keys(&Etcdctl::new(version, &server)), expected, "with etcdctl {version:?}");
     }
 
-    let before = listed(&Etcdctl::new(Version::V37, &server));
+    let before = all_keys(&Etcdctl::new(Version::V37, &server));
     let pod = registry::pod("default", "web-6d4b75cb6d-x2x7k");
     for entry in &pod {
         create(&client, entry);
     }
     server.kill();
     server.restart();
-    let after = listed(&Etcdctl::new(Version::V37, &server));
+    let after = all_keys(&Etcdctl::new(Version::V37, &server));
     let new: Vec<&String> = after.keys().filter(|key| !before.contains_key(*key)).collect();
     let mut keys: Vec<&String> = pod.iter().map(|entry| &entry.key).collect();
     keys.sort();
     assert_eq!(new, keys);
-    assert!(before.iter().all(|(key, value)| after.get(key) == Some(value)), "nothing else has changed");
+    assert!(before.iter().all(|(key, value)| after.get(key) == Some(value)), "an existing key changed");
 }
 
-/// Words of each line.
+/// Splits each line into words.
 fn cells(text: &str) -> Vec<Vec<&str>> {
     text.lines().map(|line| line.split_whitespace().collect()).collect()
 }
 
 #[test]
-fn our_own_commands_tell_what_a_new_pod_has_written() {
+fn registry_commands_show_a_new_pod() {
     let server = small_cluster(Security::Mutual);
     let bramble = Etcdctl::new(Version::Own, &server);
     let client = server.client();
@@ -131,16 +115,16 @@ fn our_own_commands_tell_what_a_new_pod_has_written() {
     let backup = bramble.stdout(&["registry", "get", "backups.example.com/default/nightly"]);
     assert!(backup.contains("  \"kind\": \"Backup\","), "{backup}");
 
-    // The Secret's 120 kB are all hidden, or all there.
+    // The Secret's 120 kB are shown only with `--show-secrets`.
     let secret = ["registry", "get", "secret", "default/sh.helm.release.v1.web.v1"];
     assert!(bramble.stdout(&secret).len() < 1000);
     assert!(bramble.stdout(&[&secret[..], &["--show-secrets"]].concat()).contains("#2"));
 
-    // Everything was written once, so whatever is written again is at the top.
+    // Every key was written once, so a second write puts a key at the top.
     client.call(&put_leased("/registry/minions/pi-1", "x", 0));
     let top = bramble.stdout(&["registry", "top", "--limit", "1"]);
     assert_eq!((cells(&top)[1][0], cells(&top)[1][3]), ("2", "nodes/pi-1"));
     client.call(&compact(before));
     let top = bramble.stdout(&["registry", "top", "--resources"]);
-    assert!(cells(&top).iter().any(|row| row[3] == "events" && row[0] == "2"), "what is compacted is left out: {top}");
+    assert!(cells(&top).iter().any(|row| row[3] == "events" && row[0] == "2"), "compacted writes must not be counted: {top}");
 }

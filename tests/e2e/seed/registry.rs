@@ -1,21 +1,21 @@
-//! What lies below `/registry` in a small cluster: the keys that Kubernetes writes, with values of its shape and size.
+//! The `/registry` keys of a small Kubernetes cluster, with values of realistic shape and size.
 
 use prost::Message;
 
-/// A key with its value, and the lease it hangs on (0: none).
+/// A key to create.
 pub struct Entry {
-    /// `/registry/...`
+    /// The full key, starting with `/registry/`.
     pub key: String,
-    /// An object, wrapped as kube-apiserver wraps it.
+    /// An object in kube-apiserver's storage encoding.
     pub value: Vec<u8>,
-    /// Lease id.
+    /// The id of the key's lease, or 0 for none.
     pub lease: i64,
 }
 
 const EVENTS: i64 = 0x1001;
 const MASTERS: i64 = 0x1002;
 
-/// Leases that entries hang on.
+/// The leases that must be granted before the entries are created.
 pub const LEASES: [i64; 2] = [EVENTS, MASTERS];
 
 /// `runtime.TypeMeta`
@@ -53,7 +53,7 @@ struct ObjectMeta {
     generation: i64,
 }
 
-/// Metadata, and a specification of which only the size matters.
+/// An object with real metadata and a spec of which only the size matters.
 #[derive(Clone, PartialEq, Message)]
 struct Object {
     #[prost(message, optional, tag = "1")]
@@ -62,7 +62,7 @@ struct Object {
     spec: Vec<u8>,
 }
 
-/// Bytes that neither repeat nor compress well, the same in every run.
+/// Deterministic pseudo-random bytes, which compress poorly.
 fn filler(seed: &str, size: usize) -> Vec<u8> {
     let mut state =
         seed.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
@@ -227,7 +227,7 @@ pub fn small_cluster() -> Vec<Entry> {
     all
 }
 
-/// A pod, and what its birth leaves in the store beside it.
+/// A pod and the events that its creation records.
 pub fn pod(namespace: &str, name: &str) -> Vec<Entry> {
     let mut all = vec![entry(&format!("pods/{namespace}/{name}"), "v1", "Pod", 4_800)];
     for suffix in ["18a1f0c2d3e4b5a6", "18a1f0c3a1b2c3d4"] {
