@@ -1,4 +1,4 @@
-//! The methods that are called, by name, and their requests as text.
+//! The gRPC methods under test, and the text form of their requests.
 
 use std::sync::LazyLock;
 
@@ -14,68 +14,68 @@ use prost::{DecodeError, Message};
 use prost_reflect::text_format::FormatOptions;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
-use super::answer::{self, Answer};
+use super::outcome::{self, Outcome};
 
-/// One method.
+/// A gRPC method.
 pub struct Method {
     /// `Service/Method`, without the package.
     pub name: &'static str,
-    /// As the wire has it.
+    /// The HTTP/2 path.
     pub path: &'static str,
-    /// Its request, with the package.
+    /// The full name of the request message.
     message: &'static str,
-    /// How its answer to a request is told.
-    pub told: fn(&Bytes, &[Bytes]) -> Answer,
-    /// Whether bytes are a request.
+    /// Renders the responses to a request.
+    pub render: fn(&Bytes, &[Bytes]) -> Outcome,
+    /// Checks whether bytes decode as the request message.
     pub decodes: fn(&Bytes) -> Result<(), DecodeError>,
 }
 
 macro_rules! methods {
-    ($($package:literal $name:literal $request:ident $told:expr;)*) => {
-        /// All of them.
+    ($($package:literal $name:literal $request:ident $render:expr;)*) => {
+        /// All methods under test.
         pub static METHODS: &[Method] = &[$(Method {
             name: $name,
             path: concat!("/", $package, ".", $name),
             message: concat!($package, ".", stringify!($request)),
-            told: $told,
+            render: $render,
             decodes: |bytes| $request::decode(bytes.clone()).map(drop),
         }),*];
     };
 }
 
-// `HashKvRequest` is prost's spelling; the message's own is found without regard to case.
+// prost spells `HashKVRequest` as `HashKvRequest`, so descriptors are looked up ignoring case.
 methods! {
-    "etcdserverpb" "KV/Range" RangeRequest answer::unary::<RangeRequest>;
-    "etcdserverpb" "KV/RangeStream" RangeRequest answer::range_stream;
-    "etcdserverpb" "KV/Put" PutRequest answer::unary::<PutRequest>;
-    "etcdserverpb" "KV/DeleteRange" DeleteRangeRequest answer::unary::<DeleteRangeRequest>;
-    "etcdserverpb" "KV/Txn" TxnRequest answer::unary::<TxnRequest>;
-    "etcdserverpb" "KV/Compact" CompactionRequest answer::unary::<CompactionRequest>;
-    "etcdserverpb" "Watch/Watch" WatchRequest answer::watch;
-    "etcdserverpb" "Lease/LeaseGrant" LeaseGrantRequest answer::unary::<LeaseGrantRequest>;
-    "etcdserverpb" "Lease/LeaseRevoke" LeaseRevokeRequest answer::unary::<LeaseRevokeRequest>;
-    "etcdserverpb" "Lease/LeaseKeepAlive" LeaseKeepAliveRequest answer::keep_alive;
-    "etcdserverpb" "Lease/LeaseTimeToLive" LeaseTimeToLiveRequest answer::unary::<LeaseTimeToLiveRequest>;
-    "etcdserverpb" "Lease/LeaseLeases" LeaseLeasesRequest answer::unary::<LeaseLeasesRequest>;
-    "etcdserverpb" "Cluster/MemberAdd" MemberAddRequest answer::unary::<MemberAddRequest>;
-    "etcdserverpb" "Cluster/MemberRemove" MemberRemoveRequest answer::unary::<MemberRemoveRequest>;
-    "etcdserverpb" "Cluster/MemberUpdate" MemberUpdateRequest answer::unary::<MemberUpdateRequest>;
-    "etcdserverpb" "Cluster/MemberList" MemberListRequest answer::unary::<MemberListRequest>;
-    "etcdserverpb" "Cluster/MemberPromote" MemberPromoteRequest answer::unary::<MemberPromoteRequest>;
-    "etcdserverpb" "Maintenance/Alarm" AlarmRequest answer::unary::<AlarmRequest>;
-    "etcdserverpb" "Maintenance/Status" StatusRequest answer::unary::<StatusRequest>;
-    "etcdserverpb" "Maintenance/Defragment" DefragmentRequest answer::unary::<DefragmentRequest>;
-    "etcdserverpb" "Maintenance/Hash" HashRequest answer::unary::<HashRequest>;
-    "etcdserverpb" "Maintenance/HashKV" HashKvRequest answer::unary::<HashKvRequest>;
-    "etcdserverpb" "Maintenance/MoveLeader" MoveLeaderRequest answer::unary::<MoveLeaderRequest>;
-    "etcdserverpb" "Maintenance/Downgrade" DowngradeRequest answer::unary::<DowngradeRequest>;
-    "grpc.health.v1" "Health/Check" HealthCheckRequest answer::health;
+    "etcdserverpb" "KV/Range" RangeRequest outcome::unary::<RangeRequest>;
+    "etcdserverpb" "KV/RangeStream" RangeRequest outcome::range_stream;
+    "etcdserverpb" "KV/Put" PutRequest outcome::unary::<PutRequest>;
+    "etcdserverpb" "KV/DeleteRange" DeleteRangeRequest outcome::unary::<DeleteRangeRequest>;
+    "etcdserverpb" "KV/Txn" TxnRequest outcome::unary::<TxnRequest>;
+    "etcdserverpb" "KV/Compact" CompactionRequest outcome::unary::<CompactionRequest>;
+    "etcdserverpb" "Watch/Watch" WatchRequest outcome::watch;
+    "etcdserverpb" "Lease/LeaseGrant" LeaseGrantRequest outcome::unary::<LeaseGrantRequest>;
+    "etcdserverpb" "Lease/LeaseRevoke" LeaseRevokeRequest outcome::unary::<LeaseRevokeRequest>;
+    "etcdserverpb" "Lease/LeaseKeepAlive" LeaseKeepAliveRequest outcome::keep_alive;
+    "etcdserverpb" "Lease/LeaseTimeToLive" LeaseTimeToLiveRequest outcome::unary::<LeaseTimeToLiveRequest>;
+    "etcdserverpb" "Lease/LeaseLeases" LeaseLeasesRequest outcome::unary::<LeaseLeasesRequest>;
+    "etcdserverpb" "Cluster/MemberAdd" MemberAddRequest outcome::unary::<MemberAddRequest>;
+    "etcdserverpb" "Cluster/MemberRemove" MemberRemoveRequest outcome::unary::<MemberRemoveRequest>;
+    "etcdserverpb" "Cluster/MemberUpdate" MemberUpdateRequest outcome::unary::<MemberUpdateRequest>;
+    "etcdserverpb" "Cluster/MemberList" MemberListRequest outcome::unary::<MemberListRequest>;
+    "etcdserverpb" "Cluster/MemberPromote" MemberPromoteRequest outcome::unary::<MemberPromoteRequest>;
+    "etcdserverpb" "Maintenance/Alarm" AlarmRequest outcome::unary::<AlarmRequest>;
+    "etcdserverpb" "Maintenance/Status" StatusRequest outcome::unary::<StatusRequest>;
+    "etcdserverpb" "Maintenance/Defragment" DefragmentRequest outcome::unary::<DefragmentRequest>;
+    "etcdserverpb" "Maintenance/Hash" HashRequest outcome::unary::<HashRequest>;
+    "etcdserverpb" "Maintenance/HashKV" HashKvRequest outcome::unary::<HashKvRequest>;
+    "etcdserverpb" "Maintenance/MoveLeader" MoveLeaderRequest outcome::unary::<MoveLeaderRequest>;
+    "etcdserverpb" "Maintenance/Downgrade" DowngradeRequest outcome::unary::<DowngradeRequest>;
+    "grpc.health.v1" "Health/Check" HealthCheckRequest outcome::health;
 }
 
-/// The method of this name.
+/// Looks up a method by name.
 ///
 /// # Panics
-/// If there is none.
+/// If the name is unknown.
 pub fn method(name: &str) -> &'static Method {
     METHODS.iter().find(|method| method.name == name).unwrap_or_else(|| panic!("no method {name:?}"))
 }
@@ -93,18 +93,19 @@ impl std::fmt::Debug for Method {
 }
 
 impl Method {
-    /// The descriptor of its request.
+    /// The descriptor of the request message.
     pub fn request(&self) -> MessageDescriptor {
         static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
             let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/pb");
-            let files = protox::compile(["rpc.proto", "health.proto"], [folder]).expect("they compile, or the crate would not");
-            DescriptorPool::from_file_descriptor_set(files).expect("they are whole")
+            let files = protox::compile(["rpc.proto", "health.proto"], [folder]).expect("the build compiled the same files");
+            DescriptorPool::from_file_descriptor_set(files).expect("the descriptor set is complete")
         });
         let find = |name: &str| POOL.all_messages().find(|message| message.full_name().eq_ignore_ascii_case(name));
         find(self.message).unwrap_or_else(|| panic!("{} is in no .proto file", self.message))
     }
 
-    /// A request as it is sent; in text form if that says it all, else in hexadecimal digits.
+    /// Formats a request in protobuf's text format if that round-trips, and in hexadecimal
+    /// otherwise.
     pub fn text(&self, message: &Bytes) -> String {
         let Ok(dynamic) = DynamicMessage::decode(self.request(), message.clone()) else { return hex(message) };
         let text = dynamic.to_text_format_with_options(&FormatOptions::new().skip_unknown_fields(true));
@@ -114,30 +115,30 @@ impl Method {
         }
     }
 
-    /// Undoes [`Method::text`].
+    /// The inverse of [`Method::text`].
     ///
     /// # Panics
-    /// If the text is neither.
+    /// If `text` is in neither form.
     pub fn parse(&self, text: &str) -> Bytes {
         match text.starts_with("0x") {
             true => unhex(text),
             false => DynamicMessage::parse_text_format(self.request(), text)
-                .unwrap_or_else(|error| panic!("no {}: {text}: {error}", self.message))
+                .unwrap_or_else(|error| panic!("invalid {}: {text}: {error}", self.message))
                 .encode_to_vec()
                 .into(),
         }
     }
 }
 
-/// Bytes in hexadecimal digits.
+/// Formats bytes in hexadecimal, with a `0x` prefix.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
 }
 
-/// Undoes [`hex`].
+/// The inverse of [`hex`].
 ///
 /// # Panics
-/// If the text is something else.
+/// If `text` is not hexadecimal.
 pub fn unhex(text: &str) -> Bytes {
     let digits = text.strip_prefix("0x").unwrap_or_else(|| panic!("no hexadecimal digits: {text}"));
     let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap_or_else(|_| panic!("no hexadecimal digits: {text}"));

@@ -1,23 +1,28 @@
-//! The same requests at real etcd 3.7.3 and at the server under test: each answer must be equal, but for what [`normalise`] names.
+//! Differential tests: sends the same requests to etcd 3.7.3 and to the server under test. The
+//! responses must be equal, except for the differences listed in [`normalise`].
 //!
-//! A run is made of cases; each begins with two empty servers and is determined by its seed. Of a case that fails the steps that do
-//! not matter are dropped and the others made simpler, one replay after the other. What is left is text that can be kept: the cases in
-//! `kept/` are played by every `make test`.
+//! A case starts with two empty servers and is determined by its seed. A failing case is shrunk by
+//! dropping and simplifying steps. The result is a text file that can be saved in `kept/` as a
+//! regression case, which `make test` replays.
 //!
-//! `make diff SEED=1 N=200000` plays as many requests as one has time for.
+//! `make diff SEED=1 N=200000` runs the soak test with `N` requests.
 //!
 //! ```text
-//! step.rs       what a client does, and its text form       generate/     random steps
-//! method.rs     methods and requests by name                shrink.rs     smaller cases that still fail
-//! side.rs       a step, played at one server                kept/         cases that once failed, or are worth a look
-//! watches.rs    all that a stream of watches says
-//! answer.rs     answers as text                             normalise.rs  all that may differ, with reasons
+//! step.rs       client operations and their text form
+//! method.rs     gRPC methods by name
+//! generate/     random steps
+//! side.rs       runs a step against one server
+//! watches.rs    records and checks a watch stream
+//! outcome.rs    renders responses as text
+//! normalise.rs  the permitted differences, with reasons
+//! shrink.rs     minimises a failing case
+//! kept/         regression cases
 //! ```
 
-mod answer;
 mod generate;
 mod method;
 mod normalise;
+mod outcome;
 mod shrink;
 mod side;
 mod step;
@@ -27,18 +32,19 @@ use std::fmt::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use generate::{Generator, Mood};
-use side::{Home, Side, Tally, Who};
+use generate::{Generator, Profile};
+use side::{Deployment, Implementation, Side, Tally};
 use step::{End, Step};
 
 use crate::support::cluster::members::Cluster;
 use crate::support::random::Random;
 use crate::support::{Server, oracle, under_test};
 
-/// Steps of a case. Long enough for history to pile up, short enough to replay.
+/// Steps per case: enough to build up history, and few enough to replay quickly.
 const STEPS: usize = 500;
 
-/// Replays that shrinking a failed case may take; each starts two servers, and takes about a second.
+/// The replay budget for shrinking one case. Each replay starts two servers and takes about a
+/// second.
 const REPLAYS: usize = 400;
 
 struct Pair {
@@ -46,78 +52,85 @@ struct Pair {
     ours: Side,
 }
 
-/// Who is asked.
+/// The kind of server that receives the requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Party {
-    /// A server alone, ours with these flags, which must change no answer.
-    Alone(Flags),
-    /// A follower among three.
+enum Topology {
+    /// A single member. The server under test also gets these flags.
+    Single(Flags),
+    /// A follower in a three-member cluster.
     Follower,
 }
 
-/// Flags of the server under test that must change no answer.
+/// Flags for the server under test that must not affect any response.
 type Flags = &'static [&'static str];
 
-/// Some of the keys, ranges of which lie within and across, and the leases.
+/// Relaxed durability for leases and for some keys. Generated ranges fall both inside and across
+/// the prefixes.
 const RELAXED: Flags = &["--relaxed-prefixes=a,z", "--relaxed-leases", "--relaxed-interval=200ms"];
 
-/// Lines in the head of a kept case: it is played with [`RELAXED`]; it may end before its last step.
+/// Header lines of a regression case: run it with [`RELAXED`]; it may stop early because etcd
+/// crashes.
 const IS_RELAXED: &str = "# relaxed\n";
 const ENDS_ETCD: &str = "# ends etcd\n";
 
 impl Pair {
-    fn start(mood: Mood, party: Party) -> Pair {
-        match party {
-            Party::Alone(flags) => Pair::alone(mood, flags),
-            Party::Follower => Pair::of_followers(mood),
+    fn start(profile: Profile, topology: Topology) -> Pair {
+        match topology {
+            Topology::Single(flags) => Pair::single(profile, flags),
+            Topology::Follower => Pair::of_followers(profile),
         }
     }
 
-    fn of_followers(mood: Mood) -> Pair {
-        // No election that nobody wants, also where six members share a busy machine.
-        let patient = ["--heartbeat-interval=100", "--election-timeout=3000"];
-        let flags = [&["--advertise-client-urls=http://127.0.0.1:2"], mood.flags(), &patient].concat();
+    fn of_followers(profile: Profile) -> Pair {
+        // Long timeouts prevent spurious elections when six members share a busy machine.
+        let timeouts = ["--heartbeat-interval=100", "--election-timeout=3000"];
+        let flags = [&["--advertise-client-urls=http://127.0.0.1:2"], profile.flags(), &timeouts].concat();
         let ours = Cluster::of(under_test(), 3, &flags);
         let etcd = ours.twin(oracle("etcd"), &[&flags[..], &["--unsafe-no-fsync=true"]].concat());
-        let side = |who, cluster: Cluster| {
+        let side = |implementation, cluster: Cluster| {
             cluster.move_leader(2);
-            Side::new(who, Home::Follower(cluster, 0))
+            Side::new(implementation, Deployment::Follower(cluster, 0))
         };
-        Pair { etcd: side(Who::Etcd, etcd), ours: side(Who::Ours, ours) }
+        Pair { etcd: side(Implementation::Etcd, etcd), ours: side(Implementation::Ours, ours) }
     }
 
-    fn alone(mood: Mood, flags: Flags) -> Pair {
+    fn single(profile: Profile, flags: Flags) -> Pair {
         let prepare = |binary| {
-            // Ids are made of the advertised addresses: with the same ones, answers are equal to the last number. Nobody calls there.
+            // Ids derive from the advertised URLs, so equal URLs give equal ids. Nothing connects
+            // to them.
             let mut builder = Server::builder()
                 .binary(binary)
                 .flag("--initial-advertise-peer-urls=http://127.0.0.1:1")
                 .flag("--initial-cluster=m1=http://127.0.0.1:1")
                 .flag("--advertise-client-urls=http://127.0.0.1:2");
-            for flag in mood.flags() {
+            for flag in profile.flags() {
                 builder = builder.flag(*flag);
             }
             builder
         };
-        // What etcd syncs is not what is compared here.
+        // Durability is not compared here, so etcd may skip fsync.
         let mut etcd = prepare(oracle("etcd")).flag("--unsafe-no-fsync=true").prepare();
         let mut ours = flags.iter().fold(prepare(under_test()), |ours, flag| ours.flag(*flag)).prepare();
         etcd.spawn();
         ours.spawn();
         etcd.wait_ready();
         ours.wait_ready();
-        Pair { etcd: Side::new(Who::Etcd, Home::Alone(etcd)), ours: Side::new(Who::Ours, Home::Alone(ours)) }
+        Pair {
+            etcd: Side::new(Implementation::Etcd, Deployment::Single(etcd)),
+            ours: Side::new(Implementation::Ours, Deployment::Single(ours)),
+        }
     }
 
-    /// Plays a step at both; false: etcd has died of it, as is known, or has lost it.
+    /// Runs a step on both servers. Returns false if the case must stop because etcd hit a known
+    /// crash or lost the request.
     ///
     /// # Errors
-    /// What came of it at etcd, and at the other.
-    fn play(&mut self, step: &Step) -> Result<bool, (String, String)> {
-        let (etcd, ours) = (told(&mut self.etcd, step), told(&mut self.ours, step));
-        if normalise::is_known_death(&etcd, &ours)
-            || normalise::is_lost_in_an_election(&etcd)
-            || etcd != ours && self.etcd.has_told(normalise::LOST)
+    /// The outcomes of etcd and of the server under test, if they differ or the step panicked.
+    fn run(&mut self, step: &Step) -> Result<bool, (String, String)> {
+        let (etcd, ours) = (run_step(&mut self.etcd, step), run_step(&mut self.ours, step));
+        if normalise::is_known_crash(&etcd, &ours)
+            || normalise::is_lost_in_election(&etcd)
+            || etcd != ours && self.etcd.log_contains(normalise::LOST_ROW)
         {
             return Ok(false);
         }
@@ -125,40 +138,40 @@ impl Pair {
     }
 }
 
-const PANIC: &str = "cannot be told: ";
+const PANIC: &str = "step panicked: ";
 
-/// A step's outcome. One that breaks what holds of every server, or never ends, is an outcome too.
-fn told(side: &mut Side, step: &Step) -> String {
-    catch_unwind(AssertUnwindSafe(|| side.play(step))).unwrap_or_else(|panic| {
+/// Runs a step and returns its outcome. A failed assertion or a timeout becomes an outcome too.
+fn run_step(side: &mut Side, step: &Step) -> String {
+    catch_unwind(AssertUnwindSafe(|| side.run(step))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        format!("{PANIC}{}", text.unwrap_or("a panic without words"))
+        format!("{PANIC}{}", text.unwrap_or("no message"))
     })
 }
 
-/// How a case failed: all steps that were played, and what the last of them did.
+/// A failed case: the steps that ran, and both outcomes of the last one.
 struct Failure {
-    mood: Mood,
-    party: Party,
+    profile: Profile,
+    topology: Topology,
     steps: Vec<Step>,
     etcd: String,
     ours: String,
 }
 
-/// Plays the steps of a source until it has no more.
-fn play(mood: Mood, party: Party, mut next: impl FnMut(&Side, usize) -> Option<Step>) -> (Tally, Option<Failure>) {
-    let mut pair = Pair::start(mood, party);
+/// Runs the steps that `next` yields, until it ends or the servers differ.
+fn run(profile: Profile, topology: Topology, mut next: impl FnMut(&Side, usize) -> Option<Step>) -> (Tally, Option<Failure>) {
+    let mut pair = Pair::start(profile, topology);
     let mut steps = Vec::new();
     let mut failure = None;
     while let Some(step) = next(&pair.etcd, steps.len()) {
         steps.push(step);
-        match pair.play(&steps[steps.len() - 1]) {
+        match pair.run(&steps[steps.len() - 1]) {
             Ok(true) => {}
             Ok(false) => {
                 pair.etcd.tally.cut_short += 1;
                 break;
             }
             Err((etcd, ours)) => {
-                failure = Some(Failure { mood, party, steps, etcd, ours });
+                failure = Some(Failure { profile, topology, steps, etcd, ours });
                 break;
             }
         }
@@ -166,15 +179,16 @@ fn play(mood: Mood, party: Party, mut next: impl FnMut(&Side, usize) -> Option<S
     (pair.etcd.tally, failure)
 }
 
-fn play_seed(seed: u64, count: usize, party: Party) -> (Tally, Option<Failure>) {
-    let mood = Mood::of(seed);
-    let mut generator = Generator::new(Random::from_seed(seed), mood);
-    play(mood, party, |etcd, at| match at.cmp(&count) {
+fn run_seed(seed: u64, count: usize, topology: Topology) -> (Tally, Option<Failure>) {
+    let profile = Profile::of(seed);
+    let mut generator = Generator::new(Random::from_seed(seed), profile);
+    run(profile, topology, |etcd, at| match at.cmp(&count) {
         std::cmp::Ordering::Less => Some(match generator.next(etcd) {
-            // After a kill revisions go on higher, on purpose: what was synced in time cannot be told from what was not.
-            Step::Restart(End::Kill) if party == Party::Alone(RELAXED) => Step::Restart(End::Terminate),
-            // Other members than the one that is asked may go, and the office too.
-            step if party == Party::Follower && step.is_about_members() => Step::EndWatches,
+            // With relaxed durability the revision jumps after a crash, by design: the server
+            // cannot know which writes were lost.
+            Step::Restart(End::Kill) if topology == Topology::Single(RELAXED) => Step::Restart(End::Terminate),
+            // Skip the steps that could change the membership or the leader.
+            step if topology == Topology::Follower && step.changes_membership_or_leader() => Step::EndWatches,
             step => step,
         }),
         std::cmp::Ordering::Equal => Some(Step::EndWatches),
@@ -182,18 +196,18 @@ fn play_seed(seed: u64, count: usize, party: Party) -> (Tally, Option<Failure>) 
     })
 }
 
-fn replay(mood: Mood, party: Party, steps: &[Step]) -> (Tally, Option<Failure>) {
-    // A case ends with what its watches have heard.
-    play(mood, party, |_, at| if at == steps.len() { Some(Step::EndWatches) } else { steps.get(at).cloned() })
+fn replay(profile: Profile, topology: Topology, steps: &[Step]) -> (Tally, Option<Failure>) {
+    // End each case by comparing the events that its watches received.
+    run(profile, topology, |_, at| if at == steps.len() { Some(Step::EndWatches) } else { steps.get(at).cloned() })
 }
 
-fn shrunk(failure: Failure) -> Failure {
+fn minimise(failure: Failure) -> Failure {
     let mut last = None;
-    let Failure { mood, party, steps, .. } = &failure;
-    // What never ends is waited for in each replay.
+    let Failure { profile, topology, steps, .. } = &failure;
+    // A step that hangs would cost a full timeout in every replay.
     let replays = if failure.etcd.starts_with(PANIC) || failure.ours.starts_with(PANIC) { REPLAYS / 20 } else { REPLAYS };
-    shrink::shrunk(steps.clone(), replays, |steps| {
-        let failure = replay(*mood, *party, steps).1?;
+    shrink::minimise(steps.clone(), replays, |steps| {
+        let failure = replay(*profile, *topology, steps).1?;
         let steps = failure.steps.clone();
         last = Some(failure);
         Some(steps)
@@ -202,18 +216,18 @@ fn shrunk(failure: Failure) -> Failure {
 }
 
 impl Failure {
-    /// As a file of `kept/`.
-    fn kept(&self) -> String {
+    /// Formats the case as a file for `kept/`.
+    fn to_case_file(&self) -> String {
         let steps: String = self.steps.iter().map(|step| format!("{step}\n")).collect();
-        let relaxed = if self.party == Party::Alone(RELAXED) { IS_RELAXED } else { "" };
-        format!("# mood: {:?}\n{relaxed}{steps}", self.mood)
+        let relaxed = if self.topology == Topology::Single(RELAXED) { IS_RELAXED } else { "" };
+        format!("# profile: {:?}\n{relaxed}{steps}", self.profile)
     }
 
-    fn told(&self, of: &str) -> String {
-        format!("the servers differ in the last step of {of}:\n{:.20000}{}", self.kept(), self.difference())
+    fn report(&self, case: &str) -> String {
+        format!("the servers differ in the last step of {case}:\n{:.20000}{}", self.to_case_file(), self.difference())
     }
 
-    /// The last step, what came of it, and the lines of that which differ.
+    /// Formats the last step, both outcomes and their differing lines.
     fn difference(&self) -> String {
         let step = self.steps.last().map(Step::to_string).unwrap_or_default();
         let mut text = format!("{step:.2000}\netcd:\n{:.10000}\nours:\n{:.10000}\n", self.etcd, self.ours);
@@ -233,70 +247,76 @@ fn kept_cases() -> Vec<PathBuf> {
 }
 
 #[test]
-fn kept_cases_are_answered_as_etcd_answers_them() {
+fn regression_cases_match_etcd() {
     let differ = |file: PathBuf| {
         let text = std::fs::read_to_string(&file).expect("a kept case");
-        let party = Party::Alone(if text.contains(IS_RELAXED) { RELAXED } else { &[] });
-        let (tally, failure) = replay(Mood::named_in(&text), party, &step::parse(&text));
+        let topology = Topology::Single(if text.contains(IS_RELAXED) { RELAXED } else { &[] });
+        let (tally, failure) = replay(Profile::from_header(&text), topology, &step::parse(&text));
         if tally.cut_short > 0 && !text.contains(ENDS_ETCD) {
-            return Some(format!("{} was not played to its end\n", file.display()));
+            return Some(format!("{} stopped before its last step\n", file.display()));
         }
-        failure.map(|failure| failure.told(&file.display().to_string()))
+        failure.map(|failure| failure.report(&file.display().to_string()))
     };
     let failed: Vec<String> = kept_cases().into_iter().filter_map(differ).collect();
     assert!(failed.is_empty(), "{}", failed.concat());
 }
 
 #[test]
-fn random_requests_are_answered_as_etcd_answers_them() {
-    for seed in 0..Mood::ALL.len() as u64 {
-        if let (_, Some(failure)) = play_seed(seed, STEPS / 2, Party::Alone(&[])) {
-            panic!("{}", failure.told(&format!("the case with SEED={seed}")));
+fn random_requests_match_etcd() {
+    for seed in 0..Profile::ALL.len() as u64 {
+        if let (_, Some(failure)) = run_seed(seed, STEPS / 2, Topology::Single(&[])) {
+            panic!("{}", failure.report(&format!("the case with SEED={seed}")));
         }
     }
 }
 
 #[test]
-fn a_relaxed_class_changes_no_answer() {
-    for seed in 100..102 + Mood::ALL.len() as u64 {
-        if let (_, Some(failure)) = play_seed(seed, STEPS / 2, Party::Alone(RELAXED)) {
-            panic!("{}", failure.told(&format!("the case with SEED={seed} and {RELAXED:?}")));
+fn relaxed_durability_matches_etcd() {
+    for seed in 100..102 + Profile::ALL.len() as u64 {
+        if let (_, Some(failure)) = run_seed(seed, STEPS / 2, Topology::Single(RELAXED)) {
+            panic!("{}", failure.report(&format!("the case with SEED={seed} and {RELAXED:?}")));
         }
     }
 }
 
 #[test]
-fn a_follower_answers_as_etcds_followers_do() {
-    // What a request may be does not depend on who is asked.
-    let depends = |seed: &u64| matches!(Mood::of(*seed), Mood::Plain | Mood::Restarts | Mood::Leases | Mood::Operator);
-    for seed in (200..200 + Mood::ALL.len() as u64).filter(depends) {
-        if let (_, Some(failure)) = play_seed(seed, STEPS / 2, Party::Follower) {
-            panic!("{}", failure.told(&format!("the case with SEED={seed} at followers")));
+fn follower_matches_etcd_follower() {
+    // The other profiles test request validation, which is the same on every member.
+    let depends =
+        |seed: &u64| matches!(Profile::of(*seed), Profile::Plain | Profile::Restarts | Profile::Leases | Profile::Operator);
+    for seed in (200..200 + Profile::ALL.len() as u64).filter(depends) {
+        if let (_, Some(failure)) = run_seed(seed, STEPS / 2, Topology::Follower) {
+            panic!("{}", failure.report(&format!("the case with SEED={seed} at followers")));
         }
     }
 }
 
-/// `SEED` is the first case's; `N` requests in all. Goes on after a difference, to show as many as it can.
+/// Runs cases from seed `SEED` on, until `N` requests were sent. Continues after a failure to
+/// report as many as possible.
 #[test]
-#[ignore = "as long as one likes: make diff SEED= N="]
-fn many_random_requests_are_answered_as_etcd_answers_them() {
+#[ignore = "soak test: make diff SEED= N="]
+fn soak_random_requests_match_etcd() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let (first, total) = (number("SEED", 1), number("N", 200_000));
     let mut failed = Vec::new();
     let mut all = Tally::default();
     for seed in first.. {
-        let (tally, failure) = play_seed(seed, STEPS, Party::Alone(if seed % 4 == 3 { RELAXED } else { &[] }));
+        let (tally, failure) = run_seed(seed, STEPS, Topology::Single(if seed % 4 == 3 { RELAXED } else { &[] }));
         all = all + tally;
         if let Some(failure) = failure {
-            println!("SEED={seed} differs after {} steps; what of them matters?\n{}", failure.steps.len(), failure.difference());
-            let small = shrunk(failure);
+            println!("SEED={seed} differs after {} steps; shrinking\n{}", failure.steps.len(), failure.difference());
+            let small = minimise(failure);
             let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("differs-{seed}.txt"));
-            std::fs::write(&file, small.kept()).expect("room for a small file");
-            println!("{}to keep it: mv {} tests/compat/differential/kept/", small.told(&format!("SEED={seed}")), file.display());
+            std::fs::write(&file, small.to_case_file()).expect("the case file is writable");
+            println!(
+                "{}to keep it: mv {} tests/compat/differential/kept/",
+                small.report(&format!("SEED={seed}")),
+                file.display()
+            );
             failed.push(seed);
         }
         println!("after SEED={seed}: {all:?}");
-        assert!(all.cut_short <= 3 + (seed - first) / 5, "too many cases are not played to their end");
+        assert!(all.cut_short <= 3 + (seed - first) / 5, "too many cases stopped early");
         if all.requests >= total && all.streams >= total / 100 {
             break;
         }

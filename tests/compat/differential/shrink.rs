@@ -1,4 +1,4 @@
-//! Makes a failing case smaller: first fewer steps, then simpler ones, as long as something still differs.
+//! Minimises a failing case by dropping steps and then simplifying them, as long as it still fails.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,25 +7,26 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, Value};
 use super::method::method;
 use super::step::Step;
 
-/// A case that fails, and what can still be tried on it.
-pub struct Shrinking<F> {
+/// The smallest failing case so far, and the remaining replay budget.
+pub struct Shrinker<F> {
     steps: Vec<Step>,
-    /// The part of the steps that still fails, if it does.
+    /// Replays steps. If they fail, returns those up to the failure.
     fails: F,
     replays: usize,
 }
 
-/// Shrinks with at most so many replays. `fails` plays steps, and gives those up to the first difference.
-pub fn shrunk(steps: Vec<Step>, replays: usize, fails: impl FnMut(&[Step]) -> Option<Vec<Step>>) -> Vec<Step> {
-    let mut shrinking = Shrinking { steps, fails, replays };
-    shrinking.drop_steps();
-    while shrinking.simplify() {
-        shrinking.drop_steps();
+/// Shrinks a case with at most `replays` calls of `fails`, which returns the steps up to the first
+/// difference, if there is one.
+pub fn minimise(steps: Vec<Step>, replays: usize, fails: impl FnMut(&[Step]) -> Option<Vec<Step>>) -> Vec<Step> {
+    let mut shrinker = Shrinker { steps, fails, replays };
+    shrinker.drop_steps();
+    while shrinker.simplify() {
+        shrinker.drop_steps();
     }
-    shrinking.steps
+    shrinker.steps
 }
 
-impl<F: FnMut(&[Step]) -> Option<Vec<Step>>> Shrinking<F> {
+impl<F: FnMut(&[Step]) -> Option<Vec<Step>>> Shrinker<F> {
     fn still_fails(&mut self, steps: &[Step]) -> bool {
         let Some(left) = self.replays.checked_sub(1) else { return false };
         self.replays = left;
@@ -38,7 +39,7 @@ impl<F: FnMut(&[Step]) -> Option<Vec<Step>>> Shrinking<F> {
         }
     }
 
-    /// Drops steps, first many at a time.
+    /// Drops runs of steps, halving the run length in each pass.
     fn drop_steps(&mut self) {
         let mut drop = self.steps.len() / 2;
         while drop > 0 {
@@ -54,9 +55,9 @@ impl<F: FnMut(&[Step]) -> Option<Vec<Step>>> Shrinking<F> {
         }
     }
 
-    /// Makes steps simpler, one after the other; whether it could.
+    /// Simplifies each step in turn. Returns whether any step changed.
     fn simplify(&mut self) -> bool {
-        let mut could = false;
+        let mut changed_any = false;
         let mut at = 0;
         while at < self.steps.len() {
             let simpler = simpler(&self.steps[at]);
@@ -65,14 +66,14 @@ impl<F: FnMut(&[Step]) -> Option<Vec<Step>>> Shrinking<F> {
                 steps[at] = step;
                 self.still_fails(&steps)
             });
-            could |= found;
+            changed_any |= found;
             at += usize::from(!found);
         }
-        could
+        changed_any
     }
 }
 
-/// Steps that are a little simpler than this one, the simplest first.
+/// The candidates for replacing `step`, simplest first.
 fn simpler(step: &Step) -> Vec<Step> {
     match step {
         Step::Call(method, messages) => {
@@ -105,7 +106,7 @@ fn simpler(step: &Step) -> Vec<Step> {
     }
 }
 
-/// The message without one of its fields, elements or bytes.
+/// Variants of the message that each lack one field, element or byte.
 fn simpler_message(kind: MessageDescriptor, message: &Bytes) -> Vec<Bytes> {
     match DynamicMessage::decode(kind, message.clone()) {
         Ok(dynamic) if dynamic.encode_to_vec() == message[..] => {
@@ -157,7 +158,7 @@ fn simpler_values(value: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn what_does_not_matter_is_left_out() {
+fn irrelevant_steps_and_fields_are_dropped() {
     let lines = [
         "KV/Put key:\"b\"",
         "KV/Put key:\"a\",value:\"1\",lease:3",
@@ -169,6 +170,6 @@ fn what_does_not_matter_is_left_out() {
         let text: String = steps.iter().map(|step| format!("{step}\n")).collect();
         (text.contains("value:\"1\"") && text.contains("limit:4")).then(|| steps.to_vec())
     };
-    let small: Vec<String> = shrunk(steps, 1000, matters).iter().map(Step::to_string).collect();
+    let small: Vec<String> = minimise(steps, 1000, matters).iter().map(Step::to_string).collect();
     assert_eq!(small, ["KV/Put value:\"1\"", "KV/Txn success:[{request_range{limit:4}}]"]);
 }

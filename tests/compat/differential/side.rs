@@ -1,5 +1,5 @@
-//! One of the two servers, and how a step is played at it. In: a [`Step`]. Out: its outcome as text, without what may differ between two
-//! servers, so that equal behaviour is equal text.
+//! Runs a [`Step`] against one of the two servers and returns the outcome as normalised text, so
+//! that equal behaviour gives equal text.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,59 +24,59 @@ use crate::support::requests::{WATCH, everything, key};
 use crate::support::wait::{DEADLINE, until_within};
 use crate::support::{Client, Code, Server, Status, http as http1, is_etcd};
 
-/// Which of the two.
+/// The implementation behind a [`Side`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Implementation {
     /// Real etcd.
     Etcd,
     /// The server under test.
     Ours,
 }
 
-/// What was done, for the record.
+/// Counters that show how much a run covered.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     /// Messages sent, those on streams included.
     pub requests: u64,
-    /// Streams of watches.
+    /// Watch streams opened.
     pub streams: u64,
-    /// Events received on them.
+    /// Watch events received.
     pub events: u64,
-    /// Ends and starts of the server.
+    /// Server restarts.
     pub restarts: u64,
-    /// Leases that were waited for until they had expired.
+    /// Lease expiries awaited.
     pub expiries: u64,
-    /// Cases that ended early, because etcd died or lost a request.
+    /// Cases that stopped early because etcd crashed or lost a request.
     pub cut_short: u64,
 }
 
-/// Where a server stands.
-pub enum Home {
-    /// Alone.
-    Alone(Server),
-    /// As this member of a cluster, which does not lead.
+/// The deployment of a server.
+pub enum Deployment {
+    /// A single member.
+    Single(Server),
+    /// A cluster, and the index of the follower that receives the requests.
     Follower(Cluster, usize),
 }
 
-impl Home {
+impl Deployment {
     fn server(&self) -> &Server {
         match self {
-            Home::Alone(server) => server,
-            Home::Follower(cluster, member) => cluster.server(*member),
+            Deployment::Single(server) => server,
+            Deployment::Follower(cluster, member) => cluster.server(*member),
         }
     }
 
-    /// Ends the server and starts it again.
+    /// Stops the server and starts it again.
     fn restart(&mut self, end: End) {
         match (self, end) {
-            (Home::Alone(server), end) => {
+            (Deployment::Single(server), end) => {
                 match end {
                     End::Kill => server.kill(),
                     End::Terminate => drop(server.terminate()),
                 }
                 server.restart();
             }
-            (Home::Follower(cluster, member), end) => {
+            (Deployment::Follower(cluster, member), end) => {
                 match end {
                     End::Kill => cluster.kill(*member),
                     End::Terminate => cluster.terminate(*member),
@@ -88,65 +88,65 @@ impl Home {
     }
 }
 
-/// A server with a client and what the client remembers.
+/// A server, a client for it, and the state that the client tracks.
 pub struct Side {
-    who: Who,
-    home: Home,
+    implementation: Implementation,
+    deployment: Deployment,
     client: Client,
-    /// The server's id.
+    /// The member id.
     pub member: u64,
-    /// The revision of the last header that had one.
+    /// The highest revision seen in a response header.
     pub revision: i64,
-    /// The revisions that it was compacted to.
+    /// The revisions of all successful compactions.
     compactions: BTreeSet<i64>,
-    /// Those of them since its last start.
-    compactions_of_this_run: BTreeSet<i64>,
+    /// The compactions since the server last started.
+    compactions_since_start: BTreeSet<i64>,
     watches: Option<Watches>,
     /// Whether an alarm may be active.
     alarmed: bool,
-    /// What it was asked.
+    /// Counters for this server.
     pub tally: Tally,
 }
 
 impl Side {
-    /// A client of a fresh server.
-    pub fn new(who: Who, home: Home) -> Side {
-        let client = home.server().client();
+    /// Connects to a fresh server.
+    pub fn new(implementation: Implementation, deployment: Deployment) -> Side {
+        let client = deployment.server().client();
         let member = client.call(&StatusRequest {}).header.expect("a header").member_id;
         Side {
-            who,
-            home,
+            implementation,
+            deployment,
             client,
             member,
             revision: 1,
             compactions: BTreeSet::new(),
-            compactions_of_this_run: BTreeSet::new(),
+            compactions_since_start: BTreeSet::new(),
             watches: None,
             alarmed: false,
             tally: Tally::default(),
         }
     }
 
-    /// The last revision that it was compacted to.
+    /// The latest compaction revision, or -1.
     pub fn compacted(&self) -> i64 {
         self.compactions.last().copied().unwrap_or(-1)
     }
 
-    /// Whether the server's log has these words.
-    pub fn has_told(&self, words: &str) -> bool {
-        self.home.server().log().contains(words)
+    /// Whether the server's log output contains `text`.
+    pub fn log_contains(&self, text: &str) -> bool {
+        self.deployment.server().log().contains(text)
     }
 
-    /// Does it, and tells what came of it.
-    pub fn play(&mut self, step: &Step) -> String {
-        let told = self.tell(step);
-        match self.home {
-            Home::Alone(_) => told,
-            Home::Follower(..) => normalise::elections(&told),
+    /// Runs a step and returns its normalised outcome.
+    pub fn run(&mut self, step: &Step) -> String {
+        let text = self.run_step(step);
+        match self.deployment {
+            Deployment::Single(_) => text,
+            Deployment::Follower(..) => normalise::elections(&text),
         }
     }
 
-    fn tell(&mut self, step: &Step) -> String {
+    fn run_step(&mut self, step: &Step) -> String {
         match step {
             Step::Call(method, messages) => self.call(method, messages),
             Step::PutOf(length, put) => self.call(method("KV/Put"), &[Step::put_of(*length, put).encode_to_vec().into()]),
@@ -160,8 +160,9 @@ impl Side {
         }
     }
 
-    /// All that the last compaction has left. If etcd has lost a row by it ([`normalise::LOST`]), it says so now; after a restart it would just
-    /// lack the key.
+    /// Reads all keys at the compaction revision. If etcd lost a row in that compaction, this read
+    /// makes it crash with [`normalise::LOST_ROW`]. After a restart the key would be missing
+    /// silently.
     fn oldest_rows(&mut self) -> String {
         let request = RangeRequest { revision: self.compacted(), ..everything() };
         self.call(method("KV/Range"), &[request.encode_to_vec().into()])
@@ -169,14 +170,14 @@ impl Side {
 
     fn call(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
         let first = messages.first().cloned().unwrap_or_default();
-        if normalise::is_streamed_by_mistake(method, &first) || self.is_of_a_stale_hash(method, &first) {
+        if normalise::is_misordered_stream(method, &first) || self.is_stale_hash(method, &first) {
             return String::new();
         }
-        if messages.iter().any(|message| normalise::is_of_another_wire_type(method, message)) {
-            return self.is_undecodable_here(method, messages);
+        if messages.iter().any(|message| normalise::has_wrong_wire_type(method, message)) {
+            return self.expect_undecodable(method, messages);
         }
         if method.path == WATCH {
-            return self.converse(method, messages);
+            return self.watch_exchange(method, messages);
         }
         if method.name == "KV/Compact" {
             self.settle();
@@ -184,38 +185,38 @@ impl Side {
         self.tally.requests += messages.len() as u64;
         let body: Vec<u8> = messages.iter().flat_map(|message| frame(false, message)).collect();
         match self.client.raw(method.path, &[], body.into()) {
-            Ok(reply) => self.told(method, &first, &reply),
+            Ok(response) => self.render(method, &first, &response),
             Err(status) => refused(&status),
         }
     }
 
-    fn told(&mut self, method: &'static Method, request: &Bytes, reply: &Reply) -> String {
-        let mut text = wire(reply);
-        if reply.status.code != Code::Ok {
-            text += &refused(&reply.status);
+    fn render(&mut self, method: &'static Method, request: &Bytes, response: &Reply) -> String {
+        let mut text = wire(response);
+        if response.status.code != Code::Ok {
+            text += &refused(&response.status);
         }
-        // What a stream said before its failure counts too.
-        if reply.status.code == Code::Ok || !reply.messages.is_empty() {
-            let is_follower = matches!(self.home, Home::Follower(..));
-            let is_mixed_up = method.name == "Lease/LeaseLeases" && (is_follower || self.tally.restarts > 0);
-            let messages = if is_mixed_up { normalise::in_order(&reply.messages) } else { reply.messages.clone() };
-            let answer = (method.told)(request, &messages);
-            self.revision = self.revision.max(answer.revision);
-            text += &answer.text;
+        // Compare the messages that a stream delivered before it failed, too.
+        if response.status.code == Code::Ok || !response.messages.is_empty() {
+            let is_follower = matches!(self.deployment, Deployment::Follower(..));
+            let is_unordered = method.name == "Lease/LeaseLeases" && (is_follower || self.tally.restarts > 0);
+            let messages = if is_unordered { normalise::sort_leases(&response.messages) } else { response.messages.clone() };
+            let outcome = (method.render)(request, &messages);
+            self.revision = self.revision.max(outcome.revision);
+            text += &outcome.text;
         }
-        if reply.status.code == Code::Ok {
-            self.remember(method, request);
+        if response.status.code == Code::Ok {
+            self.track(method, request);
         }
         text
     }
 
-    /// Keeps in mind what an accepted request means for later ones.
-    fn remember(&mut self, method: &Method, request: &Bytes) {
+    /// Tracks the effects of an accepted request that matter to later steps.
+    fn track(&mut self, method: &Method, request: &Bytes) {
         match method.name {
             "KV/Compact" => {
                 let revision = CompactionRequest::decode(request.clone()).expect("it was accepted").revision;
                 self.compactions.insert(revision);
-                self.compactions_of_this_run.insert(revision);
+                self.compactions_since_start.insert(revision);
             }
             "Maintenance/Alarm" => {
                 let request = AlarmRequest::decode(request.clone()).expect("it was accepted");
@@ -225,71 +226,74 @@ impl Side {
         }
     }
 
-    /// At exactly a revision that it was compacted to etcd answers, until its restart, with the hash that it made before that
-    /// compaction; after a compaction to 0 so too where 0 asks for the present.
-    fn is_of_a_stale_hash(&self, method: &Method, request: &Bytes) -> bool {
+    /// Whether this is a `HashKV` at exactly a compaction revision, which is not compared. Until it
+    /// restarts, etcd returns the hash that it computed before that compaction. After a compaction
+    /// to 0 this also affects revision 0, the latest.
+    fn is_stale_hash(&self, method: &Method, request: &Bytes) -> bool {
         method.name == "Maintenance/HashKV"
             && HashKvRequest::decode(request.clone())
-                .is_ok_and(|request| self.compactions_of_this_run.contains(&request.revision))
+                .is_ok_and(|request| self.compactions_since_start.contains(&request.revision))
     }
 
-    /// Only ours is asked, and refuses; etcd's answer would change its state.
-    fn is_undecodable_here(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
-        if self.who == Who::Etcd || is_etcd() {
+    /// Checks that the server under test rejects the messages as undecodable. etcd is skipped,
+    /// because it would accept them and change its state.
+    fn expect_undecodable(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
+        if self.implementation == Implementation::Etcd || is_etcd() {
             return String::new();
         }
         let body: Vec<u8> = messages.iter().flat_map(|message| frame(false, message)).collect();
         let status = match self.client.raw(method.path, &[], body.into()) {
-            Ok(reply) => reply.status,
+            Ok(response) => response.status,
             Err(status) => status,
         };
-        if normalise::is_undecodable(&status) { String::new() } else { format!("not refused as undecodable: {status:?}\n") }
+        if normalise::is_undecodable(&status) { String::new() } else { format!("not rejected as undecodable: {status:?}\n") }
     }
 
     fn body(&mut self, path: &str, body: &Bytes, fields: &[(String, String)]) -> String {
-        if let Some(expected) = normalise::is_not_offered(path) {
-            return self.is_unknown_here(&expected, path, body);
+        if let Some(expected) = normalise::unimplemented_status(path) {
+            return self.expect_unimplemented(&expected, path, body);
         }
-        let told = METHODS.iter().find(|method| method.path == path);
+        let known = METHODS.iter().find(|method| method.path == path);
         let first = first_message(body);
-        let is_left_out = |method: &Method| {
-            normalise::is_streamed_by_mistake(method, &first)
-                || normalise::is_of_another_wire_type(method, &first)
-                || self.is_of_a_stale_hash(method, &first)
+        let is_skipped = |method: &Method| {
+            normalise::is_misordered_stream(method, &first)
+                || normalise::has_wrong_wire_type(method, &first)
+                || self.is_stale_hash(method, &first)
         };
-        if told.is_some_and(is_left_out) {
+        if known.is_some_and(is_skipped) {
             return String::new();
         }
-        if told.is_some_and(|method| method.name == "KV/Compact") {
+        if known.is_some_and(|method| method.name == "KV/Compact") {
             self.settle();
         }
         self.tally.requests += 1;
         let fields: Vec<(&str, &str)> = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         match self.client.raw(path, &fields, body.clone()) {
-            Ok(reply) => match told {
-                Some(method) => self.told(method, &first, &reply),
-                None => wire(&reply) + &refused(&reply.status),
+            Ok(response) => match known {
+                Some(method) => self.render(method, &first, &response),
+                None => wire(&response) + &refused(&response.status),
             },
             Err(status) => refused(&status),
         }
     }
 
-    /// Only ours is asked for what only etcd has.
-    fn is_unknown_here(&mut self, expected: &Status, path: &str, body: &Bytes) -> String {
-        if self.who == Who::Etcd || is_etcd() {
+    /// Checks that the server under test rejects a service that only etcd implements. etcd is
+    /// skipped.
+    fn expect_unimplemented(&mut self, expected: &Status, path: &str, body: &Bytes) -> String {
+        if self.implementation == Implementation::Etcd || is_etcd() {
             return String::new();
         }
-        let status = self.client.raw(path, &[], body.clone()).map_or_else(|status| status, |reply| reply.status);
+        let status = self.client.raw(path, &[], body.clone()).map_or_else(|status| status, |response| response.status);
         if status == *expected { String::new() } else { format!("{status:?} instead of {expected:?}\n") }
     }
 
-    /// Messages on a stream of watches that is theirs alone, a marker after each: the answer to the marker is behind all answers to
-    /// the message.
-    fn converse(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
+    /// Sends `messages` on a dedicated watch stream. Each is followed by a marker watch, whose
+    /// creation response comes after all responses to the message.
+    fn watch_exchange(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
         const MARKERS: i64 = 10_000;
         self.tally.streams += 1;
         let mut stream: Stream<WatchRequest, WatchResponse> = self.client.open(WATCH, &[]);
-        let mut replies: Vec<Bytes> = Vec::new();
+        let mut responses: Vec<Bytes> = Vec::new();
         for (at, message) in (MARKERS..).zip(messages) {
             self.tally.requests += 1;
             let create = WatchCreateRequest { key: "~marker".into(), watch_id: at, ..WatchCreateRequest::default() };
@@ -297,24 +301,24 @@ impl Side {
             stream.send_bytes([frame(false, message), frame(false, &marker.encode_to_vec())].concat().into());
             loop {
                 match stream.try_recv() {
-                    Ok(reply) if reply.created && reply.watch_id == at => break,
-                    Ok(reply) => replies.push(reply.encode_to_vec().into()),
-                    Err(status) => return (method.told)(message, &replies).text + &refused(&status),
+                    Ok(response) if response.created && response.watch_id == at => break,
+                    Ok(response) => responses.push(response.encode_to_vec().into()),
+                    Err(status) => return (method.render)(message, &responses).text + &refused(&status),
                 }
             }
         }
         stream.reset();
-        (method.told)(&Bytes::new(), &replies).text
+        (method.render)(&Bytes::new(), &responses).text
     }
 
     fn watch(&mut self, request: &Bytes) -> String {
         self.tally.requests += 1;
-        let request = WatchRequest::decode(request.clone()).expect("a step holds what was encoded");
+        let request = WatchRequest::decode(request.clone()).expect("the step holds a valid message");
         if let Some(watch_request::RequestUnion::CancelRequest(_)) = request.request_union {
             self.settle();
         }
         let compacted = self.compacted();
-        self.watches().say(request, compacted);
+        self.watches().send(request, compacted);
         String::new()
     }
 
@@ -326,8 +330,8 @@ impl Side {
         })
     }
 
-    /// Lets the watches come to the present: what they say of a compaction or a cancel depends on how far they are. That takes a put, so
-    /// alarms have to be over.
+    /// Lets all watches catch up, because their response to a compaction or cancel depends on their
+    /// position. This needs a put, so alarms are cleared first.
     fn settle(&mut self) {
         if self.watches.is_some() {
             self.disarm();
@@ -356,25 +360,25 @@ impl Side {
 
     fn http(&mut self, method: &str, target: &str) -> String {
         self.tally.requests += 1;
-        let told = normalise::http(method, target, http1::request(self.home.server(), method, target, &[]));
-        if self.alarmed { normalise::named_alarm(told, target, &self.client.call(&AlarmRequest::default())) } else { told }
+        let text = normalise::http(method, target, http1::request(self.deployment.server(), method, target, &[]));
+        if self.alarmed { normalise::named_alarm(text, target, &self.client.call(&AlarmRequest::default())) } else { text }
     }
 
     fn lease_and_revoke(&mut self, request: &Bytes) -> String {
-        let id = LeaseGrantRequest::decode(request.clone()).expect("a step holds what was encoded").id;
+        let id = LeaseGrantRequest::decode(request.clone()).expect("the step holds a valid message").id;
         let leases = |side: &Side| side.client.call(&LeaseLeasesRequest {}).leases;
         let before = leases(self);
         let granted = self.call(method("Lease/LeaseGrant"), std::slice::from_ref(request));
-        // For the id 0 the server has chosen one.
+        // With id 0 the server chooses the id.
         let id = leases(self).into_iter().find(|lease| id == 0 && !before.contains(lease)).map_or(id, |lease| lease.id);
         granted + &self.call(method("Lease/LeaseRevoke"), &[LeaseRevokeRequest { id }.encode_to_vec().into()])
     }
 
-    /// The keys are the first of [`KEYS`]; they are gone with the lease, all at once.
+    /// Grants a lease, attaches the first `keys` of [`KEYS`] to it, and waits for it to expire.
     fn lease_and_expiry(&mut self, keys: usize, request: &Bytes) -> String {
-        let id = LeaseGrantRequest::decode(request.clone()).expect("a step holds what was encoded").id;
+        let id = LeaseGrantRequest::decode(request.clone()).expect("the step holds a valid message").id;
         let mut text = self.call(method("Lease/LeaseGrant"), std::slice::from_ref(request));
-        // Another by that id may live long.
+        // The id may belong to an existing lease with a long TTL.
         if text.contains("refused: ") {
             return text;
         }
@@ -394,37 +398,37 @@ impl Side {
     }
 
     fn restart(&mut self, end: End) -> String {
-        let said = self.end_watches();
+        let events = self.end_watches();
         match end {
-            End::Kill if normalise::outlives_a_kill(self.compacted()) => self.home.restart(End::Kill),
-            End::Kill | End::Terminate => self.home.restart(End::Terminate),
+            End::Kill if normalise::compaction_survives_kill(self.compacted()) => self.deployment.restart(End::Kill),
+            End::Kill | End::Terminate => self.deployment.restart(End::Terminate),
         }
-        self.client = self.home.server().client();
-        self.compactions_of_this_run.clear();
+        self.client = self.deployment.server().client();
+        self.compactions_since_start.clear();
         self.tally.restarts += 1;
-        said
+        events
     }
 }
 
-/// The first message of these frames, or what there is of it.
+/// The first message in `frames`, which may be truncated.
 fn first_message(frames: &Bytes) -> Bytes {
     let Some((prefix, rest)) = frames.split_at_checked(5) else { return Bytes::new() };
     let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
     frames.slice_ref(&rest[..length.min(rest.len())])
 }
 
-/// What is around the messages of an answer.
-fn wire(reply: &Reply) -> String {
-    let told = |fields: &HeaderMap| -> Vec<String> {
+/// Renders the HTTP status, headers and trailers of a response.
+fn wire(response: &Reply) -> String {
+    let render = |fields: &HeaderMap| -> Vec<String> {
         let mut lines: Vec<String> = fields
             .iter()
-            .filter(|(name, _)| *name != "grpc-message" && !normalise::HARMLESS.contains(&name.as_str()))
+            .filter(|(name, _)| *name != "grpc-message" && !normalise::IGNORED_HEADERS.contains(&name.as_str()))
             .map(|(name, value)| format!("{name}: {}", String::from_utf8_lossy(value.as_bytes())))
             .collect();
         lines.sort();
         lines
     };
-    format!("{} {:?} {:?}\n", reply.http_status, told(&reply.headers), told(&reply.trailers))
+    format!("{} {:?} {:?}\n", response.http_status, render(&response.headers), render(&response.trailers))
 }
 
 fn refused(status: &Status) -> String {

@@ -1,4 +1,4 @@
-//! What a client does, and the text form of it that cases are kept in: a line for each step.
+//! Client operations, and the one-line text form in which cases are stored.
 
 use std::fmt;
 
@@ -8,42 +8,46 @@ use prost::Message;
 
 use super::method::{Method, hex, method, unhex};
 
-/// Something that a client does.
+/// One client operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// Sends these messages to a method, and no more after them: `KV/Range key: "a"`, or each in hexadecimal digits.
+    /// Sends these messages to a method and half-closes: `KV/Range key: "a"`, or each message in
+    /// hexadecimal.
     Call(&'static Method, Vec<Bytes>),
-    /// Puts a value of so many bytes, which the request does not say: `put-of 900000 key: "a"`.
+    /// Sends the put request with a generated value of this length: `put-of 900000 key: "a"`.
     PutOf(usize, Bytes),
-    /// Sends bytes that need not be gRPC's, with more header fields: `body /etcdserverpb.KV/Put 0x01 grpc-encoding=gzip`.
+    /// Sends a raw body, which need not be valid gRPC: `body /etcdserverpb.KV/Put 0x01
+    /// grpc-encoding=gzip`.
     Body {
         /// `:path`
         path: String,
-        /// What follows the header fields.
+        /// The request body.
         body: Bytes,
-        /// Besides those that each call has.
+        /// Headers in addition to the standard gRPC ones.
         fields: Vec<(String, String)>,
     },
-    /// Says something on the open stream of watches, or on a new one: `watch create_request { key: "a" }`.
+    /// Sends a request on the watch stream, opening it if needed: `watch create_request { key: "a"
+    /// }`.
     Watch(Bytes),
-    /// Everything that the stream has said since it was opened: `end-watches`.
+    /// Closes the watch stream and compares everything that it received: `end-watches`.
     EndWatches,
-    /// Asks an HTTP endpoint: `http GET /health?serializable=true`.
+    /// Sends an HTTP request: `http GET /health?serializable=true`.
     Http {
-        /// In capital letters.
+        /// The HTTP method, in upper case.
         method: String,
         /// Path and query.
         target: String,
     },
-    /// A lease that would end soon: granted, and revoked at once: `lease-and-revoke TTL: 1 ID: 3`.
+    /// Grants a short lease and revokes it before it can expire: `lease-and-revoke TTL: 1 ID: 3`.
     LeaseAndRevoke(Bytes),
-    /// A lease with so many keys, waited for until it has expired: `lease-and-expiry 2 TTL: 1 ID: 3`.
+    /// Grants a lease with this many keys and waits for it to expire: `lease-and-expiry 2 TTL: 1
+    /// ID: 3`.
     LeaseAndExpiry(usize, Bytes),
-    /// The server ends and starts again: `restart kill` or `restart terminate`.
+    /// Restarts the server: `restart kill` or `restart terminate`.
     Restart(End),
 }
 
-/// How a server ends.
+/// The signal that stops a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// SIGKILL
@@ -58,8 +62,8 @@ impl Step {
         Step::Call(method(name), vec![request.encode_to_vec().into()])
     }
 
-    /// Whether members may change by it, or their offices.
-    pub fn is_about_members(&self) -> bool {
+    /// Whether the step may change the membership or the leader.
+    pub fn changes_membership_or_leader(&self) -> bool {
         let path = match self {
             Step::Call(method, _) => method.path,
             Step::Body { path, .. } => path,
@@ -68,16 +72,16 @@ impl Step {
         path.contains("Cluster/Member") && !path.ends_with("MemberList") || path.ends_with("MoveLeader")
     }
 
-    /// A put with its long value.
+    /// Builds the request of a [`Step::PutOf`].
     pub fn put_of(length: usize, request: &Bytes) -> PutRequest {
         let put = PutRequest::decode(request.clone()).expect("a put");
         PutRequest { value: vec![b'x'; length].into(), ..put }
     }
 
-    /// Reads a line.
+    /// Parses the text form of a step.
     ///
     /// # Panics
-    /// If it is none of those that are written.
+    /// If the line is not a valid step.
     pub fn parse(line: &str) -> Step {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let number = |rest: &str| -> (usize, String) {
@@ -141,14 +145,14 @@ impl fmt::Display for Step {
     }
 }
 
-/// Reads a case: its steps, without empty lines and those that begin with `#`.
+/// Parses a case, skipping empty lines and `#` comments.
 pub fn parse(text: &str) -> Vec<Step> {
     let lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(Step::parse).collect()
 }
 
 #[test]
-fn a_step_is_read_as_it_was_written() {
+fn text_form_round_trips() {
     for line in [
         r#"KV/Range key:"a",limit:-1,sort_order:DESCEND"#,
         r#"KV/Range sort_order:7"#,

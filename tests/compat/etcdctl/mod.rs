@@ -1,10 +1,11 @@
-//! The same etcdctl commands against etcd 3.7.3 and against the server under test, with etcdctl 3.4 and 3.7.3: what they print and
-//! their exit codes must be equal, but for the few things that [`normalise`] names.
+//! Runs the same etcdctl scripts against etcd 3.7.3 and the server under test, using etcdctl 3.4
+//! and 3.7.3. Output and exit codes must match, except for the differences listed in [`normalise`].
 //!
-//! Bramble's own commands have to print the same as etcdctl 3.7.3 too: there both clients play a script at a server of ours.
+//! The scripts also compare Bramble's own commands with etcdctl 3.7.3, both against the server
+//! under test.
 //!
-//! Both servers run on the same ports, one after the other, so that ids, URLs and addresses are equal and need no excuse. After a
-//! run both transcripts lie in `target/tmp/side_by_side`.
+//! The two servers run one after the other on the same ports, so their ids, URLs and addresses are
+//! equal. Both transcripts are written to `target/tmp/side_by_side`.
 
 mod normalise;
 mod script;
@@ -20,104 +21,104 @@ use crate::support::cluster::members::{Address, Cluster};
 use crate::support::requests::grant;
 use crate::support::wait::until;
 use crate::support::{Etcdctl, Security, Server, Version, oracle, under_test};
-use normalise::Names;
+use normalise::Variables;
 use script::{Action, Script};
 
-const ANOTHER_END: &str = "[the expected end never came, or more came after it]";
+const UNEXPECTED_END: &str = "[the expected last line is missing, or more output followed it]";
 
-/// One step's command and what came of it, normalised.
+/// The source line and the normalised outcome of each step.
 type Transcript = Vec<(String, String)>;
 
-/// Who is asked: one server, or the members of a cluster, the first of which leads at first.
-enum Party {
-    One(Server),
-    Several(Cluster),
+/// The target of a script: one server, or a cluster whose first member is the initial leader.
+enum Target {
+    Single(Server),
+    Cluster(Cluster),
 }
 
-impl Party {
-    fn start(script: &Script, binary: PathBuf, security: Security, addresses: &[Address]) -> Party {
+impl Target {
+    fn start(script: &Script, binary: PathBuf, security: Security, addresses: &[Address]) -> Target {
         if script.members > 1 {
             let flags: Vec<&str> = script.flags.iter().map(String::as_str).collect();
             let cluster = Cluster::at(addresses, binary, &flags);
             cluster.move_leader(0);
-            return Party::Several(cluster);
+            return Target::Cluster(cluster);
         }
         let builder = Server::builder().binary(binary).security(security).ports(addresses[0].ports);
-        Party::One(script.flags.iter().fold(builder, |builder, flag| builder.flag(flag)).start())
+        Target::Single(script.flags.iter().fold(builder, |builder, flag| builder.flag(flag)).start())
     }
 
-    /// By number, from 1 on.
+    /// Returns a server by its number, counting from 1.
     fn server(&self, number: usize) -> &Server {
         match self {
-            Party::One(server) => server,
-            Party::Several(cluster) => cluster.server(number - 1),
+            Target::Single(server) => server,
+            Target::Cluster(cluster) => cluster.server(number - 1),
         }
     }
 
-    /// Names of the members' ids and client URLs in scripts.
-    fn names(&self) -> Names {
-        let mut names = Names::default();
-        if let Party::Several(cluster) = self {
+    /// The script variables for the members' ids and URLs.
+    fn variables(&self) -> Variables {
+        let mut variables = Variables::default();
+        if let Target::Cluster(cluster) = self {
             for member in 0..cluster.size() {
-                names.know(&format!("M{}", member + 1), &format!("{:x}", cluster.id(member)));
-                names.know(&format!("URL{}", member + 1), &cluster.server(member).url());
-                names.know(&format!("PEER{}", member + 1), cluster.peer_url(member));
+                variables.define(&format!("M{}", member + 1), &format!("{:x}", cluster.id(member)));
+                variables.define(&format!("URL{}", member + 1), &cluster.server(member).url());
+                variables.define(&format!("PEER{}", member + 1), cluster.peer_url(member));
             }
         }
-        names
+        variables
     }
 
     fn kill(&mut self) {
         match self {
-            Party::One(server) => {
+            Target::Single(server) => {
                 server.kill();
                 server.restart();
             }
-            Party::Several(cluster) => cluster.kill_all(),
+            Target::Cluster(cluster) => cluster.kill_all(),
         }
     }
 }
 
-fn play(script: &Script, binary: PathBuf, version: Version, security: Security, addresses: &[Address]) -> Transcript {
-    let mut party = Party::start(script, binary, security, addresses);
-    let mut names = party.names();
+fn run_script(script: &Script, binary: PathBuf, version: Version, security: Security, addresses: &[Address]) -> Transcript {
+    let mut target = Target::start(script, binary, security, addresses);
+    let mut variables = target.variables();
     let mut transcript = Vec::new();
     for step in &script.steps {
         let outcome = match &step.action {
-            Action::Etcdctl { args, stdin, end, bind, sorted, patience, at, again } => {
-                let args: Vec<String> = args.iter().map(|arg| names.filled_in(arg)).collect();
-                let etcdctl = Etcdctl::new(version, party.server(*at));
-                let stdin = names.filled_in(stdin);
+            Action::Etcdctl { args, stdin, end, bind, sorted, timeout, at, again } => {
+                let args: Vec<String> = args.iter().map(|arg| variables.expand(arg)).collect();
+                let etcdctl = Etcdctl::new(version, target.server(*at));
+                let stdin = variables.expand(stdin);
                 let run = || {
                     let mut running = etcdctl.spawn(&args, &stdin);
                     match end {
-                        None => running.finish_within(*patience),
+                        None => running.finish_within(*timeout),
                         Some(end) => {
-                            let reached = running.wait_for(*patience, |stdout| end.beyond(stdout).is_some());
+                            let reached = running.wait_for(*timeout, |stdout| end.beyond(stdout).is_some());
                             (running.kill(), reached)
                         }
                     }
                 };
                 let succeeded = || Some(run()).filter(|(output, _)| output.code == Some(0));
                 let (output, reached) = if *again { until("etcdctl to succeed", succeeded) } else { run() };
-                let passed = end.as_ref().is_some_and(|end| end.beyond(&output.text()) != Some(""));
-                let note = if reached && !passed { "" } else { ANOTHER_END };
+                let overran = end.as_ref().is_some_and(|end| end.beyond(&output.text()) != Some(""));
+                let note = if reached && !overran { "" } else { UNEXPECTED_END };
                 if let Some(name) = bind {
-                    names.bind(name, &output.text());
+                    variables.bind(name, &output.text());
                 }
-                let outcome = normalise::output(&output, &args, &names) + note;
+                let outcome = normalise::output(&output, &args, &variables) + note;
                 if *sorted { normalise::sorted(&outcome) } else { outcome }
             }
             Action::Grant { id, ttl } => {
-                format!("{:?}", party.server(1).client().try_call(&grant(*ttl, *id)).map(|reply| reply.ttl))
+                format!("{:?}", target.server(1).client().try_call(&grant(*ttl, *id)).map(|reply| reply.ttl))
             }
             Action::Alarm(alarm) => {
-                let member_id = party.server(1).client().call(&grant(60, 0)).header.unwrap().member_id;
+                let member_id = target.server(1).client().call(&grant(60, 0)).header.unwrap().member_id;
                 let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm: *alarm as i32 };
-                format!("{:?}", party.server(1).client().try_call(&request).map(|reply| reply.alarms.len()))
+                format!("{:?}", target.server(1).client().try_call(&request).map(|reply| reply.alarms.len()))
             }
             Action::Kill => {
-                party.kill();
+                target.kill();
                 String::new()
             }
         };
@@ -126,44 +127,49 @@ fn play(script: &Script, binary: PathBuf, version: Version, security: Security, 
     transcript
 }
 
-fn written(transcript: &Transcript) -> String {
+fn render(transcript: &Transcript) -> String {
     transcript.iter().fold(String::new(), |mut text, (source, outcome)| {
         let _ = write!(text, "{source}\n{outcome}\n");
         text
     })
 }
 
-/// Plays a script at an etcd and at the server under test.
+/// Runs a script against etcd and against the server under test, and compares the transcripts.
 fn compare(name: &str, text: &str, version: Version, security: Security) {
     let script = Script::parse(name, text);
     let addresses: Vec<Address> = (0..script.members).map(|_| Address::free()).collect();
-    let expected = play(&script, oracle("etcd"), version, security, &addresses);
-    let actual = play(&script, under_test(), version, security, &addresses);
-    judge(&format!("{name}-{version:?}-{security:?}"), &expected, &actual);
+    let expected = run_script(&script, oracle("etcd"), version, security, &addresses);
+    let actual = run_script(&script, under_test(), version, security, &addresses);
+    assert_same(&format!("{name}-{version:?}-{security:?}"), &expected, &actual);
 }
 
-/// Plays a script with etcdctl 3.7.3 and with our own commands, each at a new server under test.
+/// Runs a script with etcdctl 3.7.3 and with Bramble's commands, each against a fresh server under
+/// test, and compares the transcripts.
 fn compare_clients(name: &str, text: &str, security: Security) {
     let script = Script::parse(name, text);
     let addresses: Vec<Address> = (0..script.members).map(|_| Address::free()).collect();
     let [expected, actual] = [Version::V37, Version::Own].map(|version| {
-        let transcript = play(&script, under_test(), version, security, &addresses);
-        transcript.into_iter().map(|(source, outcome)| (source, normalise::of_client(&outcome))).collect::<Transcript>()
+        let transcript = run_script(&script, under_test(), version, security, &addresses);
+        transcript.into_iter().map(|(source, outcome)| (source, normalise::client_output(&outcome))).collect::<Transcript>()
     });
-    // Of some requests etcdctl dies. There is nothing to compare with.
+    // Skip the steps on which etcdctl panics.
     let (expected, actual) = expected.into_iter().zip(actual).filter(|(expected, _)| !expected.1.contains("\npanic: ")).unzip();
-    judge(&format!("{name}-clients-{security:?}"), &expected, &actual);
+    assert_same(&format!("{name}-clients-{security:?}"), &expected, &actual);
 }
 
-/// Both transcripts have to be equal.
-fn judge(name: &str, expected: &Transcript, actual: &Transcript) {
+/// Writes both transcripts to disk and asserts that they are equal.
+fn assert_same(name: &str, expected: &Transcript, actual: &Transcript) {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("side_by_side");
     fs::create_dir_all(&dir).unwrap();
-    fs::write(dir.join(format!("{name}.etcd")), written(expected)).unwrap();
-    fs::write(dir.join(format!("{name}.tested")), written(actual)).unwrap();
+    fs::write(dir.join(format!("{name}.etcd")), render(expected)).unwrap();
+    fs::write(dir.join(format!("{name}.tested")), render(actual)).unwrap();
 
     for (source, outcome) in expected {
-        assert!(!outcome.contains(ANOTHER_END), "the script is wrong about etcd\n{source}\n{outcome}\n{}", written(expected));
+        assert!(
+            !outcome.contains(UNEXPECTED_END),
+            "the script does not match etcd's output\n{source}\n{outcome}\n{}",
+            render(expected)
+        );
     }
     let differing: Vec<String> = expected
         .iter()
@@ -174,7 +180,7 @@ fn judge(name: &str, expected: &Transcript, actual: &Transcript) {
     assert!(differing.is_empty(), "{name}: {} of {} steps differ\n\n{}", differing.len(), expected.len(), differing.join("\n"));
 }
 
-/// A test for each script, client version and transport.
+/// Defines one test per script, etcdctl version and transport.
 macro_rules! scripts {
     ($($test:ident: $file:literal, $version:ident, $security:ident;)*) => {
         $(#[test]
@@ -211,7 +217,7 @@ scripts! {
     check_perf_with_etcdctl_3_7: "perf", V37, Plain;
 }
 
-/// The same for our own commands.
+/// Defines one test per script and transport that compares Bramble's commands with etcdctl.
 macro_rules! clients {
     ($($test:ident: $file:literal, $security:ident;)*) => {
         $(#[test]

@@ -1,52 +1,57 @@
-//! The scripts' language, line by line:
+//! The script language, with one directive per line:
 //!
 //! ```text
-//! # a comment                     nothing
-//! flags --quota-backend-bytes=9   the servers start with this
-//! members 3                       each is a cluster of three: {M1}, {URL1}, {PEER1}: the first one's id and URLs; it leads
-//! $ put a "b c"                   runs etcdctl; quotes hold words together, {NAME} is a bound id
-//! < text                          a line of its stdin
-//! again                           tried again until it succeeds: members are added only where all have been connected for a while
-//! at 2                            it asks the second member
-//! bind NAME                       binds the id of a lease or a new member that it printed
-//! until text                      it does not end by itself: ended once its stdout holds the text
-//! lines 12                        likewise, once its stdout has so many lines
-//! patience 90                     it may take so many seconds
-//! sorted                          its lines may come in any order
-//! grant 1234 60                   grants a lease of this hexadecimal id without etcdctl, which cannot choose ids
-//! alarm NOSPACE                   raises an alarm, which etcdctl cannot
-//! kill                            kill -9 and start again
+//! # a comment
+//! flags --quota-backend-bytes=9   adds server flags
+//! members 3                       uses a cluster; defines {M1}, {URL1}, {PEER1}, ...; M1 leads
+//! $ put a "b c"                   runs etcdctl; quotes group words, {NAME} is a variable
+//! grant 1234 60                   grants a lease with a chosen hexadecimal id (etcdctl cannot)
+//! alarm NOSPACE                   raises an alarm (etcdctl cannot)
+//! kill                            kills the servers with SIGKILL and restarts them
 //! ```
 //!
-//! `{BIG}` stands for 1.6 million bytes. `until` and `lines` have to name the very last line: a later one races with the kill, and is
-//! missing once in a long while. A script is refused where etcdctl is seen to print on.
+//! These directives modify the preceding `$` command:
+//!
+//! ```text
+//! < text        adds a line to its stdin
+//! again         retries until it succeeds (`member add` needs members connected for a while)
+//! at 2          sends it to the second member
+//! bind NAME     binds NAME to the lease id or member id that it prints
+//! until text    kills it once its stdout contains the text
+//! lines 12      kills it once its stdout has this many lines
+//! patience 90   sets its timeout, in seconds
+//! sorted        ignores the order of its output lines
+//! ```
+//!
+//! `{BIG}` expands to 1.6 million bytes. `until` and `lines` must name the last line of output,
+//! because any later line races with the kill. A script fails if etcdctl prints beyond that line.
 
 use std::time::Duration;
 
 use bramble::pb::etcdserverpb::AlarmType;
 
-/// How long a command may take to print what is expected of it; generous, because a step that comes to it fails anyway.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// The default timeout of a command. It is generous because only a failing step reaches it.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A parsed script.
 pub struct Script {
-    /// More flags for the server.
+    /// Additional server flags.
     pub flags: Vec<String>,
-    /// How many servers there are.
+    /// The number of members.
     pub members: usize,
-    /// What to do, in order.
+    /// The steps, in order.
     pub steps: Vec<Step>,
 }
 
-/// One step.
+/// One step of a script.
 pub struct Step {
-    /// Its line, numbered.
+    /// The file name, line number and text of the directive.
     pub source: String,
-    /// What to do.
+    /// The parsed directive.
     pub action: Action,
 }
 
-/// What to do.
+/// The operation of a step.
 pub enum Action {
     /// Run etcdctl.
     Etcdctl {
@@ -55,7 +60,7 @@ pub enum Action {
         end: Option<End>,
         bind: Option<String>,
         sorted: bool,
-        patience: Duration,
+        timeout: Duration,
         at: usize,
         again: bool,
     },
@@ -63,20 +68,20 @@ pub enum Action {
     Grant { id: i64, ttl: i64 },
     /// Raise an alarm.
     Alarm(AlarmType),
-    /// SIGKILL and start.
+    /// Kill the servers with SIGKILL and restart them.
     Kill,
 }
 
-/// When a command that does not end by itself has printed everything.
+/// Marks the end of the output of a command that does not exit by itself.
 pub enum End {
-    /// When this is on stdout, in the last line.
+    /// The last line of stdout contains this text.
     Text(String),
-    /// When stdout has so many lines.
+    /// Stdout has this many lines.
     Lines(usize),
 }
 
 impl End {
-    /// What `stdout` holds beyond this end; none: it has not come so far.
+    /// Returns the part of `stdout` after this end, or `None` if the end has not been reached.
     pub fn beyond<'a>(&self, stdout: &'a str) -> Option<&'a str> {
         match self {
             End::Text(text) => stdout.split_once(text).map(|(_, rest)| rest.split_once('\n').unwrap_or_default().1),
@@ -89,11 +94,11 @@ impl Script {
     /// Parses a script.
     ///
     /// # Panics
-    /// If a line is none of the language.
+    /// If a line is not a valid directive.
     pub fn parse(name: &str, text: &str) -> Script {
         let mut script = Script { flags: Vec::new(), members: 1, steps: Vec::new() };
         for (number, line) in text.lines().enumerate() {
-            let place = format!("{name}.txt:{}: {line}", number + 1);
+            let location = format!("{name}.txt:{}: {line}", number + 1);
             let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
             let action = match word {
                 "" | "#" => continue,
@@ -102,11 +107,12 @@ impl Script {
                     continue;
                 }
                 "members" => {
-                    script.members = rest.parse().unwrap_or_else(|_| panic!("{place}: a number"));
+                    script.members = rest.parse().unwrap_or_else(|_| panic!("{location}: expected a number"));
                     continue;
                 }
                 "<" | "again" | "at" | "bind" | "until" | "lines" | "sorted" | "patience" => {
-                    amend(script.steps.last_mut(), word, rest).unwrap_or_else(|| panic!("{place}: belongs to no command"));
+                    amend(script.steps.last_mut(), word, rest)
+                        .unwrap_or_else(|| panic!("{location}: invalid value, or no preceding command"));
                     continue;
                 }
                 "$" => Action::Etcdctl {
@@ -115,26 +121,28 @@ impl Script {
                     end: None,
                     bind: None,
                     sorted: false,
-                    patience: PATIENCE,
+                    timeout: DEFAULT_TIMEOUT,
                     at: 1,
                     again: false,
                 },
                 "grant" => {
-                    let (id, ttl) = rest.split_once(' ').unwrap_or_else(|| panic!("{place}: an id and a TTL"));
+                    let (id, ttl) = rest.split_once(' ').unwrap_or_else(|| panic!("{location}: expected an id and a TTL"));
                     Action::Grant { id: i64::from_str_radix(id, 16).unwrap(), ttl: ttl.parse().unwrap() }
                 }
-                "alarm" => Action::Alarm(AlarmType::from_str_name(rest).unwrap_or_else(|| panic!("{place}: no alarm"))),
+                "alarm" => {
+                    Action::Alarm(AlarmType::from_str_name(rest).unwrap_or_else(|| panic!("{location}: unknown alarm type")))
+                }
                 "kill" => Action::Kill,
-                _ => panic!("{place}: unknown word"),
+                _ => panic!("{location}: unknown directive"),
             };
-            script.steps.push(Step { source: place, action });
+            script.steps.push(Step { source: location, action });
         }
         script
     }
 }
 
 fn amend(step: Option<&mut Step>, word: &str, rest: &str) -> Option<()> {
-    let Action::Etcdctl { stdin, end, bind, sorted, patience, at, again, .. } = &mut step?.action else { return None };
+    let Action::Etcdctl { stdin, end, bind, sorted, timeout, at, again, .. } = &mut step?.action else { return None };
     match word {
         "<" => {
             stdin.push_str(rest);
@@ -144,7 +152,7 @@ fn amend(step: Option<&mut Step>, word: &str, rest: &str) -> Option<()> {
         "at" => *at = rest.parse().ok()?,
         "bind" => *bind = Some(rest.to_owned()),
         "sorted" => *sorted = true,
-        "patience" => *patience = Duration::from_secs(rest.parse().ok()?),
+        "patience" => *timeout = Duration::from_secs(rest.parse().ok()?),
         "until" => *end = Some(End::Text(rest.to_owned())),
         _ => *end = Some(End::Lines(rest.parse().ok()?)),
     }

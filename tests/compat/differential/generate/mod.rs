@@ -1,4 +1,4 @@
-//! Random steps: what a case is about, and how often it does what.
+//! Generates random steps, weighted by the profile of the case.
 
 mod requests;
 mod wire;
@@ -19,46 +19,50 @@ use crate::support::random::Random;
 
 pub use requests::KEYS;
 
-/// What a case does more of than others.
+/// The kind of step that a case favours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mood {
+pub enum Profile {
     /// Requests of every kind.
     Plain,
-    /// Bytes that are no request, or in no frame.
+    /// Malformed messages and frames.
     Wire,
-    /// Values near what a request, a fragment or a chunk may hold.
+    /// Values near the size limits of a request, a watch fragment or a chunk.
     Large,
     /// Small `--max-request-bytes` and `--max-txn-ops`.
     Limits,
-    /// The servers are killed or terminated, and go on.
+    /// Restarts after SIGKILL or SIGTERM.
     Restarts,
-    /// Leases expire.
+    /// Lease expiry.
     Leases,
     /// Maintenance, membership, alarms, HTTP.
     Operator,
 }
 
-impl Mood {
-    /// All of them.
-    pub const ALL: [Mood; 7] = [Mood::Plain, Mood::Wire, Mood::Large, Mood::Limits, Mood::Restarts, Mood::Leases, Mood::Operator];
+impl Profile {
+    /// All profiles.
+    pub const ALL: [Profile; 7] =
+        [Profile::Plain, Profile::Wire, Profile::Large, Profile::Limits, Profile::Restarts, Profile::Leases, Profile::Operator];
 
-    /// A seed's.
-    pub fn of(seed: u64) -> Mood {
-        Mood::ALL[(seed % Mood::ALL.len() as u64) as usize]
+    /// The profile that a seed selects.
+    pub fn of(seed: u64) -> Profile {
+        Profile::ALL[(seed % Profile::ALL.len() as u64) as usize]
     }
 
-    /// Of a kept case, which names it in its head.
-    pub fn named_in(text: &str) -> Mood {
-        let name = text.lines().find_map(|line| line.strip_prefix("# mood: ")).unwrap_or("Plain");
-        Mood::ALL.into_iter().find(|mood| format!("{mood:?}") == name).unwrap_or_else(|| panic!("no mood {name:?}"))
+    /// The profile in the `# profile:` header of a regression case.
+    pub fn from_header(text: &str) -> Profile {
+        let name = text.lines().find_map(|line| line.strip_prefix("# profile: ")).unwrap_or("Plain");
+        Profile::ALL
+            .into_iter()
+            .find(|profile| format!("{profile:?}") == name)
+            .unwrap_or_else(|| panic!("unknown profile {name:?}"))
     }
 
-    /// Flags of both servers.
+    /// The flags that both servers get.
     pub fn flags(self) -> &'static [&'static str] {
         match self {
-            Mood::Limits => &["--max-request-bytes=2000", "--max-txn-ops=5"],
+            Profile::Limits => &["--max-request-bytes=2000", "--max-txn-ops=5"],
             // The shortest lease is one and a half election timeouts.
-            Mood::Leases => &["--heartbeat-interval=50", "--election-timeout=1000"],
+            Profile::Leases => &["--heartbeat-interval=50", "--election-timeout=1000"],
             _ => &[],
         }
     }
@@ -67,7 +71,7 @@ impl Mood {
 /// A source of steps.
 pub struct Generator {
     random: Random,
-    mood: Mood,
+    profile: Profile,
     revision: i64,
     compacted: i64,
     member: u64,
@@ -76,12 +80,12 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Determined by `random` and by what it is told of the store.
-    pub fn new(random: Random, mood: Mood) -> Generator {
-        Generator { random, mood, revision: 1, compacted: -1, member: 0, alarmed: None }
+    /// Creates a generator. Its steps depend only on `random` and on the state passed to `next`.
+    pub fn new(random: Random, profile: Profile) -> Generator {
+        Generator { random, profile, revision: 1, compacted: -1, member: 0, alarmed: None }
     }
 
-    /// The next step, for a store in this state.
+    /// Generates the next step for the current state of `side`.
     pub fn next(&mut self, side: &Side) -> Step {
         (self.revision, self.compacted, self.member) = (side.revision, side.compacted(), side.member);
         match self.alarmed {
@@ -95,27 +99,27 @@ impl Generator {
         if self.chance(4) { self.special() } else { self.step() }
     }
 
-    /// Of what the case is about.
+    /// A step of the kind that the profile favours.
     fn special(&mut self) -> Step {
-        match self.mood {
-            Mood::Plain => self.step(),
-            Mood::Wire => self.bytes(),
-            Mood::Large => self.large(),
-            Mood::Limits => self.near_a_limit(),
-            Mood::Restarts => match self.random.below(24) {
+        match self.profile {
+            Profile::Plain => self.step(),
+            Profile::Wire => self.bytes(),
+            Profile::Large => self.large(),
+            Profile::Limits => self.near_limit(),
+            Profile::Restarts => match self.random.below(24) {
                 0 => Step::Restart(End::Kill),
                 1 => Step::Restart(End::Terminate),
                 _ => self.step(),
             },
-            Mood::Leases => match self.random.below(20) {
+            Profile::Leases => match self.random.below(20) {
                 0 => Step::LeaseAndExpiry(self.random.below(6) as usize, self.short_lease().encode_to_vec().into()),
                 _ => self.lease_step(),
             },
-            Mood::Operator => self.operator_step(),
+            Profile::Operator => self.operator_step(),
         }
     }
 
-    /// Of every kind.
+    /// A step of any kind.
     fn step(&mut self) -> Step {
         match self.random.below(1000) {
             0..250 => Step::call("KV/Range", &self.range()),
@@ -151,10 +155,10 @@ impl Generator {
     fn operator_step(&mut self) -> Step {
         let id = self.one_of(&[0, 1, 2, self.member]);
         match self.random.below(40) {
-            0..8 => Step::call("Maintenance/HashKV", &HashKvRequest { revision: self.a_revision() }),
+            0..8 => Step::call("Maintenance/HashKV", &HashKvRequest { revision: self.random_revision() }),
             8 => Step::call("Maintenance/Hash", &HashRequest {}),
             9..11 => Step::call("Cluster/MemberList", &MemberListRequest { linearizable: self.chance(2) }),
-            // That the only member leaves is refused by each in its own words.
+            // Never remove the only member: the servers reject that with different messages.
             11 => Step::call("Cluster/MemberRemove", &MemberRemoveRequest { id: self.random.below(3) }),
             12 => Step::call("Cluster/MemberPromote", &MemberPromoteRequest { id }),
             13 => Step::call("Cluster/MemberUpdate", &self.member_update()),
@@ -178,10 +182,10 @@ impl Generator {
         }
     }
 
-    /// Few keys with long values, and what reads and deletes them.
+    /// Puts large values, and reads or deletes them.
     fn large(&mut self) -> Step {
         let length = match self.random.below(8) {
-            // A request and what is around it, in the log and on the wire.
+            // Near the request size limits of the Raft log and of gRPC, allowing for overhead.
             0 => 1_572_864 - 20 - self.random.below(24) as usize,
             1 => 2_097_152 - self.random.below(40) as usize,
             2 => 1_572_864 + self.random.below(40) as usize,
@@ -194,8 +198,8 @@ impl Generator {
         }
     }
 
-    /// Around the limits of [`Mood::Limits`].
-    fn near_a_limit(&mut self) -> Step {
+    /// A request near the limits of [`Profile::Limits`].
+    fn near_limit(&mut self) -> Step {
         match self.random.below(3) {
             0 => Step::PutOf(2000 - 20 - self.random.below(24) as usize, self.put().encode_to_vec().into()),
             1 => Step::PutOf(2000 + 512 * 1024 - self.random.below(40) as usize, self.put().encode_to_vec().into()),

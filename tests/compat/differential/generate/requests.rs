@@ -1,4 +1,5 @@
-//! Random requests. Few keys, leases and values, so that they collide; revisions near those where answers change.
+//! Random requests. The sets of keys, leases and values are small so that requests collide, and
+//! revisions cluster around the boundaries where behaviour changes.
 
 use bramble::pb::etcdserverpb::compare::TargetUnion;
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
@@ -10,10 +11,10 @@ use bramble::pb::etcdserverpb::{
 use bytes::Bytes;
 
 use super::Generator;
-use crate::compat::differential::watches::FAR;
+use crate::compat::differential::watches::FAR_FUTURE_WATCH;
 use crate::support::requests::{IntoOp, prefix_end};
 
-/// What is written to, and now and then asked for.
+/// The keys that requests use.
 pub const KEYS: [&[u8]; 24] = [
     b"a",
     b"b",
@@ -41,7 +42,7 @@ pub const KEYS: [&[u8]; 24] = [
     b"cb",
 ];
 const VALUES: [&[u8]; 8] = [b"", b"1", b"2", b"10", b"\0", b"\xff", b"one", b"two"];
-/// Ids that leases are granted by, and two that never are.
+/// Lease ids. Only the first [`GRANTED`] are ever granted.
 const LEASES: [i64; 8] = [1, 2, 3, -4, i64::MAX, i64::MIN, 98, 99];
 const GRANTED: u64 = 6;
 const TTLS: [i64; 5] = [100_000, 200_000, 300_000, 9_000_000_000, 9_000_000_001];
@@ -55,7 +56,7 @@ impl Generator {
         self.one_of(&LEASES)
     }
 
-    pub(super) fn a_key(&mut self) -> Bytes {
+    pub(super) fn random_key(&mut self) -> Bytes {
         if self.chance(60) { Bytes::new() } else { Bytes::from_static(self.one_of(&KEYS)) }
     }
 
@@ -75,7 +76,7 @@ impl Generator {
         }
     }
 
-    pub(super) fn a_revision(&mut self) -> i64 {
+    pub(super) fn random_revision(&mut self) -> i64 {
         let (now, compacted) = (self.revision, self.compacted);
         match self.random.below(20) {
             0..6 => 0,
@@ -87,12 +88,12 @@ impl Generator {
         }
     }
 
-    /// Of a filter by revision: most often none.
+    /// A bound for a revision filter; usually 0, which means none.
     pub(super) fn bound(&mut self) -> i64 {
-        if self.chance(10) { self.a_revision() } else { 0 }
+        if self.chance(10) { self.random_revision() } else { 0 }
     }
 
-    /// A number of an enumeration that ends before `end`, most often 0, seldom none at all.
+    /// A value for an enum with `end` variants: usually 0, and rarely out of range.
     pub(super) fn number(&mut self, end: i32) -> i32 {
         match self.random.below(40) {
             0 => self.one_of(&[-1, end, i32::MAX, i32::MIN]),
@@ -102,11 +103,11 @@ impl Generator {
     }
 
     pub(super) fn range(&mut self) -> RangeRequest {
-        let key = self.a_key();
+        let key = self.random_key();
         let range_end = self.end(&key);
         RangeRequest {
             limit: self.one_of(&[0, 0, 0, 1, 2, 3, 5, 12, -1, i64::MAX, i64::MIN]),
-            revision: self.a_revision(),
+            revision: self.random_revision(),
             sort_order: self.number(3),
             sort_target: self.number(5),
             serializable: self.chance(3),
@@ -123,7 +124,7 @@ impl Generator {
 
     pub(super) fn put(&mut self) -> PutRequest {
         PutRequest {
-            key: self.a_key(),
+            key: self.random_key(),
             value: self.value(),
             lease: if self.chance(3) { self.lease() } else { 0 },
             prev_kv: self.chance(3),
@@ -133,25 +134,25 @@ impl Generator {
     }
 
     pub(super) fn delete_range(&mut self) -> DeleteRangeRequest {
-        let key = self.a_key();
-        // Seldom all that there is.
+        let key = self.random_key();
+        // Keep range deletes rare, so that the store does not stay empty.
         let range_end = if self.chance(3) { self.end(&key) } else { Bytes::new() };
         DeleteRangeRequest { key, range_end, prev_kv: self.chance(2) }
     }
 
     pub(super) fn compact(&mut self) -> CompactionRequest {
-        CompactionRequest { revision: self.a_revision(), physical: self.chance(2) }
+        CompactionRequest { revision: self.random_revision(), physical: self.chance(2) }
     }
 
     pub(super) fn compare(&mut self) -> Compare {
-        let key = self.a_key();
+        let key = self.random_key();
         let range_end = if self.chance(3) { self.end(&key) } else { Bytes::new() };
         let target = self.number(5);
         let kind = if self.chance(10) { self.random.below(6) } else { target as u64 };
         let target_union = match kind {
             0 => Some(TargetUnion::Version(self.one_of(&[0, 1, 2, -1]))),
-            1 => Some(TargetUnion::CreateRevision(self.a_revision())),
-            2 => Some(TargetUnion::ModRevision(self.a_revision())),
+            1 => Some(TargetUnion::CreateRevision(self.random_revision())),
+            2 => Some(TargetUnion::ModRevision(self.random_revision())),
             3 => Some(TargetUnion::Value(self.value())),
             4 => Some(TargetUnion::Lease(self.one_of(&[0, 0, 1, 2, -4, 99]))),
             _ => None,
@@ -163,7 +164,7 @@ impl Generator {
         let shape = self.random.below(100);
         let mut lengths = [0; 3].map(|_| self.random.below(4) as usize);
         if shape == 0 {
-            // Near what is allowed, nested or not.
+            // Near the default `--max-txn-ops`, at any nesting depth.
             let list = self.random.below(3) as usize;
             lengths[list] = 122 + self.random.below(9) as usize;
         }
@@ -206,7 +207,7 @@ impl Generator {
         MemberAddRequest { peer_ur_ls: self.bad_urls(), is_learner: self.chance(2) }
     }
 
-    /// Of the only member there is to sound addresses, of others to any.
+    /// Gives the only member a valid URL, or an unknown member invalid ones.
     pub(super) fn member_update(&mut self) -> MemberUpdateRequest {
         if self.chance(2) {
             let url = self.one_of(&["http://127.0.0.1:1", "http://127.0.0.1:3", "http://[::1]:4", "https://m1.example:5"]);
@@ -215,7 +216,7 @@ impl Generator {
         MemberUpdateRequest { id: self.random.below(3), peer_ur_ls: self.bad_urls() }
     }
 
-    /// Lists that no member can have.
+    /// An invalid list of peer URLs.
     pub(super) fn bad_urls(&mut self) -> Vec<String> {
         let urls: &[&[&str]] = &[
             &[],
@@ -236,7 +237,7 @@ impl Generator {
         self.one_of(urls).iter().map(|url| (*url).to_owned()).collect()
     }
 
-    /// Asks whether the cluster could be downgraded, or cancels it; it never is.
+    /// Validates or cancels a downgrade, but never enables one.
     pub(super) fn downgrade(&mut self) -> DowngradeRequest {
         let action = self.one_of(&[0, 0, 0, 2, 3, -1]);
         let version = self.one_of(&["", "3", "3.4", "3.5", "3.6", "3.6.0", "3.7", "3.7.0", "3.8", "4.0", "3.6.x", "v3.6"]);
@@ -248,15 +249,15 @@ impl Generator {
     }
 
     pub(super) fn watch_id(&mut self) -> i64 {
-        self.one_of(&[0, 0, 1, 1, 2, 3, 4, 5, -1, -7, FAR, 1000, i64::MAX, i64::MIN])
+        self.one_of(&[0, 0, 1, 1, 2, 3, 4, 5, -1, -7, FAR_FUTURE_WATCH, 1000, i64::MAX, i64::MIN])
     }
 
     pub(super) fn watch(&mut self) -> WatchCreateRequest {
-        let key = self.a_key();
+        let key = self.random_key();
         let range_end = self.end(&key);
         let watch_id = if self.chance(3) { self.watch_id() } else { 0 };
         let start_revision = match self.random.below(20) {
-            _ if watch_id == FAR => i64::MAX,
+            _ if watch_id == FAR_FUTURE_WATCH => i64::MAX,
             0..8 => 0,
             8..12 => self.revision - self.random.below(20) as i64,
             12..14 => self.revision + 1 + self.random.below(6) as i64,
@@ -283,7 +284,7 @@ impl Generator {
         }
     }
 
-    /// Something to say on a stream of watches.
+    /// A request for a watch stream.
     pub(super) fn watch_request(&mut self) -> WatchRequest {
         let request_union = match self.random.below(20) {
             0..13 => Some(RequestUnion::CreateRequest(self.watch())),

@@ -1,4 +1,5 @@
-//! What no client library would send: bytes that are no message, frames that are none, paths that lead nowhere, odd HTTP.
+//! Requests that no client library would send: malformed messages and frames, unknown paths and
+//! unusual HTTP.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -8,38 +9,39 @@ use crate::compat::differential::method::{METHODS, Method, method};
 use crate::compat::differential::step::Step;
 use crate::support::grpc::frame;
 
-/// Fields that no message has, and things that are no fields: each ends or spoils a message in its own way.
+/// Unknown and malformed protobuf fields.
 const ODD_FIELDS: [&[u8]; 12] = [
     &[0xba, 0x3e, 1, 0],                                                    // 999, of one byte
     &[0xb8, 0x3e, 7],                                                       // 999, a number
     &[0xbb, 0x3e, 0xbc, 0x3e],                                              // 999, an empty group
     &[0xbb, 0x3e, 0x08, 0x01, 0xbc, 0x3e],                                  // 999, a group with a field
-    &[0xbb, 0x3e],                                                          // a group that does not end
-    &[0xbc, 0x3e],                                                          // the end of none
+    &[0xbb, 0x3e],                                                          // an unterminated group
+    &[0xbc, 0x3e],                                                          // a group end without a start
     &[0x00, 0x01],                                                          // field 0
     &[0xb9, 0x3e, 1, 2, 3, 4, 5, 6, 7, 8],                                  // 999, of 8 bytes
     &[0xbe, 0x3e],                                                          // wire type 6
-    &[0xba, 0x3e, 0xff, 0xff, 0xff, 0xff, 0x0f],                            // 999, of 4 GiB that are not there
-    &[0xb8, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],    // a number that does not end
-    &[0xb8, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2], // a number of more than 64 bits
+    &[0xba, 0x3e, 0xff, 0xff, 0xff, 0xff, 0x0f],                            // 999, claims 4 GiB
+    &[0xb8, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],    // an unterminated varint
+    &[0xb8, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2], // a varint of more than 64 bits
 ];
 
 impl Generator {
-    /// A method whose message, or frame, is off.
+    /// A call with a malformed message or frame.
     pub(super) fn bytes(&mut self) -> Step {
         if self.chance(3) {
             return self.frames();
         }
-        let method = self.a_method();
+        let method = self.random_method();
         let count =
             if method.name == "Watch/Watch" || method.name == "Lease/LeaseKeepAlive" { 1 + self.random.below(3) } else { 1 };
-        let sound = self.random.below(count);
-        let messages = (0..count).map(|at| if at < sound { self.message(method) } else { self.bad_message(method) });
+        let valid = self.random.below(count);
+        let messages = (0..count).map(|at| if at < valid { self.message(method) } else { self.bad_message(method) });
         Step::Call(method, messages.collect())
     }
 
-    /// Those that do harm if they are called with anything are left out, and the slow ones are seldom.
-    fn a_method(&mut self) -> &'static Method {
+    /// Picks a method, rarely a slow one. Methods for which an arbitrary request would derail the
+    /// case are excluded.
+    fn random_method(&mut self) -> &'static Method {
         const COMMON: [&str; 10] = [
             "KV/Range",
             "KV/RangeStream",
@@ -70,7 +72,7 @@ impl Generator {
             "KV/Txn" => self.txn(1).encode_to_vec(),
             "KV/Compact" => self.compact().encode_to_vec(),
             "Watch/Watch" => self.watch_request().encode_to_vec(),
-            // Of one number: an id, or a revision.
+            // Field 1 is a number: a lease id or a revision.
             "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive" | "Lease/LeaseRevoke" => vec![8, self.random.below(4) as u8],
             "Maintenance/HashKV" => vec![8, self.random.below(10) as u8],
             _ => Vec::new(),
@@ -78,8 +80,8 @@ impl Generator {
         .into()
     }
 
-    /// A message with a few bytes changed, added or missing; twice the same or another, which merges them; or bytes that were never
-    /// one.
+    /// A message with bytes changed, added or removed. It may also be two concatenated messages,
+    /// which protobuf merges, or random bytes.
     fn bad_message(&mut self, method: &Method) -> Bytes {
         let mut body = self.message(method).to_vec();
         if self.chance(5) {
@@ -102,11 +104,11 @@ impl Generator {
         body.into()
     }
 
-    /// A sound message in frames that are not, or with header fields that say something about it.
+    /// A valid message with malformed framing or unusual headers.
     fn frames(&mut self) -> Step {
         let method = loop {
-            let method = self.a_method();
-            // Nothing ends a stream of watches whose frames stop in the middle, but its client.
+            let method = self.random_method();
+            // A watch stream with a truncated frame would stay open until the client closes it.
             if method.name != "Watch/Watch" {
                 break method;
             }
@@ -120,7 +122,7 @@ impl Generator {
             2 => [&whole[..], &whole].concat().into(),
             3 => frame(true, &message),
             4 => with_prefix(self.one_of(&[2, 3, 128, 255]), message.len() as u32, &message),
-            // A length that is more than there is, and more than there may be.
+            // A length prefix that exceeds the body or the size limit.
             5 => with_prefix(0, self.one_of(&[1_000, 2_097_153, 2_097_152, u32::MAX, i32::MAX as u32]), &message),
             6 => [&whole[..], &self.random_bytes(9)].concat().into(),
             7 => {
@@ -136,7 +138,7 @@ impl Generator {
         Step::Body { path: method.path.to_owned(), body, fields }
     }
 
-    /// A path that no method has.
+    /// A call to a path that Bramble does not serve.
     pub(super) fn unknown_method(&mut self) -> Step {
         let path = self.one_of(&[
             "/etcdserverpb.KV/Nonsense",
@@ -167,7 +169,7 @@ impl Generator {
         Step::Body { path: path.to_owned(), body: frame(false, &self.random_bytes(8)), fields: Vec::new() }
     }
 
-    /// A question to the endpoints that are no gRPC.
+    /// A request to the plain HTTP endpoints.
     pub(super) fn http(&mut self) -> Step {
         let method = self.one_of(&["GET", "GET", "GET", "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "BREW"]);
         let path = self.one_of(&[
@@ -227,7 +229,7 @@ impl Generator {
     }
 }
 
-/// Header fields that mean something, or would if they were right.
+/// Valid and malformed values of the headers that gRPC or etcd interpret.
 const ODD_HEADERS: [(&str, &str); 12] = [
     ("grpc-timeout", "1H"),
     ("grpc-timeout", "100000000S"),
