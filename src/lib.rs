@@ -1,24 +1,54 @@
-//! The map. Rooms in arrow order; a room may use the rooms to its right, never up or sideways:
+//! Bramble: an etcd-compatible key-value store for small machines.
 //!
-//! ```text
-//! main -> cli -+-> rpc -+-> server -+-> transport -> raft
-//!              |        |           +-> wal -------> raft
-//!              |        |           +-> lease
-//!              |        |           +-> mvcc -> backend
-//!              |        +-> http2
-//!              +-> ctl -> client -> rpc, http2
+//! The tables below are the module map. `tests/tidy.rs` reads them and fails if the imports in the
+//! code differ or form a cycle.
 //!
-//! cli, ctl, rpc -> backup -> server, bbolt
-//! ```
+//! # Layers
 //!
-//! [`ctl`] are the commands of whoever runs a cluster, and [`client`] is how they ask; a server uses neither.
+//! A module uses only modules below it. Any of them may also use the support modules, except the
+//! sans-I/O ones, which list everything they use.
 //!
-//! [`error`], [`pb`], [`config`], [`metrics`], [`json`], [`host`], [`net`] and [`outgoing`] are leaves for all of them; [`raft`],
-//! [`lease`] and [`http2`] are pure and use only the words of [`error`]. `tests/tidy.rs` holds the arrows.
+//! | Module | Job | Uses |
+//! |---|---|---|
+//! | `main` | The binary's entry point | [`cli`] |
+//! | [`cli`] | Picks the command; starts and stops a server | [`ctl`], [`api`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`] |
+//! | [`ctl`] | Operator commands, compatible with etcdctl | [`client`], [`backup`], [`grpc`], [`pb`] |
+//! | [`client`] | The gRPC client of those commands | [`grpc`], [`http2`], [`pb`] |
+//! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`raft`], [`grpc`], [`pb`] |
+//! | [`backup`] | Backups in etcd's snapshot format, and restore | [`server`], [`wal`], [`mvcc`], [`bbolt`], [`raft`], [`lease`], [`pb`] |
+//! | [`rpc`] | A gRPC and HTTP server, independent of etcd's API | [`grpc`], [`http2`] |
+//! | [`server`] | The event loop: proposes, applies, checkpoints, recovers | [`transport`], [`wal`], [`mvcc`], [`backend`], [`raft`], [`lease`], [`pb`] |
+//! | [`transport`] | Connections between members | [`raft`] |
+//! | [`wal`] | The write-ahead log | [`raft`] |
+//! | [`mvcc`] | The revisioned key-value store and the watch hub | [`backend`], [`pb`] |
+//! | [`backend`] | The LMDB checkpoint file | |
+//! | [`bbolt`] | etcd's database file format | |
+//! | [`raft`] | Consensus (sans-I/O) | [`error`] |
+//! | [`lease`] | Lease expiry (sans-I/O) | [`error`] |
+//! | [`grpc`] | gRPC status codes, framing and metadata (sans-I/O) | |
+//! | [`http2`] | The HTTP/2 protocol (sans-I/O) | [`outgoing`] |
+//! | [`pb`] | Generated protobuf messages | |
+//!
+//! # Support modules
+//!
+//! | Module | Job | Uses |
+//! |---|---|---|
+//! | [`net`] | Sockets, TLS, timers and the poller | [`config`], [`host`], [`error`] |
+//! | [`logging`] | Log formats and outputs | [`config`], [`json`], [`error`] |
+//! | [`config`] | Flags, environment variables and the configuration file | [`error`] |
+//! | [`host`] | File system, clocks and randomness, replaceable in tests | |
+//! | [`metrics`] | Counters, histograms and Prometheus's text format | |
+//! | [`json`] | JSON with Go's escaping | |
+//! | [`outgoing`] | The output buffer of a connection | |
+//! | [`error`] | `Error`, which goes to a client, and `Fault`, which ends the process | |
+//!
+//! The private `aliases` module keeps the public names of earlier releases and is not on the map.
 
 #![deny(missing_docs)]
-#![allow(rustdoc::private_intra_doc_links)] // the documentation is built with private items: its readers work on them
+#![allow(rustdoc::private_intra_doc_links)] // the documentation is built with private items
 
+mod aliases;
+pub mod api;
 pub mod backend;
 pub mod backup;
 pub mod bbolt;

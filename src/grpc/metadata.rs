@@ -7,7 +7,6 @@ use base64::Engine as _;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 
 /// Read access to the metadata of a call, whichever transport carried it.
-#[allow(dead_code)]
 pub trait Metadata: Sync {
     /// Returns the first value of `key`, which must be in lower case.
     fn get(&self, key: &str) -> Option<&[u8]>;

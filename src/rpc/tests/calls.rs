@@ -1,4 +1,4 @@
-//! What a caller sees.
+//! The gRPC protocol as a caller observes it.
 
 use std::io::Write;
 use std::sync::atomic::Ordering;
@@ -8,18 +8,18 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 
 use super::rig::*;
-use crate::rpc::status::Code;
+use crate::grpc::Code;
 
-/// Asks one call of a fresh server.
-fn ask(request: http::request::Builder, body: Bytes) -> Outcome {
+/// Sends one request to a new server.
+fn call_once(request: http::request::Builder, body: Bytes) -> Outcome {
     let rig = Rig::new();
     let client = rig.client();
     rig.run(async move { client.request(request, body).await })
 }
 
 #[test]
-fn a_unary_call_is_answered_with_headers_message_and_trailers() {
-    let outcome = ask(post("/test.Service/Echo"), framed(b"hello"));
+fn unary_call_has_headers_message_and_trailers() {
+    let outcome = call_once(post("/test.Service/Echo"), framed(b"hello"));
     assert_eq!(outcome.http, StatusCode::OK);
     assert_eq!(outcome.headers["content-type"], "application/grpc");
     assert_eq!(outcome.messages(), ["hello"]);
@@ -28,60 +28,60 @@ fn a_unary_call_is_answered_with_headers_message_and_trailers() {
 }
 
 #[test]
-fn an_empty_message_is_a_message() {
-    let outcome = ask(post("/test.Service/Echo"), framed(b""));
+fn empty_message_round_trips() {
+    let outcome = call_once(post("/test.Service/Echo"), framed(b""));
     assert_eq!((outcome.messages(), outcome.status()), (vec![Bytes::new()], ("0", "")));
 }
 
 #[test]
-fn an_error_is_one_frame_with_a_percent_encoded_text() {
-    let outcome = ask(post("/test.Service/Fail"), framed("50% läuft\n".as_bytes()));
+fn error_is_trailers_only_and_percent_encoded() {
+    let outcome = call_once(post("/test.Service/Fail"), framed("50% läuft\n".as_bytes()));
     assert!(outcome.trailers_only);
     assert_eq!(outcome.headers["content-type"], "application/grpc");
     assert_eq!(outcome.status(), ("15", "50%25 l%C3%A4uft%0A"));
 }
 
 #[test]
-fn unknown_names_are_answered_in_the_words_of_grpc() {
+fn unknown_methods_use_grpc_texts() {
     for (path, text) in [
         ("/test.Service/Nope", "unknown method Nope for service test.Service"),
         ("/foo.Bar/Echo", "unknown service foo.Bar"),
         ("/foo/Bar/Echo", "unknown service foo/Bar"),
         ("/Echo", "malformed method name: \"/Echo\""),
     ] {
-        let outcome = ask(post(path), framed(b""));
+        let outcome = call_once(post(path), framed(b""));
         assert!(outcome.trailers_only);
         assert_eq!((outcome.http, outcome.status()), (StatusCode::OK, ("12", text)));
     }
 }
 
 #[test]
-fn requests_that_are_no_calls_are_refused_by_http_status_too() {
+fn malformed_calls_get_an_http_error() {
     let get = Request::get("http://server/test.Service/Echo").header("content-type", "application/grpc");
-    let outcome = ask(get, Bytes::new());
+    let outcome = call_once(get, Bytes::new());
     let text = "Received a HEADERS frame with :method \"GET\" which should be POST";
     assert_eq!((outcome.http, outcome.status()), (StatusCode::METHOD_NOT_ALLOWED, ("13", text)));
 
-    let outcome = ask(post("/test.Service/Echo").header("grpc-timeout", "5y"), framed(b""));
+    let outcome = call_once(post("/test.Service/Echo").header("grpc-timeout", "5y"), framed(b""));
     let text = "malformed grpc-timeout: transport: timeout unit is not recognized: \"5y\"";
     assert_eq!((outcome.http, outcome.status()), (StatusCode::BAD_REQUEST, ("13", text)));
 }
 
 #[test]
-fn subtypes_of_grpc_are_grpc() {
+fn content_subtypes_are_accepted() {
     for subtype in ["application/grpc+proto", "application/grpc;charset=x"] {
         let request = Request::post("http://server/test.Service/Echo").header("content-type", subtype);
-        let outcome = ask(request, framed(b"x"));
+        let outcome = call_once(request, framed(b"x"));
         assert_eq!(outcome.status(), ("0", ""));
         assert_eq!(outcome.headers["content-type"], subtype.replace(';', "+"));
     }
 }
 
 #[test]
-fn a_client_hears_little_of_its_own_long_words() {
+fn echoed_client_input_is_truncated() {
     let long = "x".repeat(4000);
     let request = Request::post(format!("http://server/test.Service/{long}"));
-    let outcome = ask(request.header("content-type", format!("application/grpc+{long}")), framed(b""));
+    let outcome = call_once(request.header("content-type", format!("application/grpc+{long}")), framed(b""));
     assert_eq!(outcome.headers["content-type"], "application/grpc");
     let (code, text) = outcome.status();
     assert!(code == "12" && text.starts_with("unknown method xxx") && text.len() < 600, "{code}: {text}");
@@ -101,7 +101,7 @@ fn metadata_reaches_the_handler() {
 }
 
 #[test]
-fn a_message_over_the_limit_is_refused_by_its_prefix() {
+fn oversized_message_is_rejected_by_its_prefix() {
     let rig = Rig::new();
     let client = rig.client();
     let limit = 1024 * 1024 + 512 * 1024;
@@ -118,20 +118,20 @@ fn a_message_over_the_limit_is_refused_by_its_prefix() {
 }
 
 #[test]
-fn a_message_at_the_limit_comes_through_in_pieces() {
+fn message_at_the_limit_is_accepted() {
     let message = vec![7; 1024 * 1024 + 512 * 1024];
-    let outcome = ask(post("/test.Service/Echo"), framed(&message));
+    let outcome = call_once(post("/test.Service/Echo"), framed(&message));
     assert_eq!(outcome.messages(), [message]);
 }
 
 #[test]
-fn a_stream_that_ends_inside_a_message_is_an_error() {
-    let outcome = ask(post("/test.Service/Echo"), framed(b"hello").slice(..7));
+fn truncated_message_is_an_error() {
+    let outcome = call_once(post("/test.Service/Echo"), framed(b"hello").slice(..7));
     assert_eq!(outcome.status(), ("2", "unexpected EOF"));
-    let outcome = ask(post("/test.Service/Chat"), framed(b"hello").slice(..7));
+    let outcome = call_once(post("/test.Service/Chat"), framed(b"hello").slice(..7));
     assert_eq!(outcome.status(), ("13", "unexpected EOF"));
-    assert_eq!(ask(post("/test.Service/Chat"), framed(b"hello").slice(..3)).status(), ("0", ""));
-    assert_eq!(ask(post("/test.Service/Echo"), Bytes::new()).status(), ("2", "EOF"));
+    assert_eq!(call_once(post("/test.Service/Chat"), framed(b"hello").slice(..3)).status(), ("0", ""));
+    assert_eq!(call_once(post("/test.Service/Echo"), Bytes::new()).status(), ("2", "EOF"));
 }
 
 pub fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -143,17 +143,17 @@ pub fn gzip(bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn compressed_requests_are_inflated() {
     let request = post("/test.Service/Echo").header("grpc-encoding", "gzip");
-    assert_eq!(ask(request, flagged(1, &gzip(b"hello"))).messages(), ["hello"]);
+    assert_eq!(call_once(request, flagged(1, &gzip(b"hello"))).messages(), ["hello"]);
     let request = post("/test.Service/Echo").header("grpc-encoding", "gzip");
-    assert_eq!(ask(request, framed(b"not this one")).messages(), ["not this one"]);
+    assert_eq!(call_once(request, framed(b"not this one")).messages(), ["not this one"]);
 }
 
 #[test]
-fn a_bomb_is_not_inflated_beyond_the_limit() {
+fn gzip_bomb_is_rejected() {
     let limit = 1024 * 1024 + 512 * 1024;
     for (size, status) in [(limit, "0"), (limit + 1, "8"), (100 << 20, "8")] {
         let request = post("/test.Service/Echo").header("grpc-encoding", "gzip");
-        let outcome = ask(request, flagged(1, &gzip(&vec![0; size])));
+        let outcome = call_once(request, flagged(1, &gzip(&vec![0; size])));
         assert_eq!(outcome.status().0, status);
         if status == "8" {
             let text = format!("grpc: received message after decompression larger than max {limit}");
@@ -163,15 +163,15 @@ fn a_bomb_is_not_inflated_beyond_the_limit() {
 }
 
 #[test]
-fn what_a_bomb_holds_beyond_the_limit_is_not_even_looked_at() {
-    // Cut in half: whoever inflates it to its end finds it damaged.
+fn inflation_stops_at_the_limit() {
+    // Truncated, so inflating it to the end would report corruption instead.
     let bomb = gzip(&vec![0; 100 << 20]);
     let request = post("/test.Service/Echo").header("grpc-encoding", "gzip");
-    assert_eq!(ask(request, flagged(1, &bomb[..bomb.len() / 2])).status().0, "8");
+    assert_eq!(call_once(request, flagged(1, &bomb[..bomb.len() / 2])).status().0, "8");
 }
 
 #[test]
-fn broken_compression_is_an_answer() {
+fn bad_compression_returns_a_status() {
     let cut = gzip(&[7; 100]);
     for (bytes, text) in [
         (&b""[..], "grpc: failed to decompress the message: EOF"),
@@ -180,22 +180,22 @@ fn broken_compression_is_an_answer() {
         (&cut[..cut.len() - 1], "grpc: failed to read decompressed data: unexpected EOF"),
     ] {
         let request = post("/test.Service/Echo").header("grpc-encoding", "gzip");
-        assert_eq!(ask(request, flagged(1, bytes)).status(), ("13", text));
+        assert_eq!(call_once(request, flagged(1, bytes)).status(), ("13", text));
     }
 
-    let outcome = ask(post("/test.Service/Echo").header("grpc-encoding", "zstd"), flagged(1, b""));
+    let outcome = call_once(post("/test.Service/Echo").header("grpc-encoding", "zstd"), flagged(1, b""));
     assert_eq!(outcome.status(), ("12", "grpc: Decompressor is not installed for grpc-encoding \"zstd\""));
     assert_eq!(outcome.headers["grpc-accept-encoding"], "gzip");
 
-    let outcome = ask(post("/test.Service/Echo"), flagged(1, b""));
+    let outcome = call_once(post("/test.Service/Echo"), flagged(1, b""));
     assert_eq!(outcome.status(), ("13", "grpc: compressed flag set with identity or empty encoding"));
 
-    let outcome = ask(post("/test.Service/Echo"), flagged(2, b""));
+    let outcome = call_once(post("/test.Service/Echo"), flagged(2, b""));
     assert_eq!(outcome.status(), ("13", "grpc: received unexpected payload format 2"));
 }
 
 #[test]
-fn a_call_ends_at_its_deadline() {
+fn call_ends_at_its_deadline() {
     for method in ["Stuck", "Wait"] {
         let rig = Rig::new();
         let client = rig.client();
@@ -214,7 +214,7 @@ fn a_call_ends_at_its_deadline() {
 }
 
 #[test]
-fn deadlines_of_one_connection_do_not_disturb_each_other() {
+fn deadlines_are_independent() {
     let rig = Rig::new();
     let client = rig.client();
     let calls: Vec<_> = (1..=9u32)
@@ -232,22 +232,22 @@ fn deadlines_of_one_connection_do_not_disturb_each_other() {
 }
 
 #[test]
-fn a_deadline_of_nothing_is_over() {
-    let outcome = ask(post("/test.Service/Echo").header("grpc-timeout", "0n"), framed(b""));
+fn zero_timeout_expires_at_once() {
+    let outcome = call_once(post("/test.Service/Echo").header("grpc-timeout", "0n"), framed(b""));
     assert_eq!(outcome.status(), ("4", "context deadline exceeded"));
 }
 
 #[test]
-fn a_stream_answers_each_message_and_ends_with_ok() {
+fn stream_echoes_and_ends_with_ok() {
     let body = [framed(b"one"), framed(b""), framed(&[3; 100_000])].concat();
-    let outcome = ask(post("/test.Service/Chat"), body.into());
+    let outcome = call_once(post("/test.Service/Chat"), body.into());
     assert_eq!(outcome.messages(), [Bytes::from("one"), Bytes::new(), vec![3; 100_000].into()]);
     assert_eq!(outcome.status(), ("0", ""));
 }
 
 #[test]
-fn a_broken_message_ends_a_stream_after_what_was_said() {
-    let outcome = ask(post("/test.Service/Chat"), [framed(b"one"), flagged(1, b"two")].concat().into());
+fn bad_message_ends_stream_after_queued_responses() {
+    let outcome = call_once(post("/test.Service/Chat"), [framed(b"one"), flagged(1, b"two")].concat().into());
     assert_eq!(outcome.messages(), ["one"]);
     assert_eq!(outcome.status(), ("13", "grpc: compressed flag set with identity or empty encoding"));
 }
@@ -263,16 +263,16 @@ fn parts_make_one_message() {
 }
 
 #[test]
-fn a_big_reply_is_made_in_pieces_and_comes_whole() {
-    let outcome = ask(post("/test.Service/Big"), framed(&[0; 40]));
+fn chunked_response_is_one_message() {
+    let outcome = call_once(post("/test.Service/Big"), framed(&[0; 40]));
     let [message] = &outcome.messages()[..] else { panic!("one message") };
-    assert_eq!(message.len(), 40 * PIECE);
-    assert!(message.chunks(PIECE).enumerate().all(|(number, piece)| piece.iter().all(|byte| *byte == number as u8)));
+    assert_eq!(message.len(), 40 * CHUNK_BYTES);
+    assert!(message.chunks(CHUNK_BYTES).enumerate().all(|(number, chunk)| chunk.iter().all(|byte| *byte == number as u8)));
     assert_eq!(outcome.status(), ("0", ""));
 }
 
 #[test]
-fn a_big_reply_of_another_length_than_promised_is_broken_off() {
+fn wrong_total_length_resets_the_stream() {
     let rig = Rig::new();
     let client = rig.client();
     let error = rig.run(async move {
@@ -284,7 +284,7 @@ fn a_big_reply_of_another_length_than_promised_is_broken_off() {
 }
 
 #[test]
-fn a_client_that_resets_its_call_frees_the_handler() {
+fn reset_drops_the_handler() {
     for (method, id) in [("Stuck", STUCK), ("Wait", WAIT)] {
         let rig = Rig::new();
         let client = rig.client();
@@ -305,9 +305,9 @@ fn a_client_that_resets_its_call_frees_the_handler() {
 }
 
 #[test]
-fn a_connection_that_breaks_frees_all_its_handlers() {
+fn disconnect_drops_all_handlers() {
     let rig = Rig::new();
-    let pipe = rig.dial(rig.offer());
+    let pipe = rig.dial(rig.services_for_listener());
     let client = rig.client_of(pipe);
     let mut open = Vec::new();
     for method in ["Stuck", "Wait", "Stuck", "Wait"] {

@@ -1,4 +1,4 @@
-//! How connections begin and end, and who answers on them.
+//! Protocol detection, routing to gRPC or HTTP, and shutdown.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use http::{Request, StatusCode};
 
 use super::rig::*;
 use crate::net::stream::Stream;
-use crate::rpc::front::Offer;
+use crate::rpc::conn::ListenerServices;
 
-/// Sends bytes one by one and lets the server look at each; then reads until it closes or has no more to say.
+/// Sends bytes one at a time, and runs the server after each.
 fn dribble(rig: &Rig, pipe: &mut Pipe, bytes: &[u8]) {
     for byte in bytes {
         smol::block_on(pipe.write_all(&[*byte])).unwrap();
@@ -42,7 +42,7 @@ fn is_closed(pipe: &mut Pipe) -> bool {
 #[test]
 fn the_preface_is_recognised_byte_by_byte() {
     let rig = Rig::new();
-    let mut pipe = rig.dial(rig.offer());
+    let mut pipe = rig.dial(rig.services_for_listener());
     dribble(&rig, &mut pipe, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
     dribble(&rig, &mut pipe, &[0, 0, 0, 4, 0, 0, 0, 0, 0]);
     let answer = read_now(&mut pipe);
@@ -52,7 +52,7 @@ fn the_preface_is_recognised_byte_by_byte() {
 #[test]
 fn http1_is_recognised_byte_by_byte() {
     let rig = Rig::new();
-    let mut pipe = rig.dial(rig.offer());
+    let mut pipe = rig.dial(rig.services_for_listener());
     dribble(&rig, &mut pipe, b"P");
     dribble(&rig, &mut pipe, b"OST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc");
     let answer = read_now(&mut pipe);
@@ -64,21 +64,21 @@ fn http1_is_recognised_byte_by_byte() {
 }
 
 #[test]
-fn a_connection_that_says_nothing_is_closed() {
+fn silent_connection_is_closed() {
     for start in [&b""[..], b"PRI * HT", b"GET / HT"] {
         let rig = Rig::new();
-        let mut pipe = rig.dial(rig.offer());
+        let mut pipe = rig.dial(rig.services_for_listener());
         dribble(&rig, &mut pipe, start);
         rig.advance(Duration::from_secs(59));
         assert!(!is_closed(&mut pipe));
         rig.advance(Duration::from_secs(2));
-        // hyper keeps time by the machine's clock too: what it closes is not seen here.
+        // hyper also reads the real clock, so its own timeouts are not tested here.
         assert!(is_closed(&mut pipe), "{start:?}");
     }
 }
 
 #[test]
-fn http_is_answered_over_http2_too() {
+fn endpoints_work_over_http2() {
     let rig = Rig::new();
     let client = rig.client();
     rig.run(async move {
@@ -92,14 +92,14 @@ fn http_is_answered_over_http2_too() {
         assert_eq!((outcome.http, outcome.body), (StatusCode::OK, Bytes::new()));
         let outcome = client.request(Request::get("http://server/pieces"), Bytes::new()).await;
         assert_eq!(outcome.body, "one two");
-        // gRPC-Web is no gRPC.
+        // gRPC-Web is plain HTTP to this server.
         let web = Request::post("http://server/web").header("content-type", "application/grpc-web");
         assert_eq!(client.request(web, Bytes::new()).await.body, "POST /web 0");
     });
 }
 
 #[test]
-fn a_body_that_is_too_long_is_refused_on_both_protocols() {
+fn oversized_body_is_rejected_on_both_protocols() {
     let limit = 1024 * 1024 + 512 * 1024;
     let rig = Rig::new();
     let client = rig.client();
@@ -111,7 +111,7 @@ fn a_body_that_is_too_long_is_refused_on_both_protocols() {
     assert_eq!(fits.body, format!("POST /x {limit}"));
     assert_eq!(over.http, StatusCode::PAYLOAD_TOO_LARGE);
 
-    let mut pipe = rig.dial(rig.offer());
+    let mut pipe = rig.dial(rig.services_for_listener());
     let answer = rig.run(async move {
         let head = format!("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", limit + 1);
         pipe.write_all(head.as_bytes()).await.unwrap();
@@ -124,10 +124,10 @@ fn a_body_that_is_too_long_is_refused_on_both_protocols() {
 }
 
 #[test]
-fn a_listener_for_grpc_alone_says_so() {
+fn grpc_only_listener_rejects_http() {
     let rig = Rig::new();
-    let offer = || Offer { endpoints: None, ..rig.offer() };
-    let client = rig.client_of(rig.dial(offer()));
+    let services_for_listener = || ListenerServices { endpoints: None, ..rig.services_for_listener() };
+    let client = rig.client_of(rig.dial(services_for_listener()));
     let (call, get) = rig.run(async move {
         (client.call("Echo", b"x").await, client.request(Request::get("http://server/health"), Bytes::new()).await)
     });
@@ -135,18 +135,18 @@ fn a_listener_for_grpc_alone_says_so() {
     assert_eq!(get.http, StatusCode::UNSUPPORTED_MEDIA_TYPE);
     assert_eq!(get.status(), ("3", "invalid gRPC request content-type \"\""));
 
-    let mut pipe = rig.dial(offer());
+    let mut pipe = rig.dial(services_for_listener());
     dribble(&rig, &mut pipe, b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n");
     let answer = read_now(&mut pipe);
     assert!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("gRPC only"), "{answer}");
 }
 
 #[test]
-fn a_listener_for_http_alone_says_so() {
+fn http_only_listener_rejects_grpc() {
     let rig = Rig::new();
-    let client = rig.client_of(rig.dial(Offer { services: None, ..rig.offer() }));
+    let client = rig.client_of(rig.dial(ListenerServices { services: None, ..rig.services_for_listener() }));
     let (call, get) = rig.run(async move {
-        // A call whose body never ends must not keep the answer waiting.
+        // The rejection must not wait for the end of the request body.
         let (response, _stream) = client.begin(post("/test.Service/Echo")).await;
         (outcome(response).await, client.request(Request::get("http://server/health"), Bytes::new()).await)
     });
@@ -155,10 +155,10 @@ fn a_listener_for_http_alone_says_so() {
 }
 
 #[test]
-fn a_stop_lets_running_calls_finish_and_takes_no_new_ones() {
+fn shutdown_drains_running_calls() {
     let rig = Rig::new();
     let client = rig.client();
-    let mut idle = rig.dial(rig.offer());
+    let mut idle = rig.dial(rig.services_for_listener());
     dribble(&rig, &mut idle, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     let (response, mut stream) = {
         let client = client.clone();
@@ -168,8 +168,8 @@ fn a_stop_lets_running_calls_finish_and_takes_no_new_ones() {
             (response, stream)
         })
     };
-    let front = rig.front.clone();
-    let stopped = rig.executor.spawn(async move { front.shutdown(Duration::from_secs(10)).await });
+    let connections = rig.connections.clone();
+    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(10)).await });
     rig.settle();
     assert!(is_closed(&mut idle), "an idle connection has nothing to finish");
     assert!(!stopped.is_finished());
@@ -189,17 +189,17 @@ fn a_stop_lets_running_calls_finish_and_takes_no_new_ones() {
 }
 
 #[test]
-fn a_stop_closes_what_does_not_finish_in_time() {
+fn shutdown_closes_connections_at_the_limit() {
     let rig = Rig::new();
     let client = rig.client();
-    let mut silent = rig.dial(rig.offer());
+    let mut silent = rig.dial(rig.services_for_listener());
     let _calls = ["Stuck", "Wait"].map(|method| {
         let client = client.clone();
         rig.executor.spawn(async move { client.call(method, b"").await })
     });
     rig.settle();
-    let front = rig.front.clone();
-    let stopped = rig.executor.spawn(async move { front.shutdown(Duration::from_secs(10)).await });
+    let connections = rig.connections.clone();
+    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(10)).await });
     rig.advance(Duration::from_secs(9));
     assert!(is_closed(&mut silent));
     assert!(!stopped.is_finished());
@@ -210,7 +210,7 @@ fn a_stop_closes_what_does_not_finish_in_time() {
 }
 
 #[test]
-fn bytes_that_are_put_back_are_read_first() {
+fn unread_bytes_are_read_first() {
     let (mut near, far) = pipe();
     let mut stream = Stream::new(far);
     stream.unread(Bytes::from("one "));

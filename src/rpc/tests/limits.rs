@@ -1,4 +1,4 @@
-//! What one client can cost us.
+//! Memory budgets, backpressure and keepalive.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,28 +11,29 @@ use http::Request;
 
 use super::calls::gzip;
 use super::rig::*;
-use crate::rpc::allowance::Allowance;
-use crate::rpc::front::Settings;
-use crate::rpc::outlet::Outlet;
-use crate::rpc::status::Code;
+use crate::grpc::Code;
+use crate::rpc::budget::Budget;
+use crate::rpc::conn::Settings;
+use crate::rpc::service::Services;
+use crate::rpc::stream::ResponseQueue;
 
 #[test]
-fn replies_of_a_batch_leave_in_one_write() {
+fn responses_are_batched_into_few_writes() {
     let rig = Rig::new();
-    let (pipe, writes) = rig.dial_counted(rig.offer());
+    let (pipe, writes) = rig.dial_counted(rig.services_for_listener());
     let client = rig.client_of(pipe);
     let before = writes.count();
-    // Long enough that each would be written for itself.
+    // Large enough that, without batching, each response would get its own write.
     let message = vec![0; 2000];
     let outcomes = rig.run(async move { join_all((0..30).map(|_| client.call("Echo", &message))).await });
     assert!(outcomes.iter().all(|outcome| outcome.status() == ("0", "") && outcome.messages()[0].len() == 2000));
-    // Some, as the pipe holds 64 KiB and windows are updated; but not 30.
+    // A few writes are needed, because the pipe holds 64 KiB and windows are updated.
     let writes = writes.count() - before;
     assert!(writes < 10, "{writes} writes");
 }
 
 #[test]
-fn a_stuck_handler_keeps_neither_pings_nor_calls_waiting() {
+fn stuck_handler_blocks_neither_pings_nor_calls() {
     let rig = Rig::new();
     let client = rig.client();
     let stuck = client.clone();
@@ -48,9 +49,9 @@ fn a_stuck_handler_keeps_neither_pings_nor_calls_waiting() {
 }
 
 #[test]
-fn thousands_of_canceled_calls_do_not_cost_the_connection() {
+fn connection_survives_many_cancellations() {
     let rig = Rig::new();
-    let mut client = Deaf::new(&rig);
+    let mut client = RawClient::new(&rig);
     for _ in 0..10 {
         let mut storm = Vec::new();
         for _ in 0..300 {
@@ -61,19 +62,19 @@ fn thousands_of_canceled_calls_do_not_cost_the_connection() {
         client.write(&rig, storm);
     }
     client.call(&rig, "Echo", b"still here");
-    // The last call was started, and of the others none is left.
+    // Every call but the last has been dropped.
     let started = rig.services.started.load(Ordering::SeqCst);
     assert!(started > 0, "the connection was closed");
     assert_eq!(started - 1, rig.services.dropped.load(Ordering::SeqCst));
     assert_eq!(rig.services.handled.lock().unwrap().last(), Some(&(ECHO, Code::Ok)));
 }
 
-/// Each takes a byte on the wire, and all together have no place in a map of `http`.
+/// Each field takes one byte on the wire, and together they exceed the capacity of a `HeaderMap`.
 #[test]
-fn a_request_with_very_many_fields_is_told_so_and_hurts_nobody() {
+fn too_many_header_fields_get_431() {
     let rig = Rig::new();
-    let mut client = Deaf::new(&rig);
-    // GET / over http, and `via` without a value, by their numbers (RFC 7541, Appendix A).
+    let mut client = RawClient::new(&rig);
+    // `GET`, `http`, `/` and an empty `via`, by static table index (RFC 7541, Appendix A).
     let block = [&[0x82, 0x86, 0x84][..], &[0xbc; 24_577]].concat();
     let mut request = frame(1, 1, client.next, &block[..16_384]);
     request.extend(frame(9, 4, client.next, &block[16_384..]));
@@ -86,26 +87,26 @@ fn a_request_with_very_many_fields_is_told_so_and_hurts_nobody() {
     assert_eq!(rig.services.started.load(Ordering::SeqCst), 1);
 }
 
-/// A client that speaks HTTP/2 by hand and reads nothing. Its windows are as large as windows get.
-struct Deaf {
+/// A client that writes raw HTTP/2 frames and reads only on demand. Its windows are at the maximum.
+struct RawClient {
     pipe: Pipe,
     next: u32,
 }
 
-impl Deaf {
-    fn new(rig: &Rig) -> Deaf {
-        let mut deaf = Deaf { pipe: rig.dial(rig.offer()), next: 1 };
+impl RawClient {
+    fn new(rig: &Rig) -> RawClient {
+        let mut raw = RawClient { pipe: rig.dial(rig.services_for_listener()), next: 1 };
         let mut hello = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         // INITIAL_WINDOW_SIZE 2^31-1, then the same for the connection.
         hello.extend(frame(4, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]));
         hello.extend(frame(8, 0, 0, &(0x7fff_ffff_u32 - 65535).to_be_bytes()));
-        deaf.write(rig, hello);
-        deaf
+        raw.write(rig, hello);
+        raw
     }
 
     fn write(&mut self, rig: &Rig, bytes: Vec<u8>) {
         smol::block_on(async {
-            // The pipe holds more than a test writes at a time, and the server reads on.
+            // This cannot block: the pipe holds more than a test writes at once.
             self.pipe.write_all(&bytes).await.unwrap();
         });
         rig.settle();
@@ -143,7 +144,7 @@ impl Deaf {
         bytes
     }
 
-    /// Reads what there is.
+    /// Reads the available bytes and returns their number.
     fn read(&mut self, rig: &Rig) -> usize {
         let mut buffer = vec![0; 64 * 1024];
         let count =
@@ -161,16 +162,17 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// It may not have read all that was said to it. Were the socket closed, the kernel would throw the rest away when the client says something.
+/// If the server closed the socket, further input would make the kernel drop the responses that the
+/// client has not read.
 #[test]
-fn a_server_that_stops_listens_on_until_its_client_has_gone() {
+fn shutdown_lingers_until_the_client_closes() {
     let rig = Rig::new();
-    let mut client = Deaf::new(&rig);
+    let mut client = RawClient::new(&rig);
     client.call(&rig, "Echo", b"the last word");
-    let front = rig.front.clone();
-    let stopped = rig.executor.spawn(async move { front.shutdown(Duration::from_secs(60)).await });
+    let connections = rig.connections.clone();
+    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(60)).await });
     rig.settle();
-    // The answer to the PING by which it asks whether the client has heard.
+    // Acknowledge the PING that follows the first GOAWAY.
     client.write(&rig, frame(6, 1, 0, b"leaving?"));
     for _ in 0..3 {
         client.write(&rig, frame(8, 0, 0, &[0, 0, 0, 1]));
@@ -181,120 +183,121 @@ fn a_server_that_stops_listens_on_until_its_client_has_gone() {
     assert!(stopped.is_finished());
 }
 
-/// The stream's handler has a task of its own, and ends after the connection's has looked.
+/// The stream's handler has its own task, and ends after the connection task's last turn.
 #[test]
-fn a_connection_that_is_to_end_does_so_with_its_last_stream() {
+fn draining_connection_closes_with_its_last_stream() {
     let rig = Rig::new();
-    let mut client = Deaf::new(&rig);
+    let mut client = RawClient::new(&rig);
     client.call(&rig, "Wait", b"");
-    let front = rig.front.clone();
-    let stopped = rig.executor.spawn(async move { front.shutdown(Duration::from_secs(3600)).await });
+    let connections = rig.connections.clone();
+    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(3600)).await });
     rig.settle();
     client.write(&rig, frame(6, 1, 0, b"leaving?"));
     rig.advance(Duration::from_secs(60));
     assert!(!stopped.is_finished());
     client.write(&rig, frame(3, 0, 1, &[0, 0, 0, 8]));
-    // It listens for a moment.
+    // Let the linger timeout pass.
     rig.advance(Duration::from_secs(60));
     assert!(stopped.is_finished());
 }
 
 #[test]
-fn a_client_that_does_not_read_gets_no_big_reply_made() {
+fn chunked_response_has_backpressure() {
     let rig = Rig::new();
-    let mut deaf = Deaf::new(&rig);
-    deaf.call(&rig, "Big", &[0; 100]);
-    let made = rig.services.made.load(Ordering::SeqCst);
-    assert!((1..=8).contains(&made), "{made} pieces of {PIECE} bytes");
-    // Once it reads, all of it comes.
+    let mut raw = RawClient::new(&rig);
+    raw.call(&rig, "Big", &[0; 100]);
+    let produced = rig.services.produced.load(Ordering::SeqCst);
+    assert!((1..=8).contains(&produced), "{produced} pieces of {CHUNK_BYTES} bytes");
+    // The whole response arrives once the client reads.
     let mut received = 0;
-    while received < 100 * PIECE {
-        let count = deaf.read(&rig);
+    while received < 100 * CHUNK_BYTES {
+        let count = raw.read(&rig);
         assert!(count > 0, "the reply stopped after {received} bytes");
         received += count;
     }
-    assert_eq!(rig.services.made.load(Ordering::SeqCst), 100);
+    assert_eq!(rig.services.produced.load(Ordering::SeqCst), 100);
 }
 
-/// Its first row may be of any length.
+/// The chunk's first row may have any length.
 #[test]
-fn a_chunk_that_is_to_be_short_counts_in_full_while_it_is_made() {
-    let scarce = Allowance::new(1_000_000);
-    let mut replies = Arc::new(Outlet::new(&scarce)).replies(Arc::new(TestServices::default()), ECHO);
-    let (_ticket, aim) = smol::block_on(replies.reserve(1_000_000)).unwrap();
-    assert!(aim < 100_000 && !scarce.has_room());
+fn shrunken_chunk_is_reserved_in_full() {
+    let scarce = Budget::new(1_000_000);
+    let services: Arc<dyn Services> = Arc::new(TestServices::default());
+    let mut replies = Arc::new(ResponseQueue::new(&scarce)).sender(Arc::new(services), ECHO);
+    let (_reservation, target) = smol::block_on(replies.reserve(1_000_000)).unwrap();
+    assert!(target < 100_000 && !scarce.has_capacity());
 }
 
-/// Its leases would run out meanwhile.
+/// Otherwise the client's leases would expire meanwhile.
 #[test]
-fn a_client_is_heard_while_a_long_reply_leaves_slowly() {
+fn requests_are_read_during_a_slow_response() {
     let rig = Rig::new();
-    let mut deaf = Deaf::new(&rig);
-    deaf.call(&rig, "Big", &[0; 100]);
+    let mut raw = RawClient::new(&rig);
+    raw.call(&rig, "Big", &[0; 100]);
     let before = rig.services.received.load(Ordering::SeqCst);
-    deaf.call(&rig, "Chat", b"I am alive");
+    raw.call(&rig, "Chat", b"I am alive");
     assert_eq!(rig.services.received.load(Ordering::SeqCst), before + 1);
 }
 
 #[test]
-fn many_big_replies_at_once_share_the_room_for_one() {
+fn chunked_responses_share_one_budget() {
     let rig = Rig::new();
-    let mut deaf = Deaf::new(&rig);
-    let together: Vec<u8> = (0..50).flat_map(|_| deaf.request("server", "Big", &[0; 4])).collect();
-    deaf.write(&rig, together);
-    let made = rig.services.made.load(Ordering::SeqCst);
-    assert!((1..=8).contains(&made), "{made} pieces of {PIECE} bytes");
-    while deaf.read(&rig) > 0 {}
-    assert_eq!(rig.services.made.load(Ordering::SeqCst), 200);
+    let mut raw = RawClient::new(&rig);
+    let together: Vec<u8> = (0..50).flat_map(|_| raw.request("server", "Big", &[0; 4])).collect();
+    raw.write(&rig, together);
+    let produced = rig.services.produced.load(Ordering::SeqCst);
+    assert!((1..=8).contains(&produced), "{produced} pieces of {CHUNK_BYTES} bytes");
+    while raw.read(&rig) > 0 {}
+    assert_eq!(rig.services.produced.load(Ordering::SeqCst), 200);
 }
 
 #[test]
-fn a_client_that_does_not_read_a_stream_holds_its_handler_up() {
+fn streams_have_backpressure() {
     let rig = Rig::new();
-    let mut deaf = Deaf::new(&rig);
+    let mut raw = RawClient::new(&rig);
     for _ in 0..10 {
-        deaf.call(&rig, "Flood", b"");
+        raw.call(&rig, "Flood", b"");
     }
-    let made = rig.services.made.load(Ordering::SeqCst);
-    assert!((1..=1024).contains(&made), "{made} messages of 16 KiB on 10 streams");
-    deaf.read(&rig);
-    while deaf.read(&rig) > 0 && rig.services.made.load(Ordering::SeqCst) < 2 * made {}
-    assert!(rig.services.made.load(Ordering::SeqCst) >= 2 * made, "the streams did not go on");
+    let produced = rig.services.produced.load(Ordering::SeqCst);
+    assert!((1..=1024).contains(&produced), "{produced} messages of 16 KiB on 10 streams");
+    raw.read(&rig);
+    while raw.read(&rig) > 0 && rig.services.produced.load(Ordering::SeqCst) < 2 * produced {}
+    assert!(rig.services.produced.load(Ordering::SeqCst) >= 2 * produced, "the streams did not go on");
 }
 
 #[test]
-fn a_client_that_does_not_read_is_not_asked_for_more_calls() {
+fn unread_responses_delay_new_calls() {
     let rig = Rig::new();
-    let mut deaf = Deaf::new(&rig);
+    let mut raw = RawClient::new(&rig);
     for _ in 0..500 {
-        deaf.call(&rig, "Long", b"");
+        raw.call(&rig, "Long", b"");
     }
     let started = rig.services.started.load(Ordering::SeqCst);
     assert!((1..=30).contains(&started), "{started} calls with 100 KiB of reply");
-    while deaf.read(&rig) > 0 {}
+    while raw.read(&rig) > 0 {}
     assert_eq!(rig.services.started.load(Ordering::SeqCst), 500);
     assert!(rig.services.handled.lock().unwrap().iter().all(|(_, code)| *code == Code::Ok));
 }
 
 #[test]
-fn a_slow_stream_does_not_hold_up_others_of_its_connection() {
+fn slow_stream_does_not_block_other_calls() {
     let rig = Rig::new();
     let client = rig.client();
     let (outcome, response) = rig.run(async move {
-        // Its replies are never taken: its window closes.
+        // The responses are never read, so the stream's window closes.
         let (response, mut stream) = client.begin(post("/test.Service/Flood")).await;
         send(&mut stream, framed(b""), true).await;
         let response = response.await.unwrap();
         (client.call("Echo", b"me too").await, response)
     });
     assert_eq!(outcome.messages(), ["me too"]);
-    assert!(rig.services.made.load(Ordering::SeqCst) < 100);
+    assert!(rig.services.produced.load(Ordering::SeqCst) < 100);
     drop(response);
 }
 
-/// The store keeps old rows for it.
+/// An unfinished response keeps compacted rows in the store.
 #[test]
-fn a_long_reply_that_nobody_takes_is_broken_off() {
+fn stalled_response_is_reset() {
     let rig = Rig::new();
     let client = rig.client();
     let response = rig.run(async move {
@@ -310,7 +313,7 @@ fn a_long_reply_that_nobody_takes_is_broken_off() {
 }
 
 #[test]
-fn requests_beyond_the_memory_for_them_are_refused() {
+fn requests_over_budget_are_rejected() {
     let rig = Rig::with(Settings { request_memory: 2_000_000, ..settings() });
     let client = rig.client();
     let stuck = client.clone();
@@ -322,56 +325,56 @@ fn requests_beyond_the_memory_for_them_are_refused() {
     };
     assert_eq!(big.status(), ("2", "etcdserver: too many requests"));
     assert_eq!(small.messages(), ["small"]);
-    // What was held is given back.
+    // Cancelling the call releases its reservation.
     drop(stuck);
     rig.settle();
     let big = rig.run(async move { client.call("Echo", &[0; 1_200_000]).await });
     assert_eq!(big.status(), ("0", ""));
 }
 
-/// A range that is streamed is of use to its handler till the end.
+/// A `RangeStream` handler needs its request until the end.
 #[test]
-fn the_request_of_a_stream_counts_as_long_as_the_stream() {
+fn first_request_stays_charged() {
     let rig = Rig::with(Settings { request_memory: 2_000_000, ..settings() });
     let client = rig.client();
-    let pondering = client.clone();
-    let pondering = rig.executor.spawn(async move { pondering.call("Ponder", &[0; 1_200_000]).await });
+    let holding = client.clone();
+    let holding = rig.executor.spawn(async move { holding.call("Ponder", &[0; 1_200_000]).await });
     rig.settle();
-    let ask = || {
+    let call_once = || {
         let client = client.clone();
         rig.run(async move { client.call("Echo", &[0; 1_200_000]).await })
     };
-    assert_eq!(ask().status(), ("2", "etcdserver: too many requests"));
-    drop(pondering);
+    assert_eq!(call_once().status(), ("2", "etcdserver: too many requests"));
+    drop(holding);
     rig.settle();
-    assert_eq!(ask().status(), ("0", ""));
+    assert_eq!(call_once().status(), ("0", ""));
 }
 
 #[test]
 fn compressed_requests_count_at_their_full_length() {
     let rig = Rig::with(Settings { request_memory: 2_000_000, ..settings() });
     let client = rig.client();
-    async fn ask(client: Client, method: &str) -> Outcome {
+    async fn call_once(client: Client, method: &str) -> Outcome {
         let request = post(&format!("/test.Service/{method}")).header("grpc-encoding", "gzip");
         client.request(request, flagged(1, &gzip(&[0; 1_200_000]))).await
     }
-    let _stuck = rig.executor.spawn(ask(client.clone(), "Stuck"));
+    let _stuck = rig.executor.spawn(call_once(client.clone(), "Stuck"));
     rig.settle();
-    let outcome = rig.run(ask(client, "Echo"));
+    let outcome = rig.run(call_once(client, "Echo"));
     assert_eq!(outcome.status(), ("2", "etcdserver: too many requests"));
 }
 
 #[test]
-fn requests_that_nobody_reads_count_too() {
+fn unread_requests_are_charged() {
     let rig = Rig::with(Settings { request_memory: 1_850_000, ..settings() });
     let clients = [(); 10].map(|()| {
-        let mut client = Deaf::new(&rig);
-        let mut begun = client.request("server", "Wait", b"");
-        let flags = begun.len() - framed(b"").len() - 5;
-        begun[flags] = 0;
-        client.write(&rig, begun);
+        let mut client = RawClient::new(&rig);
+        let mut frames = client.request("server", "Wait", b"");
+        let flags = frames.len() - framed(b"").len() - 5;
+        frames[flags] = 0;
+        client.write(&rig, frames);
         for _ in 0..20 {
-            // Its connection may have ended.
+            // The server may have closed the connection.
             let _ = smol::block_on(client.pipe.write_all(&frame(0, 0, 1, &[0; 15_000])));
             rig.settle();
         }
@@ -379,8 +382,8 @@ fn requests_that_nobody_reads_count_too() {
     });
     let dropped = || rig.services.dropped.load(Ordering::SeqCst);
     assert_eq!(dropped(), 4, "six of them fit");
-    // A little is promised to each, whatever its calls hold.
-    let mut modest = Deaf::new(&rig);
+    // Each connection has a floor for unread requests, whatever its calls hold.
+    let mut modest = RawClient::new(&rig);
     for _ in 0..4 {
         modest.call(&rig, "Stuck", &[0; 15_000]);
     }
@@ -392,36 +395,36 @@ fn requests_that_nobody_reads_count_too() {
     drop(clients);
     rig.settle();
     assert_eq!(dropped() - before, 6);
-    // What was held is given back.
-    let mut client = Deaf::new(&rig);
+    // The reservations have been released.
+    let mut client = RawClient::new(&rig);
     client.call(&rig, "Echo", &[0; 15_000]);
     assert_eq!(rig.services.handled.lock().unwrap().last(), Some(&(ECHO, Code::Ok)));
 }
 
 #[test]
-fn header_blocks_that_do_not_end_count_too() {
+fn unfinished_header_blocks_are_charged() {
     let rig = Rig::with(Settings { request_memory: 1_000_000, ..settings() });
-    let piece = |kind: u8| frame(kind, 0, 1, &[0; 15_000]);
-    // Whether it was listened to for 300 KB.
-    let go_on = |client: &mut Deaf| {
-        client.write(&rig, piece(1));
+    let chunk = |kind: u8| frame(kind, 0, 1, &[0; 15_000]);
+    // Returns whether the server accepted all 300 KB.
+    let keep_sending = |client: &mut RawClient| {
+        client.write(&rig, chunk(1));
         (1..20).all(|_| {
-            let sent = smol::block_on(client.pipe.write_all(&piece(9)));
+            let sent = smol::block_on(client.pipe.write_all(&chunk(9)));
             rig.settle();
             sent.is_ok()
         })
     };
-    let mut clients = [(); 6].map(|()| Deaf::new(&rig));
-    assert_eq!(clients.each_mut().map(go_on), [true, true, true, false, false, false]);
-    // What was held is given back.
+    let mut clients = [(); 6].map(|()| RawClient::new(&rig));
+    assert_eq!(clients.each_mut().map(keep_sending), [true, true, true, false, false, false]);
+    // Closing the connections releases their reservations.
     drop(clients);
     rig.settle();
-    assert!(go_on(&mut Deaf::new(&rig)));
+    assert!(keep_sending(&mut RawClient::new(&rig)));
 }
 
-/// One that is held counts, whatever part of it is long.
+/// Pseudo-headers count too.
 #[test]
-fn calls_count_with_all_of_their_heads() {
+fn calls_are_charged_for_their_headers() {
     let rig = Rig::with(Settings { call_memory: 500_000, ..settings() });
     let client = rig.client();
     let _calls: Vec<_> = (0..8)
@@ -437,17 +440,17 @@ fn calls_count_with_all_of_their_heads() {
 }
 
 #[test]
-fn streams_beyond_the_limit_are_refused_and_the_rest_goes_on() {
+fn streams_over_the_limit_are_rejected() {
     let rig = Rig::with(Settings { max_concurrent_streams: 2, ..settings() });
-    let mut deaf = Deaf::new(&rig);
+    let mut raw = RawClient::new(&rig);
     for _ in 0..3 {
-        deaf.call(&rig, "Stuck", b"");
+        raw.call(&rig, "Stuck", b"");
     }
     assert_eq!(rig.services.started.load(Ordering::SeqCst), 2);
 }
 
 #[test]
-fn an_idle_client_is_pinged_and_a_silent_one_is_dropped() {
+fn keepalive_drops_only_silent_clients() {
     let keepalive = Settings { keepalive_interval: Duration::from_secs(100), ..settings() };
     let rig = Rig::with(keepalive.clone());
     let client = rig.client();
@@ -457,8 +460,8 @@ fn an_idle_client_is_pinged_and_a_silent_one_is_dropped() {
     assert!(client.ended.lock().unwrap().is_none(), "it answers PINGs, and stays");
 
     let rig = Rig::with(keepalive);
-    let mut deaf = Deaf::new(&rig);
-    deaf.call(&rig, "Stuck", b"");
+    let mut raw = RawClient::new(&rig);
+    raw.call(&rig, "Stuck", b"");
     rig.advance(Duration::from_secs(100));
     rig.advance(Duration::from_secs(100));
     assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 0);
@@ -467,20 +470,20 @@ fn an_idle_client_is_pinged_and_a_silent_one_is_dropped() {
 }
 
 #[test]
-fn a_silent_client_is_pinged_for_ever_if_it_has_for_ever_to_answer() {
+fn zero_keepalive_timeout_never_drops() {
     let hundred = Duration::from_secs(100);
     let rig = Rig::with(Settings { keepalive_interval: hundred, keepalive_timeout: Duration::ZERO, ..settings() });
-    let mut deaf = Deaf::new(&rig);
-    deaf.call(&rig, "Stuck", b"");
+    let mut raw = RawClient::new(&rig);
+    raw.call(&rig, "Stuck", b"");
     (0..10).for_each(|_| rig.advance(hundred));
     assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 0);
 }
 
 #[test]
-fn odd_authorities_of_etcds_clients_are_accepted() {
+fn etcd_client_authorities_are_accepted() {
     for authority in ["server:2379", "#initially=[http://a:2379;http://b:2379]", "/run/etcd.sock", "a b"] {
         let rig = Rig::new();
-        let mut client = Deaf::new(&rig);
+        let mut client = RawClient::new(&rig);
         for _ in 0..3 {
             client.call_as(&rig, authority, "Echo", b"");
         }

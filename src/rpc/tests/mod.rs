@@ -1,8 +1,10 @@
-//! The room from outside: real clients on one end of a pipe, test services on the other. Time stands still unless a test moves
-//! it, and a test goes on when nothing is left to do: no sleeps, no races.
+//! Black-box tests: a real client on one end of a pipe, and test services on the other.
+//!
+//! Time advances only when a test moves it, and each step runs until all tasks are idle, so there
+//! are no sleeps or races.
 
 mod calls;
 mod connections;
 mod limits;
-pub(super) mod rig;
+pub(crate) mod rig;
 mod sockets;

@@ -1,4 +1,4 @@
-//! Pipes, a clock that is moved by hand, services that do odd things, and a client.
+//! The test fixture: a server over pipes with a manual clock, test services and a client.
 
 use std::future::poll_fn;
 use std::io;
@@ -17,23 +17,23 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use smol::Executor;
 use tokio::io::ReadBuf;
 
+use crate::grpc::{Code, Status};
 use crate::net::BoxFuture;
 use crate::net::stream::Stream;
 pub use crate::net::testing::{Pipe, TestTimers, Writes, pipe};
 use crate::net::tls::Protocol;
-use crate::rpc::front::{Front, Offer, Settings};
-use crate::rpc::grpc::{Call, MethodId, Peer, PeerAddr, Replies, Reply, Requests, Route, Services};
-use crate::rpc::http::{Body, Endpoints};
-use crate::rpc::status::{Code, Status};
+use crate::rpc::conn::{ConnectionServer, ListenerServices, Settings};
+use crate::rpc::service::{Body, Call, Endpoints, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
+use crate::rpc::stream::{RequestStream, ResponseSender};
 
-/// Services for tests, and what they saw.
+/// Test services that record their calls.
 #[derive(Default)]
 pub struct TestServices {
     pub started: AtomicUsize,
     pub handled: Mutex<Vec<(MethodId, Code)>>,
     pub received: AtomicUsize,
-    /// Pieces or messages that were made for slow readers.
-    pub made: AtomicUsize,
+    /// Number of chunks or stream messages produced.
+    pub produced: AtomicUsize,
     /// Handlers that were dropped before they ended.
     pub dropped: Arc<AtomicUsize>,
     pub seen: Mutex<Option<Call>>,
@@ -44,12 +44,12 @@ pub const ECHO: MethodId = MethodId(0);
 pub const STUCK: MethodId = MethodId(2);
 pub const WAIT: MethodId = MethodId(6);
 
-/// A piece of [`TestServices`]' big answers.
-pub const PIECE: usize = 256 * 1024;
+/// Chunk size of the `Big` method's response.
+pub const CHUNK_BYTES: usize = 256 * 1024;
 
-struct Counted(Arc<AtomicUsize>);
+struct DropCounter(Arc<AtomicUsize>);
 
-impl Drop for Counted {
+impl Drop for DropCounter {
     fn drop(&mut self) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
@@ -67,27 +67,27 @@ impl Services for TestServices {
         }
     }
 
-    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<Reply, Status>> {
+    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<UnaryResponse, Status>> {
         Box::pin(async move {
             *self.seen.lock().unwrap() = Some(call);
             match METHODS[method.0 as usize] {
-                "Echo" => Ok(Reply::Whole(message)),
+                "Echo" => Ok(UnaryResponse::Whole(message)),
                 "Fail" => Err(Status::new(Code::DataLoss, String::from_utf8(message.to_vec()).unwrap())),
                 "Stuck" => {
-                    let _counted = Counted(self.dropped.clone());
+                    let _counted = DropCounter(self.dropped.clone());
                     std::future::pending().await
                 }
-                // As many pieces as the message has bytes; a message "x" promises more than it keeps.
+                // One chunk per request byte. The request "x" declares one byte more than it sends.
                 "Big" => {
                     let count = message.len();
-                    let total = (count * PIECE) as u32 + u32::from(&message[..] == b"x");
+                    let total = (count * CHUNK_BYTES) as u32 + u32::from(&message[..] == b"x");
                     let pieces = stream::iter(0..count).map(move |number| {
-                        self.made.fetch_add(1, Ordering::SeqCst);
-                        Bytes::from(vec![number as u8; PIECE])
+                        self.produced.fetch_add(1, Ordering::SeqCst);
+                        Bytes::from(vec![number as u8; CHUNK_BYTES])
                     });
-                    Ok(Reply::Pieces { total, reserve: 64 << 10, pieces: Box::pin(pieces) })
+                    Ok(UnaryResponse::Pieces { total, reserve: 64 << 10, pieces: Box::pin(pieces) })
                 }
-                "Long" => Ok(Reply::Whole(vec![b'l'; 100 * 1024].into())),
+                "Long" => Ok(UnaryResponse::Whole(vec![b'l'; 100 * 1024].into())),
                 other => unreachable!("{other} is no unary method"),
             }
         })
@@ -97,8 +97,8 @@ impl Services for TestServices {
         self: Arc<Self>,
         method: MethodId,
         _call: Call,
-        mut requests: Requests,
-        mut replies: Replies,
+        mut requests: RequestStream,
+        mut replies: ResponseSender,
     ) -> BoxFuture<Result<(), Status>> {
         Box::pin(async move {
             match METHODS[method.0 as usize] {
@@ -110,15 +110,15 @@ impl Services for TestServices {
                 }
                 "Flood" => loop {
                     replies.send(Bytes::from_static(&[b'f'; 16 * 1024])).await?;
-                    self.made.fetch_add(1, Ordering::SeqCst);
+                    self.produced.fetch_add(1, Ordering::SeqCst);
                 },
                 "Wait" => {
-                    let _counted = Counted(self.dropped.clone());
+                    let _counted = DropCounter(self.dropped.clone());
                     replies.send_parts([Bytes::from("a "), Bytes::from("word")]).await?;
                     std::future::pending().await
                 }
                 "Ponder" => {
-                    let _about = requests.first().await?;
+                    let _request = requests.first().await?;
                     std::future::pending().await
                 }
                 other => unreachable!("{other} is no stream"),
@@ -139,7 +139,7 @@ impl Services for TestServices {
     }
 }
 
-/// HTTP endpoints for tests: tell what they were asked.
+/// Test endpoints that echo the method, path and body length.
 pub struct TestEndpoints;
 
 impl Endpoints for TestEndpoints {
@@ -161,7 +161,7 @@ impl Endpoints for TestEndpoints {
 pub struct Rig {
     pub executor: Arc<Executor<'static>>,
     pub timers: TestTimers,
-    pub front: Arc<Front>,
+    pub connections: Arc<ConnectionServer>,
     pub services: Arc<TestServices>,
 }
 
@@ -187,15 +187,15 @@ impl Rig {
 
     pub fn with(settings: Settings) -> Rig {
         let (executor, timers) = (Arc::new(Executor::new()), TestTimers::default());
-        let front = Front::new(settings, vec![executor.clone()], Arc::new(timers.clone()));
-        Rig { executor, timers, front, services: Arc::default() }
+        let connections = ConnectionServer::new(settings, vec![executor.clone()], Arc::new(timers.clone()));
+        Rig { executor, timers, connections, services: Arc::default() }
     }
 
-    pub fn offer(&self) -> Offer {
-        Offer { services: Some(self.services.clone()), endpoints: Some(Arc::new(TestEndpoints)), besides: None }
+    pub fn services_for_listener(&self) -> ListenerServices {
+        ListenerServices { services: Some(self.services.clone()), endpoints: Some(Arc::new(TestEndpoints)), besides: None }
     }
 
-    /// Runs all tasks until none can go on.
+    /// Runs all tasks until they are idle.
     pub fn settle(&self) {
         while self.executor.try_tick() {}
     }
@@ -206,32 +206,34 @@ impl Rig {
         self.settle();
     }
 
-    /// Runs a future beside all tasks. It has to end without time passing.
+    /// Runs a future with all other tasks. It must finish without time advancing.
     pub fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let task = self.executor.spawn(future);
         self.settle();
-        assert!(task.is_finished(), "it waits for something that does not come");
+        assert!(task.is_finished(), "the future is stuck");
         smol::block_on(task)
     }
 
-    /// The client's end of a connection that is served.
-    pub fn dial(&self, offer: Offer) -> Pipe {
-        self.dial_counted(offer).0
+    /// Opens a connection and returns the client's end.
+    pub fn dial(&self, services_for_listener: ListenerServices) -> Pipe {
+        self.dial_counted(services_for_listener).0
     }
 
-    pub fn dial_counted(&self, offer: Offer) -> (Pipe, Writes) {
+    pub fn dial_counted(&self, services_for_listener: ListenerServices) -> (Pipe, Writes) {
         let (ours, theirs) = pipe();
         let writes = theirs.writes();
-        let front = self.front.clone();
+        let connections = self.connections.clone();
         let peer = Peer { addr: PeerAddr::Local, tls: false, common_name: None };
-        self.executor.spawn(async move { front.serve(theirs, Protocol::Unsaid, peer, offer).await }).detach();
+        self.executor
+            .spawn(async move { connections.serve(theirs, Protocol::Unsaid, peer, services_for_listener).await })
+            .detach();
         (ours, writes)
     }
 
-    /// An HTTP/2 client with both services and endpoints to talk to.
+    /// Connects an HTTP/2 client to both the services and the endpoints.
     pub fn client(&self) -> Client {
-        let offer = self.offer();
-        self.client_of(self.dial(offer))
+        let services_for_listener = self.services_for_listener();
+        self.client_of(self.dial(services_for_listener))
     }
 
     pub fn client_of(&self, pipe: Pipe) -> Client {
@@ -267,7 +269,7 @@ impl Outcome {
         (text("grpc-status"), text("grpc-message"))
     }
 
-    /// The bytes of the messages.
+    /// The response messages, without their prefixes.
     pub fn messages(&self) -> Vec<Bytes> {
         let mut body = self.body.clone();
         let mut messages = Vec::new();
@@ -296,7 +298,7 @@ pub fn post(method: &str) -> http::request::Builder {
     Request::post(format!("http://server{method}")).header("content-type", "application/grpc")
 }
 
-/// A stream as the client's library wants it.
+/// Adapts a [`Stream`] to the I/O traits that h2 uses.
 pub struct Wire(pub Stream);
 
 impl tokio::io::AsyncRead for Wire {
@@ -329,22 +331,22 @@ impl Client {
             h2::client::Builder::new().initial_connection_window_size(1024 * 1024).handshake(Wire(stream)).await.unwrap();
         let pings = Arc::new(Mutex::new(connection.ping_pong()));
         let ended = Arc::new(Mutex::new(None));
-        let told = ended.clone();
+        let ended_slot = ended.clone();
         let drive = async move {
             let result = poll_fn(|cx| Pin::new(&mut connection).poll(cx)).await;
-            *told.lock().unwrap() = Some(result.err());
+            *ended_slot.lock().unwrap() = Some(result.err());
         };
         executor.spawn(drive).detach();
         Client { requests, pings, ended }
     }
 
-    /// Begins a request; the body stays open.
+    /// Starts a request and leaves its body open.
     pub async fn begin(&self, request: http::request::Builder) -> (ResponseFuture, SendStream<Bytes>) {
         let mut ready = self.requests.clone().ready().await.unwrap();
         ready.send_request(request.body(()).unwrap(), false).unwrap()
     }
 
-    /// A whole request and its whole answer.
+    /// Sends a complete request and reads the complete response.
     pub async fn request(&self, request: http::request::Builder, body: Bytes) -> Outcome {
         let (response, mut stream) = self.begin(request).await;
         send(&mut stream, body, true).await;
@@ -357,18 +359,18 @@ impl Client {
     }
 }
 
-/// Sends as the windows open. Stops without a word if the server has ended the stream.
+/// Sends as flow control allows. Returns early if the server has ended the stream.
 pub async fn send(stream: &mut SendStream<Bytes>, mut bytes: Bytes, end: bool) {
     while !bytes.is_empty() {
         stream.reserve_capacity(bytes.len());
-        let room = match stream.capacity() {
+        let capacity = match stream.capacity() {
             0 => match poll_fn(|cx| stream.poll_capacity(cx)).await {
-                Some(Ok(room)) => room,
+                Some(Ok(capacity)) => capacity,
                 _ => return,
             },
-            room => room,
+            capacity => capacity,
         };
-        if stream.send_data(bytes.split_to(room.min(bytes.len())), false).is_err() {
+        if stream.send_data(bytes.split_to(capacity.min(bytes.len())), false).is_err() {
             return;
         }
     }

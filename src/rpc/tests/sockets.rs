@@ -20,13 +20,12 @@ use crate::net::stream::{Io, Stream};
 use crate::net::timers::SystemTimers;
 use crate::net::tls::TlsAcceptor;
 use crate::net::tls::tests::{Client as TlsClient, Files};
-use crate::rpc::front::{Besides, Front, Introduction, Offer, Settings};
-use crate::rpc::grpc::PeerAddr;
-use crate::rpc::listen::Listener;
+use crate::rpc::conn::{ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, Settings};
+use crate::rpc::service::PeerAddr;
 
 struct Server {
     executor: Arc<Executor<'static>>,
-    front: Arc<Front>,
+    connections: Arc<ConnectionServer>,
     services: Arc<TestServices>,
 }
 
@@ -34,17 +33,18 @@ impl Server {
     fn new(settings: Settings) -> Server {
         let executor = Arc::new(Executor::new());
         let timers = Arc::new(SystemTimers::new(Arc::new(BootClock::new())));
-        let front = Front::new(settings, vec![executor.clone()], timers);
-        Server { executor, front, services: Arc::default() }
+        let connections = ConnectionServer::new(settings, vec![executor.clone()], timers);
+        Server { executor, connections, services: Arc::default() }
     }
 
     fn listen(&self, listener: Listener) {
-        self.listen_beside(listener, None);
+        self.listen_with(listener, None);
     }
 
-    fn listen_beside(&self, listener: Listener, besides: Option<Besides>) {
-        let offer = Offer { services: Some(self.services.clone()), endpoints: Some(Arc::new(TestEndpoints)), besides };
-        self.executor.spawn(self.front.clone().accept(listener, offer)).detach();
+    fn listen_with(&self, listener: Listener, besides: Option<ExtraProtocol>) {
+        let services_for_listener =
+            ListenerServices { services: Some(self.services.clone()), endpoints: Some(Arc::new(TestEndpoints)), besides };
+        self.executor.spawn(self.connections.clone().accept(listener, services_for_listener)).detach();
     }
 
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
@@ -66,7 +66,7 @@ fn unix(path: &std::path::Path) -> ListenUrl {
 }
 
 #[test]
-fn calls_come_over_tcp_with_their_peers_address() {
+fn tcp_calls_carry_the_peer_address() {
     let server = Server::new(settings());
     let listener = Listener::bind(&tcp("127.0.0.1:0", false), None, false).unwrap();
     let addr = listener.tcp_addr().unwrap();
@@ -82,7 +82,7 @@ fn calls_come_over_tcp_with_their_peers_address() {
 }
 
 #[test]
-fn the_ipv4_wildcard_listens_on_ipv6_too_and_names_ipv4_peers_as_such() {
+fn ipv4_wildcard_is_dual_stack() {
     let server = Server::new(settings());
     let listener = Listener::bind(&tcp("0.0.0.0:0", false), None, false).unwrap();
     let port = listener.tcp_addr().unwrap().port();
@@ -103,7 +103,7 @@ fn the_ipv4_wildcard_listens_on_ipv6_too_and_names_ipv4_peers_as_such() {
 }
 
 #[test]
-fn a_port_can_be_shared_only_if_asked_for() {
+fn port_sharing_needs_reuse_port() {
     let first = Listener::bind(&tcp("127.0.0.1:0", false), None, true).unwrap();
     let url = tcp(&first.tcp_addr().unwrap().to_string(), false);
     Listener::bind(&url, None, true).unwrap();
@@ -112,7 +112,7 @@ fn a_port_can_be_shared_only_if_asked_for() {
 }
 
 #[test]
-fn calls_come_over_unix_sockets() {
+fn unix_socket_serves_calls() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("etcd.sock");
     let server = Server::new(settings());
@@ -120,17 +120,17 @@ fn calls_come_over_unix_sockets() {
     server.run(async {
         let client = server.client(UnixStream::connect(&path).await.unwrap()).await;
         assert_eq!(client.call("Echo", b"over unix").await.messages(), ["over unix"]);
-        server.front.shutdown(std::time::Duration::from_secs(10)).await;
+        server.connections.shutdown(std::time::Duration::from_secs(10)).await;
     });
     assert!(!path.exists(), "the socket's file goes with the listener");
 }
 
 #[test]
-fn a_socket_left_behind_is_replaced_but_nothing_else_is() {
+fn only_a_stale_socket_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let path: PathBuf = dir.path().join("etcd.sock");
     let bind = || Listener::bind(&unix(&path), None, false);
-    // As after a kill: the file is there, nobody listens.
+    // As after a kill: the socket file exists, but nothing listens on it.
     drop(StdUnixListener::bind(&path).unwrap());
     let listener = bind().unwrap();
     let fault = bind().err().unwrap().to_string();
@@ -138,12 +138,12 @@ fn a_socket_left_behind_is_replaced_but_nothing_else_is() {
     drop(listener);
     fs::write(&path, "precious").unwrap();
     let fault = bind().err().unwrap().to_string();
-    assert!(fault.contains("no socket"), "{fault}");
+    assert!(fault.contains("not a socket"), "{fault}");
     assert_eq!(fs::read(&path).unwrap(), b"precious");
 }
 
 #[test]
-fn calls_come_over_mutual_tls_with_their_name() {
+fn mutual_tls_calls_carry_the_common_name() {
     let files = Files::new();
     let server = Server::new(settings());
     let listener = Listener::bind(&tcp("127.0.0.1:0", true), Some(&TlsAcceptor::new(&files.mutual()).unwrap()), false).unwrap();
@@ -152,7 +152,7 @@ fn calls_come_over_mutual_tls_with_their_name() {
     let pair = files.authority.sign("apiserver", 5, &[]);
     let config = Arc::new(TlsClient { pair: Some(&pair), ..TlsClient::default() }.config());
     server.run(async {
-        // A client that never shakes hands keeps nobody waiting.
+        // A client that never starts its handshake delays no other client.
         let _mute = TcpStream::connect(addr).await.unwrap();
         let socket = TcpStream::connect(addr).await.unwrap();
         let socket = TlsConnector::from(config).connect("localhost".try_into().unwrap(), socket).await.unwrap();
@@ -160,14 +160,14 @@ fn calls_come_over_mutual_tls_with_their_name() {
         let message = vec![9; 300_000];
         assert_eq!(client.call("Echo", &message).await.messages(), [message]);
         let big = client.call("Big", &[0; 20]).await;
-        assert_eq!(big.messages()[0].len(), 20 * PIECE);
+        assert_eq!(big.messages()[0].len(), 20 * CHUNK_BYTES);
         let call = server.services.seen.lock().unwrap().take().unwrap();
         assert_eq!((call.peer.tls, call.peer.common_name.as_deref()), (true, Some("apiserver")));
     });
 }
 
 #[test]
-fn a_bad_certificate_stops_the_start() {
+fn missing_certificate_is_a_fault() {
     let files = Files::new();
     let tls = Tls { cert_file: Some("/nowhere/cert.pem".into()), ..files.server() };
     let fault = TlsAcceptor::new(&tls).err().unwrap().to_string();
@@ -175,7 +175,7 @@ fn a_bad_certificate_stops_the_start() {
 }
 
 #[test]
-fn connections_beyond_the_limit_wait_for_a_place() {
+fn connections_over_the_limit_wait() {
     let server = Server::new(Settings { max_connections: 1, ..settings() });
     let listener = Listener::bind(&tcp("127.0.0.1:0", false), None, false).unwrap();
     let addr = listener.tcp_addr().unwrap();
@@ -187,7 +187,7 @@ fn connections_beyond_the_limit_wait_for_a_place() {
             let executor = server.executor.clone();
             async move { Client::over(Stream::new(socket), &executor).await.call("Echo", b"second").await }
         });
-        // The first is answered many times; the second, which would need one, is not.
+        // The first connection is served many times while the second still waits for a permit.
         for _ in 0..100 {
             first.call("Echo", b"first").await;
         }
@@ -198,33 +198,33 @@ fn connections_beyond_the_limit_wait_for_a_place() {
 }
 
 #[test]
-fn strangers_make_room_and_whoever_is_known_stays() {
+fn only_unidentified_connections_are_evicted() {
     const WORD: &[u8; 7] = b"IT'S ME";
     let server = Server::new(Settings { max_connections: 4, makes_room: true, ..settings() });
     let listener = Listener::bind(&tcp("127.0.0.1:0", false), None, false).unwrap();
     let addr = listener.tcp_addr().unwrap();
-    // Says again what it hears.
-    let serve = |mut stream: Stream, _: String, is_known: Introduction| -> BoxFuture<()> {
+    // An echo protocol.
+    let serve = |mut stream: Stream, _: String, mark_identified: MarkIdentified| -> BoxFuture<()> {
         Box::pin(async move {
-            is_known();
+            mark_identified();
             let mut word = *WORD;
             while stream.read_exact(&mut word).await.is_ok() && stream.write_all(&word).await.is_ok() {}
         })
     };
-    server.listen_beside(listener, Some(Besides { preface: WORD, serve: Arc::new(serve) }));
+    server.listen_with(listener, Some(ExtraProtocol { preface: WORD, serve: Arc::new(serve) }));
     server.run(async {
         let mut member = TcpStream::connect(addr).await.unwrap();
-        let mut heard = [0; WORD.len()];
+        let mut echoed = [0; WORD.len()];
         member.write_all(WORD).await.unwrap();
-        member.read_exact(&mut heard).await.unwrap();
-        // None of them leaves of its own accord.
-        let mut strangers = Vec::new();
+        member.read_exact(&mut echoed).await.unwrap();
+        // None of these connections closes by itself.
+        let mut unidentified = Vec::new();
         for _ in 0..10 {
-            let stranger = server.client(TcpStream::connect(addr).await.unwrap()).await;
-            assert_eq!(stranger.call("Echo", b"let me in").await.messages(), ["let me in"]);
-            strangers.push(stranger);
+            let other = server.client(TcpStream::connect(addr).await.unwrap()).await;
+            assert_eq!(other.call("Echo", b"let me in").await.messages(), ["let me in"]);
+            unidentified.push(other);
         }
         member.write_all(WORD).await.unwrap();
-        member.read_exact(&mut heard).await.unwrap();
+        member.read_exact(&mut echoed).await.unwrap();
     });
 }

@@ -1,0 +1,87 @@
+//! Access control by host and origin: `--host-whitelist` against DNS rebinding, and `--cors`.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+
+use super::error;
+use crate::rpc::service::{Body, Peer};
+
+const ANY: &str = "*";
+
+/// The allowed origins and hosts. An empty list or `*` allows everything.
+pub struct Access {
+    /// Origins whose pages may read responses.
+    pub origins: Vec<String>,
+    /// Host names that plaintext requests may use.
+    pub hosts: Vec<String>,
+}
+
+impl Access {
+    /// Returns the rejection if the request's host is not allowed. TLS requests are exempt, because
+    /// the certificate already binds the host name.
+    pub fn reject_host(&self, peer: &Peer, request: &Request<Bytes>) -> Option<Response<Body>> {
+        let host = host(request);
+        if peer.tls || allows_any(&self.hosts) || self.hosts.iter().any(|allowed| allowed == host) {
+            return None;
+        }
+        // No valid name is longer (RFC 1035 §2.3.4).
+        let host = &host[..host.floor_char_boundary(255)];
+        log::warn!("remote-addr":% = peer.addr, host:? = host; "rejected an HTTP request: the host is not in --host-whitelist");
+        let text = format!(
+            "the host {host:?} is not in this server's --host-whitelist. Add it (--host-whitelist={host}), or use https, \
+             which is not checked. The list protects against DNS rebinding (CVE-2018-5702)."
+        );
+        Some(error(StatusCode::MISDIRECTED_REQUEST, &text))
+    }
+
+    /// Adds the CORS headers if the request's origin is allowed.
+    pub fn add_headers(&self, request: &Request<Bytes>, headers: &mut HeaderMap) {
+        let origin = match request.headers().get(header::ORIGIN) {
+            _ if allows_any(&self.origins) => HeaderValue::from_static(ANY),
+            Some(origin) if self.origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()) => origin.clone(),
+            _ => return,
+        };
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));
+    }
+}
+
+fn allows_any(list: &[String]) -> bool {
+    list.is_empty() || list.iter().any(|allowed| allowed == ANY)
+}
+
+/// The request's host without its port. HTTP/2 and absolute URIs carry it in the URI.
+fn host(request: &Request<Bytes>) -> &str {
+    let from_header = || request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+    let host = request.uri().authority().map(|authority| authority.as_str()).or_else(from_header).unwrap_or("");
+    match host.rsplit_once(':') {
+        // As in Go, an IPv6 address loses its brackets only if it has a port.
+        Some((name, _port)) if name.starts_with('[') && name.ends_with(']') => &name[1..name.len() - 1],
+        Some((name, _port)) if !name.contains([':', '[']) => name,
+        _ => host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_port_is_stripped() {
+        for (given, host_is) in [
+            ("foo.com", "foo.com"),
+            ("foo.com:2379", "foo.com"),
+            ("127.0.0.1:2379", "127.0.0.1"),
+            ("[::1]:2379", "::1"),
+            ("[::1]", "[::1]"),
+            ("::1", "::1"),
+            ("", ""),
+        ] {
+            let request = Request::builder().uri("/version").header("host", given).body(Bytes::new()).unwrap();
+            assert_eq!(host(&request), host_is);
+        }
+        let request = Request::builder().uri("http://bar:1/version").header("host", "foo").body(Bytes::new()).unwrap();
+        assert_eq!(host(&request), "bar");
+    }
+}

@@ -1,0 +1,172 @@
+//! `/metrics`, in Prometheus's text format. Like etcd, it does not offer OpenMetrics.
+
+use std::io::Write;
+use std::sync::Arc;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+
+use super::{HttpEndpoints, ServerView, probes, respond};
+use crate::config::{Config, ETCD_VERSION};
+use crate::metrics::text::{CONTENT_TYPE, Label, Text};
+use crate::metrics::{self, Counter, Gauge, process};
+use crate::pb::etcdserverpb::AlarmType;
+use crate::rpc::service::Body;
+use crate::server::Handle;
+
+static SCRAPES: Counter = Counter::new();
+static SCRAPES_IN_FLIGHT: Gauge = Gauge::new();
+
+/// An etcd feature gate: its name, its stage and whether it is enabled.
+pub type Feature = (&'static str, &'static str, bool);
+
+/// The etcd feature gates that apply to Bramble.
+pub fn features(config: &Config) -> Vec<Feature> {
+    vec![
+        ("CompactHashCheck", "ALPHA", !config.compact_hash_check_time.is_zero()),
+        ("InitialCorruptCheck", "ALPHA", config.initial_corrupt_check),
+        // Always on: a restart never extends a lease.
+        ("LeaseCheckpoint", "ALPHA", true),
+        ("LeaseCheckpointPersist", "ALPHA", true),
+    ]
+}
+
+/// Serves a scrape. Any HTTP method is accepted, as in etcd.
+pub async fn serve(endpoints: &HttpEndpoints, headers: &HeaderMap) -> Response<Body> {
+    let _in_flight = SCRAPES_IN_FLIGHT.hold();
+    let gzip = accepts_gzip(headers);
+    let (server, features) = (endpoints.server.clone(), endpoints.features.clone());
+    // Collecting queries the kernel and the backend, and compression is slow on a Pi.
+    let body = smol::unblock(move || {
+        let text = write(&server, &features).into_bytes();
+        if gzip { compress(&text) } else { text }
+    })
+    .await;
+    let mut response = respond(StatusCode::OK, Some(CONTENT_TYPE), body);
+    if gzip {
+        response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    SCRAPES.inc();
+    response
+}
+
+fn write(server: &Arc<dyn ServerView>, features: &[Feature]) -> String {
+    let mut text = Text::new();
+    server.state_metrics(&mut text);
+    let enabled: Vec<_> =
+        features.iter().map(|(name, stage, on)| ([("name", *name), ("stage", *stage)], f64::from(*on))).collect();
+    let enabled = enabled.iter().map(|(labels, on): &([Label<'_>; 2], f64)| (&labels[..], *on));
+    text.values("etcd_server_feature_enabled", "1 if a feature is on, else 0.", enabled);
+    metrics::families(&mut text);
+    probes::families(&mut text);
+    crate::api::metrics::families(&mut text);
+    process::families(&mut text);
+    text.gauge("promhttp_metric_handler_requests_in_flight", "Scrapes in progress.", &SCRAPES_IN_FLIGHT);
+    // A scrape cannot fail, but dashboards query the error codes too.
+    let scrapes = [([("code", "200")], SCRAPES.get() as f64), ([("code", "500")], 0.0), ([("code", "503")], 0.0)];
+    let scrapes = scrapes.iter().map(|(labels, count)| (&labels[..], *count));
+    text.counters("promhttp_metric_handler_requests_total", "Scrapes served, by HTTP status.", scrapes);
+    text.finish()
+}
+
+fn compress(text: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::with_capacity(16 * 1024), Compression::fast());
+    encoder.write_all(text).and_then(|()| encoder.finish()).expect("writing to a Vec cannot fail")
+}
+
+/// Whether `Accept-Encoding` allows gzip (RFC 9110 §12.5.3).
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|coding| {
+        let mut parts = coding.split(';').map(str::trim);
+        let is_gzip = parts.next().is_some_and(|name| name.eq_ignore_ascii_case("gzip"));
+        let refused = |weight: &str| {
+            weight.split_once('=').is_some_and(|(q, weight)| q.eq_ignore_ascii_case("q") && weight.parse() == Ok(0.0_f32))
+        };
+        is_gzip && !parts.any(refused)
+    })
+}
+
+/// Writes the metrics that are computed from the server's current state.
+pub fn state_metrics(server: &Handle, text: &mut Text) {
+    let this = server.header(0).member_id;
+    identity(server, this, text);
+    raft(server, this, text);
+    store(server, text);
+    watches(server, text);
+    alarms(server, text);
+}
+
+fn hex(id: u64) -> String {
+    format!("{id:x}")
+}
+
+fn identity(server: &Handle, this: u64, text: &mut Text) {
+    let labels = [("server_version", ETCD_VERSION)];
+    text.values("etcd_server_version", "Always 1; the label is the etcd API version.", [(&labels[..], 1.0)]);
+    if let Some(version) = server.cluster_version() {
+        let minor = version.rsplit_once('.').map_or(&*version, |(minor, _patch)| minor);
+        let labels = [("cluster_version", minor)];
+        text.values("etcd_cluster_version", "Always 1; the label is the cluster version.", [(&labels[..], 1.0)]);
+    }
+    let id = hex(this);
+    text.values("etcd_server_id", "Always 1; the label is this member's id.", [(&[("server_id", &*id)][..], 1.0)]);
+    let peers: Vec<String> = server.members().iter().map(|member| hex(member.id.0)).collect();
+    let labels: Vec<[Label<'_>; 2]> = peers.iter().map(|peer| [("Local", &*id), ("Remote", &**peer)]).collect();
+    let known = labels.iter().map(|labels| (&labels[..], 1.0));
+    text.values("etcd_network_known_peers", "1 for each known member, including this one.", known);
+}
+
+fn raft(server: &Handle, this: u64, text: &mut Text) {
+    let leader = server.leader().map(|leader| leader.0);
+    let flag = |text: &mut Text, name, help, on: bool| text.value(name, help, f64::from(on));
+    flag(text, "etcd_server_has_leader", "1 if there is a leader, else 0.", leader.is_some());
+    flag(text, "etcd_server_is_leader", "1 if this member is the leader, else 0.", leader == Some(this));
+    flag(text, "etcd_server_is_learner", "1 if this member is a learner, else 0.", server.is_learner());
+}
+
+/// Writes the Raft indexes and store sizes. A store error is ignored here, because it ends the
+/// process.
+fn store(server: &Handle, text: &mut Text) {
+    let Ok(status) = server.status() else { return };
+    text.value("etcd_server_proposals_committed_total", "The last index committed.", status.committed.0 as f64);
+    text.value("etcd_server_proposals_applied_total", "The last index applied.", status.applied.0 as f64);
+    // -1 as in etcd, so that alerts that divide by the quota do not fire.
+    let quota = if status.quota_bytes == 0 { -1.0 } else { status.quota_bytes as f64 };
+    text.value("etcd_server_quota_backend_bytes", "Storage quota in bytes; -1 if unlimited.", quota);
+    let help = "Database size in bytes, including changes that await a checkpoint.";
+    text.value("etcd_mvcc_db_total_size_in_bytes", help, status.db_bytes as f64);
+    let help = "Database bytes in use.";
+    text.value("etcd_mvcc_db_total_size_in_use_in_bytes", help, status.db_in_use_bytes as f64);
+    let stats = server.store_stats();
+    text.value("etcd_debugging_mvcc_keys_total", "Number of keys.", stats.keys as f64);
+    text.value("etcd_debugging_mvcc_current_revision", "The store's revision.", stats.current as f64);
+    let help = "The revision of the last compaction; -1 before the first.";
+    text.value("etcd_debugging_mvcc_compact_revision", help, stats.compacted as f64);
+}
+
+fn watches(server: &Handle, text: &mut Text) {
+    let counters = server.watch_counters();
+    text.value("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", counters.streams() as f64);
+    text.value("etcd_debugging_mvcc_watcher_total", "Number of watchers.", counters.watchers() as f64);
+    let help = "Watchers that lag behind the store.";
+    text.value("etcd_debugging_mvcc_slow_watcher_total", help, counters.slow_watchers() as f64);
+    text.value("etcd_debugging_mvcc_pending_events_total", "Events that wait to be sent.", counters.pending_events() as f64);
+    let sent = [(&[][..], counters.events() as f64)];
+    text.counters("etcd_debugging_mvcc_events_total", "Events sent by this member.", sent);
+}
+
+fn alarms(server: &Handle, text: &mut Text) {
+    let alarms: Vec<(String, &str)> = server
+        .alarms()
+        .iter()
+        .map(|alarm| (hex(alarm.member_id), AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name())))
+        .collect();
+    let labels: Vec<[Label<'_>; 2]> = alarms.iter().map(|(id, kind)| [("alarm_type", *kind), ("server_id", &**id)]).collect();
+    text.values(
+        "etcd_debugging_server_alarms",
+        "1 for each alarm that is active.",
+        labels.iter().map(|labels| (&labels[..], 1.0)),
+    );
+}

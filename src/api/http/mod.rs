@@ -1,0 +1,223 @@
+//! The plain HTTP endpoints. Response bodies match etcd 3.7's.
+//!
+//! | Listener | Paths |
+//! |---|---|
+//! | Metrics | `/metrics`, `/health`, `/livez`, `/readyz`, `/status`, without access control |
+//! | Client | The same and `/version`, subject to [`Access`]; `/v3/` is reserved for the JSON gateway |
+//! | Peer | `/members`, `/version` ([`PeerEndpoints`]) |
+//!
+//! Every endpoint responds within the server's request timeout.
+
+mod access;
+mod metrics;
+mod peers;
+mod probes;
+mod query;
+mod redirect;
+mod status_page;
+#[cfg(test)]
+mod tests;
+mod version;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::metrics::text::Text;
+use crate::net::BoxFuture;
+use crate::net::timers::Timers;
+use crate::pb::etcdserverpb::{AlarmMember, RangeRequest};
+use crate::rpc::service::{Body, Endpoints, Peer};
+use crate::server::Handle;
+use access::Access;
+use status_page::MemberStatus;
+
+pub use peers::PeerEndpoints;
+
+/// The server state that the endpoints read. It is a trait so that tests can fake an unhealthy server.
+trait ServerView: Send + Sync + 'static {
+    /// The active alarms.
+    fn alarms(&self) -> Vec<AlarmMember>;
+    fn has_leader(&self) -> bool;
+    fn is_learner(&self) -> bool;
+    /// The cluster version, once the members have agreed on one.
+    fn cluster_version(&self) -> Option<String>;
+    /// Reads a key, which need not exist.
+    fn read(&self, serializable: bool) -> BoxFuture<Result<(), Error>>;
+    /// Collects the data for `/status`. May block briefly.
+    fn member_status(&self) -> MemberStatus;
+    /// Writes the metrics that are computed at scrape time. May block briefly.
+    fn state_metrics(&self, text: &mut Text);
+}
+
+impl ServerView for Handle {
+    fn alarms(&self) -> Vec<AlarmMember> {
+        Handle::alarms(self)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.leader().is_some()
+    }
+
+    fn is_learner(&self) -> bool {
+        let this = self.header(0).member_id;
+        self.members().iter().any(|member| member.id.0 == this && member.learner)
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        Handle::cluster_version(self)
+    }
+
+    fn read(&self, serializable: bool) -> BoxFuture<Result<(), Error>> {
+        let server = self.clone();
+        Box::pin(async move {
+            let request = RangeRequest { key: "health".into(), limit: 1, serializable, ..RangeRequest::default() };
+            server.range(&request).await.map(drop)
+        })
+    }
+
+    fn member_status(&self) -> MemberStatus {
+        MemberStatus::of(self)
+    }
+
+    fn state_metrics(&self, text: &mut Text) {
+        metrics::state_metrics(self, text);
+    }
+}
+
+/// The HTTP endpoints of a client or metrics listener.
+pub struct HttpEndpoints {
+    server: Arc<dyn ServerView>,
+    timers: Arc<dyn Timers>,
+    /// Timeout of a health check's read.
+    read_timeout: Duration,
+    features: Vec<metrics::Feature>,
+    /// `None` on a metrics listener.
+    access: Option<Access>,
+}
+
+impl HttpEndpoints {
+    /// For `--listen-client-urls` and `--listen-client-http-urls`.
+    pub fn clients(config: &Config, server: Handle, timers: Arc<dyn Timers>) -> Arc<HttpEndpoints> {
+        let access = Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() };
+        Arc::new(HttpEndpoints::new(config, server, timers, Some(access)))
+    }
+
+    /// For `--listen-metrics-urls`.
+    pub fn metrics(config: &Config, server: Handle, timers: Arc<dyn Timers>) -> Arc<HttpEndpoints> {
+        Arc::new(HttpEndpoints::new(config, server, timers, None))
+    }
+
+    fn new(config: &Config, server: Handle, timers: Arc<dyn Timers>, access: Option<Access>) -> HttpEndpoints {
+        if config.extensive_metrics {
+            crate::api::metrics::enable_method_timing();
+        }
+        HttpEndpoints {
+            server: Arc::new(server),
+            timers,
+            read_timeout: config.request_timeout(),
+            features: metrics::features(config),
+            access,
+        }
+    }
+
+    /// Applies access control and routes the paths that only client listeners have.
+    async fn route_client(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Body> {
+        let Some(access) = &self.access else { return self.route_common(request).await };
+        if let Some(rejection) = access.reject_host(peer, request) {
+            return rejection;
+        }
+        let mut response = if request.method() == Method::OPTIONS {
+            respond(StatusCode::OK, None, "")
+        } else {
+            match path(request).as_ref() {
+                "/version" => only_get(request, || version::respond(self.server.cluster_version().as_deref())),
+                path if path.starts_with("/v3/") || path.starts_with("/v3beta/") => gateway_not_implemented(),
+                _ => self.route_common(request).await,
+            }
+        };
+        access.add_headers(request, response.headers_mut());
+        response
+    }
+
+    /// Routes the paths that client and metrics listeners share.
+    async fn route_common(&self, request: &Request<Bytes>) -> Response<Body> {
+        if let Some(redirect) = redirect::to_clean_path(request) {
+            return redirect;
+        }
+        let query = query::parse(request.uri().query().unwrap_or(""));
+        let is_get = request.method() == Method::GET;
+        match path(request).as_ref() {
+            "/metrics" => metrics::serve(self, request.headers()).await,
+            "/status" if is_get => status_page::serve(self, request.headers()).await,
+            "/status" => method_not_allowed(),
+            "/health" if is_get => self.health(&query).await,
+            "/health" => method_not_allowed(),
+            path => match probes::Probe::find(path) {
+                Some(probe) if is_get => self.probe(probe, path, &query).await,
+                Some(_) => method_not_allowed(),
+                None => error(StatusCode::NOT_FOUND, "404 page not found"),
+            },
+        }
+    }
+}
+
+impl Endpoints for HttpEndpoints {
+    fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
+        Box::pin(async move { self.route_client(&peer, &request).await })
+    }
+}
+
+/// The percent-decoded path of a request, or an empty string if it is malformed.
+fn path(request: &Request<Bytes>) -> Cow<'_, str> {
+    query::unescape(request.uri().path(), false).unwrap_or(Cow::Borrowed(""))
+}
+
+fn only_get(request: &Request<Bytes>, handler: impl FnOnce() -> Response<Body>) -> Response<Body> {
+    if request.method() == Method::GET { handler() } else { method_not_allowed() }
+}
+
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+
+/// Builds a response with a complete body.
+fn respond(status: StatusCode, content_type: Option<&'static str>, body: impl Into<Bytes>) -> Response<Body> {
+    let body: Bytes = body.into();
+    let length = HeaderValue::from(body.len());
+    let mut response = Response::new(Body::Whole(body));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_LENGTH, length);
+    if let Some(content_type) = content_type {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    }
+    response
+}
+
+/// Builds a plain-text response that browsers must not sniff as another type.
+fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
+    let mut response = respond(status, Some(PLAIN_TEXT), text);
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Builds an error response like Go's `http.Error`, which appends a newline.
+fn error(status: StatusCode, text: &str) -> Response<Body> {
+    plain(status, format!("{text}\n"))
+}
+
+/// An error in the JSON gateway's format, with gRPC's code `Unimplemented`.
+fn gateway_not_implemented() -> Response<Body> {
+    const BODY: &str = r#"{"code":12,"message":"the JSON gateway is not offered yet: use gRPC","details":[]}"#;
+    respond(StatusCode::NOT_IMPLEMENTED, Some("application/json"), BODY)
+}
+
+fn method_not_allowed() -> Response<Body> {
+    let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
+    response
+}

@@ -1,0 +1,111 @@
+//! Renders the status page in Chromium at phone and desktop sizes and checks that nothing
+//! overflows. Screenshots are saved to the folder in `SCREENSHOTS`, if set (`make screenshots`).
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use super::tests::sample;
+use super::{MemberRow, MemberStatus, html};
+use crate::metrics::Written;
+
+/// A script that records any overflow in an attribute of the page.
+const MEASURE: &str = "<script>addEventListener('load', () => {
+  const wide = document.documentElement.scrollWidth - innerWidth;
+  const cut = [...document.querySelectorAll('main *')].filter(e => e.scrollWidth > e.clientWidth + 1 && getComputedStyle(e).display != 'inline');
+  document.body.dataset.trouble = wide > 0 ? `${wide} pixels too wide` : cut.length ? `cut: ${cut[0].outerHTML}` : 'none';
+})</script>";
+
+/// Finds Chromium in `PATH`.
+fn browser() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .flat_map(|dir| ["chromium", "google-chrome"].map(|name| dir.join(name)))
+        .find(|file| file.is_file())
+}
+
+fn run(browser: &Path, home: &Path, size: &str, dark: bool, more: &[String], file: &Path) -> String {
+    let output = Command::new(browser)
+        .args(["--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--virtual-time-budget=2000"])
+        .arg(format!("--user-data-dir={}", home.display()))
+        .arg(format!("--window-size={size}"))
+        .arg(format!("--blink-settings=preferredColorScheme={}", u8::from(!dark)))
+        .args(more)
+        .arg(format!("file://{}", file.display()))
+        .env("HOME", home)
+        .output()
+        .expect("start the browser");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// A small cluster after twenty hours.
+fn home_cluster() -> MemberStatus {
+    let row = |id: u64, name: &str| MemberRow {
+        id,
+        name: name.into(),
+        urls: vec![format!("http://{name}.local:2379")],
+        is_learner: false,
+    };
+    let megabytes = [24, 25, 23, 26, 24, 61, 30, 25, 24, 23, 25, 24, 26, 25, 24, 38, 25, 24, 23, 11];
+    let writes = [
+        ("/registry/leases/", 71_800),
+        ("/registry/masterleases/", 7200),
+        ("/registry/events/", 1560),
+        ("/registry/pods/", 212),
+        ("", 240),
+    ];
+    MemberStatus {
+        cluster: 0xcdf8_1819_4e3a_8c32,
+        leader: 1,
+        members: vec![row(1, "pi1"), row(2, "pi2"), row(3, "pi3")],
+        revision: 81_460,
+        keys: 1217,
+        written: Written {
+            time: Duration::from_secs(70_500),
+            bytes: megabytes.map(|megabytes| megabytes * 1_000_000).to_vec(),
+            writes: writes.map(|(prefix, count)| (prefix.to_owned(), count)).to_vec(),
+        },
+        syncs: [
+            ("0.002", 900),
+            ("0.004", 61_000),
+            ("0.008", 15_000),
+            ("0.016", 2900),
+            ("0.032", 310),
+            ("0.064", 44),
+            ("0.128", 3),
+        ]
+        .map(|(bound, count)| (bound.to_owned(), count))
+        .to_vec(),
+        ..sample()
+    }
+}
+
+#[test]
+fn system_page_fits_phone_and_desktop() {
+    let Some(browser) = browser() else {
+        return crate::testing::skipped("Chromium is not installed");
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let screenshots = std::env::var_os("SCREENSHOTS").map_or_else(|| dir.path().to_owned(), PathBuf::from);
+    let long = MemberStatus { errors: vec![format!("etcdserver: alarm {}", "x".repeat(200))], ..sample() };
+    let long = MemberStatus {
+        members: vec![MemberRow { id: 1, name: "a-name-that-never-ends".repeat(8), ..MemberRow::default() }],
+        ..long
+    };
+    for (name, status) in [("status", home_cluster()), ("status-long", long), ("status-new", MemberStatus::default())] {
+        let [plain, measured] = ["plain", "measured"].map(|kind| dir.path().join(format!("{name}-{kind}.html")));
+        std::fs::write(&plain, html::write(&status)).unwrap();
+        std::fs::write(&measured, html::write(&status).replace("<main>", &format!("{MEASURE}<main>"))).unwrap();
+        // Chromium's windows are no narrower than 500 pixels.
+        for (device, size) in [("desk", "1100,820"), ("phone", "500,1260")] {
+            let dom = run(&browser, dir.path(), size, false, &["--dump-dom".to_owned()], &measured);
+            assert!(dom.contains("data-trouble=\"none\""), "{name} on a {device}: {dom}");
+            if name == "status" {
+                let screenshot = screenshots.join(format!("{name}-{device}.png"));
+                run(&browser, dir.path(), size, device == "phone", &[format!("--screenshot={}", screenshot.display())], &plain);
+                assert!(screenshot.metadata().unwrap().len() > 10_000, "{} shows nothing", screenshot.display());
+            }
+        }
+    }
+}

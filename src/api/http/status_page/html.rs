@@ -1,0 +1,197 @@
+//! Renders the status as HTML. Every string from outside the program is escaped.
+
+use std::fmt::Write as _;
+
+use super::{MemberRow, MemberStatus, milliseconds, span, yearly_estimate};
+use crate::config::value::show_bytes;
+
+/// Most key prefixes shown.
+const PREFIXES: usize = 8;
+const STYLE: &str = include_str!("style.css");
+
+pub fn write(status: &MemberStatus) -> String {
+    let name = escaped(&status.name());
+    let mut page = format!(
+        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
+         <meta http-equiv=\"refresh\" content=\"15\">\n<title>{name} · Bramble</title>\n<style>\n{STYLE}</style>\n<main>\n"
+    );
+    head(status, &name, &mut page);
+    totals(status, &mut page);
+    if let Some(summary) = status.backup_summary() {
+        _ = writeln!(page, "<section><h2>Backups</h2><p>{summary}</p></section>");
+    }
+    flash(status, &mut page);
+    syncs(status, &mut page);
+    writes(status, &mut page);
+    members(status, &mut page);
+    let version = env!("CARGO_PKG_VERSION");
+    _ = writeln!(page, "<footer>Bramble {version} · cluster {:x} · term {}</footer>\n</main>", status.cluster, status.term);
+    page
+}
+
+fn escaped(text: &str) -> String {
+    text.chars().fold(String::with_capacity(text.len()), |mut escaped, c| {
+        match c {
+            '&' => escaped.push_str("&amp;"),
+            '<' => escaped.push_str("&lt;"),
+            '>' => escaped.push_str("&gt;"),
+            '"' => escaped.push_str("&quot;"),
+            c => escaped.push(c),
+        }
+        escaped
+    })
+}
+
+/// Formats a number with narrow no-break spaces between its thousands: `123 456`.
+fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let separator = |at: usize| if at > 0 && (digits.len() - at).is_multiple_of(3) { "\u{202f}" } else { "" };
+    digits.char_indices().map(|(at, digit)| format!("{}{digit}", separator(at))).collect()
+}
+
+fn head(status: &MemberStatus, name: &str, page: &mut String) {
+    let role = if status.leader == status.member { "leader" } else { "member" };
+    let (class, health) = if status.errors.is_empty() { ("good", "healthy") } else { ("bad", "unhealthy") };
+    _ = writeln!(
+        page,
+        "<header><h1>{name}</h1><p>{role} of {}</p><b class=\"{class}\">{health}</b></header>",
+        members_count(status)
+    );
+    for error in &status.errors {
+        _ = writeln!(page, "<p class=\"alarm\">{}</p>", escaped(error));
+    }
+}
+
+fn members_count(status: &MemberStatus) -> String {
+    match status.members.len() {
+        0 | 1 => "a single-member cluster".to_owned(),
+        count => format!("a {count}-member cluster"),
+    }
+}
+
+fn totals(status: &MemberStatus, page: &mut String) {
+    let quota = match status.quota_bytes {
+        0 => "no quota".to_owned(),
+        quota => format!("{}% of {}", status.db_in_use_bytes * 100 / quota, show_bytes(quota)),
+    };
+    let revision = grouped(status.revision.unsigned_abs());
+    let totals = [
+        ("Keys", grouped(status.keys), format!("at revision {revision}")),
+        ("Database", show_bytes(status.db_in_use_bytes), quota),
+        ("WAL", show_bytes(status.wal_bytes), "segments are recycled".to_owned()),
+    ];
+    page.push_str("<section class=\"figures\">\n");
+    for (name, value, more) in totals {
+        _ = writeln!(page, "<div><h2>{name}</h2><strong>{value}</strong><small>{more}</small></div>");
+    }
+    page.push_str("</section>\n");
+}
+
+/// Draws a bar chart scaled to its largest value. Every non-zero bar is visible.
+fn bars(values: &[(String, u64)], page: &mut String) {
+    let most = values.iter().map(|(_, value)| *value).max().unwrap_or(0).max(1);
+    page.push_str("<div class=\"bars\">\n");
+    for (name, value) in values {
+        let part = if *value == 0 { 0 } else { (value * 100 / most).max(2) };
+        _ = writeln!(page, "<i style=\"--part:{part}%\" title=\"{name}\"></i>");
+    }
+    page.push_str("</div>\n");
+}
+
+fn flash(status: &MemberStatus, page: &mut String) {
+    let (written, time) = (show_bytes(status.written_bytes()), span(status.written.time));
+    _ = writeln!(page, "<section><h2>Written to flash</h2>\n<p><strong>{written}</strong> in the last {time}</p>");
+    _ = writeln!(page, "<small>{}</small>", yearly_estimate(status));
+    let hours = status.written.bytes.len();
+    let named = status.written.bytes.iter().enumerate().map(|(at, bytes)| {
+        let ago = hours - at - 1;
+        let when = if ago == 0 { "this hour".to_owned() } else { format!("{ago} h ago") };
+        (format!("{when}: {}", show_bytes(*bytes)), *bytes)
+    });
+    // Pad to 24 hours, so that the bars always have the same width.
+    let missing = (hours..24).map(|_| (String::new(), 0));
+    bars(&missing.chain(named).collect::<Vec<_>>(), page);
+    page.push_str("<div class=\"scale\"><span>24 h ago</span><span>now</span></div>\n</section>\n");
+}
+
+fn syncs(status: &MemberStatus, page: &mut String) {
+    page.push_str("<section><h2>WAL sync latency</h2>\n");
+    let Some((p50, p99)) = status.sync_percentile(50).zip(status.sync_percentile(99)) else {
+        return page.push_str("<p>No syncs since startup.</p>\n</section>\n");
+    };
+    _ = writeln!(page, "<p><strong>≤ {}</strong> median</p>", milliseconds(p50));
+    _ = writeln!(page, "<small>≤ {} at the 99th percentile</small>", milliseconds(p99));
+    let named: Vec<_> =
+        status.syncs.iter().map(|(bound, count)| (format!("up to {}: {count}", milliseconds(bound)), *count)).collect();
+    bars(&named, page);
+    let ends = [status.syncs.first(), status.syncs.last()].map(|end| end.map_or(String::new(), |(bound, _)| milliseconds(bound)));
+    let last = if ends[0] == ends[1] { "" } else { &ends[1] };
+    _ = writeln!(page, "<div class=\"scale\"><span>{}</span><span>{last}</span></div>\n</section>", ends[0]);
+}
+
+fn writes(status: &MemberStatus, page: &mut String) {
+    page.push_str("<section><h2>Writes by key prefix</h2>\n");
+    let Some((_, most)) = status.written.writes.first() else {
+        return page.push_str("<p>No writes yet.</p>\n</section>\n");
+    };
+    page.push_str("<table>\n");
+    for (prefix, count) in status.written.writes.iter().take(PREFIXES) {
+        let name = if prefix.is_empty() { "other keys".to_owned() } else { escaped(prefix) };
+        let (part, rate) = (count * 100 / most, status.per_minute(*count));
+        _ = writeln!(page, "<tr><td class=\"part\" style=\"--part:{part}%\">{name}<td>{rate:.1}<small> per minute</small>");
+    }
+    page.push_str("</table>\n</section>\n");
+}
+
+fn members(status: &MemberStatus, page: &mut String) {
+    page.push_str("<section><h2>Members</h2>\n<table>\n");
+    for MemberRow { id, name, urls, is_learner } in &status.members {
+        let role = match *id {
+            id if id == status.leader => "leader",
+            _ if *is_learner => "learner",
+            _ => "follower",
+        };
+        let name = if name.is_empty() { "not started".to_owned() } else { escaped(name) };
+        _ = writeln!(page, "<tr><td>{name} <small>{}</small><td>{role}", escaped(&urls.join(" ")));
+    }
+    page.push_str("</table>\n</section>\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::sample;
+    use super::*;
+
+    #[test]
+    fn page_is_complete_and_has_no_scripts() {
+        let page = write(&sample());
+        for part in [
+            "<title>pi1 · Bramble</title>",
+            ">healthy<",
+            "123\u{202f}456",
+            "<strong>50 MB</strong> in the last 2 h",
+            "219 GB per year at this rate",
+            "<strong>≤ 2 ms</strong> median",
+            "/registry/leases/<td>60.0",
+            "pi2 <small>http://pi2:2379</small><td>leader",
+            "&lt;pi3&gt;",
+        ] {
+            assert!(page.contains(part), "{part} is not in {page}");
+        }
+        assert!(!page.contains("<pi3>") && !page.contains("<script"));
+        assert!(!page.contains("src=") && !page.contains("url("), "no external resources");
+    }
+
+    #[test]
+    fn errors_and_empty_states_are_shown() {
+        let page = write(&MemberStatus { errors: vec!["etcdserver: no leader".into()], ..sample() });
+        assert!(page.contains("unhealthy") && page.contains("<p class=\"alarm\">etcdserver: no leader</p>"));
+        let page = write(&MemberStatus::default());
+        assert!(page.contains("No syncs since startup") && page.contains("No writes yet"));
+    }
+
+    #[test]
+    fn thousands_are_grouped() {
+        assert_eq!([0, 999, 1000, 1_234_567].map(grouped), ["0", "999", "1\u{202f}000", "1\u{202f}234\u{202f}567"]);
+    }
+}

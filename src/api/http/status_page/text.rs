@@ -1,0 +1,69 @@
+//! Renders the status as plain text, which `bramble status` prints.
+
+use std::fmt::Write as _;
+
+use super::{MemberStatus, milliseconds, span, yearly_estimate};
+use crate::config::value::show_bytes;
+
+/// Most key prefixes shown.
+const PREFIXES: usize = 10;
+
+pub fn write(status: &MemberStatus) -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<10}{value}");
+    line("member", format!("{} ({:x})", status.name(), status.member));
+    line("health", if status.errors.is_empty() { "healthy".to_owned() } else { status.errors.join("; ") });
+    for row in &status.members {
+        let role = match row.id {
+            id if id == status.leader => "leader",
+            _ if row.is_learner => "learner",
+            _ => "follower",
+        };
+        line("", format!("{role:<9}{} ({:x}) {}", row.name, row.id, row.urls.join(",")));
+    }
+    line("store", format!("{} keys at revision {}", status.keys, status.revision));
+    let quota = if status.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", show_bytes(status.quota_bytes)) };
+    let (all, in_use) = (show_bytes(status.db_bytes), show_bytes(status.db_in_use_bytes));
+    line("disk", format!("{all} database ({in_use} in use, {quota}), {} WAL", show_bytes(status.wal_bytes)));
+    if let Some(summary) = status.backup_summary() {
+        line("backups", summary);
+    }
+    let (written, time) = (show_bytes(status.written_bytes()), span(status.written.time));
+    line("flash", format!("{written} written in {time}; {}", yearly_estimate(status)));
+    let syncs = status.sync_percentile(50).zip(status.sync_percentile(99));
+    let syncs = syncs.map(|(p50, p99)| format!("p50 <= {}, p99 <= {}", milliseconds(p50), milliseconds(p99)));
+    line("WAL sync", syncs.unwrap_or_else(|| "none yet".into()));
+    for (at, (prefix, count)) in status.written.writes.iter().take(PREFIXES).enumerate() {
+        let prefix = if prefix.is_empty() { "other keys" } else { prefix };
+        line(if at == 0 { "writes" } else { "" }, format!("{:>8.1} per minute  {prefix}", status.per_minute(*count)));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::sample;
+    use super::*;
+
+    #[test]
+    fn text_has_every_section() {
+        let expected = "\
+member    pi1 (1)
+health    healthy
+          follower pi1 (1) http://pi1:2379
+          leader   pi2 (2) http://pi2:2379
+          learner  <pi3> (3) http://<pi3>:2379
+store     789 keys at revision 123456
+disk      4.2 MB database (2.1 MB in use, quota 2.1 GB), 8.4 MB WAL
+backups   last good 2 h ago at revision 1200311; every 12 h
+flash     50 MB written in 2 h; 219 GB per year at this rate
+WAL sync  p50 <= 2 ms, p99 <= 4 ms
+writes        60.0 per minute  /registry/leases/
+               0.1 per minute  /registry/pods/
+               0.0 per minute  other keys
+";
+        assert_eq!(write(&sample()), expected);
+        let unhealthy = MemberStatus { errors: vec!["etcdserver: no leader".into()], ..MemberStatus::default() };
+        assert!(write(&unhealthy).contains("health    etcdserver: no leader\n"));
+    }
+}

@@ -1,0 +1,339 @@
+//! `etcdserverpb.KV`. Ranges are served from the store's encoded rows without decoding them. Writes
+//! go through Raft.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use prost::Message;
+use smol::lock::{Semaphore, SemaphoreGuardArc};
+
+use super::{Api, encode};
+use crate::api::context::RequestContext;
+use crate::api::metrics::{self, CallType};
+use crate::api::validate::{self, PrecheckError};
+use crate::error::{Error, Fault};
+use crate::grpc::{Code, Status};
+use crate::mvcc::{Answered, Held, RangeAnswer, Rows};
+use crate::net::timers::within;
+use crate::pb::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
+};
+use crate::rpc::budget::Reservation;
+use crate::rpc::service::{CHUNK_BYTES, RESPONSE_STALL_TIMEOUT, UnaryResponse};
+use crate::rpc::stream::{self as streaming, Outbound};
+use crate::server::Handle;
+
+/// A response of many rows is encoded before any memory is reserved only up to this size, in bytes.
+/// Many such responses are built concurrently, and their clients may not be reading.
+const EAGER_BYTES: usize = 16 << 10;
+/// Most rows read inside the connection's task. More could mean many page faults on a slow SD card,
+/// so they are read on the blocking pool.
+const INLINE_ROWS: usize = 64;
+/// Most rows in the first chunk of a `RangeStream`, as in etcd, so that the client sees rows early.
+const FIRST_CHUNK_ROWS: usize = 10;
+/// Cap on the bytes reserved for one chunk. `--max-request-bytes` may be gigabytes, and one stream
+/// would otherwise take the whole budget.
+const MAX_CHUNK_BYTES: usize = 10 << 20;
+
+/// Most concurrent transactions with potentially large responses, each of which is in memory
+/// several times while it is built. Ranges that load values to sort by them count too. Writes have
+/// a separate set of permits, because they may wait for the disk.
+pub const LARGE_TRANSACTIONS: usize = 2;
+
+/// `Range`.
+pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -> Result<UnaryResponse, Status> {
+    validate::range(&request)?;
+    let (RangeAnswer { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
+    let header = api.server.header(revision);
+    let (rows, (mut first, rest)) = read(&api.server, rows, move |rows| encode_first_chunk(rows, &header)).await?;
+    if rows.is_empty() {
+        encode::end(&mut first, more, count);
+        return Ok(UnaryResponse::Whole(first.freeze()));
+    }
+    let tail = encode::tail(more, count);
+    let total = first.len() + rest.bytes + tail.len();
+    // grpc-go's largest message, which is etcd's only limit here.
+    if total > i32::MAX as usize {
+        let why = format!("trying to send message larger than max ({total} vs. {})", i32::MAX);
+        return Err(Status::new(Code::ResourceExhausted, why));
+    }
+    let total = u32::try_from(total).expect("checked against i32::MAX");
+    let pieces = chunks(api.server.clone(), first.freeze(), rows, tail).inspect(move |_| _ = &reservation);
+    let reserve = u32::try_from(rest.longest.max(CHUNK_BYTES)).expect("a row is no longer than the total");
+    Ok(UnaryResponse::Pieces { total, reserve, pieces: Box::pin(pieces) })
+}
+
+/// Selects the rows of a range once the budget has capacity for their list, and charges that list.
+async fn select_rows(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: &RangeRequest,
+) -> Result<(RangeAnswer, Option<Reservation>), Error> {
+    if !request.serializable {
+        read_index(api, ctx).await?;
+    }
+    if request.range_end.is_empty() || request.count_only {
+        return Ok((api.server.range_here(request)?, None));
+    }
+    let result = if validate::reads_rows_to_select(request) {
+        let permit = acquire_permit(ctx, &api.large_reads).await;
+        let (server, request) = (api.server.clone(), request.clone());
+        let read = move || {
+            let _permit = permit;
+            server.range_here(&request)
+        };
+        smol::unblock(read).await?
+    } else {
+        // No await may follow before the charge, or other calls would see the same free capacity.
+        ctx.retained_budget.wait_for_capacity().await;
+        api.server.range_here(request)?
+    };
+    let reservation = ctx.retained_budget.charge(result.rows.listed_bytes());
+    Ok((result, Some(reservation)))
+}
+
+/// Waits for the read index, and then for capacity in the response budget. Many reads share one
+/// read index and their response sizes are unknown until then, so the check before the call started
+/// is not enough.
+async fn read_index(api: &Api, ctx: &RequestContext<'_>) -> Result<(), Error> {
+    api.server.read_index().await?;
+    ctx.response_budget.wait_for_capacity().await;
+    Ok(())
+}
+
+/// A permit for memory-intensive work. It moves with the work, which runs to its end even if the
+/// client cancels.
+type Permit = Arc<SemaphoreGuardArc>;
+
+/// Acquires a permit at a moment when the connection's budget also has capacity.
+async fn acquire_permit(ctx: &RequestContext<'_>, permits: &Arc<Semaphore>) -> Permit {
+    loop {
+        ctx.retained_budget.wait_for_capacity().await;
+        let permit = permits.acquire_arc().await;
+        if ctx.retained_budget.has_capacity() {
+            return Arc::new(permit);
+        }
+    }
+}
+
+/// The size of the rows that are not encoded yet.
+#[derive(Default)]
+struct Remainder {
+    bytes: usize,
+    /// Size of the longest row, in bytes. A row is never split across chunks.
+    longest: usize,
+}
+
+/// Encodes the start of the response, up to [`CHUNK_BYTES`], and measures the remaining rows.
+fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader) -> Result<(BytesMut, Remainder), Fault> {
+    let mut first = BytesMut::with_capacity(512);
+    encode::header(&mut first, header);
+    let framed = |rows: &mut Rows| {
+        let mut rest = Remainder::default();
+        rows.lengths(|row| rest = Remainder { bytes: rest.bytes + encode::framed_len(row), longest: rest.longest.max(row) })?;
+        Ok(rest)
+    };
+    if rows.len() > INLINE_ROWS {
+        let rest = framed(rows)?;
+        if rest.bytes > EAGER_BYTES {
+            return Ok((first, rest));
+        }
+    }
+    encode::rows(&mut first, rows, usize::MAX, CHUNK_BYTES)?;
+    let rest = framed(rows)?;
+    Ok((first, rest))
+}
+
+/// The chunks of a range response. If the store fails, the stream ends early, which the transport
+/// detects from the declared length.
+fn chunks(server: Handle, first: Bytes, rows: Rows, tail: Bytes) -> impl stream::Stream<Item = Bytes> + Send {
+    let rest = stream::unfold((server, Some(rows), tail), async |(server, rows, tail)| {
+        let (rows, mut chunk) = read(&server, rows?, |rows| {
+            let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+            encode::rows(&mut chunk, rows, usize::MAX, CHUNK_BYTES)?;
+            Ok(chunk)
+        })
+        .await
+        .ok()?;
+        if !rows.is_empty() {
+            return Some((chunk.freeze(), (server, Some(rows), tail)));
+        }
+        chunk.extend_from_slice(&tail);
+        Some((chunk.freeze(), (server, None, tail)))
+    });
+    stream::once(std::future::ready(first)).chain(rest)
+}
+
+/// Runs `work` on `rows`, inline for few rows and on the blocking pool for many, and then releases
+/// the read transaction.
+async fn read<T>(
+    server: &Handle,
+    mut rows: Rows,
+    work: impl FnOnce(&mut Rows) -> Result<T, Fault> + Send + 'static,
+) -> Result<(Rows, T), Error>
+where
+    T: Send + 'static,
+{
+    let few = rows.len() <= INLINE_ROWS;
+    if !few {
+        // This bounds read transactions by the number of threads, not by the number of waiting
+        // clients.
+        rows.park();
+    }
+    let read = move || {
+        let result = work(&mut rows)?;
+        rows.park();
+        Ok((rows, result))
+    };
+    let outcome = if few { read() } else { smol::unblock(read).await };
+    outcome.map_err(|fault: Fault| {
+        server.fail(fault);
+        Error::Stopped
+    })
+}
+
+/// `RangeStream`: sends one range in chunks, all at the same revision. Only the last chunk has a
+/// header, `more` and `count`.
+pub async fn range_stream(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: RangeRequest,
+    responses: &mut impl Outbound,
+) -> Result<(), Status> {
+    validate::range_stream(&request)?;
+    let (RangeAnswer { revision, count, more, mut rows }, _reservation) = select_rows(api, ctx, &request).await?;
+    // A slow client must not hold a read transaction: a defragmentation would wait for it, and
+    // block every other reader.
+    rows.park();
+    let header = api.server.header(revision);
+    // A chunk stays near the largest request size, even if long rows follow short ones.
+    let target = api.limits.max_request_bytes.min(MAX_CHUNK_BYTES);
+    let mut limit = FIRST_CHUNK_ROWS;
+    loop {
+        // The full target is reserved even for a small chunk, whose first row may be that long.
+        let Some(reserved) = within(&*api.timers, RESPONSE_STALL_TIMEOUT, streaming::reserve(responses, target)).await else {
+            return Err(Error::DeadlineExceeded.into());
+        };
+        let (_reserved, most) = reserved?;
+        let (left, chunk) = read(&api.server, rows, move |rows| {
+            let mut chunk = BytesMut::new();
+            encode::rows(&mut chunk, rows, limit, most)?;
+            Ok(chunk.freeze())
+        })
+        .await?;
+        rows = left;
+        if rows.is_empty() {
+            let tail = encode::tail(more, count);
+            return Ok(responses.send(encode::chunk(chunk, Some((&header, tail))).into())?);
+        }
+        if chunk.len() < target / 2 {
+            limit = limit.saturating_mul(2);
+        }
+        responses.send(encode::chunk(chunk, None).into())?;
+    }
+}
+
+/// `Put`.
+pub async fn put(api: &Api, ctx: &RequestContext<'_>, request: PutRequest) -> Result<UnaryResponse, Status> {
+    if let Err(error) = validate::put(&request) {
+        // A lack of space is reported before a validation error. Valid requests get that check when
+        // they are proposed.
+        api.server.admit_put(&request)?;
+        return Err(error.into());
+    }
+    let Answered { mut response, held } = api.server.put(request).await?;
+    response.header = Some(api.complete_header(response.header));
+    Ok(charge_if_large(ctx, encode::put(&response), held))
+}
+
+/// `DeleteRange`.
+pub async fn delete_range(api: &Api, ctx: &RequestContext<'_>, request: DeleteRangeRequest) -> Result<UnaryResponse, Status> {
+    validate::delete_range(&request)?;
+    let Answered { mut response, held } = api.server.delete_range(request).await?;
+    response.header = Some(api.complete_header(response.header));
+    Ok(charge_if_large(ctx, encode::message(&response), held))
+}
+
+/// Charges a large response to the connection's budget until the client has read it.
+fn charge_if_large(ctx: &RequestContext<'_>, reply: UnaryResponse, held: Held) -> UnaryResponse {
+    match reply {
+        UnaryResponse::Whole(message) if message.len() > CHUNK_BYTES => {
+            let reservation = ctx.retained_budget.charge(message.len());
+            UnaryResponse::buffered(message, (reservation, held))
+        }
+        reply => reply,
+    }
+}
+
+/// `Txn`. It takes the encoded request, to bound its size before decoding. A read-only transaction
+/// bypasses the Raft log. The headers of nested responses hold only the revision.
+pub async fn txn(api: &Api, ctx: &RequestContext<'_>, message: Bytes) -> Result<UnaryResponse, Status> {
+    let request: TxnRequest = match validate::encoded_txn(&message, api.limits.max_txn_ops) {
+        Ok(()) => api.decode_and_check(ctx, message.clone())?,
+        Err(PrecheckError::Malformed) => return Err(Status::undecodable("a field of the transaction is malformed or cut short")),
+        Err(PrecheckError::TooManyOps) => {
+            api.check_metadata(ctx, CallType::Unary)?;
+            return Err(Error::TooManyOps.into());
+        }
+    };
+    api.server.admit_txn(&request)?;
+    validate::txn(&request, api.limits.max_txn_ops)?;
+    let read_only = validate::is_read_only(&request);
+    let is_large = validate::may_return_many(&request) || read_only && validate::compares_many(&request);
+    if !is_large {
+        return run_txn(api, ctx, request, read_only, None).await;
+    }
+    // A waiting request is charged at its encoded size, and is up to twenty times larger decoded.
+    drop(request);
+    let permit = acquire_permit(ctx, if read_only { &api.large_reads } else { &api.large_writes }).await;
+    run_txn(api, ctx, TxnRequest::decode(message).map_err(Status::undecodable)?, read_only, Some(permit)).await
+}
+
+/// Runs a validated transaction. It has a `permit` if it may read or return many rows.
+async fn run_txn(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: TxnRequest,
+    read_only: bool,
+    permit: Option<Permit>,
+) -> Result<UnaryResponse, Status> {
+    let start = api.timers.now();
+    let outcome = if read_only { read_txn(api, ctx, request, permit.clone()).await } else { api.server.txn(request).await };
+    metrics::observe_txn(read_only, outcome.is_ok(), api.timers.now().saturating_sub(start));
+    let Answered { mut response, held } = outcome?;
+    response.header = Some(api.complete_header(response.header));
+    Ok(charge_if_large(ctx, encode::message(&response), held))
+}
+
+/// Runs a read-only transaction, on the blocking pool if it has a `permit`.
+async fn read_txn(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: TxnRequest,
+    permit: Option<Permit>,
+) -> Result<Answered<TxnResponse>, Error> {
+    let is_serializable = validate::is_serializable(&request);
+    let Some(permit) = permit else {
+        if !is_serializable {
+            read_index(api, ctx).await?;
+        }
+        return api.server.read_txn_here(&request);
+    };
+    if !is_serializable {
+        // A permit holder must not wait for its client, so this skips the response budget.
+        api.server.read_index().await?;
+    }
+    let server = api.server.clone();
+    let read = move || {
+        let _permit = permit;
+        server.read_txn_here(&request)
+    };
+    smol::unblock(read).await
+}
+
+/// `Compact`.
+pub async fn compact(api: &Api, _ctx: &RequestContext<'_>, request: CompactionRequest) -> Result<UnaryResponse, Status> {
+    let revision = api.server.compact(request).await?;
+    Ok(encode::message(&CompactionResponse { header: Some(api.server.header(revision)) }))
+}

@@ -1,0 +1,61 @@
+//! `Maintenance.Snapshot`: streams a backup of this member's state.
+
+use std::time::Duration;
+
+use prost::Message;
+
+use super::Api;
+use crate::api::STORAGE_VERSION;
+use crate::api::context::RequestContext;
+use crate::backup::{STALL_TIMEOUT, SnapshotStream};
+use crate::error::{Error, Fault};
+use crate::grpc::{Code, Status};
+use crate::net::timers::within;
+use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use crate::rpc::stream::{self, ClientGone, Outbound};
+
+/// Number of downloads that run at once. Further ones wait for a permit.
+pub const MAX_DOWNLOADS: usize = 2;
+/// How long a download waits for a permit. Stalled downloads give theirs up well before that.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a follower may take to catch up before its state is sent as it is.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Largest blob in one response, as in etcd.
+const BLOB_BYTES: usize = 32 << 10;
+
+/// Sends the database and then its SHA-256 in a response of its own.
+pub async fn download(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    _: SnapshotRequest,
+    responses: &mut impl Outbound,
+) -> Result<(), Status> {
+    let permit = within(&*api.timers, PERMIT_TIMEOUT, api.downloads.acquire_arc()).await.ok_or(Error::TooManyRequests)?;
+    if api.server.leader().is_some() {
+        // The outcome is ignored, because a backup must also be possible without a quorum.
+        within(&*api.timers, CATCH_UP_TIMEOUT, api.server.read_index()).await;
+    }
+    let mut export = SnapshotStream::start(api.server.state_view().await?, permit).map_err(failed)?;
+    while let Some(mut chunk) = export.next().await.map_err(failed)? {
+        let send = async {
+            while !chunk.bytes.is_empty() {
+                let blob = chunk.bytes.split_to(chunk.bytes.len().min(BLOB_BYTES));
+                let remaining_bytes = chunk.remaining + chunk.bytes.len() as u64;
+                let response = SnapshotResponse { header: None, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() };
+                stream::send(responses, response.encode_to_vec().into()).await?;
+            }
+            Ok::<(), ClientGone>(())
+        };
+        let Some(sent) = within(&*api.timers, STALL_TIMEOUT, send).await else {
+            log::warn!(client:% = ctx.client(); "dropped a snapshot download because the client stopped reading");
+            return Err(Status::new(Code::DeadlineExceeded, format!("bramble: snapshot download stalled for {STALL_TIMEOUT:?}")));
+        };
+        sent?;
+    }
+    Ok(())
+}
+
+fn failed(fault: Fault) -> Status {
+    log::error!(error:% = fault; "cannot send a snapshot");
+    Status::new(Code::Internal, format!("bramble: cannot send a snapshot: {}", fault.cause()))
+}

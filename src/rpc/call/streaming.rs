@@ -1,0 +1,64 @@
+//! Drives a streaming call.
+
+use std::sync::Arc;
+
+use futures_lite::future;
+
+use super::{CallReport, CallResources, OpenCall};
+use crate::grpc::frame::Reader;
+use crate::grpc::{Code, Status};
+use crate::rpc::stream::{CallError, ClientGone, Incoming, RequestStream, ResponseQueue};
+
+/// Runs a streaming call to its end, usually in a task of its own.
+pub async fn stream(shared: Arc<CallResources>, mut open_call: OpenCall) {
+    let reservation = open_call.reservation.take();
+    if run_stream(&shared, open_call).await.is_ok() {
+        shared.finished.push(reservation);
+    }
+}
+
+/// Returns [`ClientGone`] if no trailers were sent. The connection task is not woken in that case,
+/// so it would never release a reservation in [`super::FinishedCalls`].
+async fn run_stream(shared: &CallResources, open_call: OpenCall) -> Result<(), ClientGone> {
+    let OpenCall { method, call, encoding, body, mut sender, .. } = open_call;
+    let mut report = CallReport::new(shared, method);
+    report.start();
+    let timer = call.deadline.map(|at| shared.timers.sleep(at.saturating_sub(shared.timers.now())));
+    let incoming = Incoming::new(Reader::new(shared.message_limit, encoding), body, &shared.requests, Code::Internal);
+    let requests = RequestStream::new(incoming, shared.observer.clone(), method);
+    let queue = Arc::new(ResponseQueue::new(&shared.streamed));
+    let _abandon = AbandonOnDrop(&queue);
+    let responses = queue.sender(shared.observer.clone(), method);
+    let handler = shared.services.clone().stream(method, call, requests, responses);
+    let outcome = {
+        let work = async { Ok::<(), CallError>(queue.serve(handler, &mut sender).await??) };
+        let deadline = async {
+            match timer {
+                Some(timer) => timer.await,
+                None => std::future::pending().await,
+            }
+            Err(Status::deadline_exceeded().into())
+        };
+        future::or(work, deadline).await
+    };
+    match outcome {
+        Ok(()) => {
+            report.code = Code::Ok;
+            sender.finish(Ok(()));
+        }
+        Err(CallError::Failed(status)) => {
+            report.code = status.code;
+            sender.finish(Err(&status));
+        }
+        Err(CallError::ClientGone) => return Err(ClientGone),
+    }
+    Ok(())
+}
+
+struct AbandonOnDrop<'a>(&'a ResponseQueue);
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
+}

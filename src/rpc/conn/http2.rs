@@ -1,0 +1,435 @@
+//! Serves an HTTP/2 connection in one task.
+//!
+//! Each turn of the task reads every request that has arrived, runs the calls, and writes all
+//! responses at once. Only streaming calls that may be expensive get their own task. A waiting call
+//! never blocks reads or PING acknowledgements.
+
+use std::borrow::Cow;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_lite::future::or;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::context::ConnectionContext;
+use super::http2_endpoints::{self, HttpRequest};
+use super::keepalive::{Keepalive, PingPolicy, TOO_MANY_PINGS};
+use super::settings::{CONNECTION_FLOOR, ConnectionBudgets};
+use super::shutdown::{Phase, Registration};
+use crate::grpc::frame::Encoding;
+use crate::grpc::metadata::parse_timeout;
+use crate::grpc::{Code, Status};
+use crate::http2::{Head, Reason, Settings};
+use crate::net::stream::{Socket, Stream};
+use crate::net::timers::{Alarms, Armed, within};
+use crate::rpc::budget::{Budget, Reservation};
+use crate::rpc::call::{self, CallResources, FinishedCalls, OpenCall};
+use crate::rpc::service::{Call, Endpoints, Route};
+use crate::rpc::stream::{OVERLOADED, RequestBody, ResponseWriter, Sender, Streams};
+
+/// How long the client's connection preface may take.
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a closing connection waits for the client to read the last output.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
+const STREAM_WINDOW: u32 = 1024 * 1024;
+const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
+const MAX_HEADER_LIST_BYTES: u32 = 1024 * 1024;
+/// Reading pauses while the socket is full and this much output other than response bodies is
+/// unsent. That bounds the output caused by a flood of requests, PINGs or protocol errors.
+const MAX_UNSENT_CONTROL_BYTES: usize = 32 * 1024;
+/// Most unary calls of one connection that run at once; the others wait. This keeps a single client
+/// from filling the event loop's inbox.
+const MAX_RUNNING_CALLS: usize = 2_000;
+/// Measured memory of an open call (stream, call state and task), in bytes.
+const CALL_OVERHEAD: usize = 5 * 1024;
+/// Memory of one header field beyond its share of the header list size, in bytes.
+const FIELD_OVERHEAD: usize = 96;
+
+/// Serves a connection, whose preface is still unread, until it closes.
+pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration) {
+    let mut connection = Connection::new(stream, conn.clone(), registration, run_job);
+    match within(&*conn.timers, PREFACE_TIMEOUT, poll_fn(|cx| connection.poll_established(cx))).await {
+        Some(Ok(())) => {
+            poll_fn(|cx| connection.poll_turn(cx)).await;
+            if connection.is_over {
+                connection.linger().await;
+            }
+        }
+        Some(Err(Closed)) => {}
+        None => log::debug!("remote-addr":% = conn.peer.addr; "closing a connection: no HTTP/2 preface in {PREFACE_TIMEOUT:?}"),
+    }
+}
+
+fn settings(conn: &ConnectionContext) -> Settings {
+    Settings {
+        max_concurrent_streams: conn.settings.max_concurrent_streams,
+        max_header_list_size: MAX_HEADER_LIST_BYTES,
+        stream_window: STREAM_WINDOW,
+        connection_window: CONNECTION_WINDOW,
+    }
+}
+
+/// Work that runs inside the connection's task.
+enum Job {
+    Unary(Arc<CallResources>, OpenCall),
+    Stream(Arc<CallResources>, OpenCall),
+    Http(Arc<dyn Endpoints>, HttpRequest, ConnectionBudgets, Reservation, Arc<FinishedCalls>),
+}
+
+async fn run_job(conn: Arc<ConnectionContext>, job: Job) {
+    match job {
+        Job::Unary(shared, open_call) => call::unary(&shared, open_call).await,
+        // Boxed, because this future is larger than the far more numerous unary ones.
+        Job::Stream(shared, open_call) => Box::pin(call::stream(shared, open_call)).await,
+        Job::Http(endpoints, request, budget, reservation, finished) => {
+            // The only error is that the client is gone.
+            let _ = http2_endpoints::serve(&conn, endpoints, request, &budget).await;
+            finished.push(reservation);
+        }
+    }
+}
+
+struct Connection<A, F> {
+    streams: Arc<Streams>,
+    socket: Socket,
+    conn: Arc<ConnectionContext>,
+    registration: Registration,
+    /// `None` if the listener serves no gRPC.
+    shared: Option<Arc<CallResources>>,
+    /// Always [`run_job`]. It is a field so that `F` can name that function's future.
+    run_job: A,
+    /// The jobs in progress.
+    jobs: FuturesUnordered<F>,
+    alarms: Arc<Alarms>,
+    armed: Armed,
+    budget: ConnectionBudgets,
+    finished: Arc<FinishedCalls>,
+    keepalive: Keepalive,
+    pings: PingPolicy,
+    calls: u64,
+    draining: bool,
+    /// The connection has shut down cleanly, with all output written.
+    is_over: bool,
+}
+
+/// The connection must be closed.
+struct Closed;
+
+impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection<A, F> {
+    fn new(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration, run_job: A) -> Self {
+        let alarms = Alarms::new(conn.timers.clone());
+        let (budget, finished) = (conn.memory.of_connection(), Arc::<FinishedCalls>::default());
+        let (streams, socket) = (Streams::new(settings(&conn), &budget.unread), Socket::new(stream));
+        let shared = conn.offer.services.as_ref().map(|services| {
+            Arc::new(CallResources {
+                services: services.clone(),
+                observer: Arc::new(services.clone()),
+                timers: conn.timers.clone(),
+                alarms: alarms.clone(),
+                requests: budget.requests.clone(),
+                running: Budget::new(MAX_RUNNING_CALLS),
+                replies: budget.replies.clone(),
+                streamed: budget.streamed.clone(),
+                lists: budget.lists.clone(),
+                streamed_lists: budget.streamed_lists.clone(),
+                finished: finished.clone(),
+                message_limit: conn.settings.message_limit(),
+            })
+        });
+        let (interval, timeout) = (conn.settings.keepalive_interval, conn.settings.keepalive_timeout);
+        let keepalive = Keepalive::new(conn.timers.clone(), interval, timeout);
+        let jobs = FuturesUnordered::new();
+        let pings = PingPolicy::new(conn.settings.keepalive_min_time);
+        let (armed, calls, draining) = (Armed::default(), 0, false);
+        Connection {
+            streams,
+            socket,
+            conn,
+            registration,
+            shared,
+            run_job,
+            jobs,
+            alarms,
+            armed,
+            budget,
+            finished,
+            keepalive,
+            pings,
+            calls,
+            draining,
+            is_over: false,
+        }
+    }
+
+    /// Ready when the client has sent a valid preface.
+    fn poll_established(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Closed>> {
+        self.turn(cx)?;
+        if self.streams.is_established() { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    /// Ready when the connection must be closed.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match self.turn(cx) {
+            Ok(()) => Poll::Pending,
+            Err(Closed) => Poll::Ready(()),
+        }
+    }
+
+    fn turn(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
+        self.streams.start_turn(cx);
+        self.socket.begin_turn();
+        match self.registration.poll_phase(cx) {
+            Phase::Open => {}
+            Phase::Drain => self.drain(),
+            Phase::Close => return Err(Closed),
+        }
+        // Read all input before running any call, and write all responses together. One write per
+        // response would cost twice as much as the call itself.
+        loop {
+            self.read(cx)?;
+            if !self.run(cx) {
+                break;
+            }
+        }
+        self.alarms.poll(&mut self.armed, cx);
+        if self.keepalive.poll(self.socket.received(), || self.streams.ping(), cx).is_ready() {
+            log::debug!("remote-addr":% = self.conn.peer.addr; "closing a connection: keepalive PING timed out");
+            return Err(Closed);
+        }
+        if !self.pings.record(self.streams.take_signs(), !self.budget.calls.is_idle(), self.conn.timers.now()) {
+            log::debug!("remote-addr":% = self.conn.peer.addr; "closing a connection: too many PINGs");
+            self.streams.go_away(Reason::ENHANCE_YOUR_CALM, TOO_MANY_PINGS);
+            // Best effort: a client that is not reading misses the GOAWAY.
+            let _ = self.streams.finish_turn(&mut self.socket, cx);
+            return Err(Closed);
+        }
+        match self.streams.finish_turn(&mut self.socket, cx) {
+            Poll::Ready(Err(error)) => {
+                log::debug!("remote-addr":% = self.conn.peer.addr, error:% = error; "HTTP/2 connection failed");
+                Err(Closed)
+            }
+            Poll::Ready(Ok(())) => {
+                self.finished.clear();
+                self.is_over = self.streams.is_over();
+                if self.is_over { Err(Closed) } else { Ok(()) }
+            }
+            Poll::Pending => {
+                let (sent, queued) = self.streams.passed();
+                self.finished.release_sent(sent, queued);
+                if self.is_unresponsive() {
+                    log::debug!("remote-addr":% = self.conn.peer.addr; "closing a connection: the client is not reading responses");
+                    return Err(Closed);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Whether the call budget is exhausted while this client's finished but unread calls exceed
+    /// its floor.
+    fn is_unresponsive(&self) -> bool {
+        !self.budget.calls.has_capacity() && self.finished.bytes() > CONNECTION_FLOOR
+    }
+
+    /// Half-closes the socket and discards input until the client closes too. After a full close,
+    /// the kernel would answer further input with RST and drop the output that the client has not
+    /// read.
+    async fn linger(&mut self) {
+        let Connection { socket, registration, conn, .. } = self;
+        let drain_socket = async {
+            if poll_fn(|cx| socket.poll_close(cx)).await.is_err() {
+                return;
+            }
+            poll_fn(|cx| {
+                socket.begin_turn();
+                while ready!(socket.poll_read(cx, |_| {})).is_ok_and(|count| count > 0) {}
+                Poll::Ready(())
+            })
+            .await;
+        };
+        within(&*conn.timers, LINGER_TIMEOUT, or(drain_socket, registration.reached(Phase::Close))).await;
+    }
+
+    fn drain(&mut self) {
+        if !self.draining {
+            self.draining = true;
+            self.streams.leave();
+        }
+    }
+
+    /// Reads all available input and starts the requests in it.
+    fn read(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
+        loop {
+            match self.streams.send(MAX_UNSENT_CONTROL_BYTES, &mut self.socket, cx) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(_)) => return Err(Closed),
+                Poll::Pending => return Ok(()),
+            }
+            let mut received = Ok(());
+            let count = match self.socket.poll_read(cx, |bytes| received = self.streams.receive(bytes)) {
+                Poll::Ready(Ok(count)) => count,
+                Poll::Ready(Err(error)) => {
+                    log::debug!("remote-addr":% = self.conn.peer.addr, error:% = error; "HTTP/2 connection failed");
+                    return Err(Closed);
+                }
+                Poll::Pending => return Ok(()),
+            };
+            while let Some((head, body, writer)) = self.streams.accept() {
+                self.start_request(head, body, writer);
+            }
+            if let Err(broken) = received {
+                log::debug!("remote-addr":% = self.conn.peer.addr, error:% = broken; "HTTP/2 protocol error");
+                // Best effort: a client that is not reading misses the GOAWAY.
+                let _ = self.streams.finish_turn(&mut self.socket, cx);
+                return Err(Closed);
+            }
+            if count == 0 {
+                return Err(Closed);
+            }
+        }
+    }
+
+    /// Polls the jobs, and returns whether any finished.
+    fn run(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut finished = false;
+        while let Poll::Ready(Some(())) = self.jobs.poll_next_unpin(cx) {
+            finished = true;
+        }
+        finished
+    }
+
+    fn start_request(&mut self, head: Arc<Head>, body: RequestBody, writer: ResponseWriter) {
+        let content_type = head.get("content-type").unwrap_or_default();
+        let cost = CALL_OVERHEAD + header_bytes(&head);
+        let mut reservation = self.budget.calls.charge(0);
+        if !reservation.grow(cost) {
+            self.finished.push(self.budget.calls.charge(CALL_OVERHEAD));
+            return Sender::new(writer, content_type).reject(200, &OVERLOADED);
+        }
+        match (&self.conn.offer.endpoints, &self.shared) {
+            (_, Some(shared)) if is_grpc(content_type) => {
+                let sender = Sender::new(writer, content_type);
+                self.start_call(shared.clone(), &head, body, sender, reservation);
+            }
+            (_, None) if is_grpc(content_type) => {
+                let text = "this address serves HTTP only, no gRPC: use one of --listen-client-urls";
+                self.finished.push(reservation);
+                Sender::new(writer, content_type).reject(200, &Status::new(Code::Unimplemented, text));
+            }
+            (Some(endpoints), _) => {
+                let request = HttpRequest { head, body, writer };
+                let job = Job::Http(endpoints.clone(), request, self.budget.clone(), reservation, self.finished.clone());
+                self.jobs.push((self.run_job)(self.conn.clone(), job));
+            }
+            (None, _) => {
+                let text = format!("invalid gRPC request content-type {:?}", String::from_utf8_lossy(content_type));
+                let status = Status::new(Code::InvalidArgument, text);
+                self.finished.push(reservation);
+                Sender::new(writer, content_type).reject(415, &status);
+            }
+        }
+    }
+
+    fn start_call(
+        &mut self,
+        shared: Arc<CallResources>,
+        head: &Arc<Head>,
+        body: RequestBody,
+        sender: Sender,
+        reservation: Reservation,
+    ) {
+        let opened = match open(&self.conn, &shared, head) {
+            Ok(opened) => opened,
+            Err((http, status)) => {
+                self.finished.push(reservation);
+                return sender.reject(http, &status);
+            }
+        };
+        let Opened { route, call, encoding } = opened;
+        self.calls += 1;
+        let id = self.calls;
+        let open_call = |method| OpenCall { id, method, call, encoding, body, sender, reservation };
+        let job = match route {
+            Route::Unary(method) => Job::Unary(shared, open_call(method)),
+            Route::LightStream(method) => Job::Stream(shared, open_call(method)),
+            Route::ServerStream(method) | Route::BidiStream(method) => {
+                return self.conn.executor.spawn(call::stream(shared, open_call(method))).detach();
+            }
+            Route::UnknownMethod | Route::UnknownService => unreachable!("rejected by `open`"),
+        };
+        self.jobs.push((self.run_job)(self.conn.clone(), job));
+    }
+}
+
+/// Notifies the handlers that run in other tasks that the client is gone.
+impl<A, F> Drop for Connection<A, F> {
+    fn drop(&mut self) {
+        self.streams.end();
+    }
+}
+
+/// A gRPC request with valid headers.
+struct Opened {
+    route: Route,
+    call: Call,
+    encoding: Encoding,
+}
+
+/// Validates a gRPC request's headers, in grpc-go's order and with its errors. The error includes
+/// the HTTP status.
+fn open(conn: &ConnectionContext, shared: &CallResources, head: &Arc<Head>) -> Result<Opened, (u16, Status)> {
+    let timeout = head.get("grpc-timeout").map(|value| parse_timeout(&text(value)));
+    let timeout =
+        timeout.transpose().map_err(|why| (400, Status::new(Code::Internal, format!("malformed grpc-timeout: {why}"))))?;
+    if head.method != "POST" {
+        let method = String::from_utf8_lossy(&head.method);
+        let text = format!("Received a HEADERS frame with :method {method:?} which should be POST");
+        return Err((405, Status::new(Code::Internal, text)));
+    }
+    let rejected = |status| (200, status);
+    if timeout.is_some_and(|timeout| timeout.is_zero()) {
+        return Err(rejected(Status::deadline_exceeded()));
+    }
+    let path = text(&head.path);
+    let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) else {
+        return Err(rejected(Status::new(Code::Unimplemented, format!("malformed method name: {path:?}"))));
+    };
+    let route = shared.services.find(service, method);
+    match route {
+        Route::UnknownService => {
+            return Err(rejected(Status::new(Code::Unimplemented, format!("unknown service {service}"))));
+        }
+        Route::UnknownMethod => {
+            let text = format!("unknown method {method} for service {service}");
+            return Err(rejected(Status::new(Code::Unimplemented, text)));
+        }
+        Route::Unary(_) | Route::ServerStream(_) | Route::BidiStream(_) | Route::LightStream(_) => {}
+    }
+    let encoding = Encoding::parse(head.get("grpc-encoding")).map_err(rejected)?;
+    let deadline = timeout.map(|timeout| conn.timers.now().saturating_add(timeout));
+    let (replies, lists) = match route {
+        Route::Unary(_) => (&shared.replies, &shared.lists),
+        _ => (&shared.streamed, &shared.streamed_lists),
+    };
+    let (replies, lists) = (replies.clone(), lists.clone());
+    let call = Call { head: head.clone(), peer: conn.peer.clone(), deadline, replies, lists };
+    Ok(Opened { route, call, encoding })
+}
+
+/// Like `from_utf8_lossy`, but faster for valid UTF-8, which is the usual case.
+fn text(bytes: &[u8]) -> Cow<'_, str> {
+    std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
+}
+
+/// Approximate memory of a request's headers, in bytes.
+fn header_bytes(head: &Head) -> usize {
+    head.size + FIELD_OVERHEAD * head.fields.len()
+}
+
+/// Whether a content type is gRPC's: `application/grpc`, alone or with a subtype after `+` or `;`.
+fn is_grpc(content_type: &[u8]) -> bool {
+    content_type.strip_prefix(b"application/grpc").is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
+}

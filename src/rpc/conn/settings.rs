@@ -1,0 +1,192 @@
+//! Limits and memory budgets for connections.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::config::Config;
+use crate::rpc::budget::Budget;
+
+/// Bytes by which a message may exceed `--max-request-bytes`, to allow for gRPC's overhead.
+pub(crate) const GRPC_OVERHEAD: usize = 512 * 1024;
+/// Process-wide budget for request messages, in bytes.
+const REQUEST_MEMORY: usize = 64 * 1024 * 1024;
+/// Process-wide budget for open calls, in bytes: about 25,000 calls with few headers.
+const CALL_MEMORY: usize = 128 * 1024 * 1024;
+/// Process-wide budget for unsent responses, in bytes.
+const RESPONSE_MEMORY: usize = 64 * 1024 * 1024;
+/// Bytes of each budget that a connection gets even when the process-wide budget is exhausted.
+pub(super) const CONNECTION_FLOOR: usize = 64 * 1024;
+/// A growing buffer can be this many times larger than its contents.
+pub(super) const BUFFER_GROWTH: usize = 2;
+/// Per-connection budget, in bytes, for memory that responses retain besides their chunks: lists of
+/// rows still to send, and transaction responses.
+const CONNECTION_RETAINED: usize = 8 * 1024 * 1024;
+/// Per-connection budget for unsent unary responses, in bytes. New calls wait while it is full.
+const CONNECTION_RESPONSES: usize = 1024 * 1024;
+/// Per-connection budget for unsent stream responses, in bytes. Over a hundred streams must stall
+/// before the others on the connection have to wait.
+const CONNECTION_STREAMED: usize = 8 * 1024 * 1024;
+
+/// The limits of a [`super::ConnectionServer`].
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// `--max-request-bytes`
+    pub max_request_bytes: usize,
+    /// `--max-concurrent-streams`, per connection.
+    pub max_concurrent_streams: u32,
+    /// `--grpc-keepalive-min-time`
+    pub keepalive_min_time: Duration,
+    /// `--grpc-keepalive-interval`; zero disables keepalive PINGs.
+    pub keepalive_interval: Duration,
+    /// `--grpc-keepalive-timeout`
+    pub keepalive_timeout: Duration,
+    /// Process-wide budget, in bytes, for requests being read or handled. Requests above it are
+    /// rejected.
+    pub request_memory: usize,
+    /// Process-wide budget for open calls, in bytes.
+    pub call_memory: usize,
+    /// Process-wide budget for unsent responses, in bytes.
+    pub reply_memory: usize,
+    /// Most open connections. Further ones wait in the listen backlog.
+    pub max_connections: usize,
+    /// Whether, at `max_connections`, the oldest unidentified connection is evicted for a new one.
+    pub makes_room: bool,
+}
+
+impl Settings {
+    /// The settings for client listeners.
+    pub fn of(config: &Config) -> Settings {
+        Settings {
+            max_request_bytes: config.max_request_bytes,
+            max_concurrent_streams: config.max_concurrent_streams,
+            keepalive_min_time: config.keepalive_min_time,
+            keepalive_interval: config.keepalive_interval,
+            keepalive_timeout: config.keepalive_timeout,
+            // One request of the largest allowed size must always fit.
+            request_memory: config
+                .share_of_memory(REQUEST_MEMORY)
+                .max(config.max_request_bytes.saturating_add(GRPC_OVERHEAD).saturating_mul(2)),
+            call_memory: config.share_of_memory(CALL_MEMORY),
+            reply_memory: config.share_of_memory(RESPONSE_MEMORY),
+            max_connections: ConnectionLimits::get().clients,
+            makes_room: false,
+        }
+    }
+
+    /// The settings for peer listeners. They have their own connection limit and evict unidentified
+    /// connections, so that neither clients nor other hosts can lock members out.
+    pub fn of_members(config: &Config) -> Settings {
+        Settings { max_connections: ConnectionLimits::get().members, makes_room: true, ..Settings::of(config) }
+    }
+
+    /// The largest request message, in bytes.
+    pub fn message_limit(&self) -> usize {
+        self.max_request_bytes.saturating_add(GRPC_OVERHEAD)
+    }
+}
+
+/// The process-wide budgets for memory that clients make the server hold.
+#[derive(Clone)]
+pub struct ProcessBudgets {
+    calls: Arc<Budget>,
+    requests: Arc<Budget>,
+    replies: Arc<Budget>,
+    lists: Arc<Budget>,
+}
+
+/// One connection's children of the [`ProcessBudgets`].
+#[derive(Clone)]
+pub struct ConnectionBudgets {
+    /// For open calls.
+    pub calls: Arc<Budget>,
+    /// For requests being read or handled.
+    pub requests: Arc<Budget>,
+    /// For request bytes that no handler has read. It has its own floor, because exceeding it
+    /// closes the connection.
+    pub unread: Arc<Budget>,
+    /// For unsent unary responses.
+    pub replies: Arc<Budget>,
+    /// For unsent stream responses.
+    pub streamed: Arc<Budget>,
+    /// For memory that unary responses retain besides their chunks. That size is known only after
+    /// allocation, so the floor admits one response of any size.
+    pub lists: Arc<Budget>,
+    /// Like `lists`, for streams. It is separate so that stalled streams block no unary call.
+    pub streamed_lists: Arc<Budget>,
+}
+
+impl ProcessBudgets {
+    pub(super) fn of(settings: &Settings) -> ProcessBudgets {
+        let [calls, requests, replies, lists] =
+            [settings.call_memory, settings.request_memory, settings.reply_memory, settings.reply_memory].map(Budget::new);
+        ProcessBudgets { calls, requests, replies, lists }
+    }
+
+    /// Creates the budgets of a new connection.
+    pub fn of_connection(&self) -> ConnectionBudgets {
+        ConnectionBudgets {
+            calls: self.calls.child(usize::MAX, CONNECTION_FLOOR),
+            requests: self.requests.child(usize::MAX, CONNECTION_FLOOR),
+            unread: self.requests.child(usize::MAX, CONNECTION_FLOOR),
+            replies: self.replies.child(CONNECTION_RESPONSES, CONNECTION_FLOOR),
+            streamed: self.replies.child(CONNECTION_STREAMED, CONNECTION_FLOOR),
+            lists: self.lists.child(CONNECTION_RETAINED, CONNECTION_FLOOR),
+            streamed_lists: self.lists.child(CONNECTION_RETAINED, CONNECTION_FLOOR),
+        }
+    }
+}
+
+/// Raises the soft limit on open files towards the hard limit, as Go's runtime does for etcd.
+pub fn raise_file_limit() {
+    const MAX_FILES: u64 = 65_536;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.unwrap_or(MAX_FILES).min(MAX_FILES);
+    if current.is_some_and(|current| current < wanted) {
+        // On failure, `ConnectionLimits` allows fewer connections.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+    }
+}
+
+/// The most open connections of each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionLimits {
+    /// For client listeners.
+    pub clients: usize,
+    /// For peer listeners.
+    pub members: usize,
+    /// For `--listen-metrics-urls`.
+    pub monitors: usize,
+}
+
+impl ConnectionLimits {
+    /// Derives the limits from the process's limit on open files.
+    pub fn get() -> ConnectionLimits {
+        let files = getrlimit(Resource::Nofile).current.unwrap_or(1 << 20);
+        ConnectionLimits::for_file_limit(usize::try_from(files).unwrap_or(usize::MAX))
+    }
+
+    /// Leaves file descriptors for the store, because failing to open a WAL segment is fatal.
+    fn for_file_limit(files: usize) -> ConnectionLimits {
+        const RESERVED_FILES: usize = 128;
+        let free = files.saturating_sub(RESERVED_FILES).max(32);
+        let (members, monitors) = ((free / 4).min(256), (free / 8).min(32));
+        ConnectionLimits { clients: free - members - monitors, members, monitors }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_leave_files_for_the_store() {
+        assert_eq!(ConnectionLimits::for_file_limit(65_536), ConnectionLimits { clients: 65_120, members: 256, monitors: 32 });
+        for files in [160, 256, 1024, 4096] {
+            let ConnectionLimits { clients, members, monitors } = ConnectionLimits::for_file_limit(files);
+            assert_eq!(clients + members + monitors, files - 128);
+            assert!(clients > members && members > monitors && monitors > 0);
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The bounded queue between a streaming handler and the task that sends its responses.
+//!
+//! The handler may be polled from any task. Only the sending side touches HTTP/2.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use futures_lite::future;
+
+use super::segment::Segment;
+use super::sender::Sender;
+use super::traits::{ClientGone, MessageObserver, Outbound};
+use crate::rpc::budget::{Budget, CapacityWaiter, Reservation};
+use crate::rpc::route::MethodId;
+
+/// Unsent bytes at which [`ResponseSender::send`] waits. The queue can exceed this by one message.
+const MAX_QUEUED_BYTES: usize = 64 * 1024;
+
+/// The handler's end of a response stream over HTTP/2.
+pub struct ResponseSender {
+    queue: Arc<ResponseQueue>,
+    capacity: CapacityWaiter,
+    observer: Arc<dyn MessageObserver>,
+    method: MethodId,
+}
+
+impl ResponseSender {
+    /// Queues a message, waiting while the queue is full. A queued message is sent even if the
+    /// handler returns at once.
+    pub async fn send(&mut self, message: Bytes) -> Result<(), ClientGone> {
+        self.send_parts([message]).await
+    }
+
+    /// Queues the concatenation of `parts` as one message, without copying. It must be under 4 GiB.
+    pub async fn send_parts(&mut self, parts: impl IntoIterator<Item = Bytes>) -> Result<(), ClientGone> {
+        self.ready().await?;
+        self.push(parts)
+    }
+
+    /// Queues a message without waiting. Call it after [`ResponseSender::ready`].
+    pub fn push(&mut self, parts: impl IntoIterator<Item = Bytes>) -> Result<(), ClientGone> {
+        let mut parts = VecDeque::from_iter(parts);
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        let prefix = u32::try_from(length).expect("a gRPC message is under 4 GiB");
+        self.observer.on_sent(self.method, length as u64);
+        let first = Segment::first(prefix, parts.pop_front().unwrap_or_default());
+        self.queue.push(first, parts.into_iter().map(Segment::plain))
+    }
+
+    /// Waits until [`ResponseSender::send`] would not wait, so that a handler can build its message
+    /// as late as possible.
+    pub async fn ready(&mut self) -> Result<(), ClientGone> {
+        poll_fn(|cx| self.poll_ready(cx)).await
+    }
+
+    /// The polling form of [`ResponseSender::ready`].
+    pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
+        if self.queue.poll_closed(cx).is_ready() {
+            return Poll::Ready(Err(ClientGone));
+        }
+        self.capacity.poll(cx).map(Ok)
+    }
+
+    /// Waits like [`ResponseSender::ready`], then reserves `bytes` for a message that is about to
+    /// be built. Also returns the size to aim for, which is smaller while memory is scarce.
+    pub async fn reserve(&mut self, bytes: usize) -> Result<(Reservation, usize), ClientGone> {
+        self.ready().await?;
+        Ok(self.charge(bytes))
+    }
+
+    fn charge(&self, bytes: usize) -> (Reservation, usize) {
+        let target = self.queue.held.chunk_size(bytes);
+        (self.queue.held.charge(bytes), target)
+    }
+
+    /// Waits until the client is gone. Seldom needed, because the handler is dropped then.
+    pub async fn closed(&mut self) {
+        poll_fn(|cx| self.queue.poll_closed(cx)).await;
+    }
+}
+
+impl Outbound for ResponseSender {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
+        ResponseSender::poll_ready(self, cx)
+    }
+
+    fn send(&mut self, parts: Vec<Bytes>) -> Result<(), ClientGone> {
+        self.push(parts)
+    }
+
+    fn reserve_message(&mut self, bytes: usize) -> (Option<Reservation>, usize) {
+        let (reservation, target) = self.charge(bytes);
+        (Some(reservation), target)
+    }
+
+    fn poll_client_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.queue.poll_closed(cx)
+    }
+}
+
+/// The responses of one stream that wait to be sent.
+pub struct ResponseQueue {
+    state: Mutex<QueueState>,
+    /// Covers the bytes in this queue and those that wait in the connection's output.
+    held: Arc<Budget>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    segments: VecDeque<Segment>,
+    /// The handler has returned, so no more messages will be queued.
+    finished: bool,
+    /// The client is gone.
+    gone: bool,
+    handler: Option<Waker>,
+    sender: Option<Waker>,
+}
+
+impl ResponseQueue {
+    /// Creates a queue whose memory is charged to the connection's `budget`.
+    pub fn new(budget: &Arc<Budget>) -> ResponseQueue {
+        ResponseQueue { state: Mutex::default(), held: budget.child(MAX_QUEUED_BYTES, 0) }
+    }
+
+    /// Returns the handler's end of the queue.
+    pub fn sender(self: &Arc<ResponseQueue>, observer: Arc<dyn MessageObserver>, method: MethodId) -> ResponseSender {
+        ResponseSender { queue: self.clone(), capacity: CapacityWaiter::of(&self.held), observer, method }
+    }
+
+    /// Records that the handler has returned.
+    fn finish(&self) {
+        let mut state = self.lock();
+        state.finished = true;
+        wake(&mut state.sender);
+    }
+
+    /// Discards the queued messages and makes further sends fail.
+    pub fn abandon(&self) {
+        let mut state = self.lock();
+        state.gone = true;
+        state.segments.clear();
+        wake(&mut state.handler);
+    }
+
+    /// Runs `handler` and sends its messages, until it has returned and the queue is empty.
+    pub async fn serve<T>(&self, handler: impl Future<Output = T>, sender: &mut Sender) -> Result<T, ClientGone> {
+        let handler = async {
+            let outcome = handler.await;
+            self.finish();
+            Ok(outcome)
+        };
+        let mut both = pin!(future::try_zip(handler, self.drain(sender)));
+        let outcome = poll_fn(|cx| {
+            // `drain` is polled right after the handler, so a wake-up from the handler would only
+            // cause a useless extra poll.
+            self.lock().sender = None;
+            both.as_mut().poll(cx)
+        });
+        outcome.await.map(|(outcome, ())| outcome)
+    }
+
+    /// Sends messages as flow control allows, until the handler has returned and the queue is
+    /// empty.
+    async fn drain(&self, sender: &mut Sender) -> Result<(), ClientGone> {
+        loop {
+            let next = poll_fn(|cx| match sender.poll_client_gone(cx) {
+                Poll::Ready(()) => Poll::Ready(Err(ClientGone)),
+                Poll::Pending => self.poll_next(cx).map(Ok),
+            });
+            let Some(segment) = next.await? else { return Ok(()) };
+            sender.send(segment).await?;
+        }
+    }
+
+    fn push(&self, first: Segment, rest: impl Iterator<Item = Segment>) -> Result<(), ClientGone> {
+        let mut state = self.lock();
+        if state.gone {
+            return Err(ClientGone);
+        }
+        state.segments.extend(std::iter::once(first).chain(rest).map(|segment| segment.charged_to(&self.held)));
+        wake(&mut state.sender);
+        Ok(())
+    }
+
+    fn poll_closed(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.lock();
+        if state.gone {
+            return Poll::Ready(());
+        }
+        state.handler = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Option<Segment>> {
+        let mut state = self.lock();
+        if let Some(segment) = state.segments.pop_front() {
+            return Poll::Ready(Some(segment));
+        }
+        if state.finished {
+            return Poll::Ready(None);
+        }
+        state.sender = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        self.state.lock().expect("lock poisoned")
+    }
+}
+
+fn wake(waker: &mut Option<Waker>) {
+    if let Some(waker) = waker.take() {
+        waker.wake();
+    }
+}
