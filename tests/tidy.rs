@@ -1,147 +1,294 @@
-//! The arrows of the map in `src/lib.rs`, and what the pure rooms may not touch.
+//! Checks the module structure that `src/lib.rs` describes, by reading the product's source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What each room may name besides itself. `main` is the crate's own `main.rs`.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("main", &["cli", "error"]),
-    ("cli", &["backup", "ctl", "rpc", "server", "transport", "wal", "config", "error", "host", "logging", "metrics", "net"]),
-    ("ctl", &["backup", "error", "client", "rpc", "config", "json", "logging", "pb"]),
-    ("client", &["rpc", "http2", "config", "net", "pb"]),
-    (
-        "backup",
-        &["server", "bbolt", "wal", "raft", "lease", "mvcc", "config", "error", "host", "logging", "metrics", "net", "pb"],
-    ),
-    (
-        "rpc",
-        &[
-            "backup", "server", "mvcc", "lease", "raft", "http2", "config", "error", "host", "json", "logging", "metrics", "net",
-            "pb",
-        ],
-    ),
-    ("server", &["transport", "wal", "raft", "lease", "mvcc", "backend", "config", "error", "host", "metrics", "net", "pb"]),
-    ("transport", &["raft", "config", "error", "metrics", "net", "outgoing"]),
-    ("wal", &["raft", "error", "host", "metrics"]),
-    ("mvcc", &["backend", "error", "pb", "metrics"]),
-    ("backend", &["error", "host", "metrics"]),
-    ("bbolt", &["error"]),
-    ("raft", &["error"]),
-    ("lease", &["error"]),
-    ("http2", &["outgoing"]),
-    ("logging", &["config", "error"]),
-    ("config", &["error"]),
-    ("host", &[]),
-    ("net", &["config", "error", "host"]),
-    ("outgoing", &[]),
-    ("json", &[]),
-    ("metrics", &[]),
-    ("error", &[]),
-    ("pb", &[]),
-];
+/// Modules that hold only compatibility re-exports or test helpers. They may use any module, and any
+/// module may use them.
+const EXEMPT: &[&str] = &["lib", "aliases", "testing"];
 
-/// The pure rooms decide, and leave time, chance and the outside world to their callers.
-const PURE: &[&str] = &["raft", "lease", "http2"];
+/// Modules whose direct submodules must not import each other in a cycle.
+const ACYCLIC: &[&str] = &["rpc", "api", "server"];
+
+/// The sans-I/O modules, which leave time, randomness and I/O to their callers.
+const PURE: &[&str] = &["raft", "lease", "http2", "grpc"];
 const IMPURE: &[&str] =
     &["std::fs", "std::net", "std::thread", "Instant::now", "SystemTime", "async fn", "smol::", "rand::", "std::env"];
 
-/// Rust files below `path`, or the file itself, with the part outside `#[cfg(test)] mod tests`.
-fn sources(path: &Path) -> Vec<(PathBuf, String)> {
-    if path.is_file() {
-        let text = fs::read_to_string(path).unwrap();
-        let product = text.split("#[cfg(test)]\nmod tests").next().unwrap().to_owned();
-        return vec![(path.to_owned(), product)];
-    }
-    let mut entries: Vec<PathBuf> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect();
-    entries.sort();
-    let is_test = |path: &PathBuf| {
-        let name = path.file_stem().unwrap().to_str().unwrap();
-        name == "tests" || name == "testing" || name.ends_with("_tests")
-    };
-    let rust = |path: &PathBuf| path.is_dir() || path.extension().is_some_and(|extension| extension == "rs");
-    entries.iter().filter(|path| rust(path) && !is_test(path)).flat_map(|path| sources(path)).collect()
+/// Layer boundaries that no edit of the map may open, directly or through another module.
+const FORBIDDEN: &[(&str, &[&str])] =
+    &[("rpc", &["api", "server", "mvcc", "raft", "pb"]), ("client", &["rpc", "api", "server"]), ("server", &["rpc", "api"])];
+
+/// For each module, the modules that it uses.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// A product source file.
+struct Source {
+    file: PathBuf,
+    /// The module path, such as `["rpc", "conn", "http2"]`.
+    module: Vec<String>,
+    /// The text without comment lines and without the inline `tests` module.
+    code: String,
 }
 
-/// Rooms and their sources.
-fn rooms() -> BTreeMap<String, Vec<(PathBuf, String)>> {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut rooms = BTreeMap::new();
-    for entry in fs::read_dir(&src).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
-        if name != "lib" && name != "testing" {
-            rooms.insert(name, sources(&path));
+fn src() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+}
+
+/// All product files, except those of the [`EXEMPT`] modules.
+fn sources() -> Vec<Source> {
+    let mut sources = Vec::new();
+    collect(&src(), &[], &mut sources);
+    sources.retain(|source| !EXEMPT.contains(&source.module[0].as_str()));
+    sources
+}
+
+fn collect(dir: &Path, parent: &[String], sources: &mut Vec<Source>) {
+    let mut files: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    for file in files {
+        let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
+        if name == "tests" || name == "testing" || name.ends_with("_tests") {
+            continue;
+        }
+        let module = if name == "mod" { parent.to_vec() } else { [parent, &[name]].concat() };
+        if file.is_dir() {
+            collect(&file, &module, sources);
+        } else if file.extension().is_some_and(|extension| extension == "rs") {
+            let code = product_code(&fs::read_to_string(&file).unwrap());
+            sources.push(Source { file, module, code });
         }
     }
-    rooms
 }
 
-/// Rooms that a text names by `crate::room`, or by `crate::{a, b}`.
-fn named(text: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
-        for crate_name in ["crate::", "bramble::"] {
-            for (at, _) in line.match_indices(crate_name) {
-                let rest = &line[at + crate_name.len()..];
-                let names = match rest.strip_prefix('{') {
-                    Some(group) => group.split('}').next().unwrap().split(',').map(str::trim).collect(),
-                    None => vec![rest],
-                };
-                let word = |name: &&str| name.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap().to_owned();
-                found.extend(names.iter().map(word).filter(|name| !name.is_empty()));
+fn product_code(text: &str) -> String {
+    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+fn is_identifier_char(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
+/// Consumes a path or use tree, such as `a::{b, c::D as E}`, and adds each of its paths to `found`.
+fn parse_tree(text: &mut &str, mut path: Vec<String>, found: &mut Vec<Vec<String>>) {
+    loop {
+        if let Some(rest) = text.strip_prefix('{') {
+            *text = rest.trim_start();
+            while !text.starts_with('}') {
+                parse_tree(text, path.clone(), found);
+                let end = text.find([',', '}']).expect("a use tree closes its braces");
+                *text = text[end..].trim_start_matches(',').trim_start();
             }
+            *text = &text[1..];
+            return;
+        }
+        let (segment, rest) = text.split_at(text.find(|c| !is_identifier_char(c)).unwrap_or(text.len()));
+        if !matches!(segment, "" | "self") {
+            path.push(segment.to_owned());
+        }
+        *text = rest.strip_prefix("::").unwrap_or(rest);
+        if !rest.starts_with("::") {
+            return found.push(path);
+        }
+    }
+}
+
+/// The absolute form of every path in `code` that starts with `crate`, `bramble` or `super`.
+fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
+    let mut found = Vec::new();
+    for root in ["crate::", "bramble::", "super::"] {
+        for (at, _) in code.match_indices(root) {
+            let before = &code[..at];
+            // `pub(in crate::x)` is a visibility, not an import.
+            if before.ends_with(|c| is_identifier_char(c) || c == ':') || before.ends_with("pub(in ") {
+                continue;
+            }
+            let (mut text, mut base) = (&code[at..], module.to_vec());
+            if root != "super::" {
+                (text, base) = (&text[root.len()..], Vec::new());
+            }
+            while let Some(rest) = text.strip_prefix("super::") {
+                text = rest;
+                base.pop();
+            }
+            parse_tree(&mut text, base, &mut found);
         }
     }
     found
 }
 
+/// Reads the map in `src/lib.rs`. Returns the allowed dependencies, and the support modules.
+fn map() -> (Graph, BTreeSet<String>) {
+    let lib = fs::read_to_string(src().join("lib.rs")).unwrap();
+    let names = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<BTreeSet<_>>();
+    let (mut graph, mut support, mut in_support) = (Graph::new(), BTreeSet::new(), false);
+    for line in lib.lines() {
+        in_support |= line == "//! # Support modules";
+        if let [_, module, _job, uses, _] = line.split('|').collect::<Vec<_>>()[..]
+            && let Some(module) = names(module).pop_first()
+        {
+            if in_support {
+                support.insert(module.clone());
+            }
+            graph.insert(module, names(uses));
+        }
+    }
+    (graph, support)
+}
+
+/// The modules that `from` uses, directly or indirectly.
+fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
+    let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
+    while let Some(module) = pending.pop() {
+        pending.extend(graph.get(module).into_iter().flatten().filter(|next| seen.insert((*next).clone())).map(String::as_str));
+    }
+    seen
+}
+
+/// The edges that lie on a cycle.
+fn cyclic_edges(graph: &Graph) -> Vec<String> {
+    let edges = graph.iter().flat_map(|(from, uses)| uses.iter().map(move |to| (from, to)));
+    edges.filter(|(from, to)| reachable(graph, to).contains(*from)).map(|(from, to)| format!("{from} -> {to}")).collect()
+}
+
+/// The imports between the direct submodules of `parent`. An item that `parent` re-exports counts
+/// for the submodule that defines it.
+fn submodule_graph(parent: &str, sources: &[Source]) -> Graph {
+    let sources: Vec<&Source> = sources.iter().filter(|source| source.module[0] == parent).collect();
+    let submodules: BTreeSet<&String> = sources.iter().filter_map(|source| source.module.get(1)).collect();
+    let mut owners: BTreeMap<String, String> = submodules.iter().map(|name| ((*name).clone(), (*name).clone())).collect();
+    let root = sources.iter().find(|source| source.module.len() == 1).expect("the module has a root file");
+    for (at, keyword) in root.code.match_indices("use ") {
+        let mut paths = Vec::new();
+        parse_tree(&mut &root.code[at + keyword.len()..], Vec::new(), &mut paths);
+        for path in paths {
+            if let [submodule, .., item] = &path[..]
+                && submodules.contains(submodule)
+            {
+                owners.entry(item.clone()).or_insert_with(|| submodule.clone());
+            }
+        }
+    }
+    let mut graph = Graph::new();
+    for source in &sources {
+        let Some(from) = source.module.get(1) else { continue };
+        for path in imports(&source.module, &source.code) {
+            if let [top, name, ..] = &path[..]
+                && top == parent
+                && let Some(to) = owners.get(name).filter(|to| *to != from)
+            {
+                graph.entry(from.clone()).or_default().insert(to.clone());
+            }
+        }
+    }
+    graph
+}
+
+/// The map must list every dependency on a module that is not a support module, and no unused one.
 #[test]
-fn rooms_use_only_the_rooms_to_their_right() {
-    let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
-    let mut wrong = Vec::new();
-    for (room, files) in rooms() {
-        let Some(allowed) = allowed.get(room.as_str()) else {
-            wrong.push(format!("{room} has no place in the map"));
+fn imports_match_the_map() {
+    let ((map, support), sources) = (map(), sources());
+    let mut used: Graph = map.keys().map(|module| (module.clone(), BTreeSet::new())).collect();
+    let mut errors = BTreeSet::new();
+    for Source { file, module, code } in &sources {
+        let from = &module[0];
+        let Some(allowed) = map.get(from) else {
+            errors.insert(format!("{from} is missing from the map"));
             continue;
         };
-        for (path, text) in files {
-            for name in named(&text) {
-                if name != room && !allowed.contains(&name.as_str()) {
-                    wrong.push(format!("{}: {room} -> {name}", path.display()));
-                }
+        // A support module lists all its dependencies, and so does a pure one.
+        let may_use_support = !support.contains(from) && !PURE.contains(&from.as_str());
+        for to in imports(module, code).into_iter().filter_map(|path| path.into_iter().next()) {
+            let is_free = to == *from || EXEMPT.contains(&to.as_str()) || may_use_support && support.contains(&to);
+            if !is_free && !allowed.contains(&to) {
+                errors.insert(format!("{}: {from} may not use {to}", file.display()));
             }
+            used.entry(from.clone()).or_default().insert(to);
         }
     }
-    assert!(wrong.is_empty(), "arrows that the map does not have:\n{}", wrong.join("\n"));
+    for (from, allowed) in &map {
+        if !sources.iter().any(|source| source.module[0] == *from) {
+            errors.insert(format!("{from} does not exist"));
+        }
+        errors.extend(allowed.difference(&used[from]).map(|to| format!("{from} no longer uses {to}")));
+    }
+    assert!(errors.is_empty(), "the code and the map in src/lib.rs disagree: {errors:#?}");
 }
 
 #[test]
-fn the_pure_rooms_touch_nothing_outside() {
-    let rooms = rooms();
-    for room in PURE {
-        for (path, text) in &rooms[*room] {
-            for word in IMPURE {
-                assert!(!text.contains(word), "{} names {word}", path.display());
-            }
+fn map_is_layered() {
+    let (map, _) = map();
+    assert_eq!(cyclic_edges(&map), [""; 0], "the map in src/lib.rs has a cycle");
+    for (from, forbidden) in FORBIDDEN {
+        let reached = reachable(&map, from);
+        assert!(
+            !forbidden.iter().any(|to| reached.contains(*to)),
+            "{from} may use none of {forbidden:?}, but reaches {reached:?}"
+        );
+    }
+    // The offline commands reach the server, but only through `backup`.
+    assert!(["rpc", "api", "server"].iter().all(|to| !map["ctl"].contains(*to)), "ctl may not use the server side");
+}
+
+#[test]
+fn submodules_have_no_import_cycles() {
+    let sources = sources();
+    let mut errors = Vec::new();
+    for parent in ACYCLIC {
+        let graph = submodule_graph(parent, &sources);
+        assert!(!graph.is_empty(), "found no imports within {parent}");
+        errors.extend(cyclic_edges(&graph).into_iter().map(|edge| format!("{parent}: {edge}")));
+    }
+    assert!(errors.is_empty(), "imports that form a cycle: {errors:#?}");
+}
+
+#[test]
+fn pure_modules_do_no_io() {
+    for source in sources().iter().filter(|source| PURE.contains(&source.module[0].as_str())) {
+        for name in IMPURE {
+            assert!(!source.code.contains(name), "{} uses {name}", source.file.display());
         }
     }
 }
 
 #[test]
-fn only_the_backend_names_lmdb_and_only_rpc_names_http() {
-    for (room, files) in rooms() {
-        for (path, text) in files {
-            assert!(room == "backend" || !text.contains("heed::"), "{} names LMDB's binding", path.display());
-            assert!(room == "rpc" || !text.contains("use http::"), "{} names HTTP's types", path.display());
-        }
+fn lmdb_and_http_types_stay_in_their_modules() {
+    for Source { file, module, code } in sources() {
+        assert!(module[0] == "backend" || !code.contains("heed::"), "{} uses heed", file.display());
+        let serves_http = module[0] == "rpc" || module.starts_with(&["api".to_owned(), "http".to_owned()]);
+        assert!(serves_http || !code.contains("use http::"), "{} uses the http crate", file.display());
     }
 }
 
-/// A map that allowed everything would hold nothing: the reader of names has to find them.
+/// The other tests would pass vacuously if the parser missed imports.
 #[test]
-fn names_are_found_in_every_form() {
-    assert_eq!(named("use crate::raft::{Core, Entry};\nlet x = crate::wal::Wal::open();"), ["raft", "wal"]);
-    assert_eq!(named("use crate::{lease, mvcc::Store};"), ["lease", "mvcc"]);
-    assert_eq!(named("// see crate::cli"), Vec::<String>::new());
+fn imports_are_found_in_every_form() {
+    let module = ["rpc", "conn", "http2"].map(str::to_owned);
+    let found = |text| imports(&module, &product_code(text)).iter().map(|path| path.join("::")).collect::<Vec<_>>();
+    assert_eq!(found("use crate::raft::{Core, Entry};\nlet x = crate::wal::open();"), ["raft::Core", "raft::Entry", "wal::open"]);
+    assert_eq!(found("use crate::{\n    lease,\n    mvcc::{self, Store as S},\n};"), ["lease", "mvcc", "mvcc::Store"]);
+    assert_eq!(
+        found("use super::http1;\nuse super::super::{call::*, budget};"),
+        ["rpc::conn::http1", "rpc::call", "rpc::budget"]
+    );
+    assert_eq!(found("#[cfg(test)]\nmod tests;\nuse crate::wal;"), ["wal"]);
+    assert_eq!(found("// see crate::cli\npub(in crate::rpc) fn f() {}\nmod tests {\nuse crate::cli;"), [""; 0]);
+}
+
+#[test]
+fn cycles_are_found_through_reexports() {
+    let source = |module: &str, code: &str| Source {
+        file: PathBuf::new(),
+        module: module.split("::").map(str::to_owned).collect(),
+        code: code.to_owned(),
+    };
+    let sources = [
+        source("m", "pub use a::{A, Other};"),
+        source("m::a::inner", "use super::super::b::B;"),
+        source("m::b", "use crate::m::A;"),
+        source("m::c", "use super::A;"),
+    ];
+    assert_eq!(cyclic_edges(&submodule_graph("m", &sources)), ["a -> b", "b -> a"]);
 }
