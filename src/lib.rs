@@ -1,14 +1,14 @@
 //! Bramble: an etcd-compatible key-value store for small machines.
 //!
-//! The tables below are the module map. `tests/tidy.rs` reads them and fails if the imports in the
-//! code differ or form a cycle.
+//! The tables below are the module map. `tests/tidy.rs` reads them and fails on an import that they
+//! do not allow, and on import cycles.
 //!
 //! # Layers
 //!
 //! A module uses only modules below it. Any of them may also use the support modules, except the
 //! sans-I/O ones, which list everything they use.
 //!
-//! | Module | Job | Uses |
+//! | Module | Job | May use |
 //! |---|---|---|
 //! | `main` | The binary's entry point | [`cli`] |
 //! | [`cli`] | Picks the command; starts and stops a server | [`ctl`], [`api`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`] |
@@ -31,7 +31,7 @@
 //!
 //! # Support modules
 //!
-//! | Module | Job | Uses |
+//! | Module | Job | May use |
 //! |---|---|---|
 //! | [`net`] | Sockets, TLS, timers and the poller | [`config`], [`host`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`json`], [`error`] |

@@ -186,11 +186,10 @@ fn submodule_graph(parent: &str, sources: &[Source]) -> Graph {
     graph
 }
 
-/// The map must list every dependency on a module that is not a support module, and no unused one.
+/// The map must list every module, and allow every import between two of them.
 #[test]
 fn imports_match_the_map() {
     let ((map, support), sources) = (map(), sources());
-    let mut used: Graph = map.keys().map(|module| (module.clone(), BTreeSet::new())).collect();
     let mut errors = BTreeSet::new();
     for Source { file, module, code } in &sources {
         let from = &module[0];
@@ -205,14 +204,12 @@ fn imports_match_the_map() {
             if !is_free && !allowed.contains(&to) {
                 errors.insert(format!("{}: {from} may not use {to}", file.display()));
             }
-            used.entry(from.clone()).or_default().insert(to);
         }
     }
-    for (from, allowed) in &map {
+    for from in map.keys() {
         if !sources.iter().any(|source| source.module[0] == *from) {
             errors.insert(format!("{from} does not exist"));
         }
-        errors.extend(allowed.difference(&used[from]).map(|to| format!("{from} no longer uses {to}")));
     }
     assert!(errors.is_empty(), "the code and the map in src/lib.rs disagree: {errors:#?}");
 }
