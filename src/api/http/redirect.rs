@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn only_get_has_a_redirect_body() {
-        let ask = |method: &str, uri: &str| {
+        let fetch = |method: &str, uri: &str| {
             let request = Request::builder().method(method).uri(uri).body(Bytes::new()).unwrap();
             to_clean_path(&request).map(|response| {
                 let Body::Whole(body) = response.body() else { panic!("a page comes whole") };
@@ -91,9 +91,9 @@ mod tests {
                 (response.status().as_u16(), location, String::from_utf8(body.to_vec()).unwrap())
             })
         };
-        assert_eq!(ask("GET", "/health?a=1"), None);
+        assert_eq!(fetch("GET", "/health?a=1"), None);
         let page = "<a href=\"/health?a=1&amp;b\">Temporary Redirect</a>.\n\n".to_owned();
-        assert_eq!(ask("GET", "/x/../health?a=1&b"), Some((307, "/health?a=1&b".to_owned(), page)));
-        assert_eq!(ask("POST", "//health?"), Some((307, "/health".to_owned(), String::new())));
+        assert_eq!(fetch("GET", "/x/../health?a=1&b"), Some((307, "/health?a=1&b".to_owned(), page)));
+        assert_eq!(fetch("POST", "//health?"), Some((307, "/health".to_owned(), String::new())));
     }
 }

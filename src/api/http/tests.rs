@@ -366,9 +366,9 @@ fn head_has_the_headers_of_get_and_no_body() {
             peer,
             ListenerServices { services: None, endpoints: Some(endpoints), besides: None },
         ));
-        let mut answer = String::new();
-        (&theirs).read_to_string(&mut answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut raw = String::new();
+        (&theirs).read_to_string(&mut raw).unwrap();
+        let (head, body) = raw.split_once("\r\n\r\n").unwrap();
         let head = head.lines().filter(|line| !line.starts_with("date:")).map(str::to_owned).collect::<Vec<_>>();
         (head, body.to_owned())
     };

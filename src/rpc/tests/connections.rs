@@ -45,8 +45,8 @@ fn the_preface_is_recognised_byte_by_byte() {
     let mut pipe = rig.dial(rig.services_for_listener());
     dribble(&rig, &mut pipe, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
     dribble(&rig, &mut pipe, &[0, 0, 0, 4, 0, 0, 0, 0, 0]);
-    let answer = read_now(&mut pipe);
-    assert_eq!(answer.as_bytes()[3], 4, "a SETTINGS frame comes first: {answer:?}");
+    let output = read_now(&mut pipe);
+    assert_eq!(output.as_bytes()[3], 4, "a SETTINGS frame comes first: {output:?}");
 }
 
 #[test]
@@ -55,12 +55,12 @@ fn http1_is_recognised_byte_by_byte() {
     let mut pipe = rig.dial(rig.services_for_listener());
     dribble(&rig, &mut pipe, b"P");
     dribble(&rig, &mut pipe, b"OST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc");
-    let answer = read_now(&mut pipe);
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("POST /x 3"), "{answer}");
+    let output = read_now(&mut pipe);
+    assert!(output.starts_with("HTTP/1.1 200 OK\r\n") && output.ends_with("POST /x 3"), "{output}");
     // The connection is kept.
     dribble(&rig, &mut pipe, b"GET /pieces HTTP/1.1\r\nHost: a\r\n\r\n");
-    let answer = read_now(&mut pipe);
-    assert!(answer.contains("transfer-encoding: chunked") && answer.contains("one "), "{answer}");
+    let output = read_now(&mut pipe);
+    assert!(output.contains("transfer-encoding: chunked") && output.contains("one "), "{output}");
 }
 
 #[test]
@@ -112,15 +112,15 @@ fn oversized_body_is_rejected_on_both_protocols() {
     assert_eq!(over.http, StatusCode::PAYLOAD_TOO_LARGE);
 
     let mut pipe = rig.dial(rig.services_for_listener());
-    let answer = rig.run(async move {
+    let output = rig.run(async move {
         let head = format!("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", limit + 1);
         pipe.write_all(head.as_bytes()).await.unwrap();
         let _ = pipe.write_all(&vec![0; limit + 1]).await;
-        let mut answer = [0; 32];
-        pipe.read_exact(&mut answer).await.unwrap();
-        String::from_utf8_lossy(&answer).into_owned()
+        let mut output = [0; 32];
+        pipe.read_exact(&mut output).await.unwrap();
+        String::from_utf8_lossy(&output).into_owned()
     });
-    assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
+    assert!(output.starts_with("HTTP/1.1 413 "), "{output}");
 }
 
 #[test]
@@ -137,8 +137,8 @@ fn grpc_only_listener_rejects_http() {
 
     let mut pipe = rig.dial(services_for_listener());
     dribble(&rig, &mut pipe, b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n");
-    let answer = read_now(&mut pipe);
-    assert!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("gRPC only"), "{answer}");
+    let output = read_now(&mut pipe);
+    assert!(output.starts_with("HTTP/1.1 404 ") && output.contains("gRPC only"), "{output}");
 }
 
 #[test]

@@ -79,9 +79,9 @@ fn too_many_header_fields_get_431() {
     let mut request = frame(1, 1, client.next, &block[..16_384]);
     request.extend(frame(9, 4, client.next, &block[16_384..]));
     client.write(&rig, request);
-    let mut answer = [0; 1024];
-    let count = smol::block_on(client.pipe.read(&mut answer)).unwrap();
-    assert!(answer[..count].windows(3).any(|status| status == b"431"), "{:?}", &answer[..count]);
+    let mut output = [0; 1024];
+    let count = smol::block_on(client.pipe.read(&mut output)).unwrap();
+    assert!(output[..count].windows(3).any(|status| status == b"431"), "{:?}", &output[..count]);
     client.next += 2;
     client.call(&rig, "Echo", b"still here");
     assert_eq!(rig.services.started.load(Ordering::SeqCst), 1);
@@ -457,7 +457,7 @@ fn keepalive_drops_only_silent_clients() {
     for _ in 0..10 {
         rig.advance(Duration::from_secs(60));
     }
-    assert!(client.ended.lock().unwrap().is_none(), "it answers PINGs, and stays");
+    assert!(client.ended.lock().unwrap().is_none(), "a client that acknowledges PINGs stays connected");
 
     let rig = Rig::with(keepalive);
     let mut raw = RawClient::new(&rig);
