@@ -247,7 +247,7 @@ async fn request_snapshot(call: &mut Exchange, timers: &TestTimers, mut is_done:
 }
 
 #[test]
-fn a_stalled_snapshot_download_is_dropped_and_releases_the_store() {
+fn stalled_snapshot_download_is_dropped_and_releases_the_store() {
     let timers = Arc::new(TestTimers::default());
     let fixture = Fixture::with_timers(timers.clone());
     (0..4).for_each(|_| drop(fixture.put("key", vec![7; 1 << 20])));
@@ -268,7 +268,7 @@ fn a_stalled_snapshot_download_is_dropped_and_releases_the_store() {
 }
 
 #[test]
-fn a_snapshot_download_without_a_permit_is_rejected_after_waiting() {
+fn snapshot_download_without_a_permit_times_out() {
     let timers = Arc::new(TestTimers::default());
     let fixture = Fixture::with_timers(timers.clone());
     let _others: Vec<_> = (0..snapshot::MAX_DOWNLOADS).map(|_| fixture.api.downloads.try_acquire().unwrap()).collect();
@@ -279,7 +279,7 @@ fn a_snapshot_download_without_a_permit_is_rejected_after_waiting() {
             call.status.is_some()
         })
         .await;
-        assert_eq!(call.status(), Code::ResourceExhausted.digits());
+        assert_eq!(call.status(), Status::from(Error::TooManyRequests).code.digits());
         assert!(timers.now() >= Duration::from_secs(300));
     });
 }
