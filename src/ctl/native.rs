@@ -43,8 +43,11 @@ impl Native {
         words: &mut impl Iterator<Item = &'w str>,
         apply_env: impl FnOnce(&mut CommandLine) -> Result<(), Exit>,
     ) -> Result<(), Exit> {
-        let with_hint = |error: &str| format!("{}\nRun `{program} {name} --help` for usage.", error.trim_end());
-        let args = normalise(&(self.info)(), &mut line, words).map_err(|error| Exit::error(with_hint(&error)))?;
+        let mut args = Vec::new();
+        let normalised = normalise(&(self.info)(), &mut line, words, &mut args);
+        let subcommand = args.first().filter(|word| !word.starts_with('-')).map_or(String::new(), |word| format!(" {word}"));
+        let with_hint = |error: &str| format!("{}\nRun `{program} {name}{subcommand} --help` for usage.", error.trim_end());
+        normalised.map_err(|error| Exit::error(with_hint(&error)))?;
         if !line.wants_help {
             apply_env(&mut line)?;
         }
@@ -64,14 +67,14 @@ impl Native {
     }
 }
 
-/// Parses `words` into `line` and returns the command's own arguments in the form
+/// Parses `words` into `line` and appends the command's own arguments to `args` in the form
 /// `[SUBCOMMAND] [--flag [VALUE]]... -- [POSITIONAL]...`, or `[SUBCOMMAND] --help`.
 fn normalise<'w>(
     mut command: &CommandInfoWithArgs,
     line: &mut CommandLine,
     words: &mut impl Iterator<Item = &'w str>,
-) -> Result<Vec<String>, String> {
-    let mut args = Vec::new();
+    args: &mut Vec<String>,
+) -> Result<(), String> {
     if let Some(first) = command.commands.first() {
         // Flags that all subcommands share may precede the subcommand's name.
         let is_shared = |flag: &Flag| command.commands.iter().all(|sub| flags(&sub.command).any(|own| own.name == flag.name));
@@ -88,7 +91,7 @@ fn normalise<'w>(
     line.parse_rest(words)?;
     if line.wants_help {
         args.push("--help".to_owned());
-        return Ok(args);
+        return Ok(());
     }
     for flag in flags(command).filter(|flag| line.is_given(flag.name)) {
         let name = format!("--{}", flag.name);
@@ -103,7 +106,7 @@ fn normalise<'w>(
     }
     args.push("--".to_owned());
     args.append(&mut line.args);
-    Ok(args)
+    Ok(())
 }
 
 /// The flags that argh declares for `command`. Their values are left for argh to validate.
@@ -133,7 +136,8 @@ mod tests {
     /// Normalises the words after `registry`. Returns argh's arguments and the value of `-w`.
     fn registry(words: &str) -> Result<(String, String), String> {
         let mut line = CommandLine::new(session::FLAGS);
-        let args = normalise(&Registry::get_args_info(), &mut line, &mut words.split_whitespace())?;
+        let mut args = Vec::new();
+        normalise(&Registry::get_args_info(), &mut line, &mut words.split_whitespace(), &mut args)?;
         Ok((args.join(" "), line.text("write-out").to_owned()))
     }
 

@@ -121,7 +121,7 @@ subcommands! {
 }
 
 fn number(text: &str) -> Result<i64, String> {
-    i64::parse(text)
+    i64::parse(text).map_err(|_| "expected a 64-bit integer".to_owned())
 }
 
 fn revision(text: &str) -> Result<i64, String> {
