@@ -1,4 +1,5 @@
-//! Clients that ask what chance and what they have read make them ask, one request after the other, until the server is gone.
+//! Load-generating clients. Each sends random requests one at a time, based on the values it has
+//! read, until it is stopped or the server exits.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -19,36 +20,37 @@ use crate::support::random::Random;
 use crate::support::requests::{IntoOp, cmp, delete, everything, grant, key, prefix, put, txn};
 use crate::support::wait::until_within;
 
-use super::history::{Clock, NO_ROOM, ONE_SERVER, Operation, Reply, Request};
+use super::history::{Clock, NO_SPACE, ONE_SERVER, Operation, Reply, Request};
 use super::keys::{self, GROUPS, KEYS};
 use super::value;
 
-/// A lease that does not expire while the test runs.
+/// TTL of a lease that does not expire during the test.
 const LONG_TTL_SECS: i64 = 9_000;
-/// One that may: it is the shortest that there is.
+/// TTL of a lease that may expire during the test. This is the server's minimum TTL.
 pub const SHORT_TTL_SECS: i64 = 2;
 
-/// For the operations of one epoch: only a hang takes as long.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Timeout for the operations of one epoch. Only a hang reaches it.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What all threads of a run share.
+/// State shared by all threads of a run.
 pub struct Stage {
     /// The run's clock.
     pub clock: Clock,
-    /// The last revision that the watch of everything has told. Nothing newer is compacted, or that watch would end.
+    /// The last revision that the recorder (the watch on all keys) has received. Clients compact
+    /// nothing newer, since that would cancel the recorder's watch.
     pub recorded: AtomicI64,
-    /// Operations so far.
+    /// Number of operations completed so far.
     pub operations: AtomicU64,
-    /// Clients stop before their next request.
+    /// When set, clients stop before their next request.
     pub stop: AtomicBool,
-    /// Leases of each group that somebody has asked for.
+    /// Per key group, the lease ids that clients have tried to grant.
     pub leases: Mutex<Vec<Vec<i64>>>,
-    /// Many members answer, and some lag behind.
+    /// Whether requests go to several members, some of which may lag.
     pub is_cluster: bool,
 }
 
 impl Stage {
-    /// Before anything.
+    /// Initial state for a run against a single server.
     pub fn new() -> Stage {
         Stage {
             clock: Clock::start(),
@@ -60,97 +62,100 @@ impl Stage {
         }
     }
 
-    /// The same before several members.
+    /// Initial state for a run against a cluster.
     pub fn of_cluster() -> Stage {
         Stage { is_cluster: true, ..Stage::new() }
     }
 
-    /// Waits until clients have done so many operations more.
+    /// Blocks until the clients have completed `more` further operations.
     pub fn wait_for(&self, more: u64) {
         let done = || self.operations.load(Ordering::Relaxed);
         let enough = done() + more;
-        until_within("the load", PATIENCE, Duration::from_millis(1), || (done() >= enough).then_some(()));
+        until_within("the load", LOAD_TIMEOUT, Duration::from_millis(1), || (done() >= enough).then_some(()));
     }
 }
 
-/// One client.
+/// A client that sends random requests and records their history.
 pub struct Player<'a> {
     id: usize,
     random: Random,
-    stage: &'a Stage,
-    /// What it has read last.
+    shared: &'a Stage,
+    /// The most recently read version of each key.
     known: HashMap<Bytes, KeyValue>,
-    /// Of its values and leases.
+    /// Counter that makes this client's values and lease ids unique.
     next_number: u64,
-    /// Whom it asks.
+    /// The server process that receives the requests; see [`Operation::source`].
     source: usize,
-    /// All it has done.
+    /// Every operation this client has performed.
     pub history: Vec<Operation>,
 }
 
 impl<'a> Player<'a> {
-    /// Number `id`, which nobody else has.
-    pub fn new(id: usize, random: Random, stage: &'a Stage) -> Player<'a> {
-        Player { id, random, stage, known: HashMap::new(), next_number: 0, source: ONE_SERVER, history: Vec::new() }
+    /// Creates a client. `id` must be unique within the run.
+    pub fn new(id: usize, random: Random, shared: &'a Stage) -> Player<'a> {
+        Player { id, random, shared, known: HashMap::new(), next_number: 0, source: ONE_SERVER, history: Vec::new() }
     }
 
-    /// Plays until it is told to stop or the server is gone.
+    /// Sends requests until the stop flag is set or a request fails with an unknown outcome.
     pub fn play(&mut self, client: &Client, epoch: usize, source: usize) {
         self.source = source;
-        while !self.stage.stop.load(Ordering::Relaxed) {
+        while !self.shared.stop.load(Ordering::Relaxed) {
             let request = self.request();
             let is_abandoned = self.random.below(60) == 0 && !matches!(request, Request::Compact(_));
-            if !self.ask(client, epoch, request, is_abandoned) && !is_abandoned {
+            if !self.execute(client, epoch, request, is_abandoned) && !is_abandoned {
                 return;
             }
         }
     }
 
-    /// Ends all leases, so that nothing happens by itself any more; writes a little, so that every watch from the near future has
-    /// begun; reads everything. Gives the last revision.
+    /// Finishes a run and returns the final revision.
+    ///
+    /// Revokes all leases so that none expires later, writes 40 revisions so that every watch with
+    /// a future start revision has started, and reads all keys.
     pub fn close(&mut self, client: &Client, epoch: usize, source: usize) -> i64 {
         self.source = source;
-        self.ask(client, epoch, Request::Leases(LeaseLeasesRequest {}), false);
+        self.execute(client, epoch, Request::Leases(LeaseLeasesRequest {}), false);
         let leases = match self.history.last().and_then(Operation::reply) {
             Some(Reply::Leases(reply)) => reply.leases.iter().map(|lease| lease.id).collect(),
             _ => Vec::new(),
         };
         for id in leases {
-            self.ask(client, epoch, Request::Revoke(LeaseRevokeRequest { id }), false);
+            self.execute(client, epoch, Request::Revoke(LeaseRevokeRequest { id }), false);
         }
         for round in 0..40 {
             let put = self.put_of(round % GROUPS, keys::key(round % GROUPS, 0));
-            self.ask(client, epoch, Request::Put(PutRequest { lease: 0, ..put }), false);
+            self.execute(client, epoch, Request::Put(PutRequest { lease: 0, ..put }), false);
         }
-        self.ask(client, epoch, Request::Range(everything()), false);
-        self.history.last().and_then(Operation::revision).expect("nobody kills the server now")
+        self.execute(client, epoch, Request::Range(everything()), false);
+        self.history.last().and_then(Operation::revision).expect("the final read succeeds")
     }
 
-    /// One request. False: it is not known what has become of it.
-    fn ask(&mut self, client: &Client, epoch: usize, request: Request, is_abandoned: bool) -> bool {
-        let call = self.stage.clock.now();
+    /// Sends one request and records it. Returns false if its outcome is unknown.
+    fn execute(&mut self, client: &Client, epoch: usize, request: Request, is_abandoned: bool) -> bool {
+        let call = self.shared.clock.now();
         let reply = if is_abandoned {
-            let patience = Duration::from_micros(self.random.below(3_000));
-            request.abandon(client, patience);
+            let timeout = Duration::from_micros(self.random.below(3_000));
+            request.abandon(client, timeout);
             None
         } else {
             request.call(client)
         };
-        if matches!(&reply, Some(Reply::Refused(why)) if why == NO_ROOM) {
-            // That nothing was done needs no place in the order of things. If something was, it is found there without a reason.
-            self.stage.operations.fetch_add(1, Ordering::Relaxed);
+        if matches!(&reply, Some(Reply::Rejected(message)) if message == NO_SPACE) {
+            // A rejected request has no effect, so the history omits it. If it did take effect, the
+            // checkers report a revision that no request explains.
+            self.shared.operations.fetch_add(1, Ordering::Relaxed);
             return true;
         }
-        let end = reply.map(|reply| (self.stage.clock.now(), reply));
+        let end = reply.map(|reply| (self.shared.clock.now(), reply));
         let operation = Operation { client: self.id, epoch, source: self.source, call, request, end };
         self.learn(&operation);
-        let is_answered = operation.end.is_some();
+        let has_response = operation.end.is_some();
         self.history.push(operation);
-        self.stage.operations.fetch_add(1, Ordering::Relaxed);
-        is_answered
+        self.shared.operations.fetch_add(1, Ordering::Relaxed);
+        has_response
     }
 
-    /// Remembers what keys hold, for compares.
+    /// Remembers the key-values that `operation` read, for use in later compares.
     fn learn(&mut self, operation: &Operation) {
         let (Request::Range(RangeRequest { revision: 0, .. }) | Request::Txn(_)) = &operation.request else { return };
         let mut note = |kvs: &[KeyValue]| self.known.extend(kvs.iter().map(|kv| (kv.key.clone(), kv.clone())));
@@ -184,8 +189,8 @@ impl<'a> Player<'a> {
             86..89 => Request::Txn(self.read_txn(group)),
             89..93 => Request::Grant(grant(self.ttl(), self.new_lease(group))),
             93..96 => Request::Revoke(LeaseRevokeRequest { id: self.lease(group) }),
-            // Members answer these from what they know themselves, and nobody promises how old that is.
-            96..99 if self.stage.is_cluster => Request::Range(everything()),
+            // A member serves TimeToLive and Leases from local state, with no bound on staleness.
+            96..99 if self.shared.is_cluster => Request::Range(everything()),
             96..98 => Request::TimeToLive(LeaseTimeToLiveRequest { id: self.lease(group), keys: true }),
             98..99 => Request::Leases(LeaseLeasesRequest {}),
             _ => Request::Compact(self.compaction()),
@@ -225,17 +230,17 @@ impl<'a> Player<'a> {
         DeleteRangeRequest { prev_kv: self.coin(), ..delete(self.key(group)) }
     }
 
-    /// Of all keys of a group, or of some.
+    /// Deletes all keys of a group, or those from a random key onwards.
     fn delete_some(&mut self, group: usize) -> DeleteRangeRequest {
         let all = prefix(keys::prefix(group));
         let from = if self.coin() { all.key } else { self.key(group) };
         DeleteRangeRequest { key: from, range_end: all.range_end, ..DeleteRangeRequest::default() }
     }
 
-    /// A range as of a revision that was not long ago.
+    /// A range request at a recent past revision.
     fn old_range(&mut self, group: usize) -> RangeRequest {
         let back = self.random.below(400) as i64;
-        let revision = (self.stage.recorded.load(Ordering::Relaxed) - back).max(1);
+        let revision = (self.shared.recorded.load(Ordering::Relaxed) - back).max(1);
         let request = match self.random.below(3) {
             0 => key(self.key(group)),
             1 => prefix(keys::prefix(group)),
@@ -246,14 +251,14 @@ impl<'a> Player<'a> {
 
     fn compaction(&mut self) -> CompactionRequest {
         let back = self.random.below(300) as i64;
-        let revision = (self.stage.recorded.load(Ordering::Relaxed) - back).max(1);
+        let revision = (self.shared.recorded.load(Ordering::Relaxed) - back).max(1);
         CompactionRequest { revision, physical: self.random.below(4) == 0 }
     }
 
-    /// A lease that somebody has asked for, or none that exists.
+    /// A lease id that a client has tried to grant, or a nonexistent id if there is none yet.
     fn lease(&mut self, group: usize) -> i64 {
-        let leases = self.stage.leases.lock().unwrap();
-        // Mostly one of the last, which are not revoked yet.
+        let leases = self.shared.leases.lock().unwrap();
+        // Recent leases are the most likely to be still alive.
         let recent = leases[group].iter().rev().take(6).copied().collect::<Vec<_>>();
         drop(leases);
         match recent.len() {
@@ -262,7 +267,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Mostly an id that was never used.
+    /// A lease id to grant: usually a fresh one, sometimes one that was used before.
     fn new_lease(&mut self, group: usize) -> i64 {
         if self.random.below(8) == 0 {
             return self.lease(group);
@@ -270,16 +275,17 @@ impl<'a> Player<'a> {
         self.next_number += 1;
         let number = (self.id as i64 + 1) * 1_000_000 + self.next_number as i64;
         let id = number * GROUPS as i64 + group as i64;
-        self.stage.leases.lock().unwrap()[group].push(id);
+        self.shared.leases.lock().unwrap()[group].push(id);
         id
     }
 
-    /// Without [`Request::TimeToLive`] nobody can tell between which moments a lease has expired.
+    /// Picks a TTL. Cluster runs use long TTLs only: without [`Request::TimeToLive`] the checker
+    /// cannot bound the time of an expiry.
     fn ttl(&mut self) -> i64 {
-        if !self.stage.is_cluster && self.random.below(3) == 0 { SHORT_TTL_SECS } else { LONG_TTL_SECS }
+        if !self.shared.is_cluster && self.random.below(3) == 0 { SHORT_TTL_SECS } else { LONG_TTL_SECS }
     }
 
-    /// Compares with what was read last, then writes, as optimistic clients do.
+    /// An optimistic transaction: compares against the last values read, then writes.
     fn txn(&mut self, group: usize) -> TxnRequest {
         let first = self.random.below(KEYS);
         let key_at = |at: u64| keys::key(group, (first + at) % KEYS);
@@ -322,7 +328,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// One that only reads, and so is no write: linearizable all the same.
+    /// A read-only transaction. It creates no revision but must still be linearizable.
     fn read_txn(&mut self, group: usize) -> TxnRequest {
         let ops: Vec<RequestOp> = vec![key(self.key(group)).op(), prefix(keys::prefix(group)).op()];
         let compares = if self.coin() { vec![self.compare(keys::key(group, 0))] } else { Vec::new() };

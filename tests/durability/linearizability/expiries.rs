@@ -1,5 +1,8 @@
-//! The server's own deeds: short leases expire. Nobody is told when, but the clients' answers say between which moments. Without
-//! these bounds every expiry could come at any time, each of them would double the search, and no judge would come to an end.
+//! Bounds the time at which each short lease expired.
+//!
+//! No client observes an expiry directly, but responses show when a lease still existed and when it
+//! was gone. Without these bounds an expiry could happen at any time, each one would double the
+//! search space, and the search would not finish.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -9,36 +12,37 @@ use super::clients::SHORT_TTL_SECS;
 use super::group::NO_LEASE;
 use super::history::{EXPIRY, ONE_SERVER, Operation, Reply, Request, Time};
 
-/// When a lease may have expired.
+/// The interval in which a lease may have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Not before an operation that was sent then and found the lease there, nor before its time was over.
+    /// Lower bound: the later of the end of the TTL and the last call that found the lease.
     from: Time,
-    /// Before the answer to one that did not find it.
+    /// Upper bound: the first response that found the lease gone.
     pub until: Time,
 }
 
-/// What answers say about a lease.
+/// Evidence about one lease id, collected from responses.
 #[derive(Default)]
-struct Signs {
-    /// Requests that may have granted it: with two of them nobody knows which lease an answer speaks of.
+struct Observations {
+    /// Number of requests that may have granted this id. With more than one, an observation cannot
+    /// be attributed to a particular grant.
     grants: usize,
-    /// For each of those that asked for a short one: when its time is over, at the earliest.
+    /// For each grant with a short TTL, the earliest time at which the TTL ends.
     due: Vec<Time>,
     is_revoked: bool,
-    /// Calls and returns of those who found it there, and of those who did not.
-    there: Vec<(Time, Time)>,
-    gone: Vec<(Time, Time)>,
+    /// Call and return times of the operations that found the lease present, and absent.
+    present: Vec<(Time, Time)>,
+    absent: Vec<(Time, Time)>,
 }
 
-impl Signs {
-    /// An operation found it there, or did not.
-    fn note(&mut self, call: Time, returned: Time, is_there: bool) {
-        let signs = if is_there { &mut self.there } else { &mut self.gone };
-        signs.push((call, returned));
+impl Observations {
+    /// Records that an operation found the lease present or absent.
+    fn record(&mut self, call: Time, returned: Time, is_present: bool) {
+        let observations = if is_present { &mut self.present } else { &mut self.absent };
+        observations.push((call, returned));
     }
 
-    /// Of the lease whose time is over at `due`.
+    /// The expiry window of the grant whose TTL ends at `due`, or `None` if a client revoked it.
     fn window(&self, due: Time) -> Option<Window> {
         if self.grants > 1 {
             return Some(Window { from: due, until: Time::MAX });
@@ -46,58 +50,59 @@ impl Signs {
         if self.is_revoked {
             return None;
         }
-        let from = self.there.iter().map(|(call, _)| *call).max().unwrap_or(0).max(due);
-        let first_there = self.there.iter().map(|(_, returned)| *returned).min().unwrap_or(Time::MAX);
-        let after_that = self.gone.iter().filter(|(call, _)| *call > first_there);
+        let from = self.present.iter().map(|(call, _)| *call).max().unwrap_or(0).max(due);
+        let first_present = self.present.iter().map(|(_, returned)| *returned).min().unwrap_or(Time::MAX);
+        let after_that = self.absent.iter().filter(|(call, _)| *call > first_present);
         Some(Window { from, until: after_that.map(|(_, returned)| *returned).min().unwrap_or(Time::MAX) })
     }
 }
 
-/// The windows of all short leases that may have expired. An id that was granted again has several, which end alike.
+/// The windows of all short leases that may have expired. An id that was granted more than once has
+/// several windows, all with the same upper bound.
 pub fn windows(history: &[Operation]) -> Vec<(i64, Window)> {
-    let mut leases: HashMap<i64, Signs> = HashMap::new();
+    let mut leases: HashMap<i64, Observations> = HashMap::new();
     for operation in history.iter().filter(|operation| operation.client != EXPIRY) {
         if let (Request::Grant(grant), reply) = (&operation.request, operation.reply())
-            && !matches!(reply, Some(Reply::Refused(_)))
+            && !matches!(reply, Some(Reply::Rejected(_)))
         {
-            let signs = leases.entry(grant.id).or_default();
-            signs.grants += 1;
+            let observations = leases.entry(grant.id).or_default();
+            observations.grants += 1;
             if grant.ttl == SHORT_TTL_SECS {
-                signs.due.push(operation.call + SHORT_TTL_SECS as u64 * 1_000_000_000);
+                observations.due.push(operation.call + SHORT_TTL_SECS as u64 * 1_000_000_000);
             }
         }
     }
     for operation in history {
         let Some((returned, reply)) = &operation.end else { continue };
-        let mut note = |id: i64, is_there: bool| {
-            if let Some(signs) = leases.get_mut(&id) {
-                signs.note(operation.call, *returned, is_there);
+        let mut record = |id: i64, is_present: bool| {
+            if let Some(observations) = leases.get_mut(&id) {
+                observations.record(operation.call, *returned, is_present);
             }
         };
         match (&operation.request, reply) {
-            (Request::Grant(grant), Reply::Grant(_)) => note(grant.id, true),
-            (Request::Put(put), Reply::Put(_)) => note(put.lease, true),
-            (Request::Put(put), Reply::Refused(text)) if text == NO_LEASE => note(put.lease, false),
-            (Request::TimeToLive(times), Reply::TimeToLive(reply)) => note(times.id, reply.ttl != -1),
+            (Request::Grant(grant), Reply::Grant(_)) => record(grant.id, true),
+            (Request::Put(put), Reply::Put(_)) => record(put.lease, true),
+            (Request::Put(put), Reply::Rejected(text)) if text == NO_LEASE => record(put.lease, false),
+            (Request::TimeToLive(times), Reply::TimeToLive(reply)) => record(times.id, reply.ttl != -1),
             (Request::Leases(_), Reply::Leases(reply)) => {
-                let told: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
-                for (id, signs) in &mut leases {
-                    signs.note(operation.call, *returned, told.contains(id));
+                let received: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
+                for (id, observations) in &mut leases {
+                    observations.record(operation.call, *returned, received.contains(id));
                 }
             }
-            (Request::Revoke(revoke), Reply::Refused(_)) => note(revoke.id, false),
+            (Request::Revoke(revoke), Reply::Rejected(_)) => record(revoke.id, false),
             (Request::Revoke(revoke), Reply::Revoke(_)) => {
-                if let Some(signs) = leases.get_mut(&revoke.id) {
-                    signs.is_revoked = true;
+                if let Some(observations) = leases.get_mut(&revoke.id) {
+                    observations.is_revoked = true;
                 }
             }
             _ => {}
         }
     }
-    leases.iter().flat_map(|(id, signs)| signs.due.iter().filter_map(|due| Some((*id, signs.window(*due)?)))).collect()
+    leases.iter().flat_map(|(id, observations)| observations.due.iter().filter_map(|due| Some((*id, observations.window(*due)?)))).collect()
 }
 
-/// The expiries that a history may hold, as operations that nobody answered.
+/// The expiries that `history` may contain, modelled as revocations without a response.
 pub fn of(history: &[Operation]) -> Vec<Operation> {
     let expiry = |(id, window): (i64, Window)| Operation {
         client: EXPIRY,
@@ -113,7 +118,7 @@ pub fn of(history: &[Operation]) -> Vec<Operation> {
 #[cfg(test)]
 mod tests {
     use super::super::group::{self, Group, Writes};
-    use super::super::judge::{Verdict, judge};
+    use super::super::checker::{Verdict, linearize};
     use super::super::keys::group_of_lease;
     use super::*;
     use crate::support::requests::grant;
@@ -139,29 +144,29 @@ mod tests {
     }
 
     #[test]
-    fn a_short_lease_expires_between_the_last_sight_of_it_and_the_first_time_it_is_missed() {
+    fn expiry_window_is_bounded_by_observations() {
         let window = |history: &[Operation]| windows(history).first().map(|(_, window)| *window);
         let over = |from, until| Some(Window { from, until });
-        assert_eq!(window(&[granted(5)]), over(5 + 2 * SECOND, Time::MAX), "not before its time");
+        assert_eq!(window(&[granted(5)]), over(5 + 2 * SECOND, Time::MAX), "not before the TTL ends");
         let early = seen(3, -1);
         let history = [early, granted(5), seen(3 * SECOND, 0), seen(4 * SECOND, -1), seen(5 * SECOND, -1)];
         assert_eq!(window(&history), over(3 * SECOND, 4 * SECOND + 1));
-        // Seen again after it was missed: no moment is left for it, and no order will be found.
+        // A lease that reappears has an empty window, so the search will find no linearization.
         assert_eq!(window(&[granted(5), seen(4 * SECOND, -1), seen(5 * SECOND, 0)]), over(5 * SECOND, 4 * SECOND + 1));
         assert_eq!(window(&[granted(5), revoked(SECOND, Reply::Revoke(LeaseRevokeResponse::default()))]), None);
-        let missed = revoked(3 * SECOND, Reply::Refused(NO_LEASE.to_owned()));
+        let missed = revoked(3 * SECOND, Reply::Rejected(NO_LEASE.to_owned()));
         assert_eq!(window(&[granted(5), missed]), over(5 + 2 * SECOND, 3 * SECOND + 1));
-        // Of two leases of one name nobody knows which one was seen.
+        // With two grants of one id, an observation cannot be attributed to either.
         assert_eq!(window(&[granted(5), seen(4 * SECOND, -1), granted(5 * SECOND)]), over(5 + 2 * SECOND, Time::MAX));
     }
 
     #[test]
-    fn a_lease_that_is_granted_again_expires_again_in_its_own_time() {
+    fn regranted_lease_expires_after_its_own_ttl() {
         let missed_at = |call| {
             let mut history = vec![granted(5), granted(3 * SECOND), seen(call, -1)];
             history.extend(of(&history));
             history.sort_by_key(|operation| operation.call);
-            judge(&Group::default(), &group::calls(&history, group_of_lease(7), &Writes::new()), 1000)
+            linearize(&Group::default(), &group::calls(&history, group_of_lease(7), &Writes::new()), 1000)
         };
         assert!(matches!(missed_at(6 * SECOND), Verdict::Linearizable));
         assert!(matches!(missed_at(4 * SECOND), Verdict::Impossible { .. }));

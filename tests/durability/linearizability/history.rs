@@ -1,4 +1,4 @@
-//! What was asked and what was answered, with the times of one monotonic clock.
+//! The operation history: requests and responses, timed by one monotonic clock.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -24,38 +24,39 @@ pub type Time = u64;
 pub struct Clock(Instant);
 
 impl Clock {
-    /// Begins at 0.
+    /// Starts the clock at 0.
     pub fn start() -> Clock {
         Clock(Instant::now())
     }
 
-    /// Now.
+    /// The current time.
     pub fn now(&self) -> Time {
         self.0.elapsed().as_nanos() as Time
     }
 }
 
-/// The client that stands for the server's own deeds: the expiry of leases.
+/// Pseudo client id for the lease expiries that the server performs.
 pub const EXPIRY: usize = usize::MAX;
 
 macro_rules! calls {
     ($($name:ident $request:ty => $reply:ty;)*) => {
-        /// What a client asks. Values are folded (see [`value`]).
+        /// A client request. Values are folded (see [`value`]).
         #[derive(Clone, Debug)]
         #[allow(missing_docs)]
         pub enum Request { $($name($request),)* }
 
-        /// What it is told. Values are folded.
+        /// The response to a [`Request`]. Values are folded.
         #[derive(Clone, Debug)]
         #[allow(missing_docs)]
         pub enum Reply {
             $($name($reply),)*
-            /// An error that says that nothing was done; its text.
-            Refused(String),
+            /// The text of an error which guarantees that the request had no effect.
+            Rejected(String),
         }
 
         impl Request {
-            /// Asks, and waits for the answer; none: it is unknown what has become of it.
+            /// Sends the request and waits for the response. Returns `None` if the outcome is
+            /// unknown.
             pub fn call(&self, client: &Client) -> Option<Reply> {
                 let mut request = self.clone();
                 value::unfold_request(&mut request);
@@ -67,27 +68,28 @@ macro_rules! calls {
                 }
                 match reply {
                     Ok(reply) => Some(reply),
-                    Err(status) if is_refusal(&status) => Some(Reply::Refused(status.message)),
+                    Err(status) if is_rejection(&status) => Some(Reply::Rejected(status.message)),
                     Err(_) => None,
                 }
             }
 
-            /// Asks and hangs up after a while: the server may do it or not.
-            pub fn abandon(&self, client: &Client, patience: Duration) {
+            /// Sends the request and cancels it after `timeout`. The server may or may not apply
+            /// it.
+            pub fn abandon(&self, client: &Client, timeout: Duration) {
                 let mut request = self.clone();
                 value::unfold_request(&mut request);
                 match request {
-                    $(Request::$name(request) => abandon(client, &request, patience),)*
+                    $(Request::$name(request) => abandon(client, &request, timeout),)*
                 }
             }
         }
 
         impl Reply {
-            /// `header.revision`; a refusal has none.
+            /// The response's `header.revision`. A rejection has none.
             pub fn revision(&self) -> Option<i64> {
                 match self {
                     $(Reply::$name(reply) => Some(Revision::revision(reply)),)*
-                    Reply::Refused(_) => None,
+                    Reply::Rejected(_) => None,
                 }
             }
         }
@@ -106,89 +108,94 @@ calls! {
     Leases LeaseLeasesRequest => LeaseLeasesResponse;
 }
 
-/// What a learner says to nearly everything.
+/// Error text with which a learner rejects most RPCs.
 const LEARNER: &str = "etcdserver: rpc not supported for learner";
 
-/// What is refused while a disk is full.
-pub const NO_ROOM: &str = "etcdserver: mvcc: database space exceeded";
+/// Error text for a write that is rejected because a disk is full.
+pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-/// Of these the server promises that nothing was done, because of the state that it is in. Every other error leaves it open.
-fn is_refusal(status: &Status) -> bool {
+/// Whether `status` guarantees that the request had no effect. After any other error the outcome is
+/// unknown.
+fn is_rejection(status: &Status) -> bool {
     match status.code {
         Code::FailedPrecondition if status.message == LEARNER => false,
-        Code::ResourceExhausted if status.message == NO_ROOM => true,
+        Code::ResourceExhausted if status.message == NO_SPACE => true,
         Code::NotFound | Code::OutOfRange | Code::FailedPrecondition => true,
         Code::Unavailable | Code::Unknown | Code::Canceled | Code::DeadlineExceeded | Code::ResourceExhausted => false,
-        _ => panic!("no request of this test is answered {status:?}"),
+        _ => panic!("unexpected status for a request of this test: {status:?}"),
     }
 }
 
-fn abandon<R: Unary>(client: &Client, request: &R, patience: Duration) {
+fn abandon<R: Unary>(client: &Client, request: &R, timeout: Duration) {
     if let Ok(mut stream) = client.try_open::<R, R::Reply>(R::PATH, &[])
         && stream.try_send_last(request).is_ok()
     {
-        let _ = stream.recv_within(patience);
+        let _ = stream.recv_within(timeout);
         stream.reset();
     }
 }
 
-/// The source of all answers where there is but one server.
+/// The [`Operation::source`] of every operation in a single-server run.
 pub const ONE_SERVER: usize = 0;
 
-/// One request and what became of it.
+/// One request and its outcome.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// Who asked: a number, or [`EXPIRY`].
+    /// The client's id, or [`EXPIRY`].
     pub client: usize,
-    /// Between which two starts of the server, or of all members of a cluster at once: 0 for the first.
+    /// Number of earlier restarts of the server or, in a cluster, of earlier points at which all
+    /// outstanding requests were settled.
     pub epoch: usize,
-    /// Whose state it was asked of: a serializable answer may be old, but from one source none is older than one before. A server
-    /// alone is [`ONE_SERVER`] for good, a member of a cluster another source with every start.
+    /// Identifies the server state that served the request. Serializable reads may be stale, but
+    /// they are monotonic per source. A single server is always [`ONE_SERVER`]; a cluster member
+    /// becomes a new source each time it starts.
     pub source: usize,
-    /// Before it was sent.
+    /// Time just before the request was sent.
     pub call: Time,
-    /// What.
+    /// The request.
     pub request: Request,
-    /// When the answer had come, and which; none: nobody knows.
+    /// Time of the response and the response itself, or `None` if the outcome is unknown.
     pub end: Option<(Time, Reply)>,
 }
 
 impl Operation {
-    /// The answer.
+    /// The response, if one arrived.
     pub fn reply(&self) -> Option<&Reply> {
         self.end.as_ref().map(|(_, reply)| reply)
     }
 
-    /// When the answer had come.
+    /// The time at which the response arrived.
     pub fn returned(&self) -> Option<Time> {
         self.end.as_ref().map(|(time, _)| *time)
     }
 
-    /// The revision in the answer's header.
+    /// The revision in the response header.
     pub fn revision(&self) -> Option<i64> {
         self.reply().and_then(Reply::revision)
     }
 
-    /// Whether it is no write and says itself that it may be answered from an old state.
+    /// Whether this is a range request with `serializable` set.
     pub fn is_serializable(&self) -> bool {
         matches!(&self.request, Request::Range(range) if range.serializable)
     }
 
-    /// Whether it may be answered from a state that others have left behind: serializable, and by one of several members.
+    /// Whether the response may be stale: a serializable read served by a cluster member.
     pub fn may_lag(&self) -> bool {
         self.is_serializable() && self.source != ONE_SERVER
     }
 }
 
-/// Until when what was sent in an epoch and not answered can happen: the process that has it in its memory is gone before the next
-/// epoch begins, and what it had written to its log has been done by then.
+/// The latest time at which an operation without a response can take effect.
+///
+/// The process that received the request exits before the next epoch starts, and recovery has
+/// applied its WAL by then.
 pub struct Deadlines {
     by_epoch: Vec<Time>,
     expiries: HashMap<i64, Window>,
 }
 
 impl Deadlines {
-    /// Of a history.
+    /// Computes the deadlines of `history`.
     pub fn of(history: &[Operation]) -> Deadlines {
         let epochs = history.iter().map(|operation| operation.epoch + 1).max().unwrap_or(0);
         let mut deadlines = vec![Time::MAX; epochs];
@@ -200,7 +207,7 @@ impl Deadlines {
         Deadlines { by_epoch: deadlines, expiries: expiries::windows(history).into_iter().collect() }
     }
 
-    /// Of an operation.
+    /// The deadline of `operation`.
     pub fn get(&self, operation: &Operation) -> Time {
         match &operation.request {
             Request::Revoke(revoke) if operation.client == EXPIRY => self.expiries[&revoke.id].until,
@@ -209,7 +216,7 @@ impl Deadlines {
     }
 }
 
-/// Milliseconds, with as many digits as the order of two operations may need.
+/// Displays a time in milliseconds, precise enough to order two operations.
 pub struct Millis(pub Time);
 
 impl fmt::Display for Millis {
@@ -218,7 +225,7 @@ impl fmt::Display for Millis {
     }
 }
 
-/// One line: when, who, what, and the answer.
+/// One line with the interval, client, request and response.
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "[{} - ", Millis(self.call))?;

@@ -1,5 +1,5 @@
-//! The keys and leases that clients play with. They come in groups; a write touches one group only, so that groups can be judged one
-//! by one.
+//! The keys and leases that clients use. They are partitioned into groups. A write touches one
+//! group only, so that each group can be checked separately.
 
 use bramble::pb::etcdserverpb::TxnRequest;
 use bramble::pb::etcdserverpb::request_op::Request as Op;
@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use crate::support::random::Random;
 
-/// How many groups there are.
+/// Number of groups.
 pub const GROUPS: usize = 6;
-/// How many keys a group has.
+/// Number of keys per group.
 pub const KEYS: u64 = 4;
-/// The group of large values, whose history fills segments of the log and whose transactions do not fit into one fragment.
+/// The group with large values. Its writes fill WAL segments, and its revisions exceed one watch
+/// fragment.
 const HEAVY: usize = 0;
 
 /// A key of a group.
@@ -19,12 +20,12 @@ pub fn key(group: usize, number: u64) -> Bytes {
     format!("g{group}/k{number}").into()
 }
 
-/// What the keys of a group begin with.
+/// The common prefix of a group's keys.
 pub fn prefix(group: usize) -> Bytes {
     format!("g{group}/").into()
 }
 
-/// The group of a key, or of the range that begins with it; none: no group's.
+/// The group of a key or range start, or `None` if it belongs to no group.
 pub fn group_of(key: &Bytes) -> Option<usize> {
     std::str::from_utf8(key).ok()?.strip_prefix('g')?.split('/').next()?.parse().ok()
 }
@@ -34,7 +35,7 @@ pub fn group_of_lease(id: i64) -> usize {
     id as usize % GROUPS
 }
 
-/// A key that a transaction names. All others are of the same group.
+/// The first key in a transaction. All its other keys are in the same group.
 pub fn of_txn(txn: &TxnRequest) -> Option<&Bytes> {
     let compared = txn.compare.iter().map(|compare| &compare.key);
     let used = txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
@@ -46,7 +47,7 @@ pub fn of_txn(txn: &TxnRequest) -> Option<&Bytes> {
     compared.chain(used).next()
 }
 
-/// A group to play with, rarely the heavy one.
+/// A random group, rarely the heavy one.
 pub fn any_group(random: &mut Random) -> usize {
     match random.below(20) {
         0 => HEAVY,
@@ -59,7 +60,7 @@ pub fn is_heavy(group: usize) -> bool {
     group == HEAVY
 }
 
-/// Bytes beside the name: few as a rule.
+/// A random padding length in bytes, usually small.
 pub fn length(random: &mut Random) -> usize {
     match random.below(50) {
         0 => 4_000 + random.below(4_000) as usize,
@@ -67,7 +68,8 @@ pub fn length(random: &mut Random) -> usize {
     }
 }
 
-/// Bytes beside the name of a large value: those of a whole group do not fit into one fragment.
+/// A random padding length in bytes for the heavy group, whose values together exceed one watch
+/// fragment.
 pub fn heavy_length(random: &mut Random) -> usize {
     250_000 + random.below(100_000) as usize
 }

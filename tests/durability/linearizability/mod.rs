@@ -1,12 +1,18 @@
-//! Many clients and watches at once, the server killed again and again, and everything that was answered held against what etcd
-//! promises: strictly serializable writes, linearizable reads, serializable reads of a state that existed, and its guarantees of
-//! watches.
+//! Runs concurrent clients and watches while the server is killed repeatedly, then checks the
+//! history against etcd's guarantees: strictly serializable writes, linearizable reads,
+//! serializable reads of a state that existed, and the watch guarantees.
 //!
-//! Two judges that share nothing. [`order`] takes one watch of everything, resumed after each kill, as what has happened, and checks
-//! every answer and every moment against it: strict, because every answer names its revision. [`judge`] trusts no revision and looks
-//! for an order itself ([`group`], [`compactions`]). [`promises`] checks the watches.
+//! Two independent checkers examine the history:
 //!
-//! `make linear SEED=1 N=20` plays as many rounds as one has time for. A seed replays what is asked, not when.
+//! - [`order`] takes one watch on all keys, resumed after each kill, as the order of events. It
+//!   checks every response and its timing against the revision in the response header.
+//! - [`checker`] ignores revisions and searches for a linearization, using the models in [`group`]
+//!   and [`compactions`].
+//!
+//! [`watch_guarantees`] checks the watches.
+//!
+//! `make linear SEED=1 N=20` runs 20 long rounds. A seed reproduces the random choices but not the
+//! timing.
 
 pub mod clients;
 mod compactions;
@@ -14,10 +20,10 @@ mod examples;
 mod expiries;
 mod group;
 pub mod history;
-mod judge;
+mod checker;
 mod keys;
 mod order;
-mod promises;
+mod watch_guarantees;
 pub mod record;
 pub mod round;
 mod timeline;
@@ -29,30 +35,30 @@ use std::time::Instant;
 
 use round::Plan;
 
-/// Plays a round and judges it.
-fn prove(plan: &Plan) -> record::Record {
+/// Runs one round and checks its history.
+fn run_and_check(plan: &Plan) -> record::Record {
     println!("linearizable: replay with SEED={}: {plan:?}", plan.seed);
     let start = Instant::now();
-    let record = round::play(plan);
-    println!("linearizable: played in {:.1?}", start.elapsed());
+    let record = round::run(plan);
+println!("linearizable: ran in {:.1?}", start.elapsed());
     record.prove(&format!("linearizable-{}", plan.seed));
     record
 }
 
 #[test]
-fn what_was_answered_over_kills_is_one_history() {
+fn history_is_linearizable_across_kills() {
     for seed in [1, 2] {
-        prove(&Plan::short(seed));
+        run_and_check(&Plan::short(seed));
     }
 }
 
-/// `SEED` is the first round's; `N` rounds.
+/// Runs `N` long rounds with consecutive seeds, starting at `SEED`.
 #[test]
-#[ignore = "as long as one likes: make linear SEED= N="]
-fn what_was_answered_over_many_kills_is_one_history() {
+#[ignore = "long run: make linear SEED= N="]
+fn soak_history_is_linearizable_across_kills() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = number("SEED", 1);
     for seed in first..first + number("N", 5) {
-        prove(&Plan::long(seed)).assert_has_met_everything();
+        run_and_check(&Plan::long(seed)).assert_coverage();
     }
 }

@@ -1,9 +1,13 @@
-//! The order of revisions against every answer and against the clock.
+//! Checks every response against the revision order and against real time.
 //!
-//! Each answered operation is given its place in the [`Timeline`]: a write the revision that its answer names, anything else right
-//! behind that revision. There it must have done exactly what is told of that revision, and have been answered as the state there
-//! says. Revisions that nobody was told of must each be, wholly, a write without an answer. And what had been seen when an operation
-//! was sent, it may not be older than.
+//! Each completed operation gets a position in the [`Timeline`]: a write is at the revision in its
+//! response header, and any other operation is just after that revision. The checks are:
+//!
+//! 1. At its position, the operation produces exactly the recorded events and the response that the
+//!    client received.
+//! 2. No operation is positioned before a revision that was observed before it was sent.
+//! 3. Each revision that no response accounts for is the complete effect of one write without a
+//!    response.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,84 +15,86 @@ use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::mvccpb::Event;
 
 use super::history::{EXPIRY, Millis, Operation, Reply, Request, Time};
-use super::timeline::{Attempt, FIRST, Timeline};
+use super::timeline::{Evaluation, FIRST, Timeline};
 use super::violation::Violation;
 
-/// Somebody has seen a revision: it is committed, and nothing sent later may be answered from before.
+/// A watch observed a revision. The revision is therefore committed, and no linearizable request
+/// sent later may be served from an older one.
 #[derive(Clone, Copy, Debug)]
-pub struct Sighting {
-    /// When.
+pub struct WatchObservation {
+    /// Time of the observation.
     pub time: Time,
-    /// What.
+    /// The observed revision.
     pub revision: i64,
-    /// On which watch.
+    /// Index of the watch.
     pub watch: usize,
-    /// And from whom: see [`Operation::source`].
+    /// The server that sent it; see [`Operation::source`].
     pub source: usize,
 }
 
-/// Where an operation stands.
+/// The position of an operation in the revision order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
-    /// It made this revision.
+enum Position {
+    /// The operation created this revision.
     At(i64),
-    /// It found the store at this revision.
+    /// The operation found the store at this revision.
     After(i64),
 }
 
 /// Checks the whole history.
 ///
 /// # Errors
-/// The first contradiction.
-pub fn check(history: &[Operation], timeline: &Timeline, sightings: &[Sighting]) -> Result<(), Violation> {
-    let seen = Seen::new(history, sightings, |_| true);
-    let mut places = answered(history, timeline)?;
-    check_times(history, &places, &seen, sightings)?;
-    explain_the_rest(history, timeline, &seen, &mut places)
+/// Returns the first violation found.
+pub fn check(history: &[Operation], timeline: &Timeline, watch_observations: &[WatchObservation]) -> Result<(), Violation> {
+    let seen = Seen::new(history, watch_observations, |_| true);
+    let mut positions = locate_completed(history, timeline)?;
+    check_times(history, &positions, &seen, watch_observations)?;
+    attribute_remaining(history, timeline, &seen, &mut positions)
 }
 
-/// Places of the operations that were answered.
-fn answered(history: &[Operation], timeline: &Timeline) -> Result<Vec<Option<Place>>, Violation> {
-    let mut places = vec![None; history.len()];
+/// Computes and verifies the positions of the operations that got a response.
+fn locate_completed(history: &[Operation], timeline: &Timeline) -> Result<Vec<Option<Position>>, Violation> {
+    let mut positions = vec![None; history.len()];
     let mut writer = vec![None; (timeline.last() + 1) as usize];
-    // What a revocation has deleted its answer does not tell: others that claim the revision go first.
-    let (told, untold): (Vec<usize>, Vec<usize>) =
+    // A revoke response does not say what it deleted, so other operations claim revisions first.
+    let (others, revocations): (Vec<usize>, Vec<usize>) =
         (0..history.len()).partition(|index| !matches!(history[*index].request, Request::Revoke(_)));
-    for index in told.into_iter().chain(untold) {
+    for index in others.into_iter().chain(revocations) {
         let operation = &history[index];
         let (Some(reply), Some(revision)) = (operation.reply(), operation.revision()) else { continue };
         if !(FIRST - 1..=timeline.last()).contains(&revision) {
             return Err(Violation::new(
-                format!("an answer names revision {revision}, but the history ends at {}", timeline.last()),
+                format!("a response has revision {revision}, but the history ends at {}", timeline.last()),
                 [operation.to_string()],
             ));
         }
-        let (expected, events) = Attempt::of(timeline, revision - 1, &operation.request);
+        let (expected, events) = Evaluation::of(timeline, revision - 1, &operation.request);
         let wrote = !events.is_empty() && writes(reply) != Some(false);
-        if wrote && events == timeline.events(revision) && is_answered_by(reply, expected) {
+        if wrote && events == timeline.events(revision) && matches_expected(reply, expected) {
             if let Some(other) = writer[revision as usize] {
-                // Of two revocations that fit, the other has done it, and this one finds nothing more to delete.
-                if writes(reply).is_some() || !Attempt::of(timeline, revision, &operation.request).1.is_empty() {
+                // If two revocations fit, the other one created the revision and this one found no
+                // keys left to delete.
+                if writes(reply).is_some() || !Evaluation::of(timeline, revision, &operation.request).1.is_empty() {
                     let both: [&Operation; 2] = [operation, &history[other]];
                     return Err(Violation::new(format!("two writes have revision {revision}"), both.map(ToString::to_string)));
                 }
-                places[index] = Some(Place::After(revision));
+                positions[index] = Some(Position::After(revision));
             } else {
                 writer[revision as usize] = Some(index);
-                places[index] = Some(Place::At(revision));
+                positions[index] = Some(Position::At(revision));
             }
             continue;
         }
-        let (expected, events) = Attempt::of(timeline, revision, &operation.request);
-        if writes(reply) == Some(true) || !events.is_empty() || !is_answered_by(reply, expected) {
+        let (expected, events) = Evaluation::of(timeline, revision, &operation.request);
+        if writes(reply) == Some(true) || !events.is_empty() || !matches_expected(reply, expected) {
             return Err(contradiction(operation, revision, timeline));
         }
-        places[index] = Some(Place::After(revision));
+        positions[index] = Some(Position::After(revision));
     }
-    Ok(places)
+    Ok(positions)
 }
 
-/// Whether the answer says that a revision was made; none: it does not tell.
+/// Whether the response shows that a revision was created, or `None` if it does not say.
 fn writes(reply: &Reply) -> Option<bool> {
     match reply {
         Reply::Put(_) => Some(true),
@@ -99,13 +105,13 @@ fn writes(reply: &Reply) -> Option<bool> {
             _ => false,
         })),
         Reply::Revoke(_) => None,
-        Reply::Range(_) | Reply::Compact(_) | Reply::Grant(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Refused(_) => {
+        Reply::Range(_) | Reply::Compact(_) | Reply::Grant(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_) => {
             Some(false)
         }
     }
 }
 
-fn is_answered_by(reply: &Reply, expected: Option<Reply>) -> bool {
+fn matches_expected(reply: &Reply, expected: Option<Reply>) -> bool {
     match (without_headers(reply.clone()), expected) {
         (Reply::Range(reply), Some(Reply::Range(expected))) => reply == expected,
         (Reply::Put(reply), Some(Reply::Put(expected))) => reply == expected,
@@ -137,25 +143,25 @@ fn without_headers(mut reply: Reply) -> Reply {
 }
 
 fn contradiction(operation: &Operation, revision: i64, timeline: &Timeline) -> Violation {
-    let attempt = |base| {
-        let (reply, events) = Attempt::of(timeline, base, &operation.request);
-        format!("right after revision {base} it would do {events:?} and be answered {reply:?}")
+    let evaluation = |base| {
+        let (reply, events) = Evaluation::of(timeline, base, &operation.request);
+        format!("just after revision {base} it would produce {events:?} and return {reply:?}")
     };
     let happened = format!("revision {revision} is {:?}", timeline.events(revision));
-    let lines = [operation.to_string(), happened, attempt(revision - 1), attempt(revision)];
-    Violation::new(format!("an answer does not fit to revision {revision}, which it names"), lines)
+    let lines = [operation.to_string(), happened, evaluation(revision - 1), evaluation(revision)];
+    Violation::new(format!("a response does not match revision {revision} in its header"), lines)
 }
 
-/// Finds for each revision that no answer names the write that was never answered. Several may fit (two deletions of one key): the
-/// one goes first that can least wait.
-fn explain_the_rest(
+/// Attributes each remaining revision to a write without a response. If several fit, such as two
+/// deletions of one key, the one with the earliest deadline is chosen.
+fn attribute_remaining(
     history: &[Operation],
     timeline: &Timeline,
     seen: &Seen,
-    places: &mut [Option<Place>],
+    positions: &mut [Option<Position>],
 ) -> Result<(), Violation> {
-    let made = |place: &Option<Place>| if let Some(Place::At(revision)) = place { Some(*revision) } else { None };
-    let taken: HashSet<i64> = places.iter().filter_map(made).collect();
+    let made = |position: &Option<Position>| if let Some(Position::At(revision)) = position { Some(*revision) } else { None };
+    let taken: HashSet<i64> = positions.iter().filter_map(made).collect();
     let deadlines = deadlines(history);
     let mut lost: Vec<usize> = (0..history.len()).filter(|index| history[*index].end.is_none()).collect();
     let deadline = |index: usize| match history[index].client {
@@ -166,18 +172,18 @@ fn explain_the_rest(
     for (revision, events) in timeline.since(FIRST).filter(|(revision, _)| !taken.contains(revision)) {
         let fits = |index: &usize| {
             let is_newer = seen.before(history[*index].call).is_none_or(|seen| seen.revision < revision);
-            is_newer && revision <= deadline(*index) && Attempt::of(timeline, revision - 1, &history[*index].request).1 == events
+            is_newer && revision <= deadline(*index) && Evaluation::of(timeline, revision - 1, &history[*index].request).1 == events
         };
         let Some(at) = lost.iter().position(fits) else {
             return Err(unexplained(history, timeline, revision, events, &lost));
         };
-        places[lost.remove(at)] = Some(Place::At(revision));
+        positions[lost.remove(at)] = Some(Position::At(revision));
     }
     Ok(())
 }
 
-/// Of each epoch the oldest revision that anything sent after it was answered from. What the epoch has left unanswered and is newer
-/// never happened: the process that it was sent to was gone.
+/// Per epoch, the oldest revision in a response to a request of a later epoch. A request without a
+/// response cannot have created a newer revision, because its server process had exited.
 fn deadlines(history: &[Operation]) -> Vec<i64> {
     let epochs = history.iter().map(|operation| operation.epoch + 1).max().unwrap_or(0);
     let mut deadlines = vec![i64::MAX; epochs];
@@ -191,87 +197,89 @@ fn deadlines(history: &[Operation]) -> Vec<i64> {
 
 fn unexplained(history: &[Operation], timeline: &Timeline, revision: i64, events: &[Event], lost: &[usize]) -> Violation {
     let touches = |index: &&usize| {
-        let (_, would) = Attempt::of(timeline, revision - 1, &history[**index].request);
+        let (_, would) = Evaluation::of(timeline, revision - 1, &history[**index].request);
         would.iter().any(|event| events.contains(event))
     };
     let partly =
-        lost.iter().filter(touches).take(5).map(|index| format!("it has a part of what this would do: {}", history[*index]));
+        lost.iter().filter(touches).take(5).map(|index| format!("it partly matches: {}", history[*index]));
     let happened = format!("revision {revision} is {events:?}");
-    Violation::new("nobody asked for what happened", [happened].into_iter().chain(partly))
+    Violation::new("no request explains a revision", [happened].into_iter().chain(partly))
 }
 
-/// Somebody who has seen a revision.
+/// An observation of a revision.
 #[derive(Clone, Copy)]
 struct Witness {
     time: Time,
     revision: i64,
-    /// An operation, or a watch.
+    /// Index of the observing operation (`Ok`) or watch (`Err`).
     by: Result<usize, usize>,
 }
 
-/// Who was the first to see what.
+/// The observations that raised the highest observed revision, in time order.
 struct Seen(Vec<Witness>);
 
 impl Seen {
-    /// What was told by those sources.
-    fn new(history: &[Operation], sightings: &[Sighting], is_of: impl Fn(usize) -> bool) -> Seen {
-        let asked = history.iter().enumerate().filter(|(_, operation)| is_of(operation.source));
-        let answers = asked.filter_map(|(index, operation)| {
+    /// Collects the observations from the sources that `includes` accepts.
+    fn new(history: &[Operation], watch_observations: &[WatchObservation], includes: impl Fn(usize) -> bool) -> Seen {
+        let operations = history.iter().enumerate().filter(|(_, operation)| includes(operation.source));
+        let responses = operations.filter_map(|(index, operation)| {
             Some(Witness { time: operation.returned()?, revision: operation.revision()?, by: Ok(index) })
         });
-        let events = sightings.iter().filter(|seen| is_of(seen.source)).map(|seen| Witness {
+        let events = watch_observations.iter().filter(|seen| includes(seen.source)).map(|seen| Witness {
             time: seen.time,
             revision: seen.revision,
             by: Err(seen.watch),
         });
-        let mut all: Vec<Witness> = answers.chain(events).collect();
+        let mut all: Vec<Witness> = responses.chain(events).collect();
         all.sort_by_key(|witness| witness.time);
         let mut newest = 0;
         all.retain(|witness| {
-            let is_news = witness.revision > newest;
+            let is_newer = witness.revision > newest;
             newest = newest.max(witness.revision);
-            is_news
+            is_newer
         });
         Seen(all)
     }
 
-    /// The newest that was seen before `time`.
+    /// The observation of the highest revision before `time`.
     fn before(&self, time: Time) -> Option<&Witness> {
         self.0[..self.0.partition_point(|witness| witness.time < time)].last()
     }
 }
 
-/// Nothing may be older than what had been seen when it was sent; a write must be newer. Who may lag is measured by itself.
-fn check_times(history: &[Operation], places: &[Option<Place>], seen: &Seen, sightings: &[Sighting]) -> Result<(), Violation> {
-    let mut seen_there: HashMap<usize, Seen> = HashMap::new();
-    for (operation, place) in history.iter().zip(places) {
+/// Checks real-time order. No operation may be older than a revision observed before it was sent,
+/// and a write must be newer. A read that may lag is compared only with observations from the same
+/// source.
+fn check_times(history: &[Operation], positions: &[Option<Position>], seen: &Seen, watch_observations: &[WatchObservation]) -> Result<(), Violation> {
+    let mut seen_by_source: HashMap<usize, Seen> = HashMap::new();
+    for (operation, position) in history.iter().zip(positions) {
         let source = operation.source;
         let seen = match operation.may_lag() {
-            true => seen_there.entry(source).or_insert_with(|| Seen::new(history, sightings, |other| other == source)),
+            true => seen_by_source.entry(source).or_insert_with(|| Seen::new(history, watch_observations, |other| other == source)),
             false => seen,
         };
-        let (Some(place), Some(newest)) = (place, seen.before(operation.call)) else { continue };
-        let is_old = match *place {
-            Place::At(revision) => revision <= newest.revision,
-            Place::After(revision) => revision < newest.revision,
+        let (Some(position), Some(newest)) = (position, seen.before(operation.call)) else { continue };
+        let is_old = match *position {
+            Position::At(revision) => revision <= newest.revision,
+            Position::After(revision) => revision < newest.revision,
         };
         if is_old {
-            return Err(stale(history, operation, *place, newest));
+            return Err(stale(history, operation, *position, newest));
         }
     }
     Ok(())
 }
 
-fn stale(history: &[Operation], operation: &Operation, place: Place, newest: &Witness) -> Violation {
-    let what = match place {
-        Place::At(_) => "a write has a revision that had been seen before it was sent",
-        Place::After(_) if operation.is_serializable() => "a serializable read has gone back",
-        Place::After(_) => "an answer is older than what had been seen before it was asked for",
+fn stale(history: &[Operation], operation: &Operation, position: Position, newest: &Witness) -> Violation {
+    let what = match position {
+        Position::At(_) => "a write has a revision that was observed before it was sent",
+Position::After(_) if operation.is_serializable() => "a serializable read went back in time",
+Position::After(_) => "a response is older than a revision observed before the request was sent",
     };
     let by = match newest.by {
         Ok(index) => history[index].to_string(),
         Err(watch) => format!("watch {watch}"),
     };
     let seen = format!("revision {} was seen at {} ms by {by}", newest.revision, Millis(newest.time));
-    Violation::new(format!("{what}: {place:?}"), [operation.to_string(), seen])
+    Violation::new(format!("{what}: {position:?}"), [operation.to_string(), seen])
 }

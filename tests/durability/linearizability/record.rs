@@ -1,4 +1,4 @@
-//! All that was asked and told, by whomever it was served, and whether it keeps every promise.
+//! The complete record of a run, against a single server or a cluster, and the checks on it.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -7,65 +7,66 @@ use std::time::Instant;
 use bramble::pb::etcdserverpb::WatchResponse;
 
 use super::clients::Player;
-use super::compactions::{self, Mark};
+use super::compactions::{self, CompactedRevision};
 use super::expiries;
 use super::group::{self, Group};
 use super::history::{EXPIRY, Millis, Operation, Reply};
-use super::judge::{Call, Object, Verdict, judge};
+use super::checker::{Call, Object, Verdict, linearize};
 use super::keys::GROUPS;
 use super::order;
-use super::promises::{self, Compactions};
+use super::watch_guarantees::{self, Compactions};
 use super::timeline::Timeline;
 use super::violation::Violation;
 use super::watchers::{Watch, Watcher};
 
-/// Steps after which the judge gives up. A round takes a few for each operation.
+/// Step limit of the linearizability search. A normal round takes a few steps per operation.
 const MAX_STEPS: u64 = 20_000_000;
 
-/// All that was asked and told.
+/// All operations and watch responses of a run.
 pub struct Record {
-    /// By the time of the call.
+    /// Ordered by call time.
     history: Vec<Operation>,
-    /// The watch of everything, in its parts.
+    /// The recorder's watch on all keys, one entry per connection.
     recorded: Vec<Watch>,
     watches: Vec<Watch>,
     kills: usize,
-    /// What everybody was told of in the end.
+    /// The store's final revision, which every live watch must have reached.
     last_revision: i64,
 }
 
 impl Record {
-    /// Of clients and watches that are done. `recorder` has watched everything.
-    pub fn new(players: Vec<Player>, recorder: Watcher, watchers: Vec<Watcher>, kills: usize, last_revision: i64) -> Record {
-        let mut history: Vec<Operation> = players.into_iter().flat_map(|player| player.history).collect();
+    /// Merges the histories of finished clients and watchers. `recorder` has watched all keys.
+    pub fn new(clients: Vec<Player>, recorder: Watcher, watchers: Vec<Watcher>, kills: usize, last_revision: i64) -> Record {
+        let mut history: Vec<Operation> = clients.into_iter().flat_map(|client| client.history).collect();
         history.extend(expiries::of(&history));
         history.sort_by_key(|operation| operation.call);
         let watches = watchers.into_iter().flat_map(Watcher::into_watches).collect();
         Record { history, recorded: recorder.into_watches(), watches, kills, last_revision }
     }
 
-    /// Judges it.
+    /// Runs all checks. `name` labels the output and the history file.
     ///
     /// # Panics
-    /// If a promise was not kept; with what shows it, and the file that has all.
+    /// If a guarantee was violated or the search reached its step limit. The evidence is printed
+    /// and the full history is written to a file.
     pub fn prove(&self, name: &str) {
-        self.prove_within(name, MAX_STEPS, true);
+        self.check_within(name, MAX_STEPS, true);
     }
 
-    /// The same of a time in which so many operations had no answer that a search for their order may have no end. Then it says so, and the order
-    /// of revisions is what is proved.
+    /// Like [`Record::prove`], for runs with so many unknown outcomes that the search may not
+    /// finish. Reaching the step limit is then only reported, and the revision order check decides.
     ///
     /// # Panics
-    /// As [`Record::prove`].
+    /// If a guarantee was violated.
     pub fn prove_if_it_ends(&self, name: &str) {
-        self.prove_within(name, MAX_STEPS / 20, false);
+        self.check_within(name, MAX_STEPS / 20, false);
     }
 
-    fn prove_within(&self, name: &str, steps: u64, must_end: bool) {
+    fn check_within(&self, name: &str, steps: u64, must_finish: bool) {
         let start = Instant::now();
-        // What breaks a promise often takes a search without end, and shows in the revisions at once.
-        let violations = self.judge_by_revisions().err().unwrap_or_else(|| self.judge_by_search(steps, must_end));
-        println!("{name}: {}, judged in {:.1?}", self.figures(), start.elapsed());
+        // A violation often makes the search very slow, while the revision check finds it at once.
+        let violations = self.check_by_revisions().err().unwrap_or_else(|| self.check_by_search(steps, must_finish));
+        println!("{name}: {}, checked in {:.1?}", self.summary(), start.elapsed());
         if violations.is_empty() {
             return;
         }
@@ -74,90 +75,90 @@ impl Record {
             println!("{violation}");
         }
         let count = violations.len();
-        panic!("{name}: {count} promises were not kept; all that was asked and answered is in {}", file.display());
+        panic!("{name}: {count} violations; the full history is in {}", file.display());
     }
 
-    /// Without any trust in revisions.
-    fn judge_by_search(&self, steps: u64, must_end: bool) -> Vec<Violation> {
+    /// Searches for a linearization of each group and of the compactions, ignoring revisions.
+    fn check_by_search(&self, steps: u64, must_finish: bool) -> Vec<Violation> {
         let writes = group::writes(&self.history);
-        let operation = |act: &group::Act| act.operation().to_string();
+        let operation = |action: &group::Action| action.operation().to_string();
         let of_group =
-            |number| decide(&Group::default(), &group::calls(&self.history, number, &writes), steps, must_end, operation);
-        let of_mark =
-            decide(&Mark::default(), &compactions::calls(&self.history), steps, must_end, |operation| operation.to_string());
-        (0..GROUPS).filter_map(of_group).chain(of_mark).collect()
+            |number| check_object(&Group::default(), &group::calls(&self.history, number, &writes), steps, must_finish, operation);
+        let of_compactions =
+            check_object(&CompactedRevision::default(), &compactions::calls(&self.history), steps, must_finish, |operation| operation.to_string());
+        (0..GROUPS).filter_map(of_group).chain(of_compactions).collect()
     }
 
-    fn judge_by_revisions(&self) -> Result<(), Vec<Violation>> {
-        let events = self.recorded.iter().flat_map(|watch| &watch.told).flat_map(|(_, response)| response.events.iter().cloned());
+    fn check_by_revisions(&self) -> Result<(), Vec<Violation>> {
+        let events = self.recorded.iter().flat_map(|watch| &watch.received).flat_map(|(_, response)| response.events.iter().cloned());
         let timeline = Timeline::new(events).map_err(|violation| vec![violation])?;
         let mut violations = Vec::new();
         if timeline.last() != self.last_revision {
-            let text = format!("the watch of everything ends at {}, the store at {}", timeline.last(), self.last_revision);
+            let text = format!("the watch on all keys ends at revision {}, the store at {}", timeline.last(), self.last_revision);
             violations.push(Violation::new(text, []));
         }
-        let mut sightings = promises::sightings(&self.watches);
-        sightings.extend(promises::sightings(&self.recorded));
-        violations.extend(order::check(&self.history, &timeline, &sightings).err());
+        let mut watch_observations = watch_guarantees::watch_observations(&self.watches);
+        watch_observations.extend(watch_guarantees::watch_observations(&self.recorded));
+        violations.extend(order::check(&self.history, &timeline, &watch_observations).err());
         let compactions = Compactions::of(&self.history);
         for watch in self.recorded.iter().chain(&self.watches) {
             let goal = (watch.is_last && watch.cancelled.is_none()).then_some(self.last_revision);
-            violations.extend(promises::check(watch, &timeline, &compactions, goal).err());
+            violations.extend(watch_guarantees::check(watch, &timeline, &compactions, goal).err());
         }
         if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
-    /// All that the clients' watches were told.
-    fn told(&self) -> impl Iterator<Item = &WatchResponse> {
-        self.watches.iter().flat_map(|watch| &watch.told).map(|(_, response)| response)
+    /// All responses to the watchers, excluding the recorder.
+    fn received(&self) -> impl Iterator<Item = &WatchResponse> {
+        self.watches.iter().flat_map(|watch| &watch.received).map(|(_, response)| response)
     }
 
     fn bookmarks(&self) -> usize {
-        self.told().filter(|response| !response.created && !response.canceled && response.events.is_empty()).count()
+        self.received().filter(|response| !response.created && !response.canceled && response.events.is_empty()).count()
     }
 
-    /// A promise that was never put to the test is not proved.
+    /// Asserts that the run exercised the guarantees that are checked.
     ///
     /// # Panics
     /// If there was no kill, compaction, bookmark or fragment.
-    pub fn assert_has_met_everything(&self) {
-        let has_met = self.kills > 0
+    pub fn assert_coverage(&self) {
+        let is_covered = self.kills > 0
             && self.history.iter().any(|operation| matches!(operation.reply(), Some(Reply::Compact(_))))
             && self.bookmarks() > 0
-            && self.told().any(|response| response.fragment);
-        assert!(has_met, "something has never happened: {}", self.figures());
+            && self.received().any(|response| response.fragment);
+        assert!(is_covered, "the run lacks a kill, compaction, bookmark or fragment: {}", self.summary());
     }
 
-    /// One line: how much there was to judge.
-    fn figures(&self) -> String {
+    /// One line of statistics about the run.
+    fn summary(&self) -> String {
         let count = |is: fn(&Operation) -> bool| self.history.iter().filter(|operation| is(operation)).count();
         format!(
-            "{} operations ({} without an answer), {} kills, {} revisions, {} compactions, {} watches with {} events, {} bookmarks, {} fragments, ended by compaction: {}",
+            "{} operations ({} without a response), {} kills, {} revisions, {} compactions, {} watches with {} events, {} bookmarks, {} fragments, cancelled by compaction: {}",
             count(|operation| operation.client != EXPIRY),
             count(|operation| operation.client != EXPIRY && operation.end.is_none()),
             self.kills,
             self.last_revision,
             count(|operation| matches!(operation.reply(), Some(Reply::Compact(_)))),
             self.watches.len(),
-            self.told().map(|response| response.events.len()).sum::<usize>(),
+            self.received().map(|response| response.events.len()).sum::<usize>(),
             self.bookmarks(),
-            self.told().filter(|response| response.fragment).count(),
-            self.told().filter(|response| response.compact_revision > 0).count(),
+            self.received().filter(|response| response.fragment).count(),
+            self.received().filter(|response| response.compact_revision > 0).count(),
         )
     }
 
-    /// Writes everything to a file.
+    /// Writes the whole record to a file and returns its path.
     fn write(&self, name: &str) -> PathBuf {
         let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.txt"));
         let mut text = String::new();
         for operation in &self.history {
             let _ = writeln!(text, "{operation}");
         }
-        for (kind, watches) in [("of everything", &self.recorded), ("watch", &self.watches)] {
+        for (kind, watches) in [("recorder", &self.recorded), ("watch", &self.watches)] {
             for (index, watch) in watches.iter().enumerate() {
                 let _ =
-                    writeln!(text, "{kind} {index}: session {} {:?} at {} ms", watch.session, watch.request, Millis(watch.asked));
-                for (time, response) in &watch.told {
+                    writeln!(text, "{kind} {index}: session {} {:?} at {} ms", watch.session, watch.request, Millis(watch.requested_at));
+                for (time, response) in &watch.received {
                     let _ = writeln!(text, "    {} ms {response:?}", Millis(*time));
                 }
             }
@@ -167,25 +168,25 @@ impl Record {
     }
 }
 
-/// Looks for an order of one object's operations.
-fn decide<A, O: Object<A>>(
+/// Searches for a linearization of one object's operations and reports a failure as a violation.
+fn check_object<A, O: Object<A>>(
     initial: &O,
     calls: &[Call<A>],
     steps: u64,
-    must_end: bool,
-    told: impl Fn(&A) -> String,
+    must_finish: bool,
+    describe: impl Fn(&A) -> String,
 ) -> Option<Violation> {
-    match judge(initial, calls, steps) {
+    match linearize(initial, calls, steps) {
         Verdict::Linearizable => None,
-        Verdict::Undecided(steps) if !must_end => {
-            println!("no verdict of the search after {steps} steps: too many operations had no answer");
+        Verdict::Undecided(steps) if !must_finish => {
+            println!("search abandoned after {steps} steps: too many operations had no response");
             None
         }
-        Verdict::Undecided(steps) => Some(Violation::new(format!("no verdict after {steps} steps: a round is too large"), [])),
+        Verdict::Undecided(steps) => Some(Violation::new(format!("search abandoned after {steps} steps: the round is too large"), [])),
         Verdict::Impossible { state, stuck } => {
-            let stuck = stuck.iter().take(12).map(|index| format!("none of these can be next: {}", told(&calls[*index].act)));
-            let state = format!("the farthest that an order comes is {state:?}");
-            Some(Violation::new("no order of the operations explains the answers", [state].into_iter().chain(stuck)))
+            let stuck = stuck.iter().take(12).map(|index| format!("cannot be next: {}", describe(&calls[*index].action)));
+let state = format!("the longest linearizable prefix ends in {state:?}");
+Some(Violation::new("the history is not linearizable", [state].into_iter().chain(stuck)))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A round: clients and watches against one data directory, from its beginning to its end, over many starts of the server.
+//! One round: clients and watchers run against one data directory across many server restarts.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,69 +13,70 @@ use super::history::ONE_SERVER;
 use super::record::Record;
 use super::watchers::{Goal, Watcher};
 
-/// How a round is played.
+/// The parameters of a round.
 #[derive(Debug)]
 pub struct Plan {
-    /// What chance does.
+    /// Seed for all random choices.
     pub seed: u64,
     clients: usize,
     watchers: usize,
-    /// Starts of the server.
+    /// Number of server starts.
     epochs: usize,
-    /// Operations between two starts, about.
+    /// Average number of operations per epoch.
     operations: u64,
 }
 
 impl Plan {
-    /// A few seconds.
+    /// A round of a few seconds.
     pub fn short(seed: u64) -> Plan {
         Plan { seed, clients: 10, watchers: 6, epochs: 5, operations: 900 }
     }
 
-    /// A minute or so.
+    /// A round of about a minute.
     pub fn long(seed: u64) -> Plan {
         Plan { seed, clients: 14, watchers: 9, epochs: 30, operations: 1_000 }
     }
 }
 
-/// Plays a round.
-pub fn play(plan: &Plan) -> Record {
+/// Runs a round and returns its record.
+pub fn run(plan: &Plan) -> Record {
     let mut random = Random::from_seed(plan.seed);
-    let stage = Stage::new();
+    let shared = Stage::new();
     let mut server = server(&mut random);
-    let mut players: Vec<Player> = (0..plan.clients).map(|id| Player::new(id, random.fork(), &stage)).collect();
-    let mut watchers: Vec<Watcher> = (0..plan.watchers).map(|id| Watcher::new(id, random.fork(), &stage)).collect();
-    watchers.push(Watcher::recorder(&stage));
+    let mut clients: Vec<Player> = (0..plan.clients).map(|id| Player::new(id, random.fork(), &shared)).collect();
+    let mut watchers: Vec<Watcher> = (0..plan.watchers).map(|id| Watcher::new(id, random.fork(), &shared)).collect();
+    watchers.push(Watcher::recorder(&shared));
     let last_epoch = plan.epochs - 1;
-    let mut closing = Player::new(plan.clients, random.fork(), &stage);
+    let mut closing = Player::new(plan.clients, random.fork(), &shared);
     let (mut kills, mut last_revision) = (0, 0);
     for epoch in 0..plan.epochs {
         let goal = Goal::none();
         std::thread::scope(|scope| {
-            let _everybody = StopOnPanic(&stage, &goal);
+            let _stop_on_panic = StopOnPanic(&shared, &goal);
             for watcher in &mut watchers {
                 let (client, goal) = (connect(&server, watcher.window()), &goal);
                 scope.spawn(move || watcher.watch(&client, ONE_SERVER, goal));
             }
-            let play = |player| {
+            let start_client = |load_client| {
                 let client = connect(&server, None);
-                scope.spawn(move || Player::play(player, &client, epoch, ONE_SERVER))
+                scope.spawn(move || Player::play(load_client, &client, epoch, ONE_SERVER))
             };
-            let playing: Vec<_> = players.iter_mut().map(play).collect();
+            let threads: Vec<_> = clients.iter_mut().map(start_client).collect();
             let load = plan.operations / 2 + random.below(plan.operations);
-            stage.wait_for(load / 2);
+            shared.wait_for(load / 2);
             if random.below(2) == 0 {
-                // Copies the database beside the load, and beside the kill that may come.
+                // Defragmentation copies the database concurrently with the load and possibly the
+                // kill.
                 let client = connect(&server, None);
                 scope.spawn(move || drop(client.try_call(&DefragmentRequest {})));
             }
-            stage.wait_for(load / 2);
+            shared.wait_for(load / 2);
             if epoch < last_epoch {
-                kills += usize::from(end(&mut server, &mut random));
+                kills += usize::from(stop_server(&mut server, &mut random));
                 return;
             }
-            stage.stop.store(true, Ordering::Relaxed);
-            playing.into_iter().for_each(|playing| playing.join().unwrap());
+            shared.stop.store(true, Ordering::Relaxed);
+            threads.into_iter().for_each(|threads| threads.join().unwrap());
             last_revision = closing.close(&connect(&server, None), epoch, ONE_SERVER);
             goal.set(last_revision);
         });
@@ -83,24 +84,24 @@ pub fn play(plan: &Plan) -> Record {
             kills += restart(&mut server, &mut random);
         }
     }
-    let recorder = watchers.pop().expect("it was the last to come");
-    players.push(closing);
-    Record::new(players, recorder, watchers, kills, last_revision)
+    let recorder = watchers.pop().expect("the recorder was pushed last");
+    clients.push(closing);
+    Record::new(clients, recorder, watchers, kills, last_revision)
 }
 
-/// A failure here does not leave the others playing for ever.
+/// Stops the clients and watchers on a panic, so that the thread scope can exit.
 pub struct StopOnPanic<'a>(pub &'a Stage, pub &'a Goal);
 
 impl Drop for StopOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.stop.store(true, Ordering::Relaxed);
-            self.1.give_up();
+            self.1.abort();
         }
     }
 }
 
-/// One that checkpoints all the time, or now and then, or hardly ever.
+/// Starts a server with a random checkpoint frequency.
 fn server(random: &mut Random) -> Server {
     let snapshot_count = [1, 3, 20, 10_000][random.below(4) as usize];
     Server::builder()
@@ -112,8 +113,8 @@ fn server(random: &mut Random) -> Server {
         .start()
 }
 
-/// Mostly by SIGKILL; says whether it was that.
-fn end(server: &mut Server, random: &mut Random) -> bool {
+/// Stops the server, usually with SIGKILL and otherwise with SIGTERM. Returns true for SIGKILL.
+fn stop_server(server: &mut Server, random: &mut Random) -> bool {
     let is_kill = random.below(8) > 0;
     if is_kill {
         server.kill();
@@ -123,16 +124,16 @@ fn end(server: &mut Server, random: &mut Random) -> bool {
     is_kill
 }
 
-/// Starts it, and sometimes kills it while it is still starting. Gives the number of those kills.
+/// Restarts the server, first killing it up to twice during startup. Returns the number of kills.
 fn restart(server: &mut Server, random: &mut Random) -> usize {
-    let stillborn = random.below(4).saturating_sub(1) as usize;
-    for _ in 0..stillborn {
+    let startup_kills = random.below(4).saturating_sub(1) as usize;
+    for _ in 0..startup_kills {
         server.spawn();
         std::thread::sleep(Duration::from_micros(random.below(40_000)));
         server.kill();
     }
     server.restart();
-    stillborn
+    startup_kills
 }
 
 fn connect(server: &Server, window: Option<u32>) -> Client {

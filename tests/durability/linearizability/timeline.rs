@@ -1,6 +1,8 @@
-//! All that ever happened to the keys, in the order of revisions: what one watch over everything has told, resumed after every kill.
-//! It is the claim that all answers are held against, so it is checked itself: no revision is missing, and what each event says of
-//! its key follows from the events before.
+//! All changes to the keys in revision order, as received by one watch on all keys that is resumed
+//! after every kill.
+//!
+//! Responses are checked against this timeline, so it is validated too: no revision is missing, and
+//! each event is consistent with the earlier events of its key.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +20,19 @@ use bytes::Bytes;
 use super::history::{Reply, Request};
 use super::violation::Violation;
 
-/// The first revision that a write can have; before it the store is empty.
+/// The revision of the first write to an empty store.
 pub const FIRST: i64 = 2;
 
-/// Everything that happened, and what every key held at any time.
+/// All events, and the state of every key at every revision.
 #[derive(Default)]
 pub struct Timeline {
     events: BTreeMap<i64, Vec<Event>>,
-    /// Of each key its states, and the revisions they begin at.
+    /// Per key, its successive states and the revision at which each begins.
     keys: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
 }
 
-/// Whether a request's `key` and `range_end` name a key.
-pub fn names(key: &Bytes, from: &Bytes, end: &Bytes) -> bool {
+/// Whether `key` lies in the range that a request gives as `from` (its key) and `end`.
+pub fn in_range(key: &Bytes, from: &Bytes, end: &Bytes) -> bool {
     match &end[..] {
         [] => key == from,
         [0] => key >= from,
@@ -39,10 +41,10 @@ pub fn names(key: &Bytes, from: &Bytes, end: &Bytes) -> bool {
 }
 
 impl Timeline {
-    /// From the events of everything, as they came.
+    /// Builds the timeline from the events of a watch on all keys, in the order received.
     ///
     /// # Errors
-    /// They cannot be the history of a store.
+    /// The events are not a valid history of a store.
     pub fn new(events: impl IntoIterator<Item = Event>) -> Result<Timeline, Violation> {
         let mut timeline = Timeline::default();
         for event in events {
@@ -55,9 +57,9 @@ impl Timeline {
         event.prev_kv = None;
         let kv = event.kv.clone().unwrap_or_default();
         let (last, revision) = (self.last(), kv.mod_revision);
-        let told = |claim: &str| Violation::new(format!("{claim}, after revision {last}"), [format!("{event:?}")]);
+        let violation = |claim: &str| Violation::new(format!("{claim}, after revision {last}"), [format!("{event:?}")]);
         if revision != last && revision != last + 1 || revision < FIRST {
-            return Err(told("a watch of everything misses a revision or tells one again"));
+            return Err(violation("the watch on all keys skipped or repeated a revision"));
         }
         let before = self.at(&kv.key, revision - 1).cloned();
         let expected = match (event.r#type(), &before) {
@@ -67,14 +69,14 @@ impl Timeline {
                 ..kv.clone()
             },
             (EventType::Delete, Some(_)) => KeyValue { key: kv.key.clone(), mod_revision: revision, ..KeyValue::default() },
-            (EventType::Delete, None) => return Err(told("a key is deleted that does not exist")),
+            (EventType::Delete, None) => return Err(violation("a nonexistent key is deleted")),
         };
         if kv != expected {
-            return Err(told(&format!("create revision or version do not follow from what was before ({before:?})")));
+            return Err(violation(&format!("create revision or version is inconsistent with the previous state ({before:?})")));
         }
         let states = self.keys.entry(kv.key.clone()).or_default();
         if states.last().is_some_and(|(latest, _)| *latest == revision) {
-            return Err(told("a key changes twice in one revision"));
+            return Err(violation("a key changes twice in one revision"));
         }
         states.push((revision, (event.r#type() == EventType::Put).then_some(kv)));
         self.events.entry(revision).or_default().push(event);
@@ -86,17 +88,17 @@ impl Timeline {
         self.events.last_key_value().map_or(FIRST - 1, |(revision, _)| *revision)
     }
 
-    /// What happened at a revision.
+    /// The events of `revision`.
     pub fn events(&self, revision: i64) -> &[Event] {
         self.events.get(&revision).map_or(&[], Vec::as_slice)
     }
 
-    /// What happened from a revision on.
+    /// The events from `revision` onwards, grouped by revision.
     pub fn since(&self, revision: i64) -> impl Iterator<Item = (i64, &[Event])> {
         self.events.range(revision..).map(|(revision, events)| (*revision, events.as_slice()))
     }
 
-    /// What a key held at a revision.
+    /// The state of `key` at `revision`.
     pub fn at(&self, key: &Bytes, revision: i64) -> Option<&KeyValue> {
         let states = self.keys.get(key)?;
         let after = states.partition_point(|(begin, _)| *begin <= revision);
@@ -104,29 +106,31 @@ impl Timeline {
     }
 }
 
-/// A request done right after a revision: the answer it should have, and the events it should cause one revision later.
-pub struct Attempt<'a> {
+/// Evaluates a request just after a revision, giving the expected response and the events of the
+/// next revision.
+pub struct Evaluation<'a> {
     timeline: &'a Timeline,
     base: i64,
     events: Vec<Event>,
 }
 
-impl Attempt<'_> {
-    /// Does `request` in the state of `base`. No answer: it says nothing that follows from the keys. Headers are left out.
+impl Evaluation<'_> {
+    /// Evaluates `request` at revision `base`. The response has no headers, and is `None` if the
+    /// keys do not determine it.
     pub fn of(timeline: &Timeline, base: i64, request: &Request) -> (Option<Reply>, Vec<Event>) {
-        let mut attempt = Attempt { timeline, base, events: Vec::new() };
+        let mut evaluation = Evaluation { timeline, base, events: Vec::new() };
         let reply = match request {
-            Request::Range(range) => Some(Reply::Range(attempt.range(range))),
-            Request::Put(put) => Some(Reply::Put(attempt.put(put))),
-            Request::DeleteRange(delete) => Some(Reply::DeleteRange(attempt.delete_range(delete))),
-            Request::Txn(txn) => Some(Reply::Txn(attempt.txn(txn))),
+            Request::Range(range) => Some(Reply::Range(evaluation.range(range))),
+            Request::Put(put) => Some(Reply::Put(evaluation.put(put))),
+            Request::DeleteRange(delete) => Some(Reply::DeleteRange(evaluation.delete_range(delete))),
+            Request::Txn(txn) => Some(Reply::Txn(evaluation.txn(txn))),
             Request::Revoke(revoke) => {
-                attempt.delete(|kv| kv.lease == revoke.id);
+                evaluation.delete(|kv| kv.lease == revoke.id);
                 None
             }
             Request::Compact(_) | Request::Grant(_) | Request::TimeToLive(_) | Request::Leases(_) => None,
         };
-        (reply, attempt.events)
+        (reply, evaluation.events)
     }
 
     fn get(&self, key: &Bytes) -> Option<KeyValue> {
@@ -138,7 +142,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// The keys that exist and fit, in order.
+    /// The existing key-values that satisfy `fits`, in key order.
     fn select(&self, fits: impl Fn(&KeyValue) -> bool) -> Vec<KeyValue> {
         let own = self.events.iter().filter_map(|event| Some(event.kv.as_ref()?.key.clone()));
         let mut keys: Vec<Bytes> = self.timeline.keys.keys().cloned().chain(own).collect();
@@ -148,10 +152,10 @@ impl Attempt<'_> {
     }
 
     fn range(&self, request: &RangeRequest) -> RangeResponse {
-        let fits = |kv: &KeyValue| names(&kv.key, &request.key, &request.range_end);
+        let fits = |kv: &KeyValue| in_range(&kv.key, &request.key, &request.range_end);
         let kvs = match request.revision {
             0 => self.select(fits),
-            revision => Attempt { timeline: self.timeline, base: revision, events: Vec::new() }.select(fits),
+            revision => Evaluation { timeline: self.timeline, base: revision, events: Vec::new() }.select(fits),
         };
         RangeResponse { count: kvs.len() as i64, kvs, ..RangeResponse::default() }
     }
@@ -171,18 +175,18 @@ impl Attempt<'_> {
     }
 
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let doomed = self.delete(|kv| names(&kv.key, &request.key, &request.range_end));
-        let deleted = doomed.len() as i64;
-        DeleteRangeResponse { header: None, deleted, prev_kvs: if request.prev_kv { doomed } else { Vec::new() } }
+        let removed = self.delete(|kv| in_range(&kv.key, &request.key, &request.range_end));
+        let deleted = removed.len() as i64;
+        DeleteRangeResponse { header: None, deleted, prev_kvs: if request.prev_kv { removed } else { Vec::new() } }
     }
 
     fn delete(&mut self, fits: impl Fn(&KeyValue) -> bool) -> Vec<KeyValue> {
-        let doomed = self.select(fits);
+        let removed = self.select(fits);
         let tombstone = |kv: &KeyValue| KeyValue { key: kv.key.clone(), mod_revision: self.base + 1, ..KeyValue::default() };
         let event = |kv| Event { r#type: EventType::Delete.into(), kv: Some(tombstone(kv)), prev_kv: None };
-        let events: Vec<Event> = doomed.iter().map(event).collect();
+        let events: Vec<Event> = removed.iter().map(event).collect();
         self.events.extend(events);
-        doomed
+        removed
     }
 
     fn txn(&mut self, request: &TxnRequest) -> TxnResponse {

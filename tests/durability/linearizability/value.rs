@@ -1,7 +1,7 @@
-//! Values: a short unique name, and on the wire a filling that follows from it.
+//! Values consist of a short unique name and, on the wire, padding derived from that name.
 //!
-//! The checks need names only, so a value is *folded* to its name as soon as it arrives; a filling that is not what the name says
-//! stays, and then equals nothing that was ever written.
+//! The checkers need only names, so a value is *folded* to its name on arrival. A value with the
+//! wrong padding is left unfolded and therefore matches no write.
 
 use bramble::pb::etcdserverpb::request_op::Request as Op;
 use bramble::pb::etcdserverpb::response_op::Response;
@@ -11,40 +11,41 @@ use bytes::Bytes;
 
 use super::history::{Reply, Request};
 
-/// Ends the name.
+/// Separates the name from the padding.
 const END: u8 = b'#';
-/// What the filling repeats, from a letter on that follows from the name.
+/// The padding repeats this, starting at an offset derived from the name.
 const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz";
 
-/// A name that nobody else uses, if `number` is one of the client's own, for a value of `length` bytes and its name.
+/// The name of a value with `length` bytes of padding. It is unique if the client never reuses
+/// `number`.
 pub fn name(client: usize, number: u64, length: usize) -> Bytes {
     format!("{client}.{number}:{length}").into()
 }
 
-/// The value as it is written.
+/// Expands a name to the full value.
 pub fn unfold(name: &mut Bytes) {
-    *name = whole(name).expect("a name ends with a length").into();
+    *name = expand(name).expect("a name ends with a length").into();
 }
 
-/// Back to the name.
+/// Reduces a full value to its name, unless the padding is wrong.
 pub fn fold(value: &mut Bytes) {
     let name = value.split(|byte| *byte == END).next().unwrap_or_default();
-    if whole(name).is_some_and(|whole| whole == *value) {
+    if expand(name).is_some_and(|full| full == *value) {
         *value = Bytes::copy_from_slice(name);
     } else {
         *value = Bytes::copy_from_slice(value);
     }
 }
 
-fn whole(name: &[u8]) -> Option<Vec<u8>> {
+fn expand(name: &[u8]) -> Option<Vec<u8>> {
     let length: usize = std::str::from_utf8(name.rsplit(|byte| *byte == b':').next()?).ok()?.parse().ok()?;
     let first = name.iter().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(*byte))) % ALPHABET.len();
-    let mut filling = ALPHABET.repeat(length / ALPHABET.len() + 2);
-    filling.truncate(first + length);
-    Some([name, &[END], &filling[first..]].concat())
+    let mut padding = ALPHABET.repeat(length / ALPHABET.len() + 2);
+    padding.truncate(first + length);
+    Some([name, &[END], &padding[first..]].concat())
 }
 
-/// Writes out the values of a request.
+/// Expands the values in a request.
 pub fn unfold_request(request: &mut Request) {
     match request {
         Request::Put(put) => unfold(&mut put.value),
@@ -69,14 +70,14 @@ fn unfold_txn(txn: &mut TxnRequest) {
     }
 }
 
-/// Folds the values of an answer.
+/// Folds the values in a response.
 pub fn fold_reply(reply: &mut Reply) {
     match reply {
         Reply::Range(range) => range.kvs.iter_mut().for_each(fold_pair),
         Reply::Put(put) => put.prev_kv.iter_mut().for_each(fold_pair),
         Reply::DeleteRange(delete) => delete.prev_kvs.iter_mut().for_each(fold_pair),
         Reply::Txn(txn) => txn.responses.iter_mut().for_each(fold_response),
-        Reply::Compact(_) | Reply::Grant(_) | Reply::Revoke(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Refused(_) => {}
+        Reply::Compact(_) | Reply::Grant(_) | Reply::Revoke(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_) => {}
     }
 }
 
@@ -95,14 +96,14 @@ pub fn fold_event(event: &mut Event) {
     event.kv.iter_mut().chain(&mut event.prev_kv).for_each(fold_pair);
 }
 
-/// The key, too, gets memory of its own: else it would keep the whole answer.
+/// Copies the key too, since a slice would keep the whole response buffer alive.
 fn fold_pair(kv: &mut KeyValue) {
     kv.key = Bytes::copy_from_slice(&kv.key);
     fold(&mut kv.value);
 }
 
 #[test]
-fn a_value_folds_to_its_name_unless_it_is_torn() {
+fn only_intact_values_fold() {
     let name = name(3, 17, 40);
     let mut value = name.clone();
     unfold(&mut value);

@@ -1,26 +1,26 @@
-//! A broken promise, told in the few operations that show it.
+//! The report of a violated guarantee.
 
 use std::fmt;
 
-/// What was promised, and who shows that it was not kept.
+/// A violated guarantee and the evidence for it.
 #[derive(Debug)]
 pub struct Violation {
-    claim: String,
-    shown_by: Vec<String>,
+    description: String,
+    evidence: Vec<String>,
 }
 
 impl Violation {
-    /// From a sentence and the lines that show it.
-    pub fn new(claim: impl Into<String>, shown_by: impl IntoIterator<Item = String>) -> Violation {
-        Violation { claim: claim.into(), shown_by: shown_by.into_iter().collect() }
+    /// Creates a violation from a one-line description and lines of evidence.
+    pub fn new(description: impl Into<String>, evidence: impl IntoIterator<Item = String>) -> Violation {
+        Violation { description: description.into(), evidence: evidence.into_iter().collect() }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.claim)?;
-        for line in &self.shown_by {
-            // The whole of it is in the file.
+        writeln!(f, "{}", self.description)?;
+        for line in &self.evidence {
+            // Long lines are truncated. The history file has them in full.
             writeln!(f, "    {line:.2000}")?;
         }
         Ok(())

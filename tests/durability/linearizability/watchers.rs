@@ -1,4 +1,4 @@
-//! Watches of every kind, made, paused, cancelled and resumed by chance, with all that they are told.
+//! Clients that randomly create, stall, cancel and resume watches, and record every response.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,35 +18,36 @@ use super::history::Time;
 use super::keys::{self, GROUPS, KEYS};
 use super::value;
 
-/// How long a quiet stream is left alone before it is asked for its progress.
-const QUIET: Duration = Duration::from_millis(40);
+/// Idle time after which a watcher sends a progress request.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(40);
 /// A receive window that a few large values fill.
 const SMALL_WINDOW: u32 = 1 << 17;
 
-/// A watch, and all it was told.
+/// A watch and the responses it received.
 #[derive(Debug)]
 pub struct Watch {
-    /// On which of its client's connections.
+    /// Index of the watcher's connection that carried this watch.
     pub session: usize,
-    /// Who tells: see [`Operation::source`](super::history::Operation::source).
+    /// The server that served it; see [`Operation::source`](super::history::Operation::source).
     pub source: usize,
-    /// Its client has watched on until everything was told.
+    /// Whether it belongs to the watcher's last connection, which runs to the final revision.
     pub is_last: bool,
-    /// What was asked for.
+    /// The create request.
     pub request: WatchCreateRequest,
-    /// When.
-    pub asked: Time,
-    /// When its end was asked for.
+    /// Time at which the create request was sent.
+    pub requested_at: Time,
+    /// Time at which a cancel request was sent, if any.
     pub cancelled: Option<Time>,
-    /// What came for it, the progress of its whole stream (watch id -1) included; values are folded.
-    pub told: Vec<(Time, WatchResponse)>,
+    /// Its responses, including progress responses for the whole stream (watch id -1). Values are
+    /// folded.
+    pub received: Vec<(Time, WatchResponse)>,
 }
 
 impl Watch {
-    /// The first revision that it may still miss.
+    /// The revision from which to resume this watch without missing an event.
     fn next_revision(&self) -> i64 {
         let mut next = self.request.start_revision;
-        for (_, response) in &self.told {
+        for (_, response) in &self.received {
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
             let last = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
             match last {
@@ -61,7 +62,7 @@ impl Watch {
     }
 
     fn has_ended(&self) -> bool {
-        self.cancelled.is_some() || self.told.last().is_some_and(|(_, response)| response.canceled)
+        self.cancelled.is_some() || self.received.last().is_some_and(|(_, response)| response.canceled)
     }
 }
 
@@ -69,16 +70,16 @@ impl Watch {
 pub struct Watcher<'a> {
     id: usize,
     random: Random,
-    stage: &'a Stage,
-    /// Watches everything and nothing else, in one watch.
+    shared: &'a Stage,
+    /// Whether this is the recorder, which has a single watch on all keys.
     is_recorder: bool,
-    /// Connections so far.
+    /// Number of connections so far.
     sessions: usize,
-    /// All watches of all connections; an index + 1 is the watch's id.
+    /// The watches of all connections. A watch's id is its index plus 1.
     pub watches: Vec<Watch>,
 }
 
-/// One stream of it.
+/// One watch stream of a [`Watcher`].
 struct Session<'s, 'a> {
     watcher: &'s mut Watcher<'a>,
     stream: grpc::Stream<WatchRequest, WatchResponse>,
@@ -86,26 +87,26 @@ struct Session<'s, 'a> {
     live: BTreeMap<i64, usize>,
 }
 
-/// When a watching client is done.
+/// The revision at which watchers stop.
 pub struct Goal(AtomicI64);
 
 impl Goal {
-    /// Not before the stream ends.
+    /// No target yet: watchers run until their stream ends.
     pub fn none() -> Goal {
         Goal(AtomicI64::new(i64::MAX))
     }
 
-    /// When all its watches have been told of this revision.
+    /// Makes each watcher stop once all its watches have reached `revision`.
     pub fn set(&self, revision: i64) {
         self.0.store(revision, Ordering::Release);
     }
 
-    /// For a test that fails anyway.
-    pub fn give_up(&self) {
+    /// Makes watchers stop early because the test has already failed.
+    pub fn abort(&self) {
         self.set(0);
     }
 
-    /// Whether it will never be reached.
+    /// Whether [`Goal::abort`] was called.
     pub fn is_given_up(&self) -> bool {
         self.get() == Some(0)
     }
@@ -116,22 +117,23 @@ impl Goal {
 }
 
 impl<'a> Watcher<'a> {
-    /// One that watches everything.
-    pub fn recorder(stage: &'a Stage) -> Watcher<'a> {
-        Watcher { is_recorder: true, ..Watcher::new(usize::MAX, Random::from_seed(0), stage) }
+    /// Creates the recorder, which watches all keys.
+    pub fn recorder(shared: &'a Stage) -> Watcher<'a> {
+        Watcher { is_recorder: true, ..Watcher::new(usize::MAX, Random::from_seed(0), shared) }
     }
 
-    /// Number `id` of those that watch what chance makes them watch.
-    pub fn new(id: usize, random: Random, stage: &'a Stage) -> Watcher<'a> {
-        Watcher { id, random, stage, is_recorder: false, sessions: 0, watches: Vec::new() }
+    /// Creates a watcher that opens random watches.
+    pub fn new(id: usize, random: Random, shared: &'a Stage) -> Watcher<'a> {
+        Watcher { id, random, shared, is_recorder: false, sessions: 0, watches: Vec::new() }
     }
 
-    /// How much a slow reader takes ahead: some take little, so that the server's queue for them fills.
+    /// The HTTP/2 receive window to connect with. Every third watcher uses a small one, so that its
+    /// response queue in the server fills up.
     pub fn window(&self) -> Option<u32> {
         self.id.is_multiple_of(3).then_some(SMALL_WINDOW)
     }
 
-    /// Watches until the goal is reached or the stream is gone; says whether it was the goal.
+    /// Watches until `goal` is reached (returns true) or the stream fails (returns false).
     pub fn watch(&mut self, client: &Client, source: usize, goal: &Goal) -> bool {
         let Ok(stream) = client.try_open(WATCH, &[]) else { return false };
         let requests = self.first_requests();
@@ -143,7 +145,7 @@ impl<'a> Watcher<'a> {
         session.run(goal)
     }
 
-    /// What it was told, when it has watched for the last time.
+    /// Consumes the watcher and returns its watches, with those of the last connection marked.
     pub fn into_watches(mut self) -> Vec<Watch> {
         for watch in &mut self.watches {
             watch.is_last = watch.session + 1 == self.sessions;
@@ -151,14 +153,14 @@ impl<'a> Watcher<'a> {
         self.watches
     }
 
-    /// What was watched before, from where it ended; and something new.
+    /// The watches to create on a new connection: the live ones resumed, plus a few new ones.
     fn first_requests(&mut self) -> Vec<WatchCreateRequest> {
         let resumed = |watch: &Watch| WatchCreateRequest { start_revision: watch.next_revision(), ..watch.request.clone() };
         let before = self.watches.iter().filter(|watch| watch.session + 1 == self.sessions && !watch.has_ended());
         let mut requests: Vec<WatchCreateRequest> = before.map(resumed).collect();
         if self.is_recorder {
             if requests.is_empty() {
-                let start_revision = self.stage.recorded.load(Ordering::Relaxed) + 1;
+                let start_revision = self.shared.recorded.load(Ordering::Relaxed) + 1;
                 requests.push(WatchCreateRequest { start_revision, range_end: vec![0].into(), ..watch([0]) });
             }
         } else {
@@ -185,7 +187,7 @@ impl<'a> Watcher<'a> {
             1 => vec![FilterType::Nodelete.into()],
             _ => Vec::new(),
         };
-        let recorded = self.stage.recorded.load(Ordering::Relaxed);
+        let recorded = self.shared.recorded.load(Ordering::Relaxed);
         let start_revision = match self.random.below(5) {
             0..2 => 0,
             2 => recorded + self.random.below(20) as i64,
@@ -205,42 +207,42 @@ impl Session<'_, '_> {
         request.watch_id = self.watcher.watches.len() as i64 + 1;
         let (session, source) = (self.watcher.sessions - 1, self.source);
         self.live.insert(request.watch_id, self.watcher.watches.len());
-        let asked = self.watcher.stage.clock.now();
+        let requested_at = self.watcher.shared.clock.now();
         self.send(RequestUnion::CreateRequest(request.clone()));
-        self.watcher.watches.push(Watch { session, source, is_last: false, request, asked, cancelled: None, told: Vec::new() });
+        self.watcher.watches.push(Watch { session, source, is_last: false, request, requested_at, cancelled: None, received: Vec::new() });
     }
 
-    /// What cannot be sent will be seen as the end of the stream.
+    /// Ignores errors, since the next receive reports the end of the stream.
     fn send(&mut self, request: RequestUnion) {
         let _ = self.stream.try_send(&WatchRequest { request_union: Some(request) });
     }
 
     fn run(mut self, goal: &Goal) -> bool {
-        let mut near_the_end = None;
+        let mut goal_set_at = None;
         loop {
             if let Some(goal) = goal.get() {
                 self.cancel_beyond(goal);
-                // A stream without watches is not told of progress.
+                // A stream without watches gets no progress responses.
                 if self.live.is_empty() {
                     return true;
                 }
             }
-            match self.stream.recv_within(QUIET) {
+            match self.stream.recv_within(IDLE_TIMEOUT) {
                 Some(Ok(response)) => {
                     let is_at_goal = goal.get().is_some_and(|goal| is_progress_to(&response, goal));
-                    self.note(response);
+                    self.record(response);
                     if is_at_goal {
                         return true;
                     }
                     if goal.get().is_none() {
-                        self.act();
+                        self.random_action();
                     }
                 }
                 Some(Err(_)) => return false,
                 None => self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})),
             }
-            if goal.get().is_some() && near_the_end.get_or_insert_with(std::time::Instant::now).elapsed() > DEADLINE * 2 {
-                // What is missing the check will say.
+            if goal.get().is_some() && goal_set_at.get_or_insert_with(std::time::Instant::now).elapsed() > DEADLINE * 2 {
+                // The watch checker reports the missing revisions.
                 return true;
             }
         }
@@ -249,55 +251,56 @@ impl Session<'_, '_> {
     fn cancel(&mut self, watch_id: i64, index: usize) {
         let watch = &mut self.watcher.watches[index];
         if watch.cancelled.is_none() {
-            watch.cancelled = Some(self.watcher.stage.clock.now());
+            watch.cancelled = Some(self.watcher.shared.clock.now());
             self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
         }
     }
 
-    /// Ends what will never begin. A stream with such a watch is not told of progress.
+    /// Cancels watches that start after `goal`. They would block progress responses on the stream.
     fn cancel_beyond(&mut self, goal: i64) {
         let begins_later = |index: &usize| self.watcher.watches[*index].request.start_revision > goal;
-        let doomed: Vec<(i64, usize)> =
+        let unstarted: Vec<(i64, usize)> =
             self.live.iter().filter(|(_, index)| begins_later(index)).map(|(id, index)| (*id, *index)).collect();
-        for (watch_id, index) in doomed {
+        for (watch_id, index) in unstarted {
             self.cancel(watch_id, index);
         }
     }
 
-    fn note(&mut self, mut response: WatchResponse) {
+    fn record(&mut self, mut response: WatchResponse) {
         response.events.iter_mut().for_each(value::fold_event);
-        let now = self.watcher.stage.clock.now();
+        let now = self.watcher.shared.clock.now();
         if self.watcher.is_recorder
             && let Some(kv) = response.events.last().and_then(|event| event.kv.as_ref())
         {
-            self.watcher.stage.recorded.store(kv.mod_revision, Ordering::Relaxed);
+            self.watcher.shared.recorded.store(kv.mod_revision, Ordering::Relaxed);
         }
         if response.watch_id == -1 {
             for index in self.live.values() {
-                let told = &mut self.watcher.watches[*index].told;
-                // It speaks of the watches that there are.
-                if !told.is_empty() {
-                    told.push((now, response.clone()));
+                let received = &mut self.watcher.watches[*index].received;
+                // Stream progress applies only to watches whose creation is confirmed.
+                if !received.is_empty() {
+                    received.push((now, response.clone()));
                 }
             }
             return;
         }
-        // A watch that has been cancelled is still told about: nothing may come for it after the answer to that.
+        // Responses to a cancelled watch are recorded too, so that the checker sees any that follow
+        // the cancel response.
         let index = response.watch_id as usize - 1;
         let is_compacted = response.compact_revision > 0;
         if response.canceled {
             self.live.remove(&response.watch_id);
         }
         let watch_id = response.watch_id;
-        self.watcher.watches[index].told.push((now, response));
+        self.watcher.watches[index].received.push((now, response));
         if is_compacted {
-            // As etcd's clients do. Until then the stream is not told of progress.
+            // etcd's clients do the same. Until then the stream gets no progress responses.
             self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
         }
     }
 
-    /// Now and then does what a client may do.
-    fn act(&mut self) {
+    /// Occasionally cancels or creates a watch, requests progress, or stalls.
+    fn random_action(&mut self) {
         if self.watcher.is_recorder {
             return;
         }
@@ -305,7 +308,7 @@ impl Session<'_, '_> {
         match random.below(400) {
             0..4 if self.live.len() > 1 => {
                 let nth = random.below(self.live.len() as u64) as usize;
-                let (id, index) = self.live.iter().nth(nth).map(|(id, index)| (*id, *index)).expect("there are as many");
+                let (id, index) = self.live.iter().nth(nth).map(|(id, index)| (*id, *index)).expect("the index is in range");
                 self.cancel(id, index);
             }
             4..8 if self.live.len() < 8 => {
@@ -313,7 +316,7 @@ impl Session<'_, '_> {
                 self.create(request);
             }
             8..20 => self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})),
-            // A reader that is slow for a while.
+            // Simulate a slow reader.
             20..22 => std::thread::sleep(Duration::from_millis(random.below(300))),
             _ => {}
         }

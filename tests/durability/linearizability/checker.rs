@@ -1,11 +1,16 @@
-//! Whether a history can be explained by doing its operations one after the other: Wing and Gong's search ("Testing and Verifying
-//! Concurrent Objects", 1993) with Lowe's cache ("Testing for Linearizability", 2017), as porcupine does it.
+//! Linearizability checker: Wing and Gong's search ("Testing and Verifying Concurrent Objects",
+//! 1993) with Lowe's memoization ("Testing for Linearizability", 2017), as in Porcupine.
 //!
-//! An operation may be done at any moment between its call and its return; one that never returned, at any moment after its call up
-//! to its deadline, or never. The search does what can be done next, and takes back what leads nowhere. A set of done operations with
-//! the state they lead to is tried once. And an operation without an answer is done as late as it can be: where it could as well come
-//! after the next that was answered, that order alone is tried. Else each of those that nobody notices would double the work. What only
-//! looks, and may be done and is answered right in a state, is done there: whatever else comes next, it can as well come after.
+//! An operation takes effect at some point between its call and its return. An operation that never
+//! returned (an *open* operation) takes effect between its call and its deadline, or never. The
+//! search is depth-first with backtracking, and visits each pair of linearized set and state once.
+//! Two reductions keep it tractable:
+//!
+//! - Open operations are linearized as late as possible. If one commutes with the next completed
+//!   operation, only the order that puts the open one last is tried. Otherwise every unobserved
+//!   open operation would double the work.
+//! - A read-only operation that is eligible and matches the current state is linearized at once,
+//!   since any other candidate can equally follow it.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -13,45 +18,47 @@ use std::hash::Hash;
 
 use super::history::Time;
 
-/// A sequential object: its state.
+/// The state of a sequential model.
 pub trait Object<A>: Clone + Eq + Hash + fmt::Debug {
-    /// The state after `act`, an operation with its answer if there is any; none if in this state it is not answered so.
-    fn step(&self, act: &A) -> Option<Self>;
+    /// Applies `action`, an operation with its response if it has one. Returns the next state, or
+    /// `None` if that response is impossible in this state.
+    fn step(&self, action: &A) -> Option<Self>;
 
-    /// Whether `act` with its answer leaves every state as it is.
-    fn only_looks(act: &A) -> bool;
+    /// Whether `action`, given its response, leaves every state unchanged.
+    fn is_read_only(action: &A) -> bool;
 }
 
-/// An operation and its time.
+/// An operation and its time interval.
 pub struct Call<A> {
-    /// Before it was sent.
+    /// Time just before the request was sent.
     pub call: Time,
-    /// After it was answered; none: it was not.
+    /// Time just after the response arrived, or `None` for an open operation.
     pub returned: Option<Time>,
-    /// If it was not: what is sent from then on finds it done, or never will.
+    /// An open operation cannot be linearized after any operation called at or after this time.
     pub deadline: Time,
-    /// What was done.
-    pub act: A,
+    /// The operation.
+    pub action: A,
 }
 
-/// What comes out.
+/// The result of a search.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict<O> {
-    /// There is an order.
+    /// A linearization exists.
     Linearizable,
-    /// There is none. The farthest that one comes: in this state none of these operations (indices) can be next.
+    /// No linearization exists. The fields describe the longest prefix that was found.
     Impossible {
-        /// The state.
+        /// The state after that prefix.
         state: O,
-        /// Those that may be next by time, one that must come before all later ones among them.
+        /// Indices of the operations that were eligible next. None leads to a linearization, and
+        /// one of them must precede all later operations.
         stuck: Vec<usize>,
     },
-    /// The search was given up after so many steps.
+    /// The search was abandoned after this many steps.
     Undecided(u64),
 }
 
-/// Looks for an order, in no more than so many steps.
-pub fn judge<A, O: Object<A>>(initial: &O, calls: &[Call<A>], max_steps: u64) -> Verdict<O> {
+/// Searches for a linearization of `calls`, for at most `max_steps` steps.
+pub fn linearize<A, O: Object<A>>(initial: &O, calls: &[Call<A>], max_steps: u64) -> Verdict<O> {
     let mut search = Search::new(calls);
     let mut path = vec![search.node(initial.clone(), 0, None)];
     let mut tried = HashSet::new();
@@ -59,7 +66,7 @@ pub fn judge<A, O: Object<A>>(initial: &O, calls: &[Call<A>], max_steps: u64) ->
     let mut steps = 0;
     while let Some(node) = path.last_mut() {
         if let Some(done) = node.done.take() {
-            search.undo(done);
+            search.unmark_done(done);
         }
         if search.left == 0 {
             return Verdict::Linearizable;
@@ -76,49 +83,49 @@ pub fn judge<A, O: Object<A>>(initial: &O, calls: &[Call<A>], max_steps: u64) ->
         if steps > max_steps {
             return Verdict::Undecided(max_steps);
         }
-        let Some(state) = node.state.step(&calls[next].act) else { continue };
+        let Some(state) = node.state.step(&calls[next].action) else { continue };
         let is_open = calls[next].returned.is_none();
-        if is_open && state == node.state || !is_open && search.may_go_before(next, &state, &node.after_open) {
+        if is_open && state == node.state || !is_open && search.commutes_with_open(next, &state, &node.after_open) {
             continue;
         }
-        search.redo(next);
+        search.mark_done(next);
         let newest_call = node.newest_call.max(calls[next].call);
         if tried.insert((search.done_set(newest_call), state.clone())) {
             node.done = Some(next);
             let after_open = is_open.then(|| (next, node.state.clone()));
             path.push(search.node(state, newest_call, after_open));
         } else {
-            search.undo(next);
+            search.unmark_done(next);
         }
     }
     let (_, state, stuck) = farthest.expect("a node was visited");
     Verdict::Impossible { state, stuck }
 }
 
-/// A state on the way, and what may be done next in it.
+/// A state on the search path, with its candidate next operations.
 struct Node<O> {
     state: O,
-    /// The newest of what is done was sent then.
+    /// The latest call time among the linearized operations.
     newest_call: Time,
-    /// The operation without an answer that was done last, and the state before it; none: it was answered.
+    /// If the last linearized operation is open, its index and the state before it.
     after_open: Option<(usize, O)>,
     candidates: Vec<usize>,
-    /// How many of the candidates were tried.
+    /// Number of candidates tried so far.
     tried: usize,
-    /// The one that the nodes behind this one have begun with.
+    /// The candidate that leads to the next node on the path.
     done: Option<usize>,
 }
 
 struct Search<'a, A> {
     calls: &'a [Call<A>],
-    /// Indices of those that returned, by call.
+    /// Indices of the completed operations, ordered by call time.
     closed: Vec<usize>,
-    /// Indices of those that did not, by call.
+    /// Indices of the open operations, ordered by call time.
     open: Vec<usize>,
     done: Vec<bool>,
-    /// All of `closed` before this are done.
+    /// All operations in `closed[..frontier]` are linearized.
     frontier: usize,
-    /// How many of `closed` are not done.
+    /// Number of operations in `closed` that are not linearized yet.
     left: usize,
 }
 
@@ -130,8 +137,9 @@ impl<A> Search<'_, A> {
         Search { calls, left: closed.len(), closed, open, done: vec![false; calls.len()], frontier: 0 }
     }
 
-    /// What may come next: everything that was called before the first of what is left returned. First what returned early, last
-    /// what never did: it is needed only where nothing else fits.
+    /// Builds a node. Its candidates are the operations called before the earliest return among the
+    /// remaining ones. They are ordered by return time, with open operations last, because those
+    /// are needed only if nothing else fits.
     fn node<O: Object<A>>(&self, state: O, newest_call: Time, after_open: Option<(usize, O)>) -> Node<O> {
         let mut bound = Time::MAX;
         let mut candidates = Vec::new();
@@ -146,34 +154,36 @@ impl<A> Search<'_, A> {
         }
         candidates.retain(|index| self.calls[*index].call <= bound);
         candidates.sort_by_key(|index| self.calls[*index].returned);
-        if let Some(look) = candidates.iter().copied().find(|index| self.is_a_look(*index, &state, newest_call)) {
-            return Node { state, newest_call, after_open, candidates: vec![look], tried: 0, done: None };
+        if let Some(read) = candidates.iter().copied().find(|index| self.is_safe_read(*index, &state, newest_call)) {
+            return Node { state, newest_call, after_open, candidates: vec![read], tried: 0, done: None };
         }
-        let may_be = |index: &usize| !self.done[*index] && self.calls[*index].call <= bound && self.may_yet(*index, newest_call);
+        let may_be = |index: &usize| !self.done[*index] && self.calls[*index].call <= bound && self.is_before_deadline(*index, newest_call);
         candidates.extend(self.open.iter().copied().filter(may_be));
         Node { state, newest_call, after_open, candidates, tried: 0, done: None }
     }
 
-    /// Whether this may be done at once, because it changes nothing: neither the state nor what may come after it.
-    fn is_a_look<O: Object<A>>(&self, index: usize, state: &O, newest_call: Time) -> bool {
-        let Call { call, act, .. } = &self.calls[index];
-        let ends_nothing = |open: &usize| self.done[*open] || !self.may_yet(*open, newest_call) || self.may_yet(*open, *call);
-        O::only_looks(act) && self.open.iter().all(ends_nothing) && state.step(act).is_some()
+    /// Whether an operation can be linearized at once: it matches `state`, leaves it unchanged, and
+    /// passes no open operation's deadline.
+    fn is_safe_read<O: Object<A>>(&self, index: usize, state: &O, newest_call: Time) -> bool {
+        let Call { call, action, .. } = &self.calls[index];
+        let keeps_eligible = |open: &usize| self.done[*open] || !self.is_before_deadline(*open, newest_call) || self.is_before_deadline(*open, *call);
+        O::is_read_only(action) && self.open.iter().all(keeps_eligible) && state.step(action).is_some()
     }
 
-    /// Whether an operation without an answer may be done after what was sent at `newest_call`.
-    fn may_yet(&self, open: usize, newest_call: Time) -> bool {
+    /// Whether an open operation may still follow an operation called at `newest_call`.
+    fn is_before_deadline(&self, open: usize, newest_call: Time) -> bool {
         newest_call < self.calls[open].deadline
     }
 
-    /// Whether `next`, which leads to `state`, could as well be done before the operation without an answer that was done last.
-    fn may_go_before<O: Object<A>>(&self, next: usize, state: &O, after_open: &Option<(usize, O)>) -> bool {
+    /// Whether `next`, which leads to `state`, commutes with the open operation linearized just
+    /// before it.
+    fn commutes_with_open<O: Object<A>>(&self, next: usize, state: &O, after_open: &Option<(usize, O)>) -> bool {
         let Some((open, before)) = after_open else { return false };
-        self.may_yet(*open, self.calls[next].call)
-            && before.step(&self.calls[next].act).and_then(|then| then.step(&self.calls[*open].act)).as_ref() == Some(state)
+        self.is_before_deadline(*open, self.calls[next].call)
+            && before.step(&self.calls[next].action).and_then(|then| then.step(&self.calls[*open].action)).as_ref() == Some(state)
     }
 
-    fn redo(&mut self, index: usize) {
+    fn mark_done(&mut self, index: usize) {
         self.done[index] = true;
         self.left -= usize::from(self.calls[index].returned.is_some());
         while self.closed.get(self.frontier).is_some_and(|index| self.done[*index]) {
@@ -181,7 +191,7 @@ impl<A> Search<'_, A> {
         }
     }
 
-    fn undo(&mut self, index: usize) {
+    fn unmark_done(&mut self, index: usize) {
         self.done[index] = false;
         if self.calls[index].returned.is_some() {
             self.left += 1;
@@ -191,12 +201,13 @@ impl<A> Search<'_, A> {
         }
     }
 
-    /// Which operations are done, in a short form: up to where all are, and which others; without those that cannot be done any more.
+    /// Compact cache key for the linearized set: the frontier and the linearized operations beyond
+    /// it. Open operations past their deadline are omitted.
     fn done_set(&self, newest_call: Time) -> (usize, Vec<u32>) {
         let beyond = self.closed.len() - self.left - self.frontier;
         let is_done = |index: &&usize| self.done[**index];
         let closed = self.closed[self.frontier..].iter().filter(is_done).take(beyond);
-        let open = self.open.iter().filter(|index| self.done[**index] && self.may_yet(**index, newest_call));
+        let open = self.open.iter().filter(|index| self.done[**index] && self.is_before_deadline(**index, newest_call));
         (self.frontier, closed.chain(open).map(|index| *index as u32).collect())
     }
 }
@@ -208,40 +219,41 @@ mod tests {
     #[derive(Clone, Debug, PartialEq, Eq, Hash)]
     struct Register(u8);
 
-    enum Act {
+    enum Action {
         Write(u8),
         Read(u8),
-        /// Of a value to another; the answer says whether it was that value.
+        /// Compare-and-swap from the first value to the second. The response says whether it
+        /// succeeded.
         Swap(u8, u8, Option<bool>),
     }
 
-    impl Object<Act> for Register {
-        fn step(&self, act: &Act) -> Option<Register> {
-            match *act {
-                Act::Write(value) => Some(Register(value)),
-                Act::Read(value) => (self.0 == value).then(|| self.clone()),
-                Act::Swap(from, to, told) => {
+    impl Object<Action> for Register {
+        fn step(&self, action: &Action) -> Option<Register> {
+            match *action {
+                Action::Write(value) => Some(Register(value)),
+                Action::Read(value) => (self.0 == value).then(|| self.clone()),
+                Action::Swap(from, to, received) => {
                     let swapped = self.0 == from;
-                    (told.is_none_or(|told| told == swapped)).then(|| if swapped { Register(to) } else { self.clone() })
+                    (received.is_none_or(|received| received == swapped)).then(|| if swapped { Register(to) } else { self.clone() })
                 }
             }
         }
 
-        fn only_looks(act: &Act) -> bool {
-            matches!(act, Act::Read(_) | Act::Swap(_, _, Some(false)))
+        fn is_read_only(action: &Action) -> bool {
+            matches!(action, Action::Read(_) | Action::Swap(_, _, Some(false)))
         }
     }
 
-    use Act::{Read, Swap, Write};
+    use Action::{Read, Swap, Write};
 
-    /// From call to return; a return of 0: none.
-    fn verdict(history: impl IntoIterator<Item = (Time, Time, Act)>) -> Verdict<Register> {
-        let call = |(call, returned, act)| Call { call, returned: (returned > 0).then_some(returned), deadline: 500, act };
-        judge(&Register(0), &history.into_iter().map(call).collect::<Vec<_>>(), 100_000)
+    /// Checks a history of (call, return, operation). A return time of 0 marks an open operation.
+    fn verdict(history: impl IntoIterator<Item = (Time, Time, Action)>) -> Verdict<Register> {
+        let call = |(call, returned, action)| Call { call, returned: (returned > 0).then_some(returned), deadline: 500, action };
+        linearize(&Register(0), &history.into_iter().map(call).collect::<Vec<_>>(), 100_000)
     }
 
     #[track_caller]
-    fn is_impossible(history: impl IntoIterator<Item = (Time, Time, Act)>, last_state: u8, left: &[usize]) {
+    fn assert_impossible(history: impl IntoIterator<Item = (Time, Time, Action)>, last_state: u8, left: &[usize]) {
         assert_eq!(verdict(history), Verdict::Impossible { state: Register(last_state), stuck: left.to_vec() });
     }
 
@@ -250,33 +262,33 @@ mod tests {
         for read in [0, 1, 2] {
             assert_eq!(verdict([(1, 9, Write(1)), (2, 8, Write(2)), (3, 7, Read(read))]), Verdict::Linearizable, "{read}");
         }
-        is_impossible([(1, 9, Write(1)), (2, 8, Write(2)), (3, 7, Read(3))], 1, &[2]);
+        assert_impossible([(1, 9, Write(1)), (2, 8, Write(2)), (3, 7, Read(3))], 1, &[2]);
     }
 
     #[test]
-    fn a_read_may_not_be_older_than_a_write_that_had_returned() {
+    fn stale_read_is_rejected() {
         assert_eq!(verdict([(1, 2, Write(1)), (3, 4, Read(1))]), Verdict::Linearizable);
-        is_impossible([(1, 2, Write(1)), (3, 4, Read(0))], 1, &[1]);
+        assert_impossible([(1, 2, Write(1)), (3, 4, Read(0))], 1, &[1]);
     }
 
     #[test]
-    fn what_one_has_read_no_later_read_may_take_back() {
+    fn reads_are_monotonic() {
         assert_eq!(verdict([(1, 9, Write(1)), (2, 3, Read(0)), (4, 5, Read(1))]), Verdict::Linearizable);
-        is_impossible([(1, 9, Write(1)), (2, 3, Read(1)), (4, 5, Read(0))], 1, &[2]);
+        assert_impossible([(1, 9, Write(1)), (2, 3, Read(1)), (4, 5, Read(0))], 1, &[2]);
     }
 
     #[test]
-    fn an_operation_without_an_answer_happens_late_or_never_but_once_and_not_before_its_call() {
+    fn open_operation_applies_at_most_once_within_its_interval() {
         assert_eq!(verdict([(1, 0, Write(1)), (2, 3, Read(0))]), Verdict::Linearizable);
         assert_eq!(verdict([(1, 0, Write(1)), (2, 3, Read(0)), (8, 9, Read(1))]), Verdict::Linearizable);
-        is_impossible([(1, 0, Write(1)), (2, 3, Read(1)), (4, 5, Write(2)), (6, 7, Read(1))], 2, &[3]);
-        is_impossible([(2, 3, Read(1)), (4, 0, Write(1))], 0, &[0]);
+        assert_impossible([(1, 0, Write(1)), (2, 3, Read(1)), (4, 5, Write(2)), (6, 7, Read(1))], 2, &[3]);
+        assert_impossible([(2, 3, Read(1)), (4, 0, Write(1))], 0, &[0]);
         assert_eq!(verdict([(1, 0, Write(1)), (499, 501, Read(0)), (499, 502, Read(1))]), Verdict::Linearizable);
-        is_impossible([(1, 0, Write(1)), (500, 501, Read(0)), (502, 503, Read(1))], 0, &[2]);
+        assert_impossible([(1, 0, Write(1)), (500, 501, Read(0)), (502, 503, Read(1))], 0, &[2]);
     }
 
     #[test]
-    fn of_two_swaps_from_one_value_one_fails() {
+    fn only_one_concurrent_swap_succeeds() {
         let swaps = |first, second| [(1, 5, Swap(0, 1, first)), (2, 6, Swap(0, 2, second))];
         assert_eq!(verdict(swaps(Some(true), Some(false))), Verdict::Linearizable);
         assert_eq!(verdict(swaps(Some(false), Some(true))), Verdict::Linearizable);
@@ -284,9 +296,9 @@ mod tests {
         assert!(matches!(verdict(swaps(Some(true), Some(true))), Verdict::Impossible { .. }));
     }
 
-    /// The first guess, to swap before the write, is wrong, and has to be taken back long after.
+    /// Linearizing the swap before the write is wrong, which shows only many operations later.
     #[test]
-    fn a_wrong_turn_is_taken_back() {
+    fn search_backtracks() {
         let lost = (1, 0, Swap(0, 5, None));
         let busy = (2..20).map(|at| (at * 10, at * 10 + 5, Swap(7, 8, Some(false))));
         let history = [lost, (2, 15, Read(0)), (3, 16, Write(3))].into_iter().chain(busy).chain([(900, 901, Read(3))]);
@@ -294,38 +306,38 @@ mod tests {
     }
 
     #[test]
-    fn the_search_gives_up_where_it_is_told() {
+    fn search_stops_at_step_limit() {
         let writes = (0..20).map(|n| (1, 100, Write(n)));
         assert_eq!(verdict(writes.chain([(1, 100, Read(99))])), Verdict::Undecided(100_000));
     }
 
-    /// What the search says is what trying every order says.
+    /// Compares the search with a check of every permutation, on small random histories.
     #[test]
-    fn small_random_histories_are_judged_as_by_trying_every_order() {
+    fn search_agrees_with_brute_force() {
         let mut random = crate::support::random::Random::from_seed(1);
         let mut impossible = 0;
         for case in 0..3_000 {
-            let history: Vec<Call<Act>> = (0..6)
+            let history: Vec<Call<Action>> = (0..6)
                 .map(|_| {
                     let call = random.below(12);
                     let (value, other) = (random.below(3) as u8, random.below(3) as u8);
                     let returned = Some(call + 1 + random.below(6)).filter(|_| random.below(5) > 0);
-                    let act = match random.below(3) {
+                    let action = match random.below(3) {
                         0 => Write(value),
                         1 => Read(value),
                         _ => Swap(value, other, returned.map(|_| random.below(2) == 0)),
                     };
-                    Call { call, returned, deadline: 2 + random.below(14), act }
+                    Call { call, returned, deadline: 2 + random.below(14), action }
                 })
                 .collect();
             let possible = exists(&Register(0), &history, &mut [false; 6]);
             impossible += usize::from(!possible);
-            assert_eq!(judge(&Register(0), &history, 100_000) == Verdict::Linearizable, possible, "case {case}");
+            assert_eq!(linearize(&Register(0), &history, 100_000) == Verdict::Linearizable, possible, "case {case}");
         }
-        assert!((300..2_700).contains(&impossible), "both kinds are there: {impossible}");
+        assert!((300..2_700).contains(&impossible), "both verdicts must be common: {impossible} impossible");
     }
 
-    fn exists(state: &Register, history: &[Call<Act>], done: &mut [bool; 6]) -> bool {
+    fn exists(state: &Register, history: &[Call<Action>], done: &mut [bool; 6]) -> bool {
         let left = |done: &[bool; 6]| (0..6).filter(|n| !done[*n]).collect::<Vec<_>>();
         if left(done).iter().all(|n| history[*n].returned.is_none()) {
             return true;
@@ -339,7 +351,7 @@ mod tests {
             if history[next].returned.is_none() && (0..6).any(is_late) {
                 return false;
             }
-            let Some(state) = state.step(&history[next].act) else { return false };
+            let Some(state) = state.step(&history[next].action) else { return false };
             done[next] = true;
             let found = exists(&state, history, done);
             done[next] = false;
