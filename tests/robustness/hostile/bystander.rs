@@ -1,4 +1,4 @@
-//! A well-behaved client beside an attack: it writes, reads what it wrote, and watches itself do so.
+//! A well-behaved client that runs during an attack. It writes a key, reads it back and watches it.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::support::requests::{Watch, key, put, watch};
 use crate::support::{Client, Server};
 
-/// Its work in progress.
+/// The bystander's connection, watch and latency samples.
 pub struct Bystander {
     client: Client,
     watching: Watch,
@@ -16,7 +16,7 @@ pub struct Bystander {
 }
 
 impl Bystander {
-    /// Connects.
+    /// Connects to `server` and creates the watch.
     pub fn of(server: &Server) -> Bystander {
         let client = server.client();
         let mut watching = Watch::open(&client);
@@ -24,23 +24,23 @@ impl Bystander {
         Bystander { client, watching, rounds: 0, puts: Vec::new(), gets: Vec::new() }
     }
 
-    /// One put, one read, one event; each has to be right.
+    /// Performs one put, one read and one watch receive, and verifies each.
     pub fn round(&mut self) {
         let value = format!("{}", self.rounds);
-        let begun = Instant::now();
+        let started = Instant::now();
         self.client.call(&put("bystander", &value));
-        self.puts.push(begun.elapsed());
-        let begun = Instant::now();
+        self.puts.push(started.elapsed());
+        let started = Instant::now();
         let read = self.client.call(&key("bystander"));
-        self.gets.push(begun.elapsed());
-        assert_eq!(read.kvs[0].value, value, "what was put is read");
+        self.gets.push(started.elapsed());
+        assert_eq!(read.kvs[0].value, value, "the read returns the value just written");
         let seen = self.watching.events();
         assert_eq!(seen.events.len(), 1, "one put is one event: {seen:?}");
-        assert_eq!(seen.events[0].kv.as_ref().unwrap().value, value, "what was put is seen");
+        assert_eq!(seen.events[0].kv.as_ref().unwrap().value, value, "the event has the value just written");
         self.rounds += 1;
     }
 
-    /// Works on until `stop`, and counts its rounds.
+    /// Runs rounds until `stop` is set, counting them in `rounds`.
     pub fn until(&mut self, stop: &AtomicBool, rounds: &AtomicUsize) {
         while !stop.load(Ordering::Relaxed) {
             self.round();
@@ -48,12 +48,12 @@ impl Bystander {
         }
     }
 
-    /// Puts and gets since the last time: how many, how long half of them took, how long nearly all.
-    pub fn tell(&mut self, when: &str) {
+    /// Prints the count, p50 and p99 latency of the puts and gets since the last report.
+    pub fn print_latencies(&mut self, when: &str) {
         for (what, mut times) in [("puts", std::mem::take(&mut self.puts)), ("gets", std::mem::take(&mut self.gets))] {
             times.sort();
             let at = |share: f64| times[((times.len() as f64 * share) as usize).min(times.len() - 1)].as_secs_f64() * 1e3;
-            println!("  {what} of others {when}: {}, p50 {:.1} ms, p99 {:.1} ms", times.len(), at(0.5), at(0.99));
+            println!("  bystander {what} {when}: {}, p50 {:.1} ms, p99 {:.1} ms", times.len(), at(0.5), at(0.99));
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Calls: very many, never ended, taken back at once, refused, or with messages that are not what they seem.
+//! Abusive gRPC calls: floods, unfinished calls, rapid resets, rejected calls and malformed
+//! messages.
 
 use std::io::Write;
 
-use super::{CALLS, Field, MIB, REQUESTS, Size, attacks, withstands};
+use super::{CALL_BYTES, Victim, MIB, REQUEST_BYTES, Size, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
 use crate::support::requests::{IntoOp, KEEP_ALIVE, Unary, WATCH, key, put, then};
@@ -12,22 +13,22 @@ use bytes::Bytes;
 use prost::Message;
 
 attacks! {
-    calls_that_are_begun_and_never_ended
-    streams_that_are_opened_and_never_used
-    calls_that_are_taken_back_at_once
-    calls_that_make_the_server_reset_them
-    calls_whose_replies_are_not_read
-    calls_that_are_refused_and_not_read
-    messages_that_are_begun_and_never_ended
-    messages_that_inflate
-    messages_that_claim_to_be_huge
-    transactions_within_transactions
-    writes_without_end
+    unfinished_calls
+    idle_streams
+    rapid_reset
+    made_you_reset
+    unread_responses
+    unread_rejections
+    unfinished_messages
+    gzip_bombs
+    huge_length_prefixes
+    deeply_nested_txns
+    write_flood
 }
 
-/// Opens calls at this path on a few connections, without an end.
-fn open(field: &Field<'_>, path: &str, count: usize) -> Vec<Wire> {
-    let mut wires: Vec<Wire> = (0..4).map(|_| Wire::greeted(&field.target)).collect();
+/// Opens `count` calls to `path` over four connections and sends no message on them.
+fn open(victim: &Victim<'_>, path: &str, count: usize) -> Vec<Wire> {
+    let mut wires: Vec<Wire> = (0..4).map(|_| Wire::greeted(&victim.target)).collect();
     let each = count / wires.len();
     for wire in &mut wires {
         let first = wire.stream();
@@ -42,21 +43,21 @@ fn open(field: &Field<'_>, path: &str, count: usize) -> Vec<Wire> {
     wires
 }
 
-fn calls_that_are_begun_and_never_ended(server: &Server, size: Size) {
-    withstands(server, "calls without a message", CALLS, |field| open(field, RangeRequest::PATH, size.of(60_000, 1_000_000)));
+fn unfinished_calls(server: &Server, size: Size) {
+    withstands(server, "calls without a message", CALL_BYTES, |victim| open(victim, RangeRequest::PATH, size.of(60_000, 1_000_000)));
 }
 
-fn streams_that_are_opened_and_never_used(server: &Server, size: Size) {
+fn idle_streams(server: &Server, size: Size) {
     for path in [WATCH, KEEP_ALIVE] {
-        withstands(server, path, CALLS, |field| open(field, path, size.of(40_000, 1_000_000)));
+        withstands(server, path, CALL_BYTES, |victim| open(victim, path, size.of(40_000, 1_000_000)));
     }
 }
 
-/// CVE-2023-44487.
-fn calls_that_are_taken_back_at_once(server: &Server, size: Size) {
+/// Rapid Reset (CVE-2023-44487).
+fn rapid_reset(server: &Server, size: Size) {
     for path in [RangeRequest::PATH, WATCH] {
-        withstands(server, "rapid reset", 24 * MIB, |field| {
-            let mut wire = Wire::greeted(&field.target);
+        withstands(server, "rapid reset", 24 * MIB, |victim| {
+            let mut wire = Wire::greeted(&victim.target);
             let first = wire.stream();
             assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(path))), Sent::All);
             let block = wire::again();
@@ -71,10 +72,10 @@ fn calls_that_are_taken_back_at_once(server: &Server, size: Size) {
     }
 }
 
-/// CVE-2025-8671: a mistake on each stream, so that it is the server that resets.
-fn calls_that_make_the_server_reset_them(server: &Server, size: Size) {
-    withstands(server, "made to reset", 24 * MIB, |field| {
-        let mut wire = Wire::greeted(&field.target);
+/// MadeYouReset (CVE-2025-8671): a protocol error on each stream makes the server reset it.
+fn made_you_reset(server: &Server, size: Size) {
+    withstands(server, "made to reset", 24 * MIB, |victim| {
+        let mut wire = Wire::greeted(&victim.target);
         let first = wire.stream();
         assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(RangeRequest::PATH))), Sent::All);
         let block = wire::again();
@@ -88,9 +89,9 @@ fn calls_that_make_the_server_reset_them(server: &Server, size: Size) {
     });
 }
 
-/// A flood of whole calls by a client that reads nothing.
-fn unread(field: &Field<'_>, path: &str, message: &[u8], count: usize) -> Wire {
-    let mut wire = Wire::greeted(&field.target);
+/// Sends `count` complete calls on one connection without reading any response.
+fn unread(victim: &Victim<'_>, path: &str, message: &[u8], count: usize) -> Wire {
+    let mut wire = Wire::greeted(&victim.target);
     let message = grpc::frame(false, message);
     let first = wire.stream();
     let mut begin = frame(HEADERS, END_HEADERS, first, &wire::call(path));
@@ -106,31 +107,31 @@ fn unread(field: &Field<'_>, path: &str, message: &[u8], count: usize) -> Wire {
     wire
 }
 
-fn calls_whose_replies_are_not_read(server: &Server, size: Size) {
+fn unread_responses(server: &Server, size: Size) {
     let message = key("bystander").encode_to_vec();
-    withstands(server, "unread replies", CALLS, |field| unread(field, RangeRequest::PATH, &message, size.of(100_000, 2_000_000)));
+    withstands(server, "unread responses", CALL_BYTES, |victim| unread(victim, RangeRequest::PATH, &message, size.of(100_000, 2_000_000)));
 }
 
-fn calls_that_are_refused_and_not_read(server: &Server, size: Size) {
-    withstands(server, "unread refusals", 48 * MIB, |field| {
+fn unread_rejections(server: &Server, size: Size) {
+    withstands(server, "unread rejections", 48 * MIB, |victim| {
         let count = size.of(100_000, 2_000_000);
-        [unread(field, RangeRequest::PATH, b"", count), unread(field, "/etcdserverpb.KV/Nonsense", b"", count)]
+        [unread(victim, RangeRequest::PATH, b"", count), unread(victim, "/etcdserverpb.KV/Nonsense", b"", count)]
     });
 }
 
-/// Each stream sends all but the last byte of a large message.
-fn messages_that_are_begun_and_never_ended(server: &Server, size: Size) {
-    withstands(server, "unfinished messages", REQUESTS, |field| {
+/// Each stream sends only the first half of a 1 MiB message.
+fn unfinished_messages(server: &Server, size: Size) {
+    withstands(server, "unfinished messages", REQUEST_BYTES, |victim| {
         let message = grpc::frame(false, &put("k", vec![b'x'; 1 << 20]).encode_to_vec());
         let mut wires = Vec::new();
         for _ in 0..size.of(4, 40) {
-            let mut wire = Wire::greeted(&field.target);
+            let mut wire = Wire::greeted(&victim.target);
             'streams: for _ in 0..50 {
                 let stream = wire.stream();
                 wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(PutRequest::PATH)));
-                // As much as a stream's window holds from the start.
-                for piece in message[..1 << 19].chunks(16_384) {
-                    if wire.send(&frame(DATA, 0, stream, piece)) != Sent::All {
+                // This much fits in a stream's initial flow-control window.
+                for chunk in message[..1 << 19].chunks(16_384) {
+                    if wire.send(&frame(DATA, 0, stream, chunk)) != Sent::All {
                         break 'streams;
                     }
                 }
@@ -141,31 +142,31 @@ fn messages_that_are_begun_and_never_ended(server: &Server, size: Size) {
     });
 }
 
-fn messages_that_inflate(server: &Server, size: Size) {
+fn gzip_bombs(server: &Server, size: Size) {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     encoder.write_all(&vec![0; size.of(100 << 20, 1 << 30)]).unwrap();
     let bomb = grpc::frame(true, &encoder.finish().unwrap());
-    withstands(server, "gzip bombs", 48 * MIB, |field| {
-        let client = field.server.client();
+    withstands(server, "gzip bombs", 48 * MIB, |victim| {
+        let client = victim.server.client();
         for _ in 0..size.of(10, 100) {
-            let reply = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], bomb.clone());
-            assert_eq!(reply.unwrap().status.code, grpc::Code::ResourceExhausted);
+            let response = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], bomb.clone());
+            assert_eq!(response.unwrap().status.code, grpc::Code::ResourceExhausted);
         }
     });
 }
 
-fn messages_that_claim_to_be_huge(server: &Server, size: Size) {
-    withstands(server, "huge length prefixes", CALLS, |field| {
-        let client = field.server.client();
+fn huge_length_prefixes(server: &Server, size: Size) {
+    withstands(server, "huge length prefixes", CALL_BYTES, |victim| {
+        let client = victim.server.client();
         for path in [PutRequest::PATH, WATCH, KEEP_ALIVE] {
             for _ in 0..size.of(20, 1_000) {
-                let reply = client.raw(path, &[], Bytes::from_static(b"\0\xff\xff\xff\xff!")).unwrap();
+                let response = client.raw(path, &[], Bytes::from_static(b"\0\xff\xff\xff\xff!")).unwrap();
                 let text = "grpc: received message larger than max (4294967295 vs. 2097152)";
-                assert_eq!(reply.status, grpc::Status::new(grpc::Code::ResourceExhausted, text), "{path}");
+                assert_eq!(response.status, grpc::Status::new(grpc::Code::ResourceExhausted, text), "{path}");
             }
         }
-        // Just within the limit, and nothing behind it: a claim costs nothing.
-        let mut wire = Wire::greeted(&field.target);
+        // A length just within the limit, with no payload: the server must not allocate for it.
+        let mut wire = Wire::greeted(&victim.target);
         for _ in 0..size.of(1_000, 10_000) {
             let stream = wire.stream();
             wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(PutRequest::PATH)));
@@ -175,10 +176,10 @@ fn messages_that_claim_to_be_huge(server: &Server, size: Size) {
     });
 }
 
-/// So deep that whoever recurses without a bound falls off his stack.
-fn transactions_within_transactions(server: &Server, size: Size) {
-    withstands(server, "deep transactions", 24 * MIB, |field| {
-        let client = field.server.client();
+/// Nests transactions deeply enough to overflow the stack of an unbounded recursive decoder.
+fn deeply_nested_txns(server: &Server, size: Size) {
+    withstands(server, "deep transactions", 24 * MIB, |victim| {
+        let client = victim.server.client();
         for depth in [31, 40, 90, 99, 101] {
             let mut txn = then(vec![put("deep", "").op()]);
             for _ in 0..depth {
@@ -186,7 +187,8 @@ fn transactions_within_transactions(server: &Server, size: Size) {
             }
             let _ = client.try_call(&txn);
         }
-        // Written by hand: an encoder would recurse itself. Each level is an operation (field 2) with a transaction (field 4).
+        // Encoded by hand, because prost's encoder would itself recurse. Each level is an operation
+        // (field 2) that holds a transaction (field 4).
         for depth in [1_000, size.of(50_000, 200_000)] {
             let mut reversed = Vec::new();
             for _ in 0..depth {
@@ -197,20 +199,20 @@ fn transactions_within_transactions(server: &Server, size: Size) {
                 }
             }
             reversed.reverse();
-            let reply = client.raw(TxnRequest::PATH, &[], grpc::frame(false, &reversed)).unwrap();
-            assert_ne!(reply.status.code, grpc::Code::Ok);
+            let response = client.raw(TxnRequest::PATH, &[], grpc::frame(false, &reversed)).unwrap();
+            assert_ne!(response.status.code, grpc::Code::Ok);
         }
     });
 }
 
-/// As many writes as one connection can send, and all replies read: others still read and write.
-fn writes_without_end(server: &Server, size: Size) {
-    withstands(server, "flood of writes", 128 * MIB, |field| {
-        let client = field.server.client();
+/// One connection writes at full speed and reads all responses. Other clients must still be served.
+fn write_flood(server: &Server, size: Size) {
+    withstands(server, "flood of writes", 128 * MIB, |victim| {
+        let client = victim.server.client();
         for _ in 0..size.of(4, 50) {
             let writes: Vec<PutRequest> = (0..5_000).map(|n| put(format!("flood/{n}"), vec![b'x'; 100])).collect();
-            for answer in client.call_all(&writes, 5_000) {
-                answer.unwrap();
+            for response in client.call_all(&writes, 5_000) {
+                response.unwrap();
             }
         }
     });

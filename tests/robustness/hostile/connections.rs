@@ -1,4 +1,5 @@
-//! Connections as such: thousands that do nothing, that begin and never finish, or that are gone again at once.
+//! Connection-level abuse: thousands of connections that idle, stall in a handshake or reset at
+//! once.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -6,7 +7,7 @@ use std::net::TcpStream;
 use bramble::pb::etcdserverpb::RangeRequest;
 use prost::Message;
 
-use super::{Field, MIB, Size, attacks, withstands};
+use super::{Victim, MIB, Size, attacks, withstands};
 use crate::support::grpc;
 use crate::support::random::Random;
 use crate::support::requests::{Unary, key};
@@ -15,35 +16,35 @@ use crate::support::wire::{self, END_HEADERS, END_STREAM, Sent, Wire, dial, slam
 use crate::support::{Security, Server};
 
 attacks! {
-    connections_that_say_nothing
-    connections_that_say_hello_and_nothing_more
-    connections_that_stop_within_their_first_words
-    connections_that_speak_nonsense
-    connections_that_are_reset_at_once
-    calls_that_come_a_byte_at_a_time
+    silent_connections
+    idle_after_preface
+    partial_handshakes
+    random_bytes
+    connect_and_reset
+    slowloris
 }
 
-/// What a connection may cost that does nothing, in bytes.
-const IDLE: u64 = 12 * 1024;
-/// What one may cost whose TLS session stands, or whose HTTP/2 does.
-const GREETED: u64 = 48 * 1024;
+/// Memory limit per idle connection, in bytes.
+const IDLE_CONNECTION_BYTES: u64 = 12 * 1024;
+/// Memory limit per connection with TLS or HTTP/2 state, in bytes.
+const ESTABLISHED_CONNECTION_BYTES: u64 = 48 * 1024;
 
-fn crowd(size: Size) -> usize {
+fn connection_count(size: Size) -> usize {
     size.of(500, 10_000)
 }
 
-fn connections_that_say_nothing(server: &Server, size: Size) {
-    let count = crowd(size);
-    withstands(server, "idle from the start", count as u64 * IDLE, |field| {
-        (0..count).map(|n| dial(field.target.addr, n).unwrap()).collect::<Vec<_>>()
+fn silent_connections(server: &Server, size: Size) {
+    let count = connection_count(size);
+    withstands(server, "idle from the start", count as u64 * IDLE_CONNECTION_BYTES, |victim| {
+        (0..count).map(|n| dial(victim.target.addr, n).unwrap()).collect::<Vec<_>>()
     });
 }
 
-fn connections_that_say_hello_and_nothing_more(server: &Server, size: Size) {
-    let count = crowd(size);
-    withstands(server, "idle after the preface", count as u64 * GREETED, |field| {
+fn idle_after_preface(server: &Server, size: Size) {
+    let count = connection_count(size);
+    withstands(server, "idle after the preface", count as u64 * ESTABLISHED_CONNECTION_BYTES, |victim| {
         let greeted = |n| {
-            let mut wire = Wire::open(&field.target, n).unwrap();
+            let mut wire = Wire::open(&victim.target, n).unwrap();
             assert_eq!(wire.send(&wire::greeting(wire::WIDE)), Sent::All);
             wire
         };
@@ -51,9 +52,9 @@ fn connections_that_say_hello_and_nothing_more(server: &Server, size: Size) {
     });
 }
 
-/// The first bytes of a TLS handshake, and of HTTP/2 without TLS.
-fn first_words(field: &Field<'_>) -> Vec<u8> {
-    match &field.target.tls {
+/// The first half of a TLS ClientHello or, without TLS, of the HTTP/2 preface.
+fn partial_handshake(victim: &Victim<'_>) -> Vec<u8> {
+    match &victim.target.tls {
         None => wire::PREFACE[..12].to_vec(),
         Some(config) => {
             let name = rustls::pki_types::ServerName::try_from("127.0.0.1").unwrap();
@@ -66,93 +67,94 @@ fn first_words(field: &Field<'_>) -> Vec<u8> {
     }
 }
 
-fn connections_that_stop_within_their_first_words(server: &Server, size: Size) {
-    let count = crowd(size);
-    withstands(server, "idle within a handshake", count as u64 * GREETED, |field| {
-        let words = first_words(field);
-        let begun = |n| {
-            let mut stream = dial(field.target.addr, n).unwrap();
-            stream.write_all(&words).unwrap();
+fn partial_handshakes(server: &Server, size: Size) {
+    let count = connection_count(size);
+    withstands(server, "idle within a handshake", count as u64 * ESTABLISHED_CONNECTION_BYTES, |victim| {
+        let handshake = partial_handshake(victim);
+        let connect = |n| {
+            let mut stream = dial(victim.target.addr, n).unwrap();
+            stream.write_all(&handshake).unwrap();
             stream
         };
-        (0..count).map(begun).collect::<Vec<_>>()
+        (0..count).map(connect).collect::<Vec<_>>()
     });
 }
 
 #[test]
-fn a_tls_listener_withstands_nonsense() {
-    connections_that_speak_nonsense(&super::server(Security::Tls), Size::Short);
+fn tls_listener_withstands_random_bytes() {
+    random_bytes(&super::server(Security::Tls), Size::Short);
 }
 
 #[test]
-#[ignore = "waits for the server's patience to end: make hostile"]
-fn a_handshake_that_stalls_is_ended() {
+#[ignore = "waits for the handshake timeout: make hostile"]
+fn soak_stalled_handshake_times_out() {
     let server = super::server(Security::Tls);
     let mut stream = dial(server.addr(), 0).unwrap();
-    stream.write_all(&first_words(&Field { server: &server, target: server.target() })).unwrap();
-    stream.read_to_end(&mut Vec::new()).expect("the server hangs up");
-    until("the log to say why", || server.log().contains("no TLS handshake in").then_some(()));
+    stream.write_all(&partial_handshake(&Victim { server: &server, target: server.target() })).unwrap();
+    stream.read_to_end(&mut Vec::new()).expect("the server closes the connection");
+until("the handshake timeout to be logged", || server.log().contains("no TLS handshake in").then_some(()));
 }
 
-fn connections_that_speak_nonsense(server: &Server, size: Size) {
-    let count = crowd(size);
-    withstands(server, "nonsense", 8 * MIB, |field| {
+fn random_bytes(server: &Server, size: Size) {
+    let count = connection_count(size);
+    withstands(server, "random bytes", 8 * MIB, |victim| {
         let mut random = Random::from_seed(7);
         for n in 0..count {
-            let mut stream = dial(field.target.addr, n).unwrap();
-            let mut nonsense: Vec<u8> = (0..128).flat_map(|_| random.next().to_le_bytes()).collect();
+            let mut stream = dial(victim.target.addr, n).unwrap();
+            let mut garbage: Vec<u8> = (0..128).flat_map(|_| random.next().to_le_bytes()).collect();
             if n % 2 == 0 {
-                // A TLS record with a handshake, as far as its head tells.
-                nonsense[..5].copy_from_slice(&[22, 3, 1, 3, 0xfb]);
+                // A valid TLS handshake record header.
+                garbage[..5].copy_from_slice(&[22, 3, 1, 3, 0xfb]);
             }
-            // The server may hang up before all is said.
-            let _ = stream.write_all(&nonsense);
+            // The server may close the connection before the write completes.
+            let _ = stream.write_all(&garbage);
         }
     });
 }
 
-fn connections_that_are_reset_at_once(server: &Server, size: Size) {
+fn connect_and_reset(server: &Server, size: Size) {
     let count = size.of(2_000, 50_000);
-    withstands(server, "connect and reset", 8 * MIB, |field| {
+    withstands(server, "connect and reset", 8 * MIB, |victim| {
         for n in 0..count {
-            let mut stream = dial(field.target.addr, n).unwrap();
+            let mut stream = dial(victim.target.addr, n).unwrap();
             if n % 3 == 0 {
-                let _ = stream.write_all(&first_words(field));
+                let _ = stream.write_all(&partial_handshake(victim));
             }
             slam(&stream);
         }
     });
 }
 
-/// Each byte of a call in a packet of its own, over many connections in turn; all of them are answered in the end.
-fn calls_that_come_a_byte_at_a_time(server: &Server, size: Size) {
+/// Sends each byte of a call in its own packet, round-robin over many connections. Every call must
+/// get a response.
+fn slowloris(server: &Server, size: Size) {
     let count = size.of(50, 500);
-    withstands(server, "slowloris", count as u64 * GREETED, |field| {
+    withstands(server, "slowloris", count as u64 * ESTABLISHED_CONNECTION_BYTES, |victim| {
         let message = grpc::frame(false, &RangeRequest { limit: 1, ..key("slow") }.encode_to_vec());
         let mut call = wire::greeting(wire::WIDE);
         call.extend(wire::frame(wire::HEADERS, END_HEADERS, 1, &wire::call(RangeRequest::PATH)));
         call.extend(wire::frame(wire::DATA, END_STREAM, 1, &message));
-        let mut slow: Vec<Wire> = (0..count).map(|n| Wire::open(&field.target, n).unwrap()).collect();
+        let mut slow: Vec<Wire> = (0..count).map(|n| Wire::open(&victim.target, n).unwrap()).collect();
         for byte in &call {
             for wire in &mut slow {
                 assert_eq!(wire.send(&[*byte]), Sent::All);
             }
         }
         for wire in &mut slow {
-            wire.frame_of(wire::DATA).expect("a slow call is answered too");
+            wire.frame_of(wire::DATA).expect("a slow call gets a response");
         }
         let mut slow_http: Vec<TcpStream> = Vec::new();
-        if field.target.tls.is_none() {
-            slow_http.extend((0..count).map(|n| dial(field.target.addr, n).unwrap()));
+        if victim.target.tls.is_none() {
+            slow_http.extend((0..count).map(|n| dial(victim.target.addr, n).unwrap()));
             for byte in b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n" {
                 for stream in &mut slow_http {
                     stream.write_all(&[*byte]).unwrap();
                 }
             }
             for stream in &mut slow_http {
-                let mut answer = [0; 15];
-                stream.read_exact(&mut answer).unwrap();
-                assert_eq!(&answer, b"HTTP/1.1 200 OK");
+                let mut response = [0; 15];
+                stream.read_exact(&mut response).unwrap();
+                assert_eq!(&response, b"HTTP/1.1 200 OK");
             }
         }
         (slow, slow_http)

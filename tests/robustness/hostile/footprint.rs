@@ -1,4 +1,4 @@
-//! What the server's process takes.
+//! Measures the server process's resource usage through `/proc`.
 
 use std::fs;
 
@@ -7,18 +7,18 @@ use crate::support::Server;
 /// Memory, descriptors and threads of a process.
 #[derive(Clone, Copy, Debug)]
 pub struct Footprint {
-    /// Bytes in memory.
+    /// Resident set size in bytes.
     pub resident: u64,
-    /// The most that were in memory since [`Footprint::forget_peak`].
+    /// Peak resident set size in bytes since [`Footprint::reset_peak`].
     pub peak: u64,
-    /// Open sockets: other descriptors come and go with the log's segments.
+    /// Open sockets. Other descriptors are not counted, since they vary with the WAL segments.
     pub sockets: usize,
-    /// Threads.
+    /// Number of threads.
     pub threads: usize,
 }
 
 impl Footprint {
-    /// Now.
+    /// Measures the current usage of `server`.
     pub fn of(server: &Server) -> Footprint {
         let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
         let field = |name: &str| {
@@ -33,20 +33,20 @@ impl Footprint {
         }
     }
 
-    /// Lets [`Footprint::peak`] begin anew.
-    pub fn forget_peak(server: &Server) {
+    /// Resets [`Footprint::peak`] to the current resident set size.
+    pub fn reset_peak(server: &Server) {
         fs::write(format!("/proc/{}/clear_refs", server.pid()), "5").unwrap();
     }
 }
 
 fn sockets(pid: u32) -> usize {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
-    // One that is closed meanwhile is none.
+    // Skip descriptors that are closed during the scan.
     let files = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     files.filter(|file| file.to_string_lossy().starts_with("socket:")).count()
 }
 
-/// Bytes in words.
+/// Formats a byte count in megabytes.
 pub fn size(bytes: u64) -> String {
     format!("{:.1} MB", bytes as f64 / 1e6)
 }

@@ -1,19 +1,22 @@
-//! Clients that mean harm. Each attack is one client's or a crowd's way of making the server hold more, wait or fall. While it goes on
-//! and while what it has opened stays open, the server's memory, sockets and threads stay below a bound, and a
-//! bystander's puts, reads and events come back right; afterwards sockets and threads are as before.
+//! Resource exhaustion tests. In each attack, one or many clients try to make a local test server
+//! use more memory, stall or crash.
 //!
-//! Times are printed and never asserted. The short sizes run with every test; `make hostile` runs the full ones, over TCP and
-//! over TLS, on the release binary.
+//! During the attack, and while its connections stay open, the server's memory and thread count
+//! must stay within a bound, and a bystander's puts, reads and watch events must be correct.
+//! Afterwards the server must release the sockets and threads.
+//!
+//! Latencies are printed but never asserted. `make test` runs the short sizes. `make hostile` runs
+//! the full sizes on the release binary, with and without TLS.
 
 mod bystander;
 mod calls;
 mod connections;
 mod footprint;
 mod frames;
-mod halves;
+mod half_open;
 mod headers;
 mod http1;
-mod replies;
+mod responses;
 mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,26 +31,28 @@ use footprint::{Footprint, size};
 
 /// Bytes in a MiB.
 const MIB: u64 = 1 << 20;
-/// What all open calls of the process may cost together.
-const CALLS: u64 = 160 * MIB;
-/// And all requests that are read: the pool, in buffers that may be half empty.
-const REQUESTS: u64 = 128 * MIB;
-/// What answers may cost the process.
-const REPLIES: u64 = 128 * MIB;
-/// Rounds of the bystander before, and at least during an attack and while its doings stay open.
+/// Memory limit for all open calls together, in bytes.
+const CALL_BYTES: u64 = 160 * MIB;
+/// Memory limit for all partly read requests, in bytes: the request budget, in buffers that may be
+/// half empty.
+const REQUEST_BYTES: u64 = 128 * MIB;
+/// Memory limit for all buffered responses, in bytes.
+const RESPONSE_BYTES: u64 = 128 * MIB;
+/// Number of bystander rounds before an attack, while its connections stay open, and after it.
 const ROUNDS: usize = 20;
-/// For what a bound has no name for: the allocator's fragments, the bystander's own connection, the checkpoint's pages in memory.
+/// Margin added to every memory limit for heap fragmentation, the bystander's connection and
+/// resident checkpoint pages.
 const SLACK: u64 = 16 * MIB;
-/// Threads that come and go with long reads, handshakes and `/metrics`: the pool's own limit.
-const POOL: usize = 500;
+/// Size limit of the blocking thread pool, which runs long reads, handshakes and `/metrics`.
+const MAX_POOL_THREADS: usize = 500;
 
-/// The server, as an attack sees it.
-struct Field<'a> {
+/// The server under attack and how to connect to it.
+struct Victim<'a> {
     server: &'a Server,
     target: Target,
 }
 
-/// Whether a test is the short one, or one of `make hostile`.
+/// The scale of a test: short for `make test`, full for `make hostile`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Size {
     Short,
@@ -55,7 +60,7 @@ enum Size {
 }
 
 impl Size {
-    /// A number for each.
+    /// Selects the value for this size.
     fn of<T>(self, short: T, full: T) -> T {
         match self {
             Size::Short => short,
@@ -64,43 +69,44 @@ impl Size {
     }
 }
 
-/// Sets `attack` on `server` twice, so that what stays behind of the first shows in the second. What it returns is kept open
-/// until the bystander has worked beside it. `bound` is what its doings may cost, in bytes.
-fn withstands<T>(server: &Server, name: &str, bound: u64, attack: impl Fn(&Field<'_>) -> T) {
-    let field = Field { server, target: server.target() };
+/// Runs `attack` against `server` twice, so that a leak in the first run shows in the second. The
+/// attack's return value stays alive until the bystander has completed further rounds. `bound` is
+/// the permitted growth of the resident set, in bytes.
+fn withstands<T>(server: &Server, name: &str, bound: u64, attack: impl Fn(&Victim<'_>) -> T) {
+    let victim = Victim { server, target: server.target() };
     let mut bystander = Bystander::of(server);
     (0..ROUNDS).for_each(|_| bystander.round());
     println!("{name}");
-    bystander.tell("before");
+    bystander.print_latencies("before");
     let before = Footprint::of(server);
     for time in ["first", "second"] {
-        Footprint::forget_peak(server);
-        let held = beside(&mut bystander, || attack(&field));
-        bystander.tell("during");
+        Footprint::reset_peak(server);
+        let held = with_bystander(&mut bystander, || attack(&victim));
+        bystander.print_latencies("during");
         let Footprint { resident, peak, sockets, threads } = Footprint::of(server);
         println!(
-            "  {time} time: {} before, {} at the most, {} held; {sockets} sockets, {threads} threads",
+            "  {time} run: {} before, {} peak, {} held; {sockets} sockets, {threads} threads",
             size(before.resident),
             size(peak),
             size(resident),
         );
-        let most = before.resident + bound + SLACK;
-        assert!(peak <= most, "{name}: {} in memory, where {} is the bound", size(peak), size(most));
-        assert!(threads <= before.threads + POOL, "{name}: {threads} threads, {} before", before.threads);
-        // Whoever comes only now is served too.
+        let limit = before.resident + bound + SLACK;
+        assert!(peak <= limit, "{name}: peak memory {} exceeds the limit of {}", size(peak), size(limit));
+        assert!(threads <= before.threads + MAX_POOL_THREADS, "{name}: {threads} threads, {} before", before.threads);
+        // A new connection must be served too.
         server.client().call(&put("latecomer", time));
         drop(held);
-        until_within("sockets and threads to be given back", Duration::from_secs(300), Duration::from_millis(20), || {
+        until_within("sockets and threads to be released", Duration::from_secs(300), Duration::from_millis(20), || {
             let now = Footprint::of(server);
-            (now.sockets <= before.sockets && now.threads <= before.threads + POOL).then_some(())
+            (now.sockets <= before.sockets && now.threads <= before.threads + MAX_POOL_THREADS).then_some(())
         });
     }
     (0..ROUNDS).for_each(|_| bystander.round());
     println!("  {} afterwards", size(Footprint::of(server).resident));
 }
 
-/// Runs `work`, and the bystander all the while, for [`ROUNDS`] more at the least when it is done.
-fn beside<T>(bystander: &mut Bystander, work: impl FnOnce() -> T) -> T {
+/// Runs the bystander concurrently with `work`, and for at least [`ROUNDS`] more rounds after it.
+fn with_bystander<T>(bystander: &mut Bystander, work: impl FnOnce() -> T) -> T {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -113,21 +119,22 @@ fn beside<T>(bystander: &mut Bystander, work: impl FnOnce() -> T) -> T {
         let on_end = Stop(&stop);
         let held = work();
         let enough = rounds.load(Ordering::Relaxed) + ROUNDS;
-        until_within("the bystander to go on", Duration::from_secs(120), Duration::from_millis(5), || {
+        until_within("the bystander to make progress", Duration::from_secs(120), Duration::from_millis(5), || {
             (rounds.load(Ordering::Relaxed) >= enough || other.is_finished()).then_some(())
         });
         drop(on_end);
-        other.join().expect("the bystander was served well");
+        other.join().expect("the bystander's checks pass");
         held
     })
 }
 
-/// A server for an attack.
+/// Starts a server with default flags.
 fn server(security: Security) -> Server {
     Server::builder().security(security).start()
 }
 
-/// Makes of each attack a short test and two full ones.
+/// Defines two tests per attack: a short one, and an ignored full one that runs with and without
+/// TLS.
 macro_rules! attacks {
     ($($name:ident)*) => {
         mod short {

@@ -1,6 +1,6 @@
-//! Watches: more than anybody needs, and such as nobody reads.
+//! Excessive numbers of watches, and watch and keepalive streams that are never read.
 
-use super::{Field, MIB, REPLIES, Size, attacks, withstands};
+use super::{Victim, MIB, RESPONSE_BYTES, Size, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
 use crate::support::requests::{KEEP_ALIVE, Revision, WATCH, Watch, bytes, compact, put, watch, watch_prefix};
@@ -10,21 +10,22 @@ use bramble::pb::etcdserverpb::{DefragmentRequest, LeaseKeepAliveRequest, WatchC
 use prost::Message;
 
 attacks! {
-    watches_without_number
-    watches_of_keys_without_end
-    watches_whose_answers_are_not_read
-    watches_that_never_read_while_others_write
-    watches_that_all_need_the_disk_at_once
-    keepalives_whose_answers_are_not_read
+    many_watches
+    watches_of_long_keys
+    unread_watch_responses
+    stalled_watches_under_writes
+    concurrent_watch_disk_reads
+    unread_keepalive_responses
 }
 
-/// What watches may cost the process.
-const WATCHES: u64 = 256 * MIB;
+/// Memory limit for all watches, in bytes.
+const WATCH_BYTES: u64 = 256 * MIB;
 
-/// And what a connection may, of frames that came and were not read: the windows count their bytes only.
-const SHORT_FRAMES: u64 = 4 * MIB;
+/// Memory limit per connection for small unread frames, in bytes. Flow control counts only their
+/// payload.
+const SMALL_FRAME_BYTES: u64 = 4 * MIB;
 
-/// The message that asks for a watch, framed.
+/// Encodes a watch create request as a gRPC message.
 pub fn create(request: WatchCreateRequest) -> Vec<u8> {
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
     grpc::frame(false, &request.encode_to_vec()).to_vec()
@@ -37,9 +38,9 @@ fn open(wire: &mut Wire, path: &str) -> u32 {
     stream
 }
 
-/// A client that asks for watches and reads the answers, so that nothing holds it up.
-fn watching(field: &Field<'_>, request: &WatchCreateRequest, count: usize) -> (grpc::Client, Watch) {
-    let client = grpc::Client::connect(&field.target).unwrap();
+/// Creates `count` watches and reads the responses, so that backpressure does not slow it down.
+fn watching(victim: &Victim<'_>, request: &WatchCreateRequest, count: usize) -> (grpc::Client, Watch) {
+    let client = grpc::Client::connect(&victim.target).unwrap();
     let mut watch = Watch::open(&client);
     let mut refused = 0;
     for _ in 0..count.div_ceil(1_000) {
@@ -54,25 +55,25 @@ fn watching(field: &Field<'_>, request: &WatchCreateRequest, count: usize) -> (g
     (client, watch)
 }
 
-fn watches_without_number(server: &Server, size: Size) {
-    withstands(server, "watches without number", WATCHES, |field| watching(field, &watch("nobody"), size.of(50_000, 2_000_000)));
+fn many_watches(server: &Server, size: Size) {
+    withstands(server, "many watches", WATCH_BYTES, |victim| watching(victim, &watch("unused"), size.of(50_000, 2_000_000)));
 }
 
-/// Long keys: what a watch holds counts with them.
-fn watches_of_keys_without_end(server: &Server, size: Size) {
-    withstands(server, "watches of long keys", WATCHES, |field| {
-        watching(field, &watch(vec![b'x'; size.of(100_000, 1_000_000)]), size.of(5_000, 10_000))
+/// A watch's memory accounting must include its key.
+fn watches_of_long_keys(server: &Server, size: Size) {
+    withstands(server, "watches of long keys", WATCH_BYTES, |victim| {
+        watching(victim, &watch(vec![b'x'; size.of(100_000, 1_000_000)]), size.of(5_000, 10_000))
     });
 }
 
-fn watches_whose_answers_are_not_read(server: &Server, size: Size) {
-    withstands(server, "unread answers of watches", 64 * MIB, |field| {
+fn unread_watch_responses(server: &Server, size: Size) {
+    withstands(server, "unread watch responses", 64 * MIB, |victim| {
         let unread = |n| {
-            let mut wire = Wire::open(&field.target, n).unwrap();
+            let mut wire = Wire::open(&victim.target, n).unwrap();
             wire.send(&wire::greeting(0));
             let stream = open(&mut wire, WATCH);
             let request = frame(DATA, 0, stream, &create(watch("bystander")));
-            // As many as the connection's first window holds.
+            // Send as many requests as fit in the connection's initial window.
             wire.flood(&request, (1 << 20) / (request.len() - 9) - 1);
             wire
         };
@@ -80,26 +81,27 @@ fn watches_whose_answers_are_not_read(server: &Server, size: Size) {
     });
 }
 
-/// Streams whose windows stay closed, while somebody writes as much as he can.
-fn watches_that_never_read_while_others_write(server: &Server, size: Size) {
-    withstands(server, "watches that never read", WATCHES, |field| {
-        let mut wire = Wire::open(&field.target, 0).unwrap();
+/// Watch streams keep a zero window while another client writes at full speed.
+fn stalled_watches_under_writes(server: &Server, size: Size) {
+    withstands(server, "watches that never read", WATCH_BYTES, |victim| {
+        let mut wire = Wire::open(&victim.target, 0).unwrap();
         wire.send(&wire::greeting(0));
         for _ in 0..size.of(200, 2_000) {
             let stream = open(&mut wire, WATCH);
             let request = WatchCreateRequest { prev_kv: true, ..watch_prefix("written/") };
             assert_eq!(wire.send(&frame(DATA, 0, stream, &create(request))), Sent::All);
         }
-        let client = field.server.client();
+        let client = victim.server.client();
         let mut ends = Vec::new();
-        // In full size far more than the bound, or queues without one would pass.
+        // The full size writes far more than the memory limit, or unbounded queues would pass.
         for round in 0..size.of(2, 100) {
-            // A stream at a time, so that each stalls with events of its own.
+            // Add one stream per round, so that each stalls on different events.
             let stream = open(&mut wire, WATCH);
             wire.send(&frame(DATA, 0, stream, &create(watch_prefix("written/"))));
             let writes: Vec<_> = (0..50).map(|n| put(format!("written/{}/{n}", round % 2), vec![b'x'; 100_000])).collect();
-            ends.push(client.call_all(&writes, 16).into_iter().map(|answer| answer.unwrap().revision()).max().unwrap());
-            // The file stays small: its mapped pages would count here, though the kernel may take them at any time.
+            ends.push(client.call_all(&writes, 16).into_iter().map(|response| response.unwrap().revision()).max().unwrap());
+            // Keep the checkpoint small: its mapped pages count as resident, although the kernel
+            // can reclaim them at any time.
             if let [.., old, _, _] = ends[..] {
                 client.call(&compact(old));
             }
@@ -108,28 +110,30 @@ fn watches_that_never_read_while_others_write(server: &Server, size: Size) {
     });
 }
 
-/// For a long row of history, or for what a key held before: each would get a copy of its own.
-fn watches_that_all_need_the_disk_at_once(server: &Server, size: Size) {
+/// Many watches need a large row from disk, as history or as `prev_kv`. Without a limit, each would
+/// hold its own copy.
+fn concurrent_watch_disk_reads(server: &Server, size: Size) {
     for (name, is_live, prev_kv) in
-        [("unread history", false, false), ("unread rows of before", true, true), ("both", false, true)]
+        [("unread history", false, false), ("unread prev_kv", true, true), ("both", false, true)]
     {
-        withstands(server, name, REPLIES, |field| {
-            let client = field.server.client();
+        withstands(server, name, RESPONSE_BYTES, |victim| {
+            let client = victim.server.client();
             let long = client.call(&put("long", vec![b'x'; 1 << 20])).revision();
-            // Then it is on the disk only.
+            // After defragmentation the row is on disk only.
             client.call(&DefragmentRequest {});
             let request = WatchCreateRequest { prev_kv, start_revision: long + i64::from(is_live), ..watch("long") };
-            let mut wire = Wire::open(&field.target, 0).unwrap();
-            // Room for the word that a watch is created, and no more.
+            let mut wire = Wire::open(&victim.target, 0).unwrap();
+            // The window fits the `created` response and no event.
             wire.send(&wire::greeting(100));
             let streams: Vec<u32> = (0..size.of(500, 2_000)).map(|_| open(&mut wire, WATCH)).collect();
             wire.send(&streams.iter().flat_map(|stream| frame(DATA, 0, *stream, &create(request.clone()))).collect::<Vec<_>>());
             for _ in 0..if is_live { streams.len() } else { 1 } {
-                wire.frame_of(DATA).expect("it is created");
+                wire.frame_of(DATA).expect("the watch is created");
             }
             client.call(&put("long", "short"));
-            // Those who read are served beside them, though they are more than may read at once.
-            let clients: Vec<_> = (0..12).map(|_| field.server.client()).collect();
+            // Clients that do read are still served, even though they outnumber the concurrent disk
+            // reads allowed.
+            let clients: Vec<_> = (0..12).map(|_| victim.server.client()).collect();
             let mut readers: Vec<Watch> = clients.iter().map(Watch::open).collect();
             readers.iter_mut().for_each(|reader| reader.ask(request.clone()));
             for reader in &mut readers {
@@ -141,12 +145,12 @@ fn watches_that_all_need_the_disk_at_once(server: &Server, size: Size) {
     }
 }
 
-fn keepalives_whose_answers_are_not_read(server: &Server, size: Size) {
+fn unread_keepalive_responses(server: &Server, size: Size) {
     let count = size.of(2, 20);
-    withstands(server, "unread keepalives", 64 * MIB + count as u64 * SHORT_FRAMES, |field| {
+    withstands(server, "unread keepalives", 64 * MIB + count as u64 * SMALL_FRAME_BYTES, |victim| {
         let message = grpc::frame(false, &LeaseKeepAliveRequest { id: 7 }.encode_to_vec());
         let unread = |n| {
-            let mut wire = Wire::open(&field.target, n).unwrap();
+            let mut wire = Wire::open(&victim.target, n).unwrap();
             wire.send(&wire::greeting(0));
             for _ in 0..size.of(10, 100) {
                 let stream = open(&mut wire, KEEP_ALIVE);
