@@ -1,4 +1,5 @@
-//! libFuzzer over the targets of `tests/robustness/fuzz/targets`. One binary for all: the variable TARGET names the one to run.
+//! Runs a target from `tests/robustness/fuzz/targets` under libFuzzer. The `TARGET` environment
+//! variable selects it.
 
 #![no_main]
 

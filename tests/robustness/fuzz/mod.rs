@@ -1,7 +1,8 @@
-//! The fuzz targets without their fuzzer: every input that was kept, and a round of mutations of them from a fixed seed. `make fuzz`
-//! runs the same targets guided by coverage.
+//! Runs the fuzz targets without libFuzzer: replays the corpus, then tries mutations of it from a
+//! fixed seed. `make fuzz` runs the same targets with coverage guidance.
 //!
-//! Corpus: `tests/robustness/fuzz/corpus/<target>/`. What once found a fault is named after it; the rest was chosen for its coverage.
+//! The corpus is in `tests/robustness/fuzz/corpus/<target>/`. An input that found a bug is named
+//! after the bug. The others were selected for coverage.
 
 mod targets;
 
@@ -12,78 +13,78 @@ use std::time::{Duration, Instant};
 use crate::support::random::Random;
 use targets::{TARGETS, Target};
 
-/// Mutations of each target in `make test`, and the time after which there are no more of them: the targets differ by a factor of
-/// a thousand in what one costs.
+/// Maximum number of mutations per target in `make test`. A time limit applies too, because the
+/// cost of one input differs a thousandfold between targets.
 const MUTATIONS: u64 = 20_000;
-const ROUND: Duration = Duration::from_secs(3);
-const LONGEST: usize = 64 * 1024;
+const TIME_LIMIT: Duration = Duration::from_secs(3);
+const MAX_INPUT_BYTES: usize = 64 * 1024;
 
 #[test]
-fn no_grpc_call_breaks_the_server() {
+fn grpc_calls() {
     replay_and_mutate("calls");
 }
 
 #[test]
-fn no_checkpoint_breaks_a_start() {
+fn checkpoint_file() {
     replay_and_mutate("checkpoint");
 }
 
 #[test]
-fn no_command_line_or_environment_breaks_its_reading() {
+fn flags_and_environment() {
     replay_and_mutate("flags");
 }
 
 #[test]
-fn grpc_frames_are_the_same_however_they_are_cut() {
+fn grpc_framing() {
     replay_and_mutate("frames");
 }
 
 #[test]
-fn no_http1_request_breaks_the_server() {
+fn http1_requests() {
     replay_and_mutate("http1");
 }
 
 #[test]
-fn no_bytes_on_an_http2_connection_break_the_server() {
+fn http2_frames() {
     replay_and_mutate("http2");
 }
 
 #[test]
-fn no_log_entry_breaks_a_start() {
+fn raft_log_entries() {
     replay_and_mutate("log");
 }
 
 #[test]
-fn no_bytes_of_another_member_break_the_links() {
+fn peer_connections() {
     replay_and_mutate("members");
 }
 
 #[test]
-fn no_request_message_breaks_the_server() {
+fn request_messages() {
     replay_and_mutate("requests");
 }
 
 #[test]
-fn no_snapshot_breaks_a_restore() {
+fn snapshot_restore() {
     replay_and_mutate("snapshot");
 }
 
 #[test]
-fn no_certificate_file_or_handshake_breaks_tls() {
+fn tls_files_and_handshake() {
     replay_and_mutate("tls");
 }
 
 #[test]
-fn no_damage_makes_a_wal_more_than_was_written() {
+fn wal_recovery() {
     replay_and_mutate("wal");
 }
 
 #[test]
-fn no_configuration_file_breaks_its_reading() {
+fn config_file() {
     replay_and_mutate("yaml");
 }
 
-/// A target without a test above would be replayed by nobody.
+/// Covers every entry of `TARGETS`, including any that lacks a test above.
 #[test]
 fn every_target_has_a_corpus() {
     for target in TARGETS {
@@ -92,24 +93,24 @@ fn every_target_has_a_corpus() {
 }
 
 fn replay_and_mutate(name: &str) {
-    let target = targets::named(name).expect("it is in the list");
+    let target = targets::named(name).expect("the target is listed in TARGETS");
     let corpus = corpus(target);
-    let last = Last::new(target);
+    let runner = Runner::new(target);
     for (path, input) in &corpus {
         println!("{}", path.display());
-        last.run(input);
+        runner.run(input);
     }
     let mut random = Random::from_seed(std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number")));
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..MUTATIONS {
-        if begun.elapsed() > ROUND {
+        if started.elapsed() > TIME_LIMIT {
             break;
         }
-        last.run(&mutated(&corpus, &mut random));
+        runner.run(&mutated(&corpus, &mut random));
     }
 }
 
-/// Files and contents, in the order of their names.
+/// The paths and contents of a target's corpus files, sorted by name.
 fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/robustness/fuzz/corpus").join(target.name);
     let entries = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
@@ -118,17 +119,17 @@ fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
     paths.into_iter().map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-/// The last input, in a file: what kills the process leaves no word behind.
-struct Last<'a> {
+/// Saves each input to a file before running it, so that the input survives an abort.
+struct Runner<'a> {
     target: &'a Target,
     path: PathBuf,
 }
 
-impl<'a> Last<'a> {
-    fn new(target: &'a Target) -> Last<'a> {
+impl<'a> Runner<'a> {
+    fn new(target: &'a Target) -> Runner<'a> {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("fuzz-{}.last", target.name));
-        println!("if it fails, {} is what it failed with", path.display());
-        Last { target, path }
+        println!("on failure, the failing input is in {}", path.display());
+        Runner { target, path }
     }
 
     fn run(&self, input: &[u8]) {
@@ -137,7 +138,7 @@ impl<'a> Last<'a> {
     }
 }
 
-/// One input with one to eight changes.
+/// Picks a corpus input and applies one to eight random mutations.
 fn mutated(corpus: &[(PathBuf, Vec<u8>)], random: &mut Random) -> Vec<u8> {
     let pick = |random: &mut Random| corpus[random.below(corpus.len() as u64) as usize].1.clone();
     let mut input = pick(random);
@@ -150,12 +151,12 @@ fn mutated(corpus: &[(PathBuf, Vec<u8>)], random: &mut Random) -> Vec<u8> {
             2 if at < input.len() => input[at] = [0, 1, 127, 128, 254, 255][random.below(6) as usize],
             3 => drop(input.drain(at..end)),
             4 => {
-                let piece: Vec<u8> = (0..=random.below(16)).map(|_| random.next() as u8).collect();
-                input.splice(at..at, piece);
+                let chunk: Vec<u8> = (0..=random.below(16)).map(|_| random.next() as u8).collect();
+                input.splice(at..at, chunk);
             }
             5 => {
-                let piece = input[at..end].to_vec();
-                input.splice(at..at, piece);
+                let chunk = input[at..end].to_vec();
+                input.splice(at..at, chunk);
             }
             _ => {
                 let other = pick(random);
@@ -165,6 +166,6 @@ fn mutated(corpus: &[(PathBuf, Vec<u8>)], random: &mut Random) -> Vec<u8> {
             }
         }
     }
-    input.truncate(LONGEST);
+    input.truncate(MAX_INPUT_BYTES);
     input
 }

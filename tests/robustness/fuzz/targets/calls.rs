@@ -1,7 +1,7 @@
-//! gRPC calls of every method on one HTTP/2 connection: headers, messages whole, cut, compressed or wrong, streams beside each
-//! other, resets, windows, time.
+//! Fuzzes gRPC calls of every method on one HTTP/2 connection: headers, concurrent streams, resets,
+//! flow control, timeouts, and messages that are valid, split, compressed or malformed.
 //!
-//! Input: steps of a client.
+//! Input: a sequence of client actions.
 
 use std::io::Write;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use flate2::write::GzEncoder;
 use super::http2::{EMPTY_SETTINGS, PREFACE, frame};
 use super::input::Input;
 use super::messages;
-use super::served::{self, Connection};
+use super::harness::{self, Connection};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -23,13 +23,13 @@ const PING: u8 = 6;
 const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// Calls in one connection at the most.
-const CALLS: usize = 12;
+/// Maximum number of calls per connection.
+const MAX_CALLS: usize = 12;
 
 pub fn run(data: &[u8]) {
-    served::with(|served| {
+    harness::with(|harness| {
         let mut input = Input::new(data);
-        let mut client = Client { connection: served.connect(), calls: Vec::new() };
+        let mut client = Client { connection: harness.connect(), calls: Vec::new() };
         client.connection.send(&[PREFACE, EMPTY_SETTINGS].concat());
         while !input.is_empty() {
             client.step(&mut input);
@@ -40,14 +40,14 @@ pub fn run(data: &[u8]) {
 
 struct Client<'a> {
     connection: Connection<'a>,
-    /// In the order of their streams, which are 1, 3, 5 and so on.
+    /// The method of each call, in order of stream id (1, 3, 5, ...).
     calls: Vec<Method>,
 }
 
 impl Client<'_> {
     fn step(&mut self, input: &mut Input<'_>) {
         match input.byte() % 16 {
-            0..3 if self.calls.len() < CALLS => self.begin(input),
+            0..3 if self.calls.len() < MAX_CALLS => self.start_call(input),
             3 => self.connection.settle(),
             4 => self.connection.advance(Duration::from_millis(u64::from(input.u16()))),
             5 => self.connection.reads = !self.connection.reads,
@@ -61,41 +61,41 @@ impl Client<'_> {
                 let more = (u32::from(input.u16()) << (input.byte() % 16)).to_be_bytes();
                 self.connection.send(&frame(WINDOW_UPDATE, 0, stream, &more));
             }
-            8 => self.connection.send(&frame(SETTINGS, input.byte(), 0, input.piece())),
+            8 => self.connection.send(&frame(SETTINGS, input.byte(), 0, input.chunk())),
             9 => self.connection.send(&frame(PING, input.byte(), 0, &[7; 8])),
             10 => {
                 let (kind, flags, stream) = (input.byte(), input.byte(), self.pick(input).0);
-                self.connection.send(&frame(kind, flags, stream, input.piece()));
+                self.connection.send(&frame(kind, flags, stream, input.chunk()));
             }
             _ => self.message(input),
         }
     }
 
-    fn stream(&self, place: usize) -> u32 {
-        place as u32 * 2 + 1
+    fn stream(&self, index: usize) -> u32 {
+        index as u32 * 2 + 1
     }
 
-    /// A call, and its stream.
+    /// Picks a call and returns its stream id and method.
     fn pick(&self, input: &mut Input<'_>) -> (u32, Method) {
-        let place = usize::from(input.byte()) % self.calls.len().max(1);
-        (self.stream(place), self.calls.get(place).copied().unwrap_or(Method::Range))
+        let index = usize::from(input.byte()) % self.calls.len().max(1);
+        (self.stream(index), self.calls.get(index).copied().unwrap_or(Method::Range))
     }
 
-    fn begin(&mut self, input: &mut Input<'_>) {
+    fn start_call(&mut self, input: &mut Input<'_>) {
         let method = input.pick(&Method::ALL);
         let (service, name, _) = method.path();
         let mut path = format!("/{service}/{name}").into_bytes();
-        let (odd, bits) = (input.byte(), input.byte());
-        if odd == 255 {
-            path = input.piece().to_vec();
+        let (anomaly, bits) = (input.byte(), input.byte());
+        if anomaly == 255 {
+            path = input.chunk().to_vec();
         }
         let mut headers: Vec<(&[u8], &[u8])> = vec![
-            (b":method", if odd == 254 { b"GET" } else { b"POST" }),
+            (b":method", if anomaly == 254 { b"GET" } else { b"POST" }),
             (b":scheme", b"http"),
             (b":path", &path),
-            (b":authority", if odd == 253 { input.piece() } else { b"localhost" }),
+            (b":authority", if anomaly == 253 { input.chunk() } else { b"localhost" }),
             (b"te", b"trailers"),
-            (b"content-type", if odd == 252 { input.piece() } else { b"application/grpc" }),
+            (b"content-type", if anomaly == 252 { input.chunk() } else { b"application/grpc" }),
         ];
         if bits & 1 > 0 {
             headers.push((b"grpc-encoding", input.pick::<&[u8]>(&[b"gzip", b"gzip", b"gzip", b"identity", b"", b"snappy"])));
@@ -107,10 +107,10 @@ impl Client<'_> {
             headers.push((b"hasleader", b"true"));
         }
         if bits & 8 > 0 {
-            headers.push((b"client-api-version", input.piece()));
+            headers.push((b"client-api-version", input.chunk()));
         }
         if bits & 16 > 0 {
-            headers.push((input.piece(), input.piece()));
+            headers.push((input.chunk(), input.chunk()));
         }
         let flags = END_HEADERS | if bits & 0xe0 == 0xe0 { END_STREAM } else { 0 };
         let stream = self.stream(self.calls.len());
@@ -118,7 +118,7 @@ impl Client<'_> {
         self.calls.push(method);
     }
 
-    /// Sends a message of a call, in as many frames as the input wants.
+    /// Sends a message on one of the calls, split into frames as the input specifies.
     fn message(&mut self, input: &mut Input<'_>) {
         let (stream, method) = self.pick(input);
         let bits = input.byte();
@@ -140,7 +140,7 @@ impl Client<'_> {
     }
 }
 
-/// A header block without compression: literals that are not indexed (RFC 7541 §6.2.2).
+/// Encodes an HPACK block of literals without indexing (RFC 7541 §6.2.2).
 fn block(headers: &[(&[u8], &[u8])]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in headers {
@@ -153,7 +153,7 @@ fn block(headers: &[(&[u8], &[u8])]) -> Vec<u8> {
     block
 }
 
-/// A length behind a bit that says that no Huffman code follows (RFC 7541 §5.1).
+/// Encodes a string length as a 7-bit prefix integer, with the Huffman bit clear (RFC 7541 §5.1).
 fn number(mut number: usize, block: &mut Vec<u8>) {
     if number < 127 {
         return block.push(number as u8);
@@ -169,6 +169,6 @@ fn number(mut number: usize, block: &mut Vec<u8>) {
 
 fn gzip(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(message).expect("a Vec takes all");
-    encoder.finish().expect("a Vec takes all")
+    encoder.write_all(message).expect("writing to a Vec succeeds");
+    encoder.finish().expect("writing to a Vec succeeds")
 }

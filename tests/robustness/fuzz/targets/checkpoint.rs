@@ -1,7 +1,10 @@
-//! The checkpoint. First its file: an image with damage is refused, or is one of the two checkpoints that LMDB keeps, and goes on
-//! being one. Then its rows, whatever they hold: a server starts on them or says what is wrong.
+//! Fuzzes the checkpoint in two modes:
 //!
-//! Input: which of the two, and what is changed.
+//! - File corruption. A corrupt file is either rejected, or reads as one of the two checkpoints
+//!   that LMDB retains and stays consistent under further writes.
+//! - Arbitrary rows. The server either starts or reports a fault.
+//!
+//! Input: the mode, then the modifications.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,7 +16,7 @@ use bramble::error::Fault;
 use bramble::mvcc::Store;
 use bramble::pb::etcdserverpb::RangeRequest;
 
-use super::data_dir::{self, DataDir, LEFT};
+use super::data_dir::{self, DataDir, FIXTURE};
 use super::input::Input;
 
 const OPTIONS: Options = Options { map_bytes: 8 << 20, no_fsync: true };
@@ -22,19 +25,20 @@ const PAGE: usize = 4096;
 
 type Rows = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
-/// The newest checkpoint in the file, and the one before.
+/// The contents of the newest checkpoint in the fixture and of its predecessor.
 static CHECKPOINTS: LazyLock<[Rows; 2]> = LazyLock::new(|| {
     let dir = DataDir::new();
-    let mut image = LEFT.db.clone();
+    let mut image = FIXTURE.db.clone();
     let newest = rows_of(&dir, &image);
-    // Without the newer of the two meta pages there is only the older.
-    let newer = usize::from(image[PAGE + TXN..PAGE + TXN + 8] > image[TXN..TXN + 8]);
-    image[newer * PAGE + TXN..][..8].fill(0);
+    // Zeroing the newer meta page's transaction id makes LMDB use the older one.
+    let newer = usize::from(image[PAGE + TXN_ID_OFFSET..PAGE + TXN_ID_OFFSET + 8] > image[TXN_ID_OFFSET..TXN_ID_OFFSET + 8]);
+    image[newer * PAGE + TXN_ID_OFFSET..][..8].fill(0);
     [newest, rows_of(&dir, &image)]
 });
 
-/// Where a meta page has its transaction's number, on machines of 64 bits; its first byte is the one that differs here.
-const TXN: usize = 144;
+/// Offset of the transaction id in a meta page on 64-bit machines. In the fixture, the two ids
+/// differ only in their first byte.
+const TXN_ID_OFFSET: usize = 144;
 
 thread_local! {
     static DIR: RefCell<DataDir> = RefCell::new(DataDir::new());
@@ -49,9 +53,9 @@ pub fn run(data: &[u8]) {
 }
 
 fn rows_of(dir: &DataDir, image: &[u8]) -> Rows {
-    dir.lay(image);
-    let backend = Backend::open(&dir.db(), OPTIONS).expect("the server has left it so");
-    read(&backend).expect("the server has left it so")
+    dir.install_checkpoint(image);
+    let backend = Backend::open(&dir.db(), OPTIONS).expect("the fixture is valid");
+    read(&backend).expect("the fixture is valid")
 }
 
 fn read(backend: &Backend) -> Result<Rows, Fault> {
@@ -67,40 +71,42 @@ fn read(backend: &Backend) -> Result<Rows, Fault> {
 }
 
 fn image(dir: &DataDir, input: &mut Input<'_>) {
-    let mut image = LEFT.db.clone();
+    let mut image = FIXTURE.db.clone();
     for _ in 0..=input.byte() % 4 {
-        damage(&mut image, input);
+        corrupt(&mut image, input);
     }
-    dir.lay(&image);
-    let names_it = |fault: &Fault| {
+    dir.install_checkpoint(&image);
+    let assert_names_file = |fault: &Fault| {
         let text = fault.to_string();
         assert!(text.contains("checkpoint") || text.contains(&*dir.db().to_string_lossy()), "{text}");
     };
     let rows = match open(&dir.db()) {
         Ok(rows) => rows,
-        Err(fault) => return names_it(&fault),
+        Err(fault) => return assert_names_file(&fault),
     };
-    // A file of nothing but zeros is what a power cut leaves of a first start, and counts as none.
+    // A power loss during the first start can leave an all-zero file, which counts as no
+    // checkpoint.
     let is_none = rows.is_empty() && image.iter().all(|byte| *byte == 0);
     assert!(is_none || CHECKPOINTS.contains(&rows), "an accepted checkpoint is one that was written");
-    if let Err(fault) = go_on(&dir.db(), rows) {
-        names_it(&fault);
+    if let Err(fault) = write_more(&dir.db(), rows) {
+        assert_names_file(&fault);
     }
 }
 
-/// What a start reads.
+/// Reads the checkpoint as a starting server does, and returns its rows.
 fn open(path: &Path) -> Result<Rows, Fault> {
     let backend = Arc::new(Backend::open(path, OPTIONS)?);
     let store = Store::open(backend.clone(), |_, _| {})?;
     let rows = read(&backend)?;
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
-    store.range(&all)?.expect("a range of the present").rows.take_while(|_| true)?;
-    store.hash_kv(0)?.expect("a hash of the present");
+    store.range(&all)?.expect("the current revision is readable").rows.take_while(|_| true)?;
+store.hash_kv(0)?.expect("the current revision can be hashed");
     Ok(rows)
 }
 
-/// More is written, onto pages that the file calls free: what was there stays.
-fn go_on(path: &Path, mut rows: Rows) -> Result<(), Fault> {
+/// Writes more rows, reusing the pages that the file lists as free, and checks that existing rows
+/// survive.
+fn write_more(path: &Path, mut rows: Rows) -> Result<(), Fault> {
     let backend = Backend::open(path, OPTIONS)?;
     backend.load(Table::Row, |_, _| Ok(()))?;
     for round in 0..4u8 {
@@ -121,13 +127,13 @@ fn go_on(path: &Path, mut rows: Rows) -> Result<(), Fault> {
         }
         rows.insert((Table::Meta as u8, vec![b'z', round]), vec![round; 9000]);
         rows.remove(&(Table::Meta as u8, vec![b'z', round.wrapping_sub(1)]));
-        assert!(read(&backend)? == rows, "what was written is there, and all that was there before");
+        assert!(read(&backend)? == rows, "the checkpoint holds the old rows and the new ones");
     }
     Ok(())
 }
 
-/// Changes bytes where pages have their fields, and elsewhere.
-fn damage(image: &mut Vec<u8>, input: &mut Input<'_>) {
+/// Corrupts `image`, with a bias towards page headers.
+fn corrupt(image: &mut Vec<u8>, input: &mut Input<'_>) {
     let page = usize::from(input.byte()) % (image.len() / PAGE).max(1) * PAGE;
     let within = match input.byte() {
         small @ 0..100 => usize::from(small) * 2,
@@ -138,7 +144,7 @@ fn damage(image: &mut Vec<u8>, input: &mut Input<'_>) {
         0 => image[at] ^= 1 << (input.byte() % 8),
         1 => overwrite(image, at, &input.u16().to_le_bytes()),
         2 => overwrite(image, at, &input.number().to_le_bytes()),
-        3 => overwrite(image, at, input.piece()),
+        3 => overwrite(image, at, input.chunk()),
         4 => image.truncate(at),
         5 => overwrite(image, page, &[0; PAGE]),
         _ => {
@@ -157,9 +163,9 @@ fn overwrite(bytes: &mut [u8], at: usize, with: &[u8]) {
     bytes[at..at + count].copy_from_slice(&with[..count]);
 }
 
-/// Rows that no server has written, whole and with right checksums.
+/// Starts a server on arbitrary rows that have valid checksums.
 fn rows(dir: &DataDir, input: &mut Input<'_>) {
-    dir.lay(&LEFT.db);
+    dir.install_checkpoint(&FIXTURE.db);
     change_rows(&dir.db(), input);
     let server = match dir.start(&dir.disk()) {
         Ok(server) => server,
@@ -167,37 +173,38 @@ fn rows(dir: &DataDir, input: &mut Input<'_>) {
     };
     data_dir::serve(&server.handle());
     server.stop();
-    // It may be found later that a row makes no sense; that is said, too.
+    // An invalid row may be detected only after startup, so a fault is acceptable here.
     let _ = server.wait();
 }
 
 fn change_rows(path: &Path, input: &mut Input<'_>) {
-    let backend = Backend::open(path, OPTIONS).expect("it is whole");
-    let present = read(&backend).expect("it is whole");
+    let backend = Backend::open(path, OPTIONS).expect("the fixture is valid");
+    let present = read(&backend).expect("the fixture is valid");
     let written = backend.write(|writer| {
         for _ in 0..=input.byte() % 8 {
             let table = input.pick(&TABLES);
             let keys: Vec<&Vec<u8>> = present.keys().filter(|(of, _)| *of == table as u8).map(|(_, key)| key).collect();
             let key = match keys.get(usize::from(input.byte())) {
                 Some(key) => (*key).clone(),
-                None => input.piece().to_vec(),
+                None => input.chunk().to_vec(),
             };
             match input.byte() % 4 {
                 0 => writer.delete(table, &key)?,
                 1 => writer.put(table, &key, &input.u64().to_be_bytes())?,
-                2 => writer.put(table, &key, input.piece())?,
-                // Nearly one that a server has written: few random bytes get past the decoders.
+                2 => writer.put(table, &key, input.chunk())?,
+                // Modify a valid value slightly, since few random byte strings get past the
+                // decoders.
                 _ => {
                     let mut value = present.values().nth(usize::from(input.byte())).cloned().unwrap_or_default();
                     let from = usize::from(input.byte()).min(value.len());
                     let to = (from + usize::from(input.byte() % 4)).min(value.len());
-                    value.splice(from..to, input.piece().iter().copied());
+                    value.splice(from..to, input.chunk().iter().copied());
                     writer.put(table, &key, &value)?;
                 }
             }
         }
         Ok(())
     });
-    // A key may be longer than LMDB takes.
+    // The write may fail, because a key can exceed LMDB's size limit.
     drop(written);
 }

@@ -1,4 +1,5 @@
-//! A data directory as a server has left it, to be damaged: the checkpoint's file, and the WAL on a disk in memory.
+//! A data directory fixture for the targets to corrupt: the checkpoint file and a WAL on a
+//! simulated disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,41 +19,41 @@ use bramble::wal::{self, NoObserver, Wal};
 use futures_lite::future::block_on;
 
 use super::input::Input;
-use super::{messages, served};
+use super::{messages, harness};
 
 const WAL: &str = "/wal";
 
-/// What the server has left.
-pub static LEFT: LazyLock<Left> = LazyLock::new(Left::by_a_server);
+/// The files that a real server left after a clean shutdown.
+pub static FIXTURE: LazyLock<Fixture> = LazyLock::new(Fixture::generate);
 
-pub struct Left {
-    /// The checkpoint: LMDB's file.
+pub struct Fixture {
+    /// The contents of the checkpoint's LMDB file.
     pub db: Vec<u8>,
     /// Holds the WAL, in [`WAL`].
     pub disk: SimDisk,
 }
 
-/// A directory for one input after the other.
+/// A temporary data directory that is reused for successive inputs.
 pub struct DataDir {
     config: Config,
     _dir: tempfile::TempDir,
 }
 
-impl Left {
-    fn by_a_server() -> Left {
+impl Fixture {
+    fn generate() -> Fixture {
         let dir = DataDir::new();
         let disk = SimDisk::new(1);
         let server = dir.start(&disk).expect("an empty directory");
-        history(&server.handle());
+        populate(&server.handle());
         server.stop();
-        server.wait().expect("nothing is wrong with it");
-        Left { db: fs::read(dir.db()).expect("it was written"), disk: small(&dir.wal(), &disk) }
+        server.wait().expect("the server shuts down cleanly");
+Fixture { db: fs::read(dir.db()).expect("read the checkpoint"), disk: small(&dir.wal(), &disk) }
     }
 }
 
-/// Two checkpoints, so that LMDB's file holds the one before; every table; rows that fill pages and rows longer than one; pages
-/// that are free.
-fn history(server: &Handle) {
+/// Writes two checkpoints, so that the LMDB file retains a previous one. The data covers every
+/// table, rows that fill pages, rows larger than a page, and free pages.
+fn populate(server: &Handle) {
     let put = |key: String, value: usize, lease| {
         let value = vec![b'v'; value].into();
         block_on(server.put(PutRequest { key: key.into(), value, lease, ..PutRequest::default() })).expect("a put");
@@ -60,8 +61,8 @@ fn history(server: &Handle) {
     block_on(server.lease_grant(LeaseGrantRequest { id: 7, ttl: 1000 })).expect("a lease");
     (0..40).for_each(|n| put(format!("key {n}"), 200, if n % 8 == 0 { 7 } else { 0 }));
     put("long".into(), 10_000, 0);
-    let doomed = DeleteRangeRequest { key: "key 1".into(), range_end: "key 2".into(), ..DeleteRangeRequest::default() };
-    block_on(server.delete_range(doomed)).expect("a delete");
+    let deletion = DeleteRangeRequest { key: "key 1".into(), range_end: "key 2".into(), ..DeleteRangeRequest::default() };
+    block_on(server.delete_range(deletion)).expect("a delete");
     block_on(server.compact(CompactionRequest { revision: 20, physical: true })).expect("a compaction");
     let alarm = AlarmRequest { action: AlarmAction::Activate as i32, member_id: 1, alarm: AlarmType::Nospace as i32 };
     block_on(server.alarm(alarm)).expect("an alarm");
@@ -73,7 +74,7 @@ fn history(server: &Handle) {
 impl DataDir {
     pub fn new() -> DataDir {
         let dir = super::memory_dir();
-        DataDir { config: served::config_for(dir.path()), _dir: dir }
+        DataDir { config: harness::config_for(dir.path()), _dir: dir }
     }
 
     /// The checkpoint's path.
@@ -85,36 +86,36 @@ impl DataDir {
         self.config.data_dir.join("member/wal")
     }
 
-    /// Puts a checkpoint in place.
-    pub fn lay(&self, db: &[u8]) {
+    /// Installs `db` as the checkpoint file.
+    pub fn install_checkpoint(&self, db: &[u8]) {
         let path = self.db();
-        fs::create_dir_all(path.parent().expect("it is in a directory")).expect("there is room");
-        fs::write(path, db).expect("there is room");
+        fs::create_dir_all(path.parent().expect("the path has a parent")).expect("create the checkpoint directory");
+fs::write(path, db).expect("write the checkpoint");
     }
 
-    /// Starts a server on this directory and a disk that holds its WAL.
+    /// Starts a server on this directory, with its WAL on `disk`.
     pub fn start(&self, disk: &SimDisk) -> Result<Server, Fault> {
         Server::start(&self.config, host(disk), Arc::new(NoObserver))
     }
 
-    /// The WAL that the server has left, on a disk of its own.
+    /// Returns a new simulated disk with a copy of the fixture's WAL.
     pub fn disk(&self) -> SimDisk {
         let disk = SimDisk::new(1);
         disk.create_dir(&self.wal()).expect("an empty disk");
-        for name in LEFT.disk.list(Path::new(WAL)).expect("it was written") {
-            disk.set_bytes(&self.wal().join(&name), LEFT.disk.bytes(&Path::new(WAL).join(&name)));
+        for name in FIXTURE.disk.list(Path::new(WAL)).expect("list the fixture's WAL") {
+            disk.set_bytes(&self.wal().join(&name), FIXTURE.disk.bytes(&Path::new(WAL).join(&name)));
         }
         disk
     }
 }
 
-/// The same log in a file that is quickly copied.
+/// Rewrites the WAL with small segments, which are cheap to copy.
 fn small(dir: &Path, disk: &SimDisk) -> SimDisk {
-    let (_, log) = Wal::open(&host(disk), dir, None, Index(0), wal::Options::default()).expect("a server has left it");
+    let (_, log) = Wal::open(&host(disk), dir, None, Index(0), wal::Options::default()).expect("the fixture is valid");
     let small = SimDisk::new(1);
     let options = wal::Options { segment_bytes: 96 << 10, ..wal::Options::default() };
     let mut wal = Wal::create(&host(&small), Path::new(WAL), log.identity, LogId::default(), options).expect("an empty disk");
-    wal.append(Some(log.hard_state), &log.entries).expect("there is room");
+    wal.append(Some(log.hard_state), &log.entries).expect("append to the WAL");
     small
 }
 
@@ -122,15 +123,16 @@ pub fn host(disk: &SimDisk) -> Host {
     Host { disk: Arc::new(disk.clone()), clock: Arc::new(BootClock::new()), random: Arc::new(OsRandom::new()) }
 }
 
-/// Whatever the directory held, clients are answered.
+/// Sends a few requests. Each must return, with or without an error, whatever the directory held.
 pub fn serve(handle: &Handle) {
     if handle.members().len() > 1 {
-        return; // the others are not there, and each answer would take as long as clients wait for a leader
+        // The other members are absent, so each request would wait for a leader until it times out.
+return;
     }
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     for revision in [0, 25, i64::MAX] {
-        if let Ok(mut answer) = block_on(handle.range(&RangeRequest { revision, ..all.clone() })) {
-            let _ = answer.rows.take_while(|_| true);
+        if let Ok(mut response) = block_on(handle.range(&RangeRequest { revision, ..all.clone() })) {
+            let _ = response.rows.take_while(|_| true);
         }
     }
     let put = PutRequest { key: "key 3".into(), lease: 7, prev_kv: true, ..PutRequest::default() };

@@ -1,6 +1,6 @@
-//! Command lines and environments.
+//! Fuzzes the parsing of command lines and environment variables.
 //!
-//! Input: text. Lines up to the first empty one are arguments, those behind it variables.
+//! Input: text. Lines before the first empty line are arguments, and lines after it are variables.
 
 use bramble::config::{self, Cause, Command, Config, Program, Refusal};
 
@@ -10,7 +10,7 @@ pub fn run(data: &[u8]) {
     let args: Vec<String> = args.split('\n').map(str::to_owned).collect();
     let env: Vec<(String, String)> =
         env.split('\n').filter_map(|line| line.split_once('=')).map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    // A file would make the outcome hang on the machine.
+    // A configuration file would make the outcome depend on the machine.
     if names_a_file(&args) || env.iter().any(|(key, _)| key == "ETCD_CONFIG_FILE") {
         return;
     }
@@ -36,19 +36,19 @@ fn shown(outcome: &Result<Command, Box<Refusal>>) -> String {
     format!("{outcome:?}")
 }
 
-/// What [`Config`] promises to whoever uses it.
+/// Asserts the invariants of a [`Config`].
 pub fn check_config(config: &Config) {
-    assert!(!config.listen_client_urls.is_empty(), "somewhere it listens");
-    assert!(!config.data_dir.as_os_str().is_empty(), "it has a data directory");
+    assert!(!config.listen_client_urls.is_empty(), "there is a client URL");
+assert!(!config.data_dir.as_os_str().is_empty(), "there is a data directory");
     assert!(config.heartbeat_interval.as_millis() > 0 && config.election_timeout >= config.heartbeat_interval * 5);
     assert!(config.min_lease_ttl.as_secs() >= 1);
     assert!(config.watch_progress_notify_interval.as_millis() >= 100);
     assert!(config.max_request_bytes > 0 && config.max_request_bytes < u32::MAX as usize);
-    assert!(config.initial_cluster.windows(2).all(|pair| pair[0].0 < pair[1].0), "members in the order of their names");
+    assert!(config.initial_cluster.windows(2).all(|pair| pair[0].0 < pair[1].0), "members are sorted by name");
     assert!(config.request_timeout() > config.election_timeout);
 }
 
-/// A refusal says what it is about.
+/// Asserts that a configuration error identifies its cause.
 fn check_refusal(refusal: &Refusal, args: &[String], env: &[(String, String)]) {
     match &refusal.cause {
         Cause::Usage(text) => {
@@ -60,7 +60,8 @@ fn check_refusal(refusal: &Refusal, args: &[String], env: &[(String, String)]) {
     }
 }
 
-/// The same flags in another of Go's spellings, and as variables, make the same configuration.
+/// Asserts that the same flags give the same configuration in Go's single-dash form and as
+/// environment variables.
 fn check_spellings(program: Program, args: &[String], env: &[(String, String)], config: &Config) {
     let Some(flags) = plain(args) else { return };
     let spelled = |args: &[String], env: &[(String, String)]| match config::read(program, args, env) {
@@ -68,11 +69,11 @@ fn check_spellings(program: Program, args: &[String], env: &[(String, String)], 
             let other = Config { notices: config.notices.clone(), ..*other };
             assert_eq!(format!("{other:?}"), format!("{config:?}"), "{args:?} {env:?}");
         }
-        other => panic!("{args:?} {env:?} is not as good: {other:?}"),
+        other => panic!("equivalent input {args:?} {env:?} gives {other:?}"),
     };
     let short: Vec<String> = flags.iter().map(|(name, value)| format!("-{name}={value}")).collect();
     spelled(&short, env);
-    // A variable that is empty counts as not set, and one that is there twice is none that a shell could make.
+    // An empty variable counts as unset, and a shell cannot set a variable twice.
     let repeated = |name: &str| flags.iter().filter(|(other, _)| other == name).count() > 1;
     if env.is_empty() && flags.iter().all(|(name, value)| !value.is_empty() && !repeated(name) && has_variable(name)) {
         let variable = |name: &str| format!("ETCD_{}", name.to_ascii_uppercase().replace('-', "_"));
@@ -81,7 +82,7 @@ fn check_spellings(program: Program, args: &[String], env: &[(String, String)], 
     }
 }
 
-/// `--version` is no setting.
+/// Whether the flag has an environment variable. `--version` has none.
 fn has_variable(name: &str) -> bool {
     name != "version" && !name.contains(|letter: char| letter.is_ascii_uppercase() || letter == '_')
 }

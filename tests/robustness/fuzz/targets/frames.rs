@@ -1,6 +1,7 @@
-//! gRPC's length-prefixed messages, cut anywhere, compressed or not, against a plain reading of the whole stream.
+//! Fuzzes the reader of gRPC length-prefixed messages. The stream, compressed or not, is split at
+//! arbitrary points and the result is compared with a reference parser.
 //!
-//! Input: limit, encoding, how the stream is cut, the stream.
+//! Input: size limit, encoding, chunk lengths, then the stream.
 
 use std::io::Write;
 
@@ -14,10 +15,10 @@ pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let limit = input.pick(&[0, 1, 100, 4096, 70_000, 2 << 20]);
     let encoding = input.pick(&[Encoding::Identity, Encoding::Gzip]);
-    let cuts: Vec<usize> = input.piece().iter().map(|cut| usize::from(*cut) + 1).collect();
+    let cuts: Vec<usize> = input.chunk().iter().map(|cut| usize::from(*cut) + 1).collect();
     let stream = input.rest();
     let read = read(stream, &cuts, limit, encoding);
-    assert_eq!(read, read_whole(stream, limit, encoding), "the same however it is cut");
+    assert_eq!(read, read_whole(stream, limit, encoding), "chunking does not change the result");
     let Read { messages, .. } = read;
     write(&messages, &cuts, limit);
 }
@@ -26,10 +27,10 @@ pub fn run(data: &[u8]) {
 struct Read {
     messages: Vec<Bytes>,
     failed: bool,
-    ends_well: bool,
+    ends_cleanly: bool,
 }
 
-/// Reads piece by piece.
+/// Feeds `stream` to the real reader in chunks of the lengths in `cuts`.
 fn read(stream: &[u8], cuts: &[usize], limit: usize, encoding: Encoding) -> Read {
     let mut reader = Reader::new(limit, encoding);
     let mut rest = Bytes::copy_from_slice(stream);
@@ -42,35 +43,36 @@ fn read(stream: &[u8], cuts: &[usize], limit: usize, encoding: Encoding) -> Read
             match reader.next_message() {
                 Ok(Some(message)) => messages.push(message),
                 Ok(None) => break,
-                Err(_) => return Read { messages, failed: true, ends_well: false },
+                Err(_) => return Read { messages, failed: true, ends_cleanly: false },
             }
         }
     }
-    Read { messages, failed: false, ends_well: reader.may_end() }
+    Read { messages, failed: false, ends_cleanly: reader.may_end() }
 }
 
-/// Reads as gRPC's protocol describes it, with all bytes at hand; a piece of a prefix is nothing yet.
+/// Reference parser for a complete stream, following the gRPC protocol. A partial length prefix is
+/// ignored.
 fn read_whole(mut stream: &[u8], limit: usize, encoding: Encoding) -> Read {
     let mut messages = Vec::new();
     while let Some((&[flags, a, b, c, d], rest)) = stream.split_first_chunk() {
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         let may_be_compressed = encoding == Encoding::Gzip;
         if length > limit || flags > u8::from(may_be_compressed) {
-            return Read { messages, failed: true, ends_well: false };
+            return Read { messages, failed: true, ends_cleanly: false };
         }
         let Some((message, rest)) = rest.split_at_checked(length) else {
-            return Read { messages, failed: false, ends_well: false };
+            return Read { messages, failed: false, ends_cleanly: false };
         };
         match if flags == 1 { inflate(message, limit) } else { Some(message.to_vec()) } {
             Some(message) => messages.push(message.into()),
-            None => return Read { messages, failed: true, ends_well: false },
+            None => return Read { messages, failed: true, ends_cleanly: false },
         }
         stream = rest;
     }
-    Read { messages, failed: false, ends_well: true }
+    Read { messages, failed: false, ends_cleanly: true }
 }
 
-/// None: it is no gzip, or longer than the limit.
+/// Decompresses `message`. Returns `None` if it is not valid gzip or exceeds `limit`.
 fn inflate(message: &[u8], limit: usize) -> Option<Vec<u8>> {
     let mut inflated = MultiGzDecoder::new(Vec::new());
     for byte in message {
@@ -82,7 +84,7 @@ fn inflate(message: &[u8], limit: usize) -> Option<Vec<u8>> {
     inflated.finish().ok().filter(|inflated| inflated.len() <= limit)
 }
 
-/// What is sent in pieces reads back as it was.
+/// Asserts that messages written in chunks read back unchanged.
 fn write(messages: &[Bytes], cuts: &[usize], limit: usize) {
     let mut wire = Vec::new();
     let mut cuts = cuts.iter().cycle();
@@ -94,5 +96,5 @@ fn write(messages: &[Bytes], cuts: &[usize], limit: usize) {
         }
     }
     let back = read(&wire, &[], limit, Encoding::Identity);
-    assert!(back.ends_well && back.messages == messages, "what was written is read back");
+    assert!(back.ends_cleanly && back.messages == messages, "the messages round-trip");
 }

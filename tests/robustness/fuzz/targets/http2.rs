@@ -1,19 +1,19 @@
-//! Bytes on an HTTP/2 connection of the real server.
+//! Fuzzes an HTTP/2 connection to the real server with raw bytes and frames.
 //!
-//! Input: what comes first, then pieces of bytes as they arrive, each with what happens behind it.
+//! Input: how much of the preface to send, then a sequence of client actions.
 
 use std::time::Duration;
 
 use super::input::Input;
-use super::served;
+use super::harness;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const EMPTY_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
 pub fn run(data: &[u8]) {
-    served::with(|served| {
+    harness::with(|harness| {
         let mut input = Input::new(data);
-        let mut connection = served.connect();
+        let mut connection = harness.connect();
         match input.byte() % 4 {
             0 => {}
             1 => connection.send(PREFACE),
@@ -24,13 +24,13 @@ pub fn run(data: &[u8]) {
                 0 => connection.settle(),
                 1 => connection.advance(Duration::from_secs(u64::from(input.byte()))),
                 2 => connection.reads = !connection.reads,
-                // A whole frame, its length right.
+                // A complete frame with a correct length.
                 3 => {
                     let (kind, flags, stream) = (input.byte(), input.byte(), u32::from(input.byte()));
-                    connection.send(&frame(kind, flags, stream, input.piece()));
+                    connection.send(&frame(kind, flags, stream, input.chunk()));
                 }
                 4 => connection.send(input.rest()),
-                _ => connection.send(input.piece()),
+                _ => connection.send(input.chunk()),
             }
         }
         connection.close();

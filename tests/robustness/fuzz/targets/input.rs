@@ -1,10 +1,11 @@
-//! A fuzzer's bytes as numbers and pieces. Beyond the end everything is zero and empty, so that each input means something.
+//! Decodes fuzzer bytes into numbers and chunks. Reads past the end return zero or an empty slice,
+//! so every input is valid.
 
-/// What is left of an input.
+/// The unread part of an input.
 pub struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
-    /// All of it.
+    /// Starts reading at the beginning of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Input<'a> {
         Input(bytes)
     }
@@ -29,7 +30,7 @@ impl<'a> Input<'a> {
         (0..8).fold(0, |number, _| number << 8 | u64::from(self.byte()))
     }
 
-    /// Small numbers, the borders of their types, or any: in one byte for those that matter.
+    /// Reads a number. Small values and integer boundaries take one byte; any other takes nine.
     pub fn number(&mut self) -> i64 {
         match self.byte() {
             byte @ 0..200 => i64::from(byte) - 8,
@@ -48,15 +49,15 @@ impl<'a> Input<'a> {
         choices[usize::from(self.byte()) % choices.len()]
     }
 
-    /// So many bytes, or what is left of them.
+    /// Reads `count` bytes, or fewer at the end of the input.
     pub fn bytes(&mut self, count: usize) -> &'a [u8] {
         let (first, rest) = self.0.split_at(count.min(self.0.len()));
         self.0 = rest;
         first
     }
 
-    /// A piece that says in one byte how long it is, up to 255 bytes; or, after 255, in two more.
-    pub fn piece(&mut self) -> &'a [u8] {
+    /// Reads a length-prefixed chunk. The length is one byte, or 255 followed by a `u16`.
+    pub fn chunk(&mut self) -> &'a [u8] {
         let count = match self.byte() {
             255 => usize::from(self.u16()),
             short => usize::from(short),
@@ -64,7 +65,7 @@ impl<'a> Input<'a> {
         self.bytes(count)
     }
 
-    /// All that is left.
+    /// Reads all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         self.bytes(self.0.len())
     }

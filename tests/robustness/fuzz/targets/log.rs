@@ -1,7 +1,8 @@
-//! Entries of the log, applied at a start: requests that no check at the door has seen, as another version or another member might
-//! have let them in. Whatever they hold, the server starts and serves, or says what is wrong; and a second start ends like the first.
+//! Fuzzes the Raft log entries that are applied at startup. They bypass request validation, as
+//! entries from another version or member might. The server must either start and serve or report a
+//! fault, and a second start must reach the same state.
 //!
-//! Input: entries.
+//! Input: a sequence of entries.
 
 use std::cell::RefCell;
 
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use prost::Message;
 
-use super::data_dir::{self, DataDir, LEFT};
+use super::data_dir::{self, DataDir, FIXTURE};
 use super::input::Input;
 use super::messages;
 
@@ -25,19 +26,20 @@ pub fn run(data: &[u8]) {
     DIR.with_borrow(|dir| {
         let disk = dir.disk();
         append(dir, &disk, &mut Input::new(data));
-        dir.lay(&LEFT.db);
+        dir.install_checkpoint(&FIXTURE.db);
         let first = start(dir, &disk);
-        dir.lay(&LEFT.db);
-        assert_eq!(start(dir, &disk), first, "a log leads to one state");
+        dir.install_checkpoint(&FIXTURE.db);
+        assert_eq!(start(dir, &disk), first, "replaying the same log gives the same state");
     });
 }
 
-/// Revision and hash after the start; none if there was none, or a fault has ended it.
+/// Starts a server and returns its revision and hash, or `None` if it fails to start or ends with a
+/// fault.
 fn start(dir: &DataDir, disk: &SimDisk) -> Option<(i64, u32)> {
     let disk = disk.fork();
     let server = dir.start(&disk).ok()?;
     let handle = server.handle();
-    // A start that finds other members in the log does not wait for the rest of it.
+    // If the log lists other members, startup returns before the whole log is applied.
     block_on(handle.loop_answers());
     let state = handle.hash_kv(0).ok().map(|hash| (hash.current, hash.hash));
     data_dir::serve(&handle);
@@ -47,7 +49,7 @@ fn start(dir: &DataDir, disk: &SimDisk) -> Option<(i64, u32)> {
 
 fn append(dir: &DataDir, disk: &SimDisk, input: &mut Input<'_>) {
     let (mut wal, recovered) =
-        Wal::open(&data_dir::host(disk), &dir.wal(), None, Index(0), Options::default()).expect("the server has left it so");
+        Wal::open(&data_dir::host(disk), &dir.wal(), None, Index(0), Options::default()).expect("the fixture is valid");
     let (last, state) = (recovered.last, recovered.hard_state);
     let mut entries = Vec::new();
     while !input.is_empty() && entries.len() < 20 {
@@ -56,19 +58,19 @@ fn append(dir: &DataDir, disk: &SimDisk, input: &mut Input<'_>) {
         entries.push(Entry { id, kind, data: entry(kind, input) });
     }
     let commit = Index(last.index.0 + entries.len() as u64);
-    wal.append(Some(HardState { commit, ..state }), &entries).expect("the disk is sound");
+    wal.append(Some(HardState { commit, ..state }), &entries).expect("no I/O error is injected");
 }
 
 fn entry(kind: EntryKind, input: &mut Input<'_>) -> Bytes {
     if kind == EntryKind::ConfChange {
-        let name = String::from_utf8_lossy(input.piece()).into_owned();
+        let name = String::from_utf8_lossy(input.chunk()).into_owned();
         let member =
             Member { id: input.u64(), peer_ur_ls: vec![name.clone()], name, is_learner: input.bool(), ..Member::default() };
-        return if input.bool() { member.encode_to_vec().into() } else { Bytes::copy_from_slice(input.piece()) };
+        return if input.bool() { member.encode_to_vec().into() } else { Bytes::copy_from_slice(input.chunk()) };
     }
     let mut request = InternalRaftRequest::default();
     match input.byte() % 14 {
-        0 => return Bytes::copy_from_slice(input.piece()),
+        0 => return Bytes::copy_from_slice(input.chunk()),
         1 => request.delete_range = Some(messages::delete_range(input)),
         2 => request.compaction = Some(messages::compaction(input)),
         3 => request.lease_grant = Some(messages::lease_grant(input)),
@@ -94,5 +96,5 @@ fn entry(kind: EntryKind, input: &mut Input<'_>) -> Bytes {
 }
 
 fn text(input: &mut Input<'_>) -> String {
-    String::from_utf8_lossy(input.piece()).into_owned()
+    String::from_utf8_lossy(input.chunk()).into_owned()
 }

@@ -1,7 +1,7 @@
-//! The connections that other members open. Whatever comes, what the server is told is from the one who said hello, for us, and of copies
-//! only such as came whole.
+//! Fuzzes inbound peer connections. Every message that reaches the server must come from the member
+//! named in the handshake and be addressed to this member.
 //!
-//! Input: what the connection is for, and then frames, with the right checksum or as raw bytes.
+//! Input: the lane, then frames with valid checksums or raw bytes.
 
 use std::io;
 use std::sync::Arc;
@@ -29,12 +29,12 @@ pub fn run(data: &[u8]) {
     let executor = Arc::new(Executor::new());
     let around = Surroundings {
         executor: executor.clone(),
-        timers: Arc::new(NoTime),
-        dial: Network::new(&Tls::default()).expect("there are no files to be wrong"),
+        timers: Arc::new(FrozenTimers),
+        dial: Network::new(&Tls::default()).expect("the default configuration reads no files"),
         frame_limit: LIMIT,
         is_new: Arc::default(),
     };
-    let links = Links::new(OWN, around, Arc::new(Judge));
+    let links = Links::new(OWN, around, Arc::new(CheckingOwner));
     let (client, server_end) = pipe();
     let mut bytes = Vec::new();
     let lane = input.byte() % 8;
@@ -45,8 +45,8 @@ pub fn run(data: &[u8]) {
     }
     while !input.is_empty() {
         match input.byte() % 4 {
-            0 => bytes.extend_from_slice(input.piece()),
-            _ => frame(&mut bytes, input.byte(), input.piece()),
+            0 => bytes.extend_from_slice(input.chunk()),
+            _ => frame(&mut bytes, input.byte(), input.chunk()),
         }
     }
     client.write(&bytes);
@@ -55,18 +55,18 @@ pub fn run(data: &[u8]) {
 }
 
 fn frame(bytes: &mut Vec<u8>, kind: u8, body: &[u8]) {
-    let begin = bytes.len();
+    let start = bytes.len();
     bytes.extend_from_slice(&(body.len() as u32).to_le_bytes());
     bytes.push(kind);
     bytes.extend_from_slice(body);
-    let crc = crc32c::crc32c(&bytes[begin..]);
+    let crc = crc32c::crc32c(&bytes[start..]);
     bytes.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The server that is told.
-struct Judge;
+/// Stands in for the server and checks everything that the transport delivers.
+struct CheckingOwner;
 
-impl Owner for Judge {
+impl Owner for CheckingOwner {
     fn receive(&self, message: Message) {
         assert_eq!((message.from, message.to), (OTHER, OWN.member));
         if let Body::Append { prev, entries, .. } = message.body {
@@ -86,11 +86,11 @@ impl Owner for Judge {
     }
 
     fn removed(&self, _: MemberId) {
-        panic!("nobody was asked");
+        panic!("a removal notice requires an outbound connection");
     }
 
     fn gone(&self, _: MemberId) {
-        panic!("there was no connection of ours");
+        panic!("a disconnect notice requires an outbound connection");
     }
 }
 
@@ -107,10 +107,10 @@ impl CopySink for Sink {
     }
 }
 
-/// It stands still.
-struct NoTime;
+/// Timers that never fire.
+struct FrozenTimers;
 
-impl Timers for NoTime {
+impl Timers for FrozenTimers {
     fn now(&self) -> Duration {
         Duration::ZERO
     }

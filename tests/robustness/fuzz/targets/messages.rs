@@ -1,5 +1,5 @@
-//! Requests as clients make them, or nearly: fields from a fuzzer's bytes, few keys, so that requests meet, and numbers at the
-//! borders.
+//! Builds mostly valid requests from fuzzer bytes. Keys come from a small set so that requests
+//! interact, and numbers favour boundary values.
 
 use bramble::pb::etcdserverpb::compare::TargetUnion;
 use bramble::pb::etcdserverpb::request_op::Request;
@@ -12,12 +12,12 @@ use prost::Message;
 
 use super::input::Input;
 
-/// How deep transactions nest here; the server's own limit is 32.
+/// Maximum nesting depth of generated transactions. The server's limit is 32.
 const DEPTH: u32 = 40;
 
-/// A request of a method, encoded; now and then with a fault in its encoding.
+/// An encoded request for `method`, sometimes with corrupted encoding.
 pub fn message(method: Method, input: &mut Input<'_>) -> Vec<u8> {
-    let mut bytes = sound(method, input);
+    let mut bytes = well_formed(method, input);
     match input.byte() {
         0..200 => {}
         200..230 => {
@@ -27,13 +27,13 @@ pub fn message(method: Method, input: &mut Input<'_>) -> Vec<u8> {
             }
         }
         230..240 => bytes.truncate(usize::from(input.u16())),
-        240..250 => bytes.extend_from_slice(input.piece()),
-        _ => bytes = input.piece().to_vec(),
+        240..250 => bytes.extend_from_slice(input.chunk()),
+        _ => bytes = input.chunk().to_vec(),
     }
     bytes
 }
 
-fn sound(method: Method, input: &mut Input<'_>) -> Vec<u8> {
+fn well_formed(method: Method, input: &mut Input<'_>) -> Vec<u8> {
     match method {
         Method::Range | Method::RangeStream => range(input).encode_to_vec(),
         Method::Put => put(input).encode_to_vec(),
@@ -63,7 +63,7 @@ fn sound(method: Method, input: &mut Input<'_>) -> Vec<u8> {
 }
 
 fn text(input: &mut Input<'_>) -> String {
-    String::from_utf8_lossy(input.piece()).into_owned()
+    String::from_utf8_lossy(input.chunk()).into_owned()
 }
 
 fn urls(input: &mut Input<'_>) -> Vec<String> {
@@ -73,12 +73,12 @@ fn urls(input: &mut Input<'_>) -> Vec<String> {
 fn key(input: &mut Input<'_>) -> Bytes {
     const KEYS: [&[u8]; 12] = [b"", b"\0", b"a", b"b", b"c", b"d", b"aa", b"ab", b"a\0", b"\xff", b"\xff\xff", b"b\0"];
     match input.byte() {
-        255 => Bytes::copy_from_slice(input.piece()),
+        255 => Bytes::copy_from_slice(input.chunk()),
         small => Bytes::from_static(KEYS[usize::from(small) % KEYS.len()]),
     }
 }
 
-/// Mostly one key only.
+/// A range end, empty (a single key) at least half of the time.
 fn range_end(input: &mut Input<'_>) -> Bytes {
     if input.bool() { key(input) } else { Bytes::new() }
 }
@@ -110,7 +110,7 @@ pub fn put(input: &mut Input<'_>) -> PutRequest {
     let (key, bits) = (key(input), input.byte());
     PutRequest {
         key,
-        value: if bits & 1 > 0 { Bytes::copy_from_slice(input.piece()) } else { Bytes::new() },
+        value: if bits & 1 > 0 { Bytes::copy_from_slice(input.chunk()) } else { Bytes::new() },
         lease: if bits & 2 > 0 { lease(input) } else { 0 },
         prev_kv: bits & 4 > 0,
         ignore_value: bits & 24 == 24,
@@ -136,7 +136,7 @@ fn compare(input: &mut Input<'_>) -> Compare {
     let (key, range_end) = (key(input), range_end(input));
     let target_union = match input.byte() % 8 {
         0 => None,
-        1 => Some(TargetUnion::Value(Bytes::copy_from_slice(input.piece()))),
+        1 => Some(TargetUnion::Value(Bytes::copy_from_slice(input.chunk()))),
         2 => Some(TargetUnion::CreateRevision(input.number())),
         3 => Some(TargetUnion::ModRevision(input.number())),
         4 => Some(TargetUnion::Lease(lease(input))),

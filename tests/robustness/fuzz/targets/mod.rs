@@ -1,6 +1,8 @@
-//! What takes bytes from outside, each behind one function that may be given any. A function panics if what it tries breaks a
-//! promise. Two runners call them: `tests/robustness/fuzz/mod.rs` replays the corpus and mutates it with fixed seeds, and `fuzz/` is guided by
-//! coverage.
+//! Fuzz targets for the code that parses untrusted input. Each target accepts arbitrary bytes and
+//! panics if an invariant is violated.
+//!
+//! Two runners use them: `tests/robustness/fuzz/mod.rs` replays and mutates the corpus with a fixed
+//! seed, and the `fuzz/` crate runs libFuzzer.
 
 mod calls;
 mod checkpoint;
@@ -15,7 +17,7 @@ mod members;
 mod messages;
 mod pipe;
 mod requests;
-mod served;
+mod harness;
 mod snapshot;
 mod tls;
 mod wal;
@@ -23,15 +25,15 @@ mod yaml;
 
 use tempfile::TempDir;
 
-/// One way in.
+/// A fuzz target.
 pub struct Target {
-    /// Also the directory of its corpus.
+    /// The value of `TARGET=` and the name of the corpus directory.
     pub name: &'static str,
-    /// Takes any bytes.
+    /// Runs one input.
     pub run: fn(&[u8]),
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: &[Target] = &[
     Target { name: "calls", run: calls::run },
     Target { name: "checkpoint", run: checkpoint::run },
@@ -48,12 +50,12 @@ pub const TARGETS: &[Target] = &[
     Target { name: "yaml", run: yaml::run },
 ];
 
-/// The target of this name.
+/// Finds a target by name.
 pub fn named(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)
 }
 
-/// A directory in memory, where there is one: what the targets write is worth no disk.
+/// Creates a temporary directory, on tmpfs if available, to avoid disk writes.
 fn memory_dir() -> TempDir {
-    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("there is room for a directory")
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("create a temporary directory")
 }

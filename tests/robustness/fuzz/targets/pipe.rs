@@ -1,4 +1,4 @@
-//! A connection in memory. The server's end is asynchronous; the client's is a fuzzer's, which never waits.
+//! An in-memory connection. The server's end is asynchronous, and the client's end never blocks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,40 +8,40 @@ use std::task::{Context, Poll, Waker};
 
 use futures_lite::{AsyncRead, AsyncWrite};
 
-/// What a lane holds, as a socket's buffer does.
+/// Buffer size per direction in bytes, like a socket buffer.
 const CAPACITY: usize = 64 * 1024;
 
-/// One direction.
+/// The buffer for one direction.
 #[derive(Default)]
-struct Lane {
+struct Channel {
     bytes: VecDeque<u8>,
     closed: bool,
-    waits: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
-impl Lane {
+impl Channel {
     fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
-        self.waits.push(cx.waker().clone());
+        self.wakers.push(cx.waker().clone());
         Poll::Pending
     }
 
     fn wake(&mut self) {
-        self.waits.drain(..).for_each(Waker::wake);
+        self.wakers.drain(..).for_each(Waker::wake);
     }
 }
 
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Lane>>);
+struct Shared(Arc<Mutex<Channel>>);
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Lane> {
-        self.0.lock().expect("no panic while it was held")
+    fn lock(&self) -> MutexGuard<'_, Channel> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     fn close(&self) {
-        let mut lane = self.lock();
-        lane.closed = true;
-        lane.wake();
+        let mut channel = self.lock();
+        channel.closed = true;
+        channel.wake();
     }
 }
 
@@ -57,33 +57,33 @@ pub struct ClientEnd {
     write: Shared,
 }
 
-/// Both ends.
+/// Creates a connected pair of ends.
 pub fn pipe() -> (ClientEnd, ServerEnd) {
     let (up, down) = (Shared::default(), Shared::default());
     (ClientEnd { read: down.clone(), write: up.clone() }, ServerEnd { read: up, write: down })
 }
 
 impl ClientEnd {
-    /// Writes as much as there is room for; how much that was.
+    /// Writes as many bytes as fit in the buffer and returns their number.
     pub fn write(&self, bytes: &[u8]) -> usize {
-        let mut lane = self.write.lock();
-        let count = bytes.len().min(CAPACITY - lane.bytes.len());
-        if !lane.closed {
-            lane.bytes.extend(&bytes[..count]);
+        let mut channel = self.write.lock();
+        let count = bytes.len().min(CAPACITY - channel.bytes.len());
+        if !channel.closed {
+            channel.bytes.extend(&bytes[..count]);
         }
-        lane.wake();
+        channel.wake();
         count
     }
 
-    /// Takes what is there.
+    /// Reads all buffered bytes.
     pub fn read(&self) -> Vec<u8> {
-        let mut lane = self.read.lock();
-        let bytes = lane.bytes.drain(..).collect();
-        lane.wake();
+        let mut channel = self.read.lock();
+        let bytes = channel.bytes.drain(..).collect();
+        channel.wake();
         bytes
     }
 
-    /// Sends no more.
+    /// Closes the write side.
     pub fn finish(&self) {
         self.write.close();
     }
@@ -98,25 +98,25 @@ impl Drop for ClientEnd {
 
 impl AsyncRead for ServerEnd {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let mut lane = self.read.lock();
-        if lane.bytes.is_empty() && !lane.closed {
-            return lane.wait(cx);
+        let mut channel = self.read.lock();
+        if channel.bytes.is_empty() && !channel.closed {
+            return channel.wait(cx);
         }
-        Poll::Ready(io::Read::read(&mut lane.bytes, buffer))
+        Poll::Ready(io::Read::read(&mut channel.bytes, buffer))
     }
 }
 
 impl AsyncWrite for ServerEnd {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let mut lane = self.write.lock();
-        if lane.closed {
+        let mut channel = self.write.lock();
+        if channel.closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let count = bytes.len().min(CAPACITY - lane.bytes.len());
+        let count = bytes.len().min(CAPACITY - channel.bytes.len());
         if count == 0 && !bytes.is_empty() {
-            return lane.wait(cx);
+            return channel.wait(cx);
         }
-        lane.bytes.extend(&bytes[..count]);
+        channel.bytes.extend(&bytes[..count]);
         Poll::Ready(Ok(count))
     }
 

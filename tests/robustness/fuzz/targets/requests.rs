@@ -1,6 +1,6 @@
-//! Requests of every unary method, through decode, check, apply and encode.
+//! Fuzzes every unary method through decoding, validation, apply and encoding.
 //!
-//! Input: requests, each a method and a message, as it comes or made of fields.
+//! Input: a sequence of requests, each a method and either raw bytes or field values.
 
 use bramble::config::Url;
 use bramble::mvcc::RowHead;
@@ -13,10 +13,10 @@ use prost::Message;
 
 use super::input::Input;
 use super::messages;
-use super::served::{self, Served};
+use super::harness::{self, Harness};
 
 pub fn run(data: &[u8]) {
-    served::with(|served| {
+    harness::with(|harness| {
         let mut input = Input::new(data);
         for _ in 0..16 {
             let method = input.pick(&Method::ALL);
@@ -24,22 +24,23 @@ pub fn run(data: &[u8]) {
                 continue;
             }
             let message = match input.bool() {
-                true => change(served, method, &mut input).unwrap_or_else(|| messages::message(method, &mut input)),
-                false => input.piece().to_vec(),
+                true => membership_request(harness, method, &mut input).unwrap_or_else(|| messages::message(method, &mut input)),
+                false => input.chunk().to_vec(),
             };
-            one(served, method, without_vote(method, message).into());
+            run_request(harness, method, force_learner(method, message).into());
         }
-        for learner in members(served).iter().filter(|member| member.is_learner) {
+        for learner in members(harness).iter().filter(|member| member.is_learner) {
             let request = MemberRemoveRequest { id: learner.id };
-            served.ask(Method::MemberRemove, request.encode_to_vec().into()).expect("a learner can be removed");
+            harness.call_unary(Method::MemberRemove, request.encode_to_vec().into()).expect("a learner can be removed");
         }
-        rows(input.rest());
+        check_row_parser(input.rest());
     });
 }
 
-/// A change of members that may well be taken: random bytes name no member and make no URL. None for other methods.
-fn change(served: &Served, method: Method, input: &mut Input<'_>) -> Option<Vec<u8>> {
-    let id = |input: &mut Input<'_>| members(served).get(usize::from(input.byte() % 3)).map_or(1, |member| member.id);
+/// Builds a plausible membership request, since random bytes rarely form a member id or a URL.
+/// Returns `None` for other methods.
+fn membership_request(harness: &Harness, method: Method, input: &mut Input<'_>) -> Option<Vec<u8>> {
+    let id = |input: &mut Input<'_>| members(harness).get(usize::from(input.byte() % 3)).map_or(1, |member| member.id);
     let url = |input: &mut Input<'_>| {
         let before = input.pick(&["http://a", "HTTPS://", " http://[::1", "http://[fe80::1%25", "unix://", "unixs:///", ""]);
         let count = usize::from(input.byte() % 4);
@@ -56,106 +57,108 @@ fn change(served: &Served, method: Method, input: &mut Input<'_>) -> Option<Vec<
     })
 }
 
-/// Only learners are added: with a second voter that never starts, nothing is answered any more, and rightly so.
-fn without_vote(method: Method, message: Vec<u8>) -> Vec<u8> {
+/// Turns a member addition into a learner addition. A second voter that never starts would cost the
+/// cluster its quorum.
+fn force_learner(method: Method, message: Vec<u8>) -> Vec<u8> {
     let added = (method == Method::MemberAdd).then(|| MemberAddRequest::decode(&*message).ok()).flatten();
     added.map_or(message, |request| MemberAddRequest { is_learner: true, ..request }.encode_to_vec())
 }
 
-/// The members, each of which can be dialled.
-fn members(served: &Served) -> Vec<Member> {
-    let MemberListResponse { members, .. } = whole(served.ask(Method::MemberList, Bytes::new()).expect("it knows them"));
+/// Lists the members and asserts that all their peer URLs are valid.
+fn members(harness: &Harness) -> Vec<Member> {
+    let MemberListResponse { members, .. } = decode_canonical(harness.call_unary(Method::MemberList, Bytes::new()).expect("MemberList succeeds"));
     for Member { peer_ur_ls: urls, .. } in &members {
-        assert!(!urls.is_empty() && urls.iter().all(|url| Url::parse(url).is_ok()), "a member at {urls:?}");
+        assert!(!urls.is_empty() && urls.iter().all(|url| Url::parse(url).is_ok()), "invalid peer URLs: {urls:?}");
     }
     members
 }
 
-fn one(served: &Served, method: Method, message: Bytes) {
-    let before = writes(method).then(|| served.state());
-    match served.ask(method, message.clone()) {
-        Ok(reply) => check_reply(served, method, &message, reply),
+fn run_request(harness: &Harness, method: Method, message: Bytes) {
+    let before = writes(method).then(|| harness.state());
+    match harness.call_unary(method, message.clone()) {
+        Ok(response) => check_response(harness, method, &message, response),
         Err(status) => {
-            assert!(!status.message.is_empty(), "{method:?}: a refusal says why");
+            assert!(!status.message.is_empty(), "{method:?}: an error has a message");
             if let Some(before) = before {
-                assert_eq!(served.state(), before, "{method:?}: what is refused changes nothing");
+                assert_eq!(harness.state(), before, "{method:?}: a rejected request changes nothing");
             }
         }
     }
 }
 
-/// Whether a success may change what the store holds.
+/// Whether a successful call may change the store.
 fn writes(method: Method) -> bool {
     matches!(method, Method::Put | Method::Txn | Method::DeleteRange | Method::LeaseRevoke | Method::LeaseGrant | Method::Compact)
 }
 
-/// A reply is of its method's type, in the one form that encoders give it, and says what the request asked for.
-fn check_reply(served: &Served, method: Method, request: &Bytes, reply: Bytes) {
+/// Asserts that a response has its method's type, is canonically encoded and is consistent with the
+/// request.
+fn check_response(harness: &Harness, method: Method, request: &Bytes, response: Bytes) {
     match method {
         Method::Range => {
-            let request = RangeRequest::decode(request.clone()).expect("it was answered");
-            let RangeResponse { kvs, more, count, .. } = whole(reply);
-            assert!(request.limit <= 0 || kvs.len() as i64 <= request.limit, "no more than asked for");
-            assert!(!more || request.limit > 0, "all, unless there is a limit");
+            let request = RangeRequest::decode(request.clone()).expect("the server accepted the request");
+            let RangeResponse { kvs, more, count, .. } = decode_canonical(response);
+            assert!(request.limit <= 0 || kvs.len() as i64 <= request.limit, "the limit is respected");
+assert!(!more || request.limit > 0, "`more` requires a limit");
             assert!(count >= kvs.len() as i64);
             assert!(!request.keys_only || kvs.iter().all(|row| row.value.is_empty()), "keys only");
         }
         Method::Put => {
-            let request = PutRequest::decode(request.clone()).expect("it was answered");
-            let response: PutResponse = whole(reply);
-            assert_eq!(response.header.expect("it has one").revision, served.revision());
+            let request = PutRequest::decode(request.clone()).expect("the server accepted the request");
+            let response: PutResponse = decode_canonical(response);
+            assert_eq!(response.header.expect("the response has a header").revision, harness.revision());
             let found = RangeRequest { key: request.key, ..RangeRequest::default() };
-            let found: RangeResponse = whole(served.ask(Method::Range, found.encode_to_vec().into()).expect("it reads"));
+            let found: RangeResponse = decode_canonical(harness.call_unary(Method::Range, found.encode_to_vec().into()).expect("Range succeeds"));
             let row = &found.kvs[0];
-            assert_eq!(row.mod_revision, served.revision());
-            assert!(request.ignore_value || row.value == request.value, "what was put is there");
-            assert!(request.ignore_lease || row.lease == request.lease, "and its lease");
+            assert_eq!(row.mod_revision, harness.revision());
+            assert!(request.ignore_value || row.value == request.value, "the value is stored");
+assert!(request.ignore_lease || row.lease == request.lease, "the lease is attached");
         }
         Method::DeleteRange => {
-            let request = DeleteRangeRequest::decode(request.clone()).expect("it was answered");
-            let response: DeleteRangeResponse = whole(reply);
+            let request = DeleteRangeRequest::decode(request.clone()).expect("the server accepted the request");
+            let response: DeleteRangeResponse = decode_canonical(response);
             assert!(!request.prev_kv || response.prev_kvs.len() as i64 == response.deleted);
             let left = RangeRequest { key: request.key, range_end: request.range_end, ..RangeRequest::default() };
-            let left: RangeResponse = whole(served.ask(Method::Range, left.encode_to_vec().into()).expect("it reads"));
-            assert_eq!(left.count, 0, "what was deleted is gone");
+            let left: RangeResponse = decode_canonical(harness.call_unary(Method::Range, left.encode_to_vec().into()).expect("Range succeeds"));
+            assert_eq!(left.count, 0, "the deleted range is empty");
         }
-        Method::Txn => check(whole::<TxnResponse>(reply)),
-        Method::Compact => check(whole::<CompactionResponse>(reply)),
+        Method::Txn => check(decode_canonical::<TxnResponse>(response)),
+        Method::Compact => check(decode_canonical::<CompactionResponse>(response)),
         Method::LeaseGrant => {
-            let response: LeaseGrantResponse = whole(reply);
+            let response: LeaseGrantResponse = decode_canonical(response);
             assert!(response.id != 0 && response.ttl > 0, "{response:?}");
         }
-        Method::LeaseRevoke => check(whole::<LeaseRevokeResponse>(reply)),
-        Method::LeaseTimeToLive => check(whole::<LeaseTimeToLiveResponse>(reply)),
-        Method::LeaseLeases => check(whole::<LeaseLeasesResponse>(reply)),
-        Method::MemberAdd => check(whole::<MemberAddResponse>(reply)),
-        Method::MemberRemove => check(whole::<MemberRemoveResponse>(reply)),
-        Method::MemberUpdate => check(whole::<MemberUpdateResponse>(reply)),
-        Method::MemberList => check(whole::<MemberListResponse>(reply)),
-        Method::MemberPromote => check(whole::<MemberPromoteResponse>(reply)),
-        Method::Alarm => check(whole::<AlarmResponse>(reply)),
-        Method::Status => check(whole::<StatusResponse>(reply)),
-        Method::Defragment => check(whole::<DefragmentResponse>(reply)),
-        Method::Hash => check(whole::<HashResponse>(reply)),
-        Method::HashKv => check(whole::<HashKvResponse>(reply)),
-        Method::MoveLeader => check(whole::<MoveLeaderResponse>(reply)),
-        Method::Downgrade => check(whole::<DowngradeResponse>(reply)),
-        Method::HealthCheck => check(whole::<HealthCheckResponse>(reply)),
+        Method::LeaseRevoke => check(decode_canonical::<LeaseRevokeResponse>(response)),
+        Method::LeaseTimeToLive => check(decode_canonical::<LeaseTimeToLiveResponse>(response)),
+        Method::LeaseLeases => check(decode_canonical::<LeaseLeasesResponse>(response)),
+        Method::MemberAdd => check(decode_canonical::<MemberAddResponse>(response)),
+        Method::MemberRemove => check(decode_canonical::<MemberRemoveResponse>(response)),
+        Method::MemberUpdate => check(decode_canonical::<MemberUpdateResponse>(response)),
+        Method::MemberList => check(decode_canonical::<MemberListResponse>(response)),
+        Method::MemberPromote => check(decode_canonical::<MemberPromoteResponse>(response)),
+        Method::Alarm => check(decode_canonical::<AlarmResponse>(response)),
+        Method::Status => check(decode_canonical::<StatusResponse>(response)),
+        Method::Defragment => check(decode_canonical::<DefragmentResponse>(response)),
+        Method::Hash => check(decode_canonical::<HashResponse>(response)),
+        Method::HashKv => check(decode_canonical::<HashKvResponse>(response)),
+        Method::MoveLeader => check(decode_canonical::<MoveLeaderResponse>(response)),
+        Method::Downgrade => check(decode_canonical::<DowngradeResponse>(response)),
+        Method::HealthCheck => check(decode_canonical::<HealthCheckResponse>(response)),
         Method::RangeStream | Method::Watch | Method::LeaseKeepAlive | Method::HealthWatch => unreachable!("streams"),
     }
 }
 
 fn check<M>(_: M) {}
 
-/// Decodes a reply, and encodes it again to the same bytes.
-fn whole<M: Message + Default + std::fmt::Debug>(reply: Bytes) -> M {
-    let message = M::decode(reply.clone()).expect("a reply is of its method's type");
-    assert!(message.encode_to_vec() == reply, "{message:?} is encoded as others encode it");
+/// Decodes a response and asserts that it re-encodes to the same bytes.
+fn decode_canonical<M: Message + Default + std::fmt::Debug>(response: Bytes) -> M {
+    let message = M::decode(response.clone()).expect("the response has its method's type");
+assert!(message.encode_to_vec() == response, "{message:?} is not canonically encoded");
     message
 }
 
-/// The store's own reader of rows sees in any bytes what prost's sees.
-fn rows(bytes: &[u8]) {
+/// Asserts that the store's row parser agrees with prost on arbitrary bytes.
+fn check_row_parser(bytes: &[u8]) {
     let (ours, theirs) = (RowHead::parse(bytes), KeyValue::decode(bytes).ok());
     assert_eq!(ours.is_some(), theirs.is_some(), "{ours:?} {theirs:?}");
     if let (Some(ours), Some(theirs)) = (ours, theirs) {

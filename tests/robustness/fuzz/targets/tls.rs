@@ -1,6 +1,6 @@
-//! TLS: the files of certificates, keys, authorities and revocations, and the bytes of a handshake.
+//! Fuzzes the TLS certificate, key, CA and CRL files, and the handshake.
 //!
-//! Input: how the four files come about, then what the client sends.
+//! Input: how each of the four files is generated, then the bytes that the client sends.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use super::pipe::pipe;
 
 static DIR: LazyLock<TempDir> = LazyLock::new(super::memory_dir);
 
-/// Made for this test and used nowhere else.
+/// Valid files, generated for this test and used nowhere else.
 const FILES: [(&str, &[u8]); 4] = [
     ("cert.pem", include_bytes!("tls_files/cert.pem")),
     ("key.pem", include_bytes!("tls_files/key.pem")),
@@ -27,7 +27,7 @@ const FILES: [(&str, &[u8]); 4] = [
 
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    let [cert_file, key_file, trusted_ca_file, crl_file] = FILES.map(|(name, sound)| file(name, sound, &mut input));
+    let [cert_file, key_file, trusted_ca_file, crl_file] = FILES.map(|(name, valid)| file(name, valid, &mut input));
     let tls = Tls {
         client_cert_auth: trusted_ca_file.is_some(),
         cert_file,
@@ -48,28 +48,30 @@ pub fn run(data: &[u8]) {
             let (client, server_end) = pipe();
             client.write(input.rest());
             client.finish();
-            // Nobody has a key that could end the handshake well; it has to end.
+            // The fuzzer has no key with which to complete the handshake, so it must fail without
+            // hanging.
             assert!(block_on(acceptor.accept(Stream::new(server_end), None)).is_err());
         }
     }
 }
 
-/// A file as it should be, with changes, anything else, or none.
-fn file(name: &str, sound: &[u8], input: &mut Input<'_>) -> Option<PathBuf> {
+/// Writes the valid file, a mutated copy or arbitrary bytes, and returns the path. Returns `None`
+/// to leave the option unset.
+fn file(name: &str, valid: &[u8], input: &mut Input<'_>) -> Option<PathBuf> {
     let text = match input.byte() % 8 {
         0 => return None,
-        1 => input.piece().to_vec(),
+        1 => input.chunk().to_vec(),
         2 | 3 => {
-            let mut text = sound.to_vec();
+            let mut text = valid.to_vec();
             for _ in 0..=input.byte() % 4 {
                 let at = usize::from(input.u16()) % text.len();
                 text[at] = input.byte();
             }
             text
         }
-        _ => sound.to_vec(),
+        _ => valid.to_vec(),
     };
     let path = DIR.path().join(format!("{:?}-{name}", std::thread::current().id()));
-    fs::write(&path, text).expect("the memory has room");
+    fs::write(&path, text).expect("write the temporary file");
     Some(path)
 }

@@ -1,4 +1,4 @@
-//! The configuration file. Input: its bytes.
+//! Fuzzes the YAML configuration file. Input: the file's contents.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,17 +19,17 @@ pub fn run(data: &[u8]) {
             let commented = [b"# a comment changes nothing\n", data].concat();
             match read(&path, &commented) {
                 Ok(Command::Serve(other)) => assert_eq!(format!("{other:?}"), format!("{config:?}")),
-                other => panic!("a comment spoils it: {other:?}"),
+                other => panic!("adding a comment changed the outcome to {other:?}"),
             }
         }
-        Ok(other) => panic!("a file asks for {other:?}"),
+        Ok(other) => panic!("unexpected command from a configuration file: {other:?}"),
         Err(Cause::Flags(text)) => assert!(!text.is_empty()),
-        Err(other) => panic!("a file is refused as {other:?}"),
+        Err(other) => panic!("unexpected error kind for a configuration file: {other:?}"),
     }
 }
 
 fn read(path: &PathBuf, data: &[u8]) -> Result<Command, Cause> {
-    fs::write(path, data).expect("the memory has room");
+    fs::write(path, data).expect("write the temporary file");
     let args = [format!("--config-file={}", path.display())];
     config::read(Program::Bramble, &args, &[]).map_err(|refusal| refusal.cause)
 }

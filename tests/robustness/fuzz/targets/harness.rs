@@ -1,4 +1,5 @@
-//! A real server in this process, without sockets: its store in memory, its time moved by hand, its connections pipes.
+//! Runs a real server in this process, with its data on tmpfs, manual timers and in-memory
+//! connections.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -32,90 +33,91 @@ use tempfile::TempDir;
 
 use super::pipe::{ClientEnd, pipe};
 
-/// Inputs that one server is given before a fresh one takes over: enough to find what state does, and few enough for a store that
-/// stays small.
-const INPUTS: usize = 5000;
-/// The longest that an answer is waited for before the next step; whatever comes later is taken then.
-const PATIENCE: Duration = Duration::from_millis(20);
+/// Number of inputs per server before it is replaced: enough to find state-dependent bugs, and few
+/// enough to keep the store small.
+const INPUTS_PER_SERVER: usize = 5000;
+/// Maximum wait for pending responses before the next step. Later responses are read in later
+/// steps.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(20);
 
 thread_local! {
-    static SERVED: RefCell<Option<Served>> = const { RefCell::new(None) };
+    static HARNESS: RefCell<Option<Harness>> = const { RefCell::new(None) };
 }
 
-/// Runs an input on the server of this thread.
-pub fn with(work: impl FnOnce(&Served)) {
-    SERVED.with_borrow_mut(|kept| {
-        if kept.as_ref().is_some_and(|served| served.inputs.get() >= INPUTS) {
-            kept.take().expect("it is there").stop();
+/// Runs `work` on this thread's server, then checks that the server is still healthy.
+pub fn with(work: impl FnOnce(&Harness)) {
+    HARNESS.with_borrow_mut(|kept| {
+        if kept.as_ref().is_some_and(|harness| harness.inputs.get() >= INPUTS_PER_SERVER) {
+            kept.take().expect("checked above").stop();
         }
-        let served = kept.get_or_insert_with(Served::start);
-        served.inputs.set(served.inputs.get() + 1);
-        work(served);
-        served.check_well(served.inputs.get());
+        let harness = kept.get_or_insert_with(Harness::start);
+        harness.inputs.set(harness.inputs.get() + 1);
+        work(harness);
+        harness.check_healthy(harness.inputs.get());
     });
 }
 
-/// Time that is moved by hand.
+/// Timers that advance only on request.
 #[derive(Clone, Default)]
-struct HandTimers(Arc<Mutex<Moments>>);
+struct ManualTimers(Arc<Mutex<TimerState>>);
 
 #[derive(Default)]
-struct Moments {
+struct TimerState {
     now: Duration,
     sleepers: Vec<(Duration, Waker)>,
 }
 
-impl HandTimers {
+impl ManualTimers {
     fn advance(&self, time: Duration) {
-        let mut moments = self.0.lock().expect("no panic while it was held");
-        moments.now += time;
-        let now = moments.now;
-        let due: Vec<_> = moments.sleepers.extract_if(.., |(at, _)| *at <= now).collect();
-        drop(moments);
+        let mut state = self.0.lock().expect("the lock is not poisoned");
+        state.now += time;
+        let now = state.now;
+        let due: Vec<_> = state.sleepers.extract_if(.., |(at, _)| *at <= now).collect();
+        drop(state);
         due.into_iter().for_each(|(_, waker)| waker.wake());
     }
 
-    /// Forgets who sleeps: called when nobody can.
+    /// Drops all registered wakers. Call it only when no task is alive.
     fn forget(&self) {
-        self.0.lock().expect("no panic while it was held").sleepers.clear();
+        self.0.lock().expect("the lock is not poisoned").sleepers.clear();
     }
 }
 
-impl Timers for HandTimers {
+impl Timers for ManualTimers {
     fn now(&self) -> Duration {
-        self.0.lock().expect("no panic while it was held").now
+        self.0.lock().expect("the lock is not poisoned").now
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<()> {
-        let moments = self.0.clone();
+        let state = self.0.clone();
         let at = self.now().saturating_add(time);
         Box::pin(poll_fn(move |cx| {
-            let mut moments = moments.lock().expect("no panic while it was held");
-            if moments.now >= at {
+            let mut state = state.lock().expect("the lock is not poisoned");
+            if state.now >= at {
                 return Poll::Ready(());
             }
-            moments.sleepers.push((at, cx.waker().clone()));
+            state.sleepers.push((at, cx.waker().clone()));
             Poll::Pending
         }))
     }
 }
 
-/// The services, and how many unary calls they are at.
+/// Wraps the services to count the unary calls in flight.
 struct Counted {
     api: Arc<Api>,
-    under_way: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
 }
 
-struct UnderWay(Arc<AtomicUsize>);
+struct InFlight(Arc<AtomicUsize>);
 
-impl UnderWay {
-    fn new(count: &Arc<AtomicUsize>) -> UnderWay {
+impl InFlight {
+    fn new(count: &Arc<AtomicUsize>) -> InFlight {
         count.fetch_add(1, Ordering::SeqCst);
-        UnderWay(count.clone())
+        InFlight(count.clone())
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -127,11 +129,11 @@ impl Services for Counted {
     }
 
     fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<Reply, Status>> {
-        let under_way = UnderWay::new(&self.under_way);
+        let in_flight = InFlight::new(&self.in_flight);
         Box::pin(async move {
-            let answer = self.api.clone().unary(method, call, message).await;
-            drop(under_way);
-            answer
+            let response = self.api.clone().unary(method, call, message).await;
+            drop(in_flight);
+            response
         })
     }
 
@@ -146,46 +148,46 @@ impl Services for Counted {
     }
 }
 
-/// The server.
-pub struct Served {
+/// An in-process server.
+pub struct Harness {
     inputs: std::cell::Cell<usize>,
     executor: Arc<Executor<'static>>,
-    timers: HandTimers,
+    timers: ManualTimers,
     front: Arc<Front>,
     api: Arc<Api>,
-    under_way: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
     offer: Offer,
     server: Server,
     _dir: TempDir,
 }
 
-impl Served {
-    fn start() -> Served {
+impl Harness {
+    fn start() -> Harness {
         let dir = super::memory_dir();
         let config = config_for(dir.path());
         let host = Host::real();
         let server = Server::start(&config, host.clone(), Arc::new(NoObserver)).expect("a fresh directory");
-        let (executor, timers) = (Arc::new(Executor::new()), HandTimers::default());
+        let (executor, timers) = (Arc::new(Executor::new()), ManualTimers::default());
         let shared: Arc<dyn Timers> = Arc::new(timers.clone());
         let front = Front::new(Settings::of(&config), vec![executor.clone()], shared.clone());
         let api = Api::new(server.handle(), Limits::of(&config), shared.clone(), &host);
-        let under_way = Arc::<AtomicUsize>::default();
+        let in_flight = Arc::<AtomicUsize>::default();
         let offer = Offer {
-            services: Some(Arc::new(Counted { api: api.clone(), under_way: under_way.clone() })),
+            services: Some(Arc::new(Counted { api: api.clone(), in_flight: in_flight.clone() })),
             endpoints: Some(endpoints::Served::clients(&config, server.handle(), shared)),
             besides: None,
         };
-        Served { inputs: 0.into(), executor, timers, front, api, under_way, offer, server, _dir: dir }
+        Harness { inputs: 0.into(), executor, timers, front, api, in_flight, offer, server, _dir: dir }
     }
 
     fn stop(self) {
         self.server.begin_stop();
         self.server.stop();
-        self.server.wait().expect("nothing that clients do is a fault");
+        self.server.wait().expect("client input never causes a fault");
     }
 
-    /// Asks a method the way the transport does.
-    pub fn ask(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    /// Calls a unary method directly, as the connection server would.
+    pub fn call_unary(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         let call = Call {
             head: Arc::default(),
             peer: Arc::new(peer()),
@@ -198,7 +200,7 @@ impl Served {
                 Reply::Whole(message) => Ok(message),
                 Reply::Pieces { total, pieces, .. } => {
                     let whole: Bytes = pieces.collect::<Vec<Bytes>>().await.concat().into();
-                    assert_eq!(whole.len(), total as usize, "the pieces make up the total");
+                    assert_eq!(whole.len(), total as usize, "the chunks add up to the announced length");
                     Ok(whole)
                 }
             }
@@ -207,50 +209,51 @@ impl Served {
 
     /// Revision and hash of the store.
     pub fn state(&self) -> HashKvResponse {
-        let hash = self.ask(Method::HashKv, HashKvRequest::default().encode_to_vec().into()).expect("it answers");
-        HashKvResponse::decode(hash).expect("its own answer")
+        let hash = self.call_unary(Method::HashKv, HashKvRequest::default().encode_to_vec().into()).expect("HashKV succeeds");
+HashKvResponse::decode(hash).expect("the response decodes")
     }
 
-    /// The revision, without asking.
+    /// The current revision, read without an RPC.
     pub fn revision(&self) -> i64 {
         self.server.handle().revision()
     }
 
-    /// Takes back alarms that an input has raised: with one, most requests are refused alike.
+    /// Clears the alarms that an input raised. An active alarm makes most requests fail in the same
+    /// way.
     fn disarm(&self) {
         for alarm in self.server.handle().alarms() {
             let (member_id, alarm) = (alarm.member_id, alarm.alarm);
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
-            self.ask(Method::Alarm, request.encode_to_vec().into()).expect("an alarm is disarmed");
+            self.call_unary(Method::Alarm, request.encode_to_vec().into()).expect("an alarm is disarmed");
         }
     }
 
-    /// Another client is served as if nothing had been.
-    fn check_well(&self, number: usize) {
+    /// Asserts that the server still serves reads and, after every 16th input, writes.
+    fn check_healthy(&self, number: usize) {
         let get = RangeRequest { key: "well".into(), ..RangeRequest::default() };
         if number.is_multiple_of(16) {
             let value = number.to_string();
             let put = PutRequest { key: "well".into(), value: value.clone().into(), ..PutRequest::default() };
-            // The input's last requests may be on their way still, and raise an alarm behind our back.
-            let is_taken = (0..16).any(|_| {
+            // The input's last requests may still be in flight and raise another alarm.
+            let is_accepted = (0..16).any(|_| {
                 self.disarm();
-                self.ask(Method::Put, put.encode_to_vec().into()).is_ok()
+                self.call_unary(Method::Put, put.encode_to_vec().into()).is_ok()
             });
-            assert!(is_taken, "a put is taken");
-            let range = self.ask(Method::Range, get.encode_to_vec().into()).expect("a range is answered");
-            let range = RangeResponse::decode(range).expect("its own answer");
-            assert_eq!(range.kvs[0].value, value, "what was put is there");
+            assert!(is_accepted, "a put succeeds");
+            let range = self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
+            let range = RangeResponse::decode(range).expect("the response decodes");
+assert_eq!(range.kvs[0].value, value, "the value is stored");
         } else {
-            self.ask(Method::Range, get.encode_to_vec().into()).expect("a range is answered");
+            self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
         }
     }
 
-    /// A connection.
+    /// Opens an in-memory client connection.
     pub fn connect(&self) -> Connection<'_> {
         let (client, server_end) = pipe();
         let (front, offer) = (self.front.clone(), self.offer.clone());
         let task = self.executor.spawn(async move { front.serve(server_end, Protocol::Unsaid, peer(), offer).await });
-        Connection { served: self, client: Some(client), task: Some(task), reads: true, received: Vec::new() }
+        Connection { harness: self, client: Some(client), task: Some(task), reads: true, received: Vec::new() }
     }
 }
 
@@ -258,27 +261,28 @@ fn peer() -> Peer {
     Peer { addr: PeerAddr::Local, tls: false, common_name: None }
 }
 
-/// A configuration as a user would give it. But no lease ends by itself while an input is tried: what is refused changes nothing then.
+/// The default configuration without fsync and with a minimum lease TTL of one day. No lease
+/// expires during an input, so the state is unchanged after a rejected request.
 pub fn config_for(dir: &Path) -> Config {
     let args = [format!("--data-dir={}", dir.join("data").display()), "--unsafe-no-fsync".to_owned()];
-    let Ok(Command::Serve(mut config)) = config::read(Program::Bramble, &args, &[]) else { panic!("these flags are sound") };
+    let Ok(Command::Serve(mut config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
     config.min_lease_ttl = Duration::from_secs(24 * 3600);
     *config
 }
 
 /// A client's connection.
 pub struct Connection<'a> {
-    served: &'a Served,
+    harness: &'a Harness,
     client: Option<ClientEnd>,
     task: Option<smol::Task<()>>,
-    /// Whether the client takes what it is sent.
+    /// Whether the client reads the server's output. Clearing it causes backpressure.
     pub reads: bool,
-    /// What it was sent.
+    /// All bytes read so far.
     received: Vec<u8>,
 }
 
 impl Connection<'_> {
-    /// Sends bytes and lets the server work.
+    /// Sends `bytes` and runs the server's tasks.
     pub fn send(&mut self, mut bytes: &[u8]) {
         let mut stuck = 0;
         while !bytes.is_empty() && stuck < 3 {
@@ -289,23 +293,24 @@ impl Connection<'_> {
         }
     }
 
-    /// Lets time pass.
+    /// Advances the timers by `time` and runs the server's tasks.
     pub fn advance(&mut self, time: Duration) {
-        self.served.timers.advance(time);
+        self.harness.timers.advance(time);
         self.run();
     }
 
-    /// Waits for answers to calls that are under way.
+    /// Waits briefly for the unary calls in flight to complete.
     pub fn settle(&mut self) {
-        let begun = Instant::now();
+        let started = Instant::now();
         self.run();
-        while self.served.under_way.load(Ordering::SeqCst) > 0 && begun.elapsed() < PATIENCE {
+        while self.harness.in_flight.load(Ordering::SeqCst) > 0 && started.elapsed() < SETTLE_TIMEOUT {
             thread::yield_now();
             self.run();
         }
     }
 
-    /// Ends the connection from the client's side. Everything that it held must be gone then.
+    /// Closes the connection from the client's side, asserts that all its tasks finish, and returns
+    /// the bytes received.
     pub fn close(mut self) -> Vec<u8> {
         self.settle();
         if let Some(client) = &self.client {
@@ -313,25 +318,25 @@ impl Connection<'_> {
         }
         self.run();
         self.client = None;
-        let task = self.task.take().expect("it is closed once");
-        let begun = Instant::now();
-        while !self.served.executor.is_empty() {
-            if !self.served.executor.try_tick() {
-                // Whoever still waits, waits for time: all that may take long has a limit.
-                self.served.timers.advance(Duration::from_secs(60));
+        let task = self.task.take().expect("the connection is closed only once");
+        let started = Instant::now();
+        while !self.harness.executor.is_empty() {
+            if !self.harness.executor.try_tick() {
+                // Any remaining task must be waiting for a timeout, since every long wait has one.
+                self.harness.timers.advance(Duration::from_secs(60));
                 thread::yield_now();
-                assert!(begun.elapsed() < Duration::from_secs(20), "a task outlives its connection");
+                assert!(started.elapsed() < Duration::from_secs(20), "a task outlives its connection");
             }
         }
         assert!(task.is_finished());
-        self.served.timers.forget();
+        self.harness.timers.forget();
         std::mem::take(&mut self.received)
     }
 
-    /// Runs all tasks until none can go on.
+    /// Runs all tasks until none can make progress.
     fn run(&mut self) {
         loop {
-            while self.served.executor.try_tick() {}
+            while self.harness.executor.try_tick() {}
             let Some(client) = self.client.as_ref().filter(|_| self.reads) else { return };
             let read = client.read();
             if read.is_empty() {
