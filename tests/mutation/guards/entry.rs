@@ -1,4 +1,4 @@
-//! The form of an entry. Blank lines stand between entries, `#` begins a comment:
+//! Parses `*.guards` files. Blank lines separate entries, and `#` starts a comment:
 //!
 //! ```text
 //! guard a frame is synced before it counts as durable
@@ -8,112 +8,114 @@
 //! lib wal::tests::writing::an_append_is_one_write_and_one_sync_of_whole_sectors
 //! ```
 //!
-//! The `-` lines are a text that stands once in the file, the `+` lines what is put in its place. `lib` names a test of the crate, `tests`
-//! one of this target, `sim` one of the simulator. All of them have to fall.
+//! The `-` lines are text that must occur exactly once in the file, and the `+` lines replace it.
+//! `lib` names a unit test of the crate, `tests` a test of this target, and `sim` a simulator test.
+//! Every listed test must fail under the mutation.
 
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// A guard, and how to break it.
+/// A targeted mutation and the tests that must detect it.
 pub struct Guard {
-    /// What the code makes sure of.
+    /// The property that the original code ensures.
     pub title: String,
-    /// Below the root of the tree.
+    /// The file to mutate, relative to the repository root.
     pub file: PathBuf,
     find: Vec<String>,
-    put: Vec<String>,
+    replacement: Vec<String>,
     pub tests: Vec<Test>,
     /// File and line of the entry, for messages.
-    pub place: String,
+    pub location: String,
 }
 
-/// A test by its full name.
+/// A test, identified by its full path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Test {
     pub target: Target,
     pub name: String,
 }
 
-/// What cargo builds to run it.
+/// The cargo target that contains a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     Lib,
     Tests,
-    /// The simulator, which plays up to two thousand runs.
+    /// The simulator, which tries up to 2,000 seeds by default.
     Sim,
 }
 
 impl Test {
-    /// The last part of its name.
+    /// The test's function name, without the module path.
     pub fn function(&self) -> &str {
         self.name.rsplit("::").next().unwrap_or_default()
     }
 }
 
 impl Guard {
-    /// Whether `text` picks it: by title, place, file or test.
+    /// Whether the guard's title, location, file or a test name contains `text`.
     pub fn matches(&self, text: &str) -> bool {
         let file = self.file.to_string_lossy();
-        [&self.title, &self.place, &*file].iter().any(|field| field.contains(text))
+        [&self.title, &self.location, &*file].iter().any(|field| field.contains(text))
             || self.tests.iter().any(|test| test.name.contains(text))
     }
 
-    /// Where it stands in a text.
+    /// The byte range in `text` that the mutation replaces.
     pub fn span(&self, text: &str) -> Option<Range<usize>> {
         let find = self.find.join("\n");
         text.find(&find).map(|at| at..at + find.len())
     }
 
-    /// A text that it stands in, with the guard broken.
-    pub fn break_in(&self, text: &str) -> String {
-        text.replacen(&self.find.join("\n"), &self.put.join("\n"), 1)
+    /// Returns `text` with the mutation applied.
+    pub fn apply_to(&self, text: &str) -> String {
+        text.replacen(&self.find.join("\n"), &self.replacement.join("\n"), 1)
     }
 
-    /// The file's text with the guard broken.
+    /// Reads the guard's file under `tree` and returns it with the mutation applied.
     ///
     /// # Errors
-    /// The text to be replaced is not there, or more than once.
-    pub fn broken(&self, tree: &Path) -> Result<String, String> {
+    /// The file cannot be read, or the text to replace does not occur exactly once.
+    pub fn mutated(&self, tree: &Path) -> Result<String, String> {
         let text = fs::read_to_string(tree.join(&self.file)).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let find = self.find.join("\n");
         match text.matches(&find).count() {
-            1 => Ok(self.break_in(&text)),
-            count => Err(format!("{count} times instead of once in {}: {find}", self.file.display())),
+            1 => Ok(self.apply_to(&text)),
+            count => Err(format!("expected 1 match in {}, found {count}: {find}", self.file.display())),
         }
     }
 }
 
-/// The entries of a file.
+/// Parses the entries of a `*.guards` file. Panics on a syntax error.
 pub fn read(path: &Path) -> Vec<Guard> {
     let text = fs::read_to_string(path).unwrap();
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
     let mut guards: Vec<Guard> = Vec::new();
     for (number, line) in text.lines().enumerate() {
-        let place = format!("{name}:{}", number + 1);
+        let location = format!("{name}:{}", number + 1);
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         if word == "guard" {
-            let empty = Guard { title: rest.into(), file: PathBuf::new(), find: vec![], put: vec![], tests: vec![], place };
+            let empty =
+                Guard { title: rest.into(), file: PathBuf::new(), find: vec![], replacement: vec![], tests: vec![], location };
             guards.push(empty);
             continue;
         }
         if word.is_empty() || word.starts_with('#') {
             continue;
         }
-        let guard = guards.last_mut().unwrap_or_else(|| panic!("{place}: an entry begins with `guard`"));
+        let guard = guards.last_mut().unwrap_or_else(|| panic!("{location}: an entry begins with `guard`"));
         let test = |target| Test { target, name: rest.into() };
         match word {
             "file" => guard.file = rest.into(),
             "-" => guard.find.push(rest.into()),
-            "+" => guard.put.push(rest.into()),
+            "+" => guard.replacement.push(rest.into()),
             "lib" => guard.tests.push(test(Target::Lib)),
             "tests" => guard.tests.push(test(Target::Tests)),
             "sim" => guard.tests.push(test(Target::Sim)),
-            _ => panic!("{place}: {word} means nothing here"),
+            _ => panic!("{location}: unknown keyword {word:?}; expected guard, file, -, +, lib, tests or sim"),
         }
     }
-    for Guard { find, tests, place, .. } in &guards {
-        assert!(!find.is_empty() && !tests.is_empty(), "{place}: an entry needs a text to replace, and a test that falls");
+    for Guard { find, tests, location, .. } in &guards {
+        assert!(!find.is_empty() && !tests.is_empty(), "{location}: an entry needs a `-` line and at least one test");
     }
     guards
 }

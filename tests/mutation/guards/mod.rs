@@ -1,18 +1,23 @@
-//! Guards: what must not be left out of the code, and the tests that fall without it.
+//! Guards: targeted mutations. Each guard removes one safety-critical check or step and lists the
+//! tests that must then fail.
 //!
-//! The entries stand in `*.guards` beside this file; `entry.rs` tells their form. Every run of the tests looks whether each still fits
-//! the tree. `make guards` breaks one guard after the other in a copy of the tree and runs its tests, which have to fall; `GUARD=`
-//! picks those whose title, file or tests hold a text.
+//! The entries are in the `*.guards` files in this directory, and `entry.rs` describes their
+//! syntax. The default test run checks that every entry still matches the source. `make guards`
+//! applies each mutation to a copy of the tree and runs its tests. `GUARD=` selects the guards
+//! whose title, location, file or test names contain the given text.
 
 mod entry;
+mod sandbox;
 mod switches;
-mod workshop;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use entry::{Guard, Test};
-use workshop::{Broken, Built, Verdict, Workshop};
+use sandbox::{Built, Restore, Sandbox, Verdict};
+
+/// Lower bound on the number of guards, to detect entries that are silently not loaded.
+const MIN_GUARDS: usize = 120;
 
 fn tree() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -26,7 +31,7 @@ fn guards() -> Vec<Guard> {
     files.iter().flat_map(|path| entry::read(path)).collect()
 }
 
-/// All text of the tests in a directory, by which names of tests are looked for.
+/// Adds the names of all `#[test]` functions under `dir` to `names`.
 fn test_names(dir: &Path, names: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -42,83 +47,84 @@ fn test_names(dir: &Path, names: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn every_guard_still_stands_where_its_entry_says_and_has_its_tests() {
+fn guards_match_the_source() {
     let mut names = BTreeSet::new();
     test_names(&tree().join("src"), &mut names);
     test_names(&tree().join("tests"), &mut names);
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     let mut titles = BTreeSet::new();
     for guard in guards() {
-        if let Err(why) = guard.broken(&tree()) {
-            wrong.push(format!("{}: {why}", guard.place));
+        if let Err(reason) = guard.mutated(&tree()) {
+            problems.push(format!("{}: {reason}", guard.location));
         }
         if !titles.insert(guard.title.clone()) {
-            wrong.push(format!("{}: there is another guard of this name", guard.place));
+            problems.push(format!("{}: duplicate guard title", guard.location));
         }
         for test in guard.tests.iter().filter(|test| !names.contains(test.function())) {
-            wrong.push(format!("{}: there is no test {}", guard.place, test.name));
+            problems.push(format!("{}: there is no test {}", guard.location, test.name));
         }
     }
-    assert!(titles.len() >= 60, "only {} guards were found", titles.len());
-    assert!(wrong.is_empty(), "entries that do not fit the tree any more:\n{}", wrong.join("\n"));
+    assert!(titles.len() >= MIN_GUARDS, "found only {} guards, expected at least {MIN_GUARDS}", titles.len());
+    assert!(problems.is_empty(), "stale guard entries; update them to match the source:\n{}", problems.join("\n"));
 }
 
-/// A broken guard may stop a test from ending, so a test that does not end has fallen too; the report says which.
+/// A mutation may make a test hang, so a timeout counts as a failure. The report marks those.
 #[test]
 #[ignore = "builds a copy of the tree, and runs hundreds of tests one by one: make guards"]
-fn each_broken_guard_makes_its_tests_fall() {
+fn soak_mutations_fail_their_tests() {
     let wanted = std::env::var("GUARD").unwrap_or_default();
     let chosen: Vec<Guard> = guards().into_iter().filter(|guard| guard.matches(&wanted)).collect();
     assert!(!chosen.is_empty(), "no guard matches {wanted:?}");
-    let workshop = Workshop::new(&tree());
-    let (switched, fitted_files) = workshop.fit_switches(&chosen);
+    let sandbox = Sandbox::new(&tree());
+    let (switched, switched_files) = sandbox.insert_switches(&chosen);
 
-    let mut whole: BTreeMap<Test, Verdict> = BTreeMap::new();
+    let mut baseline: BTreeMap<Test, Verdict> = BTreeMap::new();
     for test in chosen.iter().flat_map(|guard| &guard.tests) {
-        if !whole.contains_key(test) {
-            let program = match workshop.build(test.target) {
-                Built::Runs(program) => program,
-                Built::Fails(why) => panic!("the tree does not build with the broken guards beside the whole ones: {why}"),
+        if !baseline.contains_key(test) {
+            let program = match sandbox.build(test.target) {
+                Built::Binary(program) => program,
+                Built::Error(reason) => panic!("the tree does not build with the mutation switches inserted: {reason}"),
             };
-            whole.insert(test.clone(), workshop.run(&program, test));
+            baseline.insert(test.clone(), sandbox.run(&program, test));
         }
     }
-    let weak: Vec<_> = whole.iter().filter(|(_, verdict)| **verdict != Verdict::Stands).collect();
-    println!("{} guards, {} tests; not standing with every guard in place: {weak:?}", chosen.len(), whole.len());
+    let failing: Vec<_> = baseline.iter().filter(|(_, verdict)| **verdict != Verdict::Passed).collect();
+    println!("{} guards, {} tests; not passing without a mutation: {failing:?}", chosen.len(), baseline.len());
 
     let mut survived = Vec::new();
-    let mut judge = |at: usize, _mended_when_dropped: Broken| {
+    let mut evaluate = |at: usize, _reverted_on_drop: Restore| {
         let guard = &chosen[at];
-        let outcome = outcome(&workshop, guard);
-        let word = if outcome.is_ok() { "fell" } else { "SURVIVED" };
-        println!("{:3}/{} {word:8}  {}: {}", at + 1, chosen.len(), guard.title, outcome.clone().unwrap_or_else(|why| why));
-        if let Err(why) = outcome {
-            survived.push(format!("{}: {}: {why}", guard.place, guard.title));
+        let outcome = outcome(&sandbox, guard);
+        let word = if outcome.is_ok() { "killed" } else { "SURVIVED" };
+        println!("{:3}/{} {word:8}  {}: {}", at + 1, chosen.len(), guard.title, outcome.clone().unwrap_or_else(|reason| reason));
+        if let Err(reason) = outcome {
+            survived.push(format!("{}: {}: {reason}", guard.location, guard.title));
         }
     };
-    switched.iter().for_each(|at| judge(*at, workshop.switch(*at)));
-    drop(fitted_files);
-    // The others take a build each.
+    switched.iter().for_each(|at| evaluate(*at, sandbox.switch(*at)));
+    drop(switched_files);
+    // Each guard without a switch needs its own build.
     for (at, guard) in chosen.iter().enumerate().filter(|(at, _)| !switched.contains(at)) {
-        judge(at, workshop.replace(&guard.file, &guard.broken(&workshop.root).expect("it fits the tree")));
+        evaluate(at, sandbox.replace(&guard.file, &guard.mutated(&sandbox.root).expect("the guard matches the source")));
     }
-    assert!(weak.is_empty(), "tests that fall with every guard in place: {weak:?}");
-    assert!(survived.is_empty(), "{} of {} guards are not held:\n{}", survived.len(), chosen.len(), survived.join("\n"));
+    assert!(failing.is_empty(), "tests that do not pass without a mutation: {failing:?}");
+    assert!(survived.is_empty(), "{} of {} mutations survived:\n{}", survived.len(), chosen.len(), survived.join("\n"));
 }
 
-/// Which tests of a guard that is broken now have fallen, or why that is not what should be.
-fn outcome(workshop: &Workshop, guard: &Guard) -> Result<String, String> {
-    let mut told = Vec::new();
+/// Runs the tests of `guard`, whose mutation must be active. Returns their names if all fail, and
+/// otherwise the reason why the mutation survived.
+fn outcome(sandbox: &Sandbox, guard: &Guard) -> Result<String, String> {
+    let mut failed = Vec::new();
     for test in &guard.tests {
-        match workshop.build(test.target) {
-            Built::Fails(why) => return Err(format!("what is left does not build: {why}")),
-            Built::Runs(program) => match workshop.run(&program, test) {
-                Verdict::Falls => told.push(test.name.clone()),
-                Verdict::Hangs => told.push(format!("{} (does not end)", test.name)),
-                Verdict::Stands => return Err(format!("{} stands", test.name)),
-                Verdict::IsNot => return Err(format!("there is no test {}", test.name)),
+        match sandbox.build(test.target) {
+            Built::Error(reason) => return Err(format!("the mutated tree does not build: {reason}")),
+            Built::Binary(program) => match sandbox.run(&program, test) {
+                Verdict::Failed => failed.push(test.name.clone()),
+                Verdict::TimedOut => failed.push(format!("{} (timed out)", test.name)),
+                Verdict::Passed => return Err(format!("{} still passes", test.name)),
+                Verdict::NotFound => return Err(format!("there is no test {}", test.name)),
             },
         }
     }
-    Ok(told.join(", "))
+    Ok(failed.join(", "))
 }

@@ -1,9 +1,10 @@
-//! `bramble-mutants PLACE`: a campaign of mutants in one build. PLACE holds `tree`, a copy of the sources, and `list.json`, what `cargo mutants
-//! --list --json` has found in it.
+//! `bramble-mutants DIR`: mutation testing with a single build. `DIR` contains `tree`, a copy of
+//! the sources, and `list.json`, the output of `cargo mutants --list --json` for it.
 //!
-//! All mutants are written into the copy, each behind a question whether it is alive; what does not compile is left out. One run of each test
-//! tells which mutants it reaches. Then each mutant is alive for the tests that reach it, the quickest first, until one of them falls. In
-//! PLACE/missed stands what none has noticed.
+//! All mutants are written into the copy, each behind a runtime switch, and those that do not
+//! compile are omitted. Each test runs once to record the mutants it reaches. Each mutant is then
+//! activated for those tests, fastest first, until one fails. The survivors are listed in
+//! `DIR/missed`.
 
 mod build;
 mod rewrite;
@@ -13,14 +14,14 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-/// A small change of the source. Its number is its place in the list.
+/// A small source change. Its id is its index in the list.
 pub struct Mutant {
-    /// File, line, column, what is changed into what, and where.
+    /// The description from cargo-mutants: file, line, column, change and function.
     name: String,
     file: String,
-    /// What kind of change it is, in cargo-mutants' words.
+    /// The kind of change, as named by cargo-mutants.
     genre: String,
-    /// Of the changed part; both count from 1.
+    /// Start of the changed code. Line and column are 1-based.
     line: usize,
     column: usize,
     replacement: String,
@@ -28,28 +29,30 @@ pub struct Mutant {
 
 impl Mutant {
     fn of(value: &Value) -> Mutant {
-        let text = |key: &str| value[key].as_str().expect("cargo-mutants tells it").to_owned();
-        let number = |key: &str| value["span"]["start"][key].as_u64().expect("cargo-mutants tells it") as usize;
+        let text = |key: &str| value[key].as_str().expect("list.json has this field").to_owned();
+        let number = |key: &str| value["span"]["start"][key].as_u64().expect("list.json has this field") as usize;
         let (line, column) = (number("line"), number("column"));
         Mutant { name: text("name"), file: text("file"), genre: text("genre"), line, column, replacement: text("replacement") }
     }
 
-    /// Answers that have nothing to do with the function say little, and are many; nor do words and figures for people.
-    fn is_dull(&self) -> bool {
+    /// Whether to skip this mutant. Nested `Result` return values are numerous and uninformative,
+    /// and formatting and metrics do not affect correctness.
+    fn is_uninteresting(&self) -> bool {
         ["fmt::Display", "fmt::Debug", "metrics", "with Ok(Ok", "with Ok(Err"].iter().any(|word| self.name.contains(word))
     }
 }
 
 fn main() {
-    let place = PathBuf::from(std::env::args().nth(1).expect("usage: bramble-mutants PLACE"));
-    let list = std::fs::read(place.join("list.json")).expect("list.json is there");
-    let list: Value = serde_json::from_slice(&list).expect("list.json is cargo-mutants' list");
-    let mutants: Vec<Mutant> = list.as_array().expect("it is a list").iter().map(Mutant::of).collect();
-    let (binaries, left_out) = build::with_all(&place, &mutants);
-    let alive: Vec<usize> = (0..mutants.len()).filter(|id| !left_out.contains(id) && !mutants[*id].is_dull()).collect();
-    println!("{} of {} mutants are tried", alive.len(), mutants.len());
-    let missed = run::campaign(&place, &binaries, alive);
+    let work_dir = PathBuf::from(std::env::args().nth(1).expect("usage: bramble-mutants DIR"));
+    let list = std::fs::read(work_dir.join("list.json")).expect("read list.json");
+    let list: Value = serde_json::from_slice(&list).expect("list.json is valid JSON");
+    let mutants: Vec<Mutant> = list.as_array().expect("list.json is an array").iter().map(Mutant::of).collect();
+    let (binaries, left_out) = build::with_all(&work_dir, &mutants);
+    let selected: Vec<usize> =
+        (0..mutants.len()).filter(|id| !left_out.contains(id) && !mutants[*id].is_uninteresting()).collect();
+    println!("testing {} of {} mutants", selected.len(), mutants.len());
+    let missed = run::campaign(&work_dir, &binaries, selected);
     let lines: Vec<String> = missed.iter().map(|id| format!("{}\n", mutants[*id].name)).collect();
-    std::fs::write(place.join("missed"), lines.concat()).expect("the list can be written");
-    println!("{} survivors in {}", missed.len(), place.join("missed").display());
+    std::fs::write(work_dir.join("missed"), lines.concat()).expect("write the list of survivors");
+    println!("{} survivors in {}", missed.len(), work_dir.join("missed").display());
 }

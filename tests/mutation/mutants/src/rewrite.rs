@@ -1,10 +1,10 @@
-//! Sources with all their mutants. `a < b` becomes, say,
+//! Rewrites a source file to contain all its mutants. For example, `a < b` becomes
 //!
 //! ```text
 //! (match (&(a), &(b)) { (l__, r__) => if crate::mutated(7) { *l__ <= *r__ } else { *l__ < *r__ } })
 //! ```
 //!
-//! Comments mark where the parts of each mutant begin and end, so that the compiler's complaints can be told apart.
+//! Marker comments delimit each mutant's code, so that a compile error can be attributed to it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -15,17 +15,17 @@ use syn::visit::{self, Visit};
 
 use super::Mutant;
 
-/// Mutants of one place: number and replacement.
+/// The mutants at one site, as id and replacement text.
 type Alternatives = Vec<(usize, String)>;
 
 enum Change {
-    /// Both sides of an operator, which is one of `class`.
+    /// Replaces a binary operator of the given `class`.
     Operator { left: Range<usize>, right: Range<usize>, operator: String, class: Class, alternatives: Alternatives },
-    /// An operator before `operand` is left out.
+    /// Removes the unary operator before `operand`.
     Unary { operand: Range<usize>, operator: String, id: usize },
-    /// At the beginning of a function's body.
+    /// Returns a fixed value at the start of a function body.
     Body(Alternatives),
-    /// After a pattern: the arm is left out, or its guard replaced.
+    /// Disables a match arm or replaces its guard.
     Guard { left_out: Option<usize>, guard: Option<Range<usize>>, alternatives: Alternatives },
 }
 
@@ -37,36 +37,38 @@ enum Class {
     Assignment,
 }
 
-struct Place {
+struct Site {
     range: Range<usize>,
     change: Change,
 }
 
 struct File<'t> {
     text: &'t str,
-    /// Where each line begins.
+    /// The byte offset of each line.
     lines: Vec<usize>,
-    /// By genre, line and column.
+    /// Mutants not yet assigned to a site, keyed by genre, line and column.
     mutants: HashMap<(String, usize, usize), Alternatives>,
-    places: Vec<Place>,
+    sites: Vec<Site>,
 }
 
-/// `text` with these mutants, and those that have no place in it: in constants, in chains with `let`, in functions whose type is their body's.
+/// Returns `text` with `mutants` inserted, and the ids of those that cannot be inserted: mutants in
+/// constants, in `let` chains, and in functions that return `impl Trait`.
 pub fn with_mutants<'m>(text: &str, mutants: impl Iterator<Item = (usize, &'m Mutant)>) -> (String, BTreeSet<usize>) {
     let lines = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
-    let mut file = File { text, lines, mutants: HashMap::new(), places: Vec::new() };
+    let mut file = File { text, lines, mutants: HashMap::new(), sites: Vec::new() };
     for (id, mutant) in mutants {
-        let place = (mutant.genre.clone(), mutant.line, mutant.column);
-        file.mutants.entry(place).or_default().push((id, mutant.replacement.clone()));
+        let site = (mutant.genre.clone(), mutant.line, mutant.column);
+        file.mutants.entry(site).or_default().push((id, mutant.replacement.clone()));
     }
-    file.visit_file(&syn::parse_file(text).expect("cargo-mutants has parsed it too"));
-    // Where two begin and end together, the outer one came first, and stays there.
-    file.places.sort_by_key(|place| (place.range.start, std::cmp::Reverse(place.range.end)));
+    file.visit_file(&syn::parse_file(text).expect("the source file parses"));
+    // The sort is stable, so of two sites with the same range the outer one stays first.
+    file.sites.sort_by_key(|site| (site.range.start, std::cmp::Reverse(site.range.end)));
     let unplaced = file.mutants.values().flatten().map(|(id, _)| *id).collect();
-    (file.written(0..text.len(), 0), unplaced)
+    (file.render(0..text.len(), 0), unplaced)
 }
 
-/// The mutants whose text stands at a byte: one, if it is an alternative's.
+/// The mutants whose code contains offset `byte`: one if it lies in an alternative, and otherwise
+/// all those of the enclosing site.
 pub fn mutants_at(text: &str, byte: usize) -> Vec<usize> {
     let (mut inner, mut outer) = (Vec::new(), Vec::new());
     for (at, _) in text.match_indices("/*").take_while(|(at, _)| *at <= byte) {
@@ -85,7 +87,7 @@ pub fn mutants_at(text: &str, byte: usize) -> Vec<usize> {
     ids.split(',').filter_map(|id| id.parse().ok()).collect()
 }
 
-/// Whether an expression binds names, so that it can stand only where it does.
+/// Whether an expression binds names with `let`, and so cannot be moved.
 fn binds(expression: &syn::Expr) -> bool {
     match expression {
         syn::Expr::Let(_) => true,
@@ -108,9 +110,9 @@ impl File<'_> {
     }
 
     fn range(&self, span: Span) -> Range<usize> {
-        let byte = |place: LineColumn| {
-            let line = self.lines[place.line - 1];
-            self.text[line..].char_indices().nth(place.column).map_or(self.text.len(), |(at, _)| line + at)
+        let byte = |site: LineColumn| {
+            let line = self.lines[site.line - 1];
+            self.text[line..].char_indices().nth(site.column).map_or(self.text.len(), |(at, _)| line + at)
         };
         byte(span.start())..byte(span.end())
     }
@@ -122,34 +124,36 @@ impl File<'_> {
         let alternatives = self.take("FnValue", first.span());
         if !alternatives.is_empty() {
             let begin = self.range(block.brace_token.span.open()).end;
-            self.places.push(Place { range: begin..begin, change: Change::Body(alternatives) });
+            self.sites.push(Site { range: begin..begin, change: Change::Body(alternatives) });
         }
     }
 
-    /// The text of a range with its mutants. `from`: the places before this one are around it.
-    fn written(&self, range: Range<usize>, from: usize) -> String {
+    /// The text of `range` with its mutants inserted. Sites before index `from` enclose the range
+    /// and are skipped.
+    fn render(&self, range: Range<usize>, from: usize) -> String {
         let (mut text, mut at) = (String::new(), range.start);
-        let from = self.places.partition_point(|place| place.range.start < range.start).max(from);
-        for (number, place) in self.places.iter().enumerate().skip(from) {
-            if place.range.start >= range.end {
+        let from = self.sites.partition_point(|site| site.range.start < range.start).max(from);
+        for (number, site) in self.sites.iter().enumerate().skip(from) {
+            if site.range.start >= range.end {
                 break;
             }
-            if place.range.start >= at && place.range.end <= range.end {
-                text += &self.text[at..place.range.start];
-                text += &self.changed(&place.change, number + 1);
-                at = place.range.end;
+            if site.range.start >= at && site.range.end <= range.end {
+                text += &self.text[at..site.range.start];
+                text += &self.render_change(&site.change, number + 1);
+                at = site.range.end;
             }
         }
         text + &self.text[at..range.end]
     }
 
-    fn changed(&self, change: &Change, next: usize) -> String {
-        let written = |range: &Range<usize>| self.written(range.clone(), next);
+    fn render_change(&self, change: &Change, next: usize) -> String {
+        let render = |range: &Range<usize>| self.render(range.clone(), next);
         let (ids, text): (Vec<usize>, String) = match change {
             Change::Operator { left, right, operator, class, alternatives } => {
-                let (left, right) = (written(left), written(right));
+                let (left, right) = (render(left), render(right));
                 let text = match class {
-                    // The right side is not always evaluated, and borrowed values end before it.
+                    // The right operand must short-circuit, and the left operand's temporaries must
+                    // be dropped before it.
                     Class::Logic => {
                         let others = choice(alternatives, |other| format!("l__ {other} ({right})"));
                         format!("({{ let l__: bool = {left}; {others} {{ l__ {operator} ({right}) }} }})")
@@ -171,7 +175,7 @@ impl File<'_> {
             }
             Change::Unary { operand, operator, id } => {
                 let others = choice(&vec![(*id, String::new())], |_| "x__".to_owned());
-                (vec![*id], format!("({{ let x__ = {}; {others} {{ {operator}x__ }} }})", written(operand)))
+                (vec![*id], format!("({{ let x__ = {}; {others} {{ {operator}x__ }} }})", render(operand)))
             }
             Change::Body(alternatives) => {
                 let one =
@@ -179,12 +183,12 @@ impl File<'_> {
                 (alternatives.iter().map(|(id, _)| *id).collect(), alternatives.iter().map(one).collect())
             }
             Change::Guard { left_out, guard, alternatives } => {
-                let is_there = left_out.map_or("true".to_owned(), |id| format!("!crate::mutated({id})"));
+                let is_enabled = left_out.map_or("true".to_owned(), |id| format!("!crate::mutated({id})"));
                 let text = match guard {
-                    None => format!(" if {is_there} "),
+                    None => format!(" if {is_enabled} "),
                     Some(guard) => {
                         let others = choice(alternatives, str::to_owned);
-                        format!("({is_there} && {{ let g__: bool = {}; {others} {{ g__ }} }})", written(guard))
+                        format!("({is_enabled} && {{ let g__: bool = {}; {others} {{ g__ }} }})", render(guard))
                     }
                 };
                 (left_out.iter().copied().chain(alternatives.iter().map(|(id, _)| *id)).collect(), text)
@@ -196,7 +200,7 @@ impl File<'_> {
 }
 
 impl<'ast> Visit<'ast> for File<'_> {
-    // What is constant is computed before anybody can ask.
+    // Constants are evaluated at compile time, where `mutated` cannot be called.
     fn visit_item_const(&mut self, _: &'ast syn::ItemConst) {}
     fn visit_item_static(&mut self, _: &'ast syn::ItemStatic) {}
     fn visit_impl_item_const(&mut self, _: &'ast syn::ImplItemConst) {}
@@ -246,7 +250,7 @@ impl<'ast> Visit<'ast> for File<'_> {
             let (left, right) = (self.range(both.left.span()), self.range(both.right.span()));
             let operator = self.text[self.range(both.op.span())].to_owned();
             let change = Change::Operator { left, right, operator, class, alternatives };
-            self.places.push(Place { range: self.range(both.span()), change });
+            self.sites.push(Site { range: self.range(both.span()), change });
         }
         visit::visit_expr_binary(self, both);
     }
@@ -255,7 +259,7 @@ impl<'ast> Visit<'ast> for File<'_> {
         if let [(id, _)] = self.take("UnaryOperator", unary.op.span())[..] {
             let operator = self.text[self.range(unary.op.span())].to_owned();
             let change = Change::Unary { operand: self.range(unary.expr.span()), operator, id };
-            self.places.push(Place { range: self.range(unary.span()), change });
+            self.sites.push(Site { range: self.range(unary.span()), change });
         }
         visit::visit_expr_unary(self, unary);
     }
@@ -269,7 +273,7 @@ impl<'ast> Visit<'ast> for File<'_> {
                 let end = self.range(arm.pat.span()).end;
                 let guard = guard.map(|guard| self.range(guard.span()));
                 let range = guard.clone().unwrap_or(end..end);
-                self.places.push(Place { range, change: Change::Guard { left_out, guard, alternatives } });
+                self.sites.push(Site { range, change: Change::Guard { left_out, guard, alternatives } });
             }
         }
         visit::visit_arm(self, arm);

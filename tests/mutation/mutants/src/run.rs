@@ -1,4 +1,4 @@
-//! Tests against mutants.
+//! Runs the tests against the mutants.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,54 +12,56 @@ use std::time::{Duration, Instant};
 
 use super::build::Binaries;
 
-/// A little more than there are cores: many tests wait.
-const LANES: usize = 3;
-/// Tests from outside that are worth it: the others take long, or need another server beside them.
-const OUTSIDE: [&str; 3] = ["api::", "lease::", "script::"];
-/// What a mutant may take of each kind of tests, as they take without it. What no quick test notices is looked at by hand.
-const PATIENCE: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(8)];
+/// Number of worker threads. It slightly exceeds the core count, because many tests mostly wait.
+const WORKERS: usize = 3;
+/// Name prefixes of the integration tests to run. The others are slow or need a second server.
+const INTEGRATION_PREFIXES: [&str; 2] = ["e2e::api::", "golden::"];
+/// Time budget per mutant for the unit tests and the integration tests, measured without a mutant.
+/// Mutants that no fast test detects need separate review.
+const TIME_BUDGETS: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(8)];
 
 struct Test {
     name: String,
     took: Duration,
 }
 
-/// Tries these mutants: those that no test has noticed.
-pub fn campaign(place: &Path, binaries: &Binaries, mut mutants: Vec<usize>) -> Vec<usize> {
-    let server = wrapper(place, &binaries.server);
-    for (binary, patience) in binaries.tests.iter().zip(PATIENCE) {
-        let reached = reached(place, binary, &server);
+/// Tests `mutants` and returns the ids of the survivors.
+pub fn campaign(work_dir: &Path, binaries: &Binaries, mut mutants: Vec<usize>) -> Vec<usize> {
+    let server = wrapper(work_dir, &binaries.server);
+    for (binary, budget) in binaries.tests.iter().zip(TIME_BUDGETS) {
+        let reached = reached(work_dir, binary, &server);
         let missed = Mutex::new(Vec::new());
-        on_lanes(mutants, |id, left| {
+        in_parallel(mutants, |id, left| {
             if left % 100 == 0 {
-                println!("{left} to do");
+                println!("{left} mutants remaining");
             }
             let tests = reached.get(&id).map_or(&[][..], Vec::as_slice);
-            if !is_noticed(binary, &server, id, tests, patience) {
-                missed.lock().expect("no lane panics").push(id);
+            if !is_detected(binary, &server, id, tests, budget) {
+                missed.lock().expect("no worker panicked").push(id);
             }
         });
-        mutants = missed.into_inner().expect("no lane panics");
+        mutants = missed.into_inner().expect("no worker panicked");
         mutants.sort_unstable();
-        println!("{} are left after {}", mutants.len(), binary.display());
+        println!("{} mutants survive {}", mutants.len(), binary.display());
     }
     mutants
 }
 
-/// The tests start servers without their own environment: this one takes from theirs what mutants ask for.
-fn wrapper(place: &Path, server: &Path) -> PathBuf {
-    let path = place.join("server.sh");
+/// Writes a wrapper script for the server. Tests clear their servers' environment, so the script
+/// copies the `MUTANT*` variables from the parent test process.
+fn wrapper(work_dir: &Path, server: &Path) -> PathBuf {
+    let path = work_dir.join("server.sh");
     let script = format!(
         "#!/bin/bash\nwhile IFS= read -r -d '' variable; do\n    case $variable in MUTANT*) export \"$variable\" ;; esac\ndone </proc/$PPID/environ\n\
          exec -a bramble '{}' \"$@\"\n",
         server.display()
     );
-    fs::write(&path, script).expect("the place can be written");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("it is ours");
+    fs::write(&path, script).expect("write the wrapper script");
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("make the wrapper script executable");
     path
 }
 
-/// Runs some tests. Whether they pass; not if they take longer than `limit`.
+/// Runs the named tests and returns whether they all pass within `limit`.
 fn run(binary: &Path, server: &Path, names: &[&str], variable: (&str, &str), limit: Duration) -> bool {
     let mut tests = Command::new(binary);
     tests
@@ -69,13 +71,13 @@ fn run(binary: &Path, server: &Path, names: &[&str], variable: (&str, &str), lim
         .env("BRAMBLE_BIN", server)
         .env(variable.0, variable.1);
     let mut tests = tests.stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn().expect("the tests run");
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        if let Some(status) = tests.try_wait().expect("it is our child") {
+        if let Some(status) = tests.try_wait().expect("poll the test process") {
             return status.success();
         }
-        if begun.elapsed() > limit {
-            // With the servers that they have started.
+        if started.elapsed() > limit {
+            // Kill the whole process group, including servers that the tests started.
             let _ = Command::new("kill").args(["-9", "--", &format!("-{}", tests.id())]).status();
             let _ = tests.wait();
             return false;
@@ -84,41 +86,45 @@ fn run(binary: &Path, server: &Path, names: &[&str], variable: (&str, &str), lim
     }
 }
 
-/// Each mutant's tests, the quickest first.
-fn reached(place: &Path, binary: &Path, server: &Path) -> BTreeMap<usize, Vec<Test>> {
+/// Maps each mutant to the tests that reach it, fastest first.
+fn reached(work_dir: &Path, binary: &Path, server: &Path) -> BTreeMap<usize, Vec<Test>> {
     let list = |more: &[&str]| {
-        let said = Command::new(binary).arg("--list").args(more).output().expect("the tests run").stdout;
-        let said = String::from_utf8(said).expect("names are text");
-        said.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect::<Vec<_>>()
+        let output = Command::new(binary).arg("--list").args(more).output().expect("the tests run").stdout;
+        let output = String::from_utf8(output).expect("test names are UTF-8");
+        output.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect::<Vec<_>>()
     };
-    let (ignored, is_inside) = (list(&["--ignored"]), !list(&[]).iter().any(|name| name.starts_with(OUTSIDE[0])));
-    let wanted = |name: &String| !ignored.contains(name) && (is_inside || OUTSIDE.iter().any(|room| name.starts_with(room)));
+    let (ignored, is_unit_binary) =
+        (list(&["--ignored"]), !list(&[]).iter().any(|name| name.starts_with(INTEGRATION_PREFIXES[0])));
+    let wanted = |name: &String| {
+        !ignored.contains(name) && (is_unit_binary || INTEGRATION_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
+    };
     let reached = Mutex::new(BTreeMap::<usize, Vec<Test>>::new());
-    on_lanes(list(&[]).into_iter().filter(wanted).collect(), |name, left| {
-        let (seen, begun) = (place.join(format!("seen.{left}")), Instant::now());
+    in_parallel(list(&[]).into_iter().filter(wanted).collect(), |name, left| {
+        let (seen, started) = (work_dir.join(format!("seen.{left}")), Instant::now());
         let _ = fs::remove_file(&seen);
-        let path = seen.to_str().expect("a path of ours is text");
+        let path = seen.to_str().expect("the path is UTF-8");
         let passes = run(binary, server, &[&name], ("MUTANTS_SEEN", path), Duration::from_secs(120));
-        let took = begun.elapsed();
+        let took = started.elapsed();
         let mutants = fs::read_to_string(&seen).unwrap_or_default();
         let _ = fs::remove_file(&seen);
         if !passes {
-            return println!("{name} does not pass without a mutant either");
+            return println!("skipping {name}: it fails without a mutant");
         }
-        let mut reached = reached.lock().expect("no lane panics");
+        let mut reached = reached.lock().expect("no worker panicked");
         for id in mutants.lines().filter_map(|id| id.parse().ok()) {
             reached.entry(id).or_default().push(Test { name: name.clone(), took });
         }
     });
-    let mut reached = reached.into_inner().expect("no lane panics");
+    let mut reached = reached.into_inner().expect("no worker panicked");
     reached.values_mut().for_each(|tests| tests.sort_by_key(|test| test.took));
     reached
 }
 
-/// Whether a test notices a mutant. The first groups are small: most mutants fall at once.
-fn is_noticed(binary: &Path, server: &Path, id: usize, tests: &[Test], patience: Duration) -> bool {
+/// Whether a test detects mutant `id`. Tests run in growing batches, since the first few detect
+/// most mutants.
+fn is_detected(binary: &Path, server: &Path, id: usize, tests: &[Test], budget: Duration) -> bool {
     let (mut group, mut spent, mut rest) = (Duration::from_millis(100), Duration::ZERO, tests);
-    while spent < patience && !rest.is_empty() {
+    while spent < budget && !rest.is_empty() {
         let mut cost = Duration::ZERO;
         let count = rest
             .iter()
@@ -131,8 +137,8 @@ fn is_noticed(binary: &Path, server: &Path, id: usize, tests: &[Test], patience:
             .count();
         let (now, later) = rest.split_at(count);
         let names: Vec<&str> = now.iter().map(|test| &*test.name).collect();
-        // A mutant that makes them so slow has stopped them.
-        if !run(binary, server, &names, ("MUTANT", &id.to_string()), patience.max(cost * 4)) {
+        // A timeout counts as detection: the mutant has made the tests hang.
+        if !run(binary, server, &names, ("MUTANT", &id.to_string()), budget.max(cost * 4)) {
             return true;
         }
         (group, spent, rest) = (group * 3, spent + cost, later);
@@ -140,16 +146,17 @@ fn is_noticed(binary: &Path, server: &Path, id: usize, tests: &[Test], patience:
     false
 }
 
-/// Does the same to many, some at a time. `work` is told how many are left.
-fn on_lanes<T: Send>(many: Vec<T>, work: impl Fn(T, usize) + Sync) {
-    let many = Mutex::new(many.into_iter());
+/// Applies `work` to every item on [`WORKERS`] threads. `work` also receives the number of items
+/// left.
+fn in_parallel<T: Send>(items: Vec<T>, work: impl Fn(T, usize) + Sync) {
+    let items = Mutex::new(items.into_iter());
     thread::scope(|scope| {
-        for _ in 0..LANES {
+        for _ in 0..WORKERS {
             scope.spawn(|| {
                 loop {
                     let (next, left) = {
-                        let mut many = many.lock().expect("no lane panics");
-                        (many.next(), many.len())
+                        let mut items = items.lock().expect("no worker panicked");
+                        (items.next(), items.len())
                     };
                     let Some(next) = next else { return };
                     work(next, left);

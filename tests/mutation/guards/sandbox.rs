@@ -1,4 +1,5 @@
-//! A copy of the tree in which guards are broken, with a build directory of its own, so that each build is a small one.
+//! A copy of the source tree in which mutations are applied. It has its own target directory, so
+//! that builds are incremental.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,76 +12,77 @@ use super::entry::{Guard, Target, Test};
 use super::switches;
 use crate::support::command::Running;
 
-/// What belongs to the copy.
+/// The paths to copy.
 const PARTS: [&str; 5] = ["Cargo.toml", "Cargo.lock", "build.rs", "src", "tests"];
-/// Programs that tests need, linked and not copied.
+/// Binaries that the tests need. The directory is symlinked instead of copied.
 const LINKED: &str = "tests/oracle/bin";
-/// The file in the copy that says which switch is on.
+/// The file in the copy that holds the number of the active switch.
 const SWITCH: &str = "broken";
-/// A build of everything, on a slow and busy machine.
+/// Timeout for a full build on a slow, busy machine.
 const BUILD_LIMIT: Duration = Duration::from_secs(1800);
-/// How many runs of the simulator may pass before a planted fault is found, if SEEDS does not say so, and how long they take on a slow and busy
-/// machine.
+/// Number of seeds within which the simulator must detect a mutation, unless `SEEDS` is set.
 const SIMULATED_RUNS: &str = "2000";
+/// Timeout for those seeds on a slow, busy machine.
 const SIMULATION_LIMIT: Duration = Duration::from_secs(900);
-/// Several times what the longest test takes.
+/// Timeout for one test: several times the duration of the longest.
 const TEST_LIMIT: Duration = Duration::from_secs(90);
 
-pub struct Workshop {
+pub struct Sandbox {
     tree: PathBuf,
-    /// The copy. Guards are broken as they stand there: the tree may be worked on meanwhile.
+    /// Root of the copy. Mutations apply to the copy, so the original can be edited during a run.
     pub root: PathBuf,
     target: PathBuf,
-    /// Two at work in one copy would mend what the other has broken.
-    _alone: fs::File,
+    /// Exclusive lock, since concurrent runs would revert each other's mutations.
+    _lock: fs::File,
 }
 
-/// What came of a build.
+/// The result of a build.
 pub enum Built {
-    /// The program that runs the tests.
-    Runs(PathBuf),
-    /// The compiler's words.
-    Fails(String),
+    /// The path of the test binary.
+    Binary(PathBuf),
+    /// The compiler's error output.
+    Error(String),
 }
 
-/// What came of a test.
+/// The result of running one test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Stands,
-    Falls,
-    Hangs,
+    Passed,
+    Failed,
+    TimedOut,
     /// There is no test of that name.
-    IsNot,
+    NotFound,
 }
 
-/// A file that is broken in the copy until this is dropped.
-pub struct Broken {
+/// Restores a modified file in the copy when dropped.
+pub struct Restore {
     path: PathBuf,
-    whole: String,
+    original: String,
 }
 
-impl Drop for Broken {
+impl Drop for Restore {
     fn drop(&mut self) {
-        fs::write(&self.path, &self.whole).expect("the copy can be written");
+        fs::write(&self.path, &self.original).expect("restore the mutated file");
     }
 }
 
-impl Workshop {
-    /// Makes the copy, or brings the one of an earlier run up to date.
-    pub fn new(tree: &Path) -> Workshop {
-        let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join("guards");
-        let root = place.join("tree");
+impl Sandbox {
+    /// Creates the copy, or updates the one from an earlier run.
+    pub fn new(tree: &Path) -> Sandbox {
+        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("guards");
+        let root = dir.join("tree");
         fs::create_dir_all(&root).unwrap();
-        let alone = fs::File::create(place.join("lock")).unwrap();
-        alone.lock().unwrap();
-        let workshop = Workshop { tree: tree.to_owned(), root, target: place.join("target"), _alone: alone };
+        let lock = fs::File::create(dir.join("lock")).unwrap();
+        lock.lock().unwrap();
+        let sandbox = Sandbox { tree: tree.to_owned(), root, target: dir.join("target"), _lock: lock };
         for part in PARTS {
-            workshop.copy(Path::new(part)).unwrap();
+            sandbox.copy(Path::new(part)).unwrap();
         }
-        workshop
+        sandbox
     }
 
-    /// Leaves alone what is equal, so that cargo has nothing to build for it.
+    /// Copies `part` recursively. Unchanged files are not rewritten, so cargo does not rebuild
+    /// them.
     fn copy(&self, part: &Path) -> io::Result<()> {
         let (from, to) = (self.tree.join(part), self.root.join(part));
         if part == Path::new(LINKED) {
@@ -107,39 +109,39 @@ impl Workshop {
         Ok(())
     }
 
-    /// Puts another text into a file of the copy.
+    /// Replaces the contents of a file in the copy until the result is dropped.
     #[must_use]
-    pub fn replace(&self, file: &Path, text: &str) -> Broken {
+    pub fn replace(&self, file: &Path, text: &str) -> Restore {
         let path = self.root.join(file);
-        let whole = fs::read_to_string(&path).unwrap();
+        let original = fs::read_to_string(&path).unwrap();
         fs::write(&path, text).unwrap();
-        Broken { path, whole }
+        Restore { path, original }
     }
 
-    /// Gives a switch to those of the guards that can have one, all off: their places among `guards`, and the files, which have them until
-    /// they are dropped.
-    pub fn fit_switches(&self, guards: &[Guard]) -> (BTreeSet<usize>, Vec<Broken>) {
+    /// Inserts a runtime switch, initially off, for every guard that supports one. Returns the
+    /// indices of those guards and the modified files, which are restored when dropped.
+    pub fn insert_switches(&self, guards: &[Guard]) -> (BTreeSet<usize>, Vec<Restore>) {
         let root = Path::new("src/lib.rs");
         let mut by_file = BTreeMap::from([(root, Vec::new())]);
         for (number, guard) in guards.iter().enumerate().filter(|(_, guard)| guard.file.starts_with("src")) {
             by_file.entry(&guard.file).or_default().push((number, guard));
         }
-        let (mut fitted, mut files) = (BTreeSet::new(), Vec::new());
+        let (mut switched, mut files) = (BTreeSet::new(), Vec::new());
         for (file, guards) in by_file {
             let (mut text, numbers) = switches::insert(&fs::read_to_string(self.root.join(file)).unwrap(), &guards);
             if file == root {
                 text += &switches::reader(&self.root.join(SWITCH));
             }
-            fitted.extend(numbers);
+            switched.extend(numbers);
             files.push(self.replace(file, &text));
         }
         fs::write(self.root.join(SWITCH), "none").unwrap();
-        (fitted, files)
+        (switched, files)
     }
 
-    /// Breaks the guard that has this switch, in processes that start from now on.
+    /// Activates mutation `number` in processes started from now until the result is dropped.
     #[must_use]
-    pub fn switch(&self, number: usize) -> Broken {
+    pub fn switch(&self, number: usize) -> Restore {
         self.replace(Path::new(SWITCH), &number.to_string())
     }
 
@@ -154,9 +156,9 @@ impl Workshop {
         };
         command.current_dir(&self.root).env("CARGO_TARGET_DIR", &self.target);
         let (output, ended) = Running::start(command, "").finish_within(BUILD_LIMIT);
-        assert!(ended, "a build does not end:\n{}", output.stderr);
+        assert!(ended, "the build timed out:\n{}", output.stderr);
         if output.code != Some(0) {
-            return Built::Fails(output.stderr);
+            return Built::Error(output.stderr);
         }
         let messages = output.text();
         let executable = |line: &str| {
@@ -164,10 +166,10 @@ impl Workshop {
             let is_test = message["profile"]["test"].as_bool()?;
             message["executable"].as_str().filter(|_| is_test).map(PathBuf::from)
         };
-        Built::Runs(messages.lines().find_map(executable).expect("cargo names the program that it has built"))
+        Built::Binary(messages.lines().find_map(executable).expect("cargo reports the test binary"))
     }
 
-    /// Runs one test in a process of its own: a broken guard may end that.
+    /// Runs one test in its own process, since a mutation may abort the process.
     pub fn run(&self, program: &Path, test: &Test) -> Verdict {
         let mut command = Command::new(program);
         command.args(["--exact", &test.name]).current_dir(&self.root).env_remove("BRAMBLE_BIN");
@@ -178,12 +180,12 @@ impl Workshop {
         let limit = if simulates { SIMULATION_LIMIT } else { TEST_LIMIT };
         let (output, ended) = Running::start(command, "").finish_within(limit);
         if !ended {
-            return Verdict::Hangs;
+            return Verdict::TimedOut;
         }
         match output.code {
-            Some(0) if output.text().contains(" 1 passed;") => Verdict::Stands,
-            Some(0) => Verdict::IsNot,
-            _ => Verdict::Falls,
+            Some(0) if output.text().contains(" 1 passed;") => Verdict::Passed,
+            Some(0) => Verdict::NotFound,
+            _ => Verdict::Failed,
         }
     }
 }
