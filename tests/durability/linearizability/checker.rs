@@ -157,7 +157,9 @@ impl<A> Search<'_, A> {
         if let Some(read) = candidates.iter().copied().find(|index| self.is_safe_read(*index, &state, newest_call)) {
             return Node { state, newest_call, after_open, candidates: vec![read], tried: 0, done: None };
         }
-        let may_be = |index: &usize| !self.done[*index] && self.calls[*index].call <= bound && self.is_before_deadline(*index, newest_call);
+        let may_be = |index: &usize| {
+            !self.done[*index] && self.calls[*index].call <= bound && self.is_before_deadline(*index, newest_call)
+        };
         candidates.extend(self.open.iter().copied().filter(may_be));
         Node { state, newest_call, after_open, candidates, tried: 0, done: None }
     }
@@ -166,7 +168,9 @@ impl<A> Search<'_, A> {
     /// passes no open operation's deadline.
     fn is_safe_read<O: Object<A>>(&self, index: usize, state: &O, newest_call: Time) -> bool {
         let Call { call, action, .. } = &self.calls[index];
-        let keeps_eligible = |open: &usize| self.done[*open] || !self.is_before_deadline(*open, newest_call) || self.is_before_deadline(*open, *call);
+        let keeps_eligible = |open: &usize| {
+            self.done[*open] || !self.is_before_deadline(*open, newest_call) || self.is_before_deadline(*open, *call)
+        };
         O::is_read_only(action) && self.open.iter().all(keeps_eligible) && state.step(action).is_some()
     }
 
@@ -234,7 +238,8 @@ mod tests {
                 Action::Read(value) => (self.0 == value).then(|| self.clone()),
                 Action::Swap(from, to, received) => {
                     let swapped = self.0 == from;
-                    (received.is_none_or(|received| received == swapped)).then(|| if swapped { Register(to) } else { self.clone() })
+                    (received.is_none_or(|received| received == swapped))
+                        .then(|| if swapped { Register(to) } else { self.clone() })
                 }
             }
         }

@@ -3,8 +3,8 @@
 //! The compacted revision only increases. Reads below it are rejected, reads at or above it
 //! succeed, and it survives a kill.
 
-use super::history::{Deadlines, Operation, Reply, Request};
 use super::checker::{Call, Object};
+use super::history::{Deadlines, Operation, Reply, Request};
 
 /// The compacted revision, initially 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -10,8 +10,8 @@ use crate::support::requests::{IntoOp, bytes, delete, key, put, then, watch_pref
 
 use super::history::{ONE_SERVER, Operation, Reply, Request, Time};
 use super::order;
-use super::watch_guarantees::{self, Compactions};
 use super::timeline::Timeline;
+use super::watch_guarantees::{self, Compactions};
 use super::watchers::Watch;
 
 fn header(revision: i64) -> Option<ResponseHeader> {
@@ -136,7 +136,7 @@ fn watch_violations_are_detected() {
     let all = |events| response(4, false, events);
     let progress = |revision| response(revision, false, Vec::new());
     check_watch(vec![all(vec![one(), two(), three()]), progress(3), all(vec![four()]), progress(4)]).unwrap();
-check_watch(vec![response(4, true, vec![one(), two()]), all(vec![three(), four()])]).unwrap();
+    check_watch(vec![response(4, true, vec![one(), two()]), all(vec![three(), four()])]).unwrap();
 
     let broken = [
         (vec![all(vec![two(), three()])], "revision 2 is missing"),

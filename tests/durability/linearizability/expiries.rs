@@ -99,7 +99,10 @@ pub fn windows(history: &[Operation]) -> Vec<(i64, Window)> {
             _ => {}
         }
     }
-    leases.iter().flat_map(|(id, observations)| observations.due.iter().filter_map(|due| Some((*id, observations.window(*due)?)))).collect()
+    leases
+        .iter()
+        .flat_map(|(id, observations)| observations.due.iter().filter_map(|due| Some((*id, observations.window(*due)?))))
+        .collect()
 }
 
 /// The expiries that `history` may contain, modelled as revocations without a response.
@@ -117,8 +120,8 @@ pub fn of(history: &[Operation]) -> Vec<Operation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::group::{self, Group, Writes};
     use super::super::checker::{Verdict, linearize};
+    use super::super::group::{self, Group, Writes};
     use super::super::keys::group_of_lease;
     use super::*;
     use crate::support::requests::grant;

@@ -16,8 +16,8 @@ use bramble::pb::etcdserverpb::{
 use bramble::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 
-use super::history::{Deadlines, Operation, Reply, Request};
 use super::checker::{Call, Object};
+use super::history::{Deadlines, Operation, Reply, Request};
 use super::keys;
 use super::timeline::in_range;
 
@@ -221,7 +221,9 @@ impl Group {
             (Op::RequestRange(range), Some(Some(Response::ResponseRange(reply)))) => self.matches_range(range, reply, group),
             (Op::RequestPut(put), received) => match (self.put(put), received) {
                 (_, None) => true,
-                (before, Some(Some(Response::ResponsePut(reply)))) => matches_prev_kv(before.filter(|_| put.prev_kv), &reply.prev_kv),
+                (before, Some(Some(Response::ResponsePut(reply)))) => {
+                    matches_prev_kv(before.filter(|_| put.prev_kv), &reply.prev_kv)
+                }
                 _ => false,
             },
             (Op::RequestDeleteRange(delete), received) => match (self.delete(delete), received) {

@@ -14,21 +14,21 @@
 //! `make linear SEED=1 N=20` runs 20 long rounds. A seed reproduces the random choices but not the
 //! timing.
 
+mod checker;
 pub mod clients;
 mod compactions;
 mod examples;
 mod expiries;
 mod group;
 pub mod history;
-mod checker;
 mod keys;
 mod order;
-mod watch_guarantees;
 pub mod record;
 pub mod round;
 mod timeline;
 mod value;
 mod violation;
+mod watch_guarantees;
 pub mod watchers;
 
 use std::time::Instant;
@@ -40,7 +40,7 @@ fn run_and_check(plan: &Plan) -> record::Record {
     println!("linearizable: replay with SEED={}: {plan:?}", plan.seed);
     let start = Instant::now();
     let record = round::run(plan);
-println!("linearizable: ran in {:.1?}", start.elapsed());
+    println!("linearizable: ran in {:.1?}", start.elapsed());
     record.prove(&format!("linearizable-{}", plan.seed));
     record
 }

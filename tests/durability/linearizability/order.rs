@@ -172,7 +172,9 @@ fn attribute_remaining(
     for (revision, events) in timeline.since(FIRST).filter(|(revision, _)| !taken.contains(revision)) {
         let fits = |index: &usize| {
             let is_newer = seen.before(history[*index].call).is_none_or(|seen| seen.revision < revision);
-            is_newer && revision <= deadline(*index) && Evaluation::of(timeline, revision - 1, &history[*index].request).1 == events
+            is_newer
+                && revision <= deadline(*index)
+                && Evaluation::of(timeline, revision - 1, &history[*index].request).1 == events
         };
         let Some(at) = lost.iter().position(fits) else {
             return Err(unexplained(history, timeline, revision, events, &lost));
@@ -200,8 +202,7 @@ fn unexplained(history: &[Operation], timeline: &Timeline, revision: i64, events
         let (_, would) = Evaluation::of(timeline, revision - 1, &history[**index].request);
         would.iter().any(|event| events.contains(event))
     };
-    let partly =
-        lost.iter().filter(touches).take(5).map(|index| format!("it partly matches: {}", history[*index]));
+    let partly = lost.iter().filter(touches).take(5).map(|index| format!("it partly matches: {}", history[*index]));
     let happened = format!("revision {revision} is {events:?}");
     Violation::new("no request explains a revision", [happened].into_iter().chain(partly))
 }
@@ -250,12 +251,19 @@ impl Seen {
 /// Checks real-time order. No operation may be older than a revision observed before it was sent,
 /// and a write must be newer. A read that may lag is compared only with observations from the same
 /// source.
-fn check_times(history: &[Operation], positions: &[Option<Position>], seen: &Seen, watch_observations: &[WatchObservation]) -> Result<(), Violation> {
+fn check_times(
+    history: &[Operation],
+    positions: &[Option<Position>],
+    seen: &Seen,
+    watch_observations: &[WatchObservation],
+) -> Result<(), Violation> {
     let mut seen_by_source: HashMap<usize, Seen> = HashMap::new();
     for (operation, position) in history.iter().zip(positions) {
         let source = operation.source;
         let seen = match operation.may_lag() {
-            true => seen_by_source.entry(source).or_insert_with(|| Seen::new(history, watch_observations, |other| other == source)),
+            true => {
+                seen_by_source.entry(source).or_insert_with(|| Seen::new(history, watch_observations, |other| other == source))
+            }
             false => seen,
         };
         let (Some(position), Some(newest)) = (position, seen.before(operation.call)) else { continue };
@@ -273,8 +281,8 @@ fn check_times(history: &[Operation], positions: &[Option<Position>], seen: &See
 fn stale(history: &[Operation], operation: &Operation, position: Position, newest: &Witness) -> Violation {
     let what = match position {
         Position::At(_) => "a write has a revision that was observed before it was sent",
-Position::After(_) if operation.is_serializable() => "a serializable read went back in time",
-Position::After(_) => "a response is older than a revision observed before the request was sent",
+        Position::After(_) if operation.is_serializable() => "a serializable read went back in time",
+        Position::After(_) => "a response is older than a revision observed before the request was sent",
     };
     let by = match newest.by {
         Ok(index) => history[index].to_string(),

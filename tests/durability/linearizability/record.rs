@@ -6,17 +6,17 @@ use std::time::Instant;
 
 use bramble::pb::etcdserverpb::WatchResponse;
 
+use super::checker::{Call, Object, Verdict, linearize};
 use super::clients::Player;
 use super::compactions::{self, CompactedRevision};
 use super::expiries;
 use super::group::{self, Group};
 use super::history::{EXPIRY, Millis, Operation, Reply};
-use super::checker::{Call, Object, Verdict, linearize};
 use super::keys::GROUPS;
 use super::order;
-use super::watch_guarantees::{self, Compactions};
 use super::timeline::Timeline;
 use super::violation::Violation;
+use super::watch_guarantees::{self, Compactions};
 use super::watchers::{Watch, Watcher};
 
 /// Step limit of the linearizability search. A normal round takes a few steps per operation.
@@ -82,15 +82,19 @@ impl Record {
     fn check_by_search(&self, steps: u64, must_finish: bool) -> Vec<Violation> {
         let writes = group::writes(&self.history);
         let operation = |action: &group::Action| action.operation().to_string();
-        let of_group =
-            |number| check_object(&Group::default(), &group::calls(&self.history, number, &writes), steps, must_finish, operation);
+        let of_group = |number| {
+            check_object(&Group::default(), &group::calls(&self.history, number, &writes), steps, must_finish, operation)
+        };
         let of_compactions =
-            check_object(&CompactedRevision::default(), &compactions::calls(&self.history), steps, must_finish, |operation| operation.to_string());
+            check_object(&CompactedRevision::default(), &compactions::calls(&self.history), steps, must_finish, |operation| {
+                operation.to_string()
+            });
         (0..GROUPS).filter_map(of_group).chain(of_compactions).collect()
     }
 
     fn check_by_revisions(&self) -> Result<(), Vec<Violation>> {
-        let events = self.recorded.iter().flat_map(|watch| &watch.received).flat_map(|(_, response)| response.events.iter().cloned());
+        let events =
+            self.recorded.iter().flat_map(|watch| &watch.received).flat_map(|(_, response)| response.events.iter().cloned());
         let timeline = Timeline::new(events).map_err(|violation| vec![violation])?;
         let mut violations = Vec::new();
         if timeline.last() != self.last_revision {
@@ -156,8 +160,13 @@ impl Record {
         }
         for (kind, watches) in [("recorder", &self.recorded), ("watch", &self.watches)] {
             for (index, watch) in watches.iter().enumerate() {
-                let _ =
-                    writeln!(text, "{kind} {index}: session {} {:?} at {} ms", watch.session, watch.request, Millis(watch.requested_at));
+                let _ = writeln!(
+                    text,
+                    "{kind} {index}: session {} {:?} at {} ms",
+                    watch.session,
+                    watch.request,
+                    Millis(watch.requested_at)
+                );
                 for (time, response) in &watch.received {
                     let _ = writeln!(text, "    {} ms {response:?}", Millis(*time));
                 }
@@ -182,11 +191,13 @@ fn check_object<A, O: Object<A>>(
             println!("search abandoned after {steps} steps: too many operations had no response");
             None
         }
-        Verdict::Undecided(steps) => Some(Violation::new(format!("search abandoned after {steps} steps: the round is too large"), [])),
+        Verdict::Undecided(steps) => {
+            Some(Violation::new(format!("search abandoned after {steps} steps: the round is too large"), []))
+        }
         Verdict::Impossible { state, stuck } => {
             let stuck = stuck.iter().take(12).map(|index| format!("cannot be next: {}", describe(&calls[*index].action)));
-let state = format!("the longest linearizable prefix ends in {state:?}");
-Some(Violation::new("the history is not linearizable", [state].into_iter().chain(stuck)))
+            let state = format!("the longest linearizable prefix ends in {state:?}");
+            Some(Violation::new("the history is not linearizable", [state].into_iter().chain(stuck)))
         }
     }
 }

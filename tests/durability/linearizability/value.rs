@@ -77,7 +77,8 @@ pub fn fold_reply(reply: &mut Reply) {
         Reply::Put(put) => put.prev_kv.iter_mut().for_each(fold_pair),
         Reply::DeleteRange(delete) => delete.prev_kvs.iter_mut().for_each(fold_pair),
         Reply::Txn(txn) => txn.responses.iter_mut().for_each(fold_response),
-        Reply::Compact(_) | Reply::Grant(_) | Reply::Revoke(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_) => {}
+        Reply::Compact(_) | Reply::Grant(_) | Reply::Revoke(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_) => {
+        }
     }
 }
 

@@ -71,16 +71,22 @@ pub fn check(watch: &Watch, timeline: &Timeline, compactions: &Compactions, goal
         checker.on_response(*time, response).map_err(|claim| {
             let from = index.saturating_sub(2);
             let before = watch.received[from..index].iter().map(|received| line("earlier response", received));
-            let about =
-                format!("the watch: {:?}, requested at {} ms, session {}", watch.request, Millis(watch.requested_at), watch.session);
-let shown = [about].into_iter().chain(before).chain([line("offending response", &watch.received[index])]);
+            let about = format!(
+                "the watch: {:?}, requested at {} ms, session {}",
+                watch.request,
+                Millis(watch.requested_at),
+                watch.session
+            );
+            let shown = [about].into_iter().chain(before).chain([line("offending response", &watch.received[index])]);
             Violation::new(claim, shown.chain(checker.due()))
         })?;
     }
     match goal {
         Some(goal) if checker.delivered < goal && !checker.has_ended => Err(Violation::new(
             format!("a watch never reached the final revision {goal}"),
-[format!("the watch: {:?}", watch.request), format!("it reached {}", checker.delivered)].into_iter().chain(checker.due()),
+            [format!("the watch: {:?}", watch.request), format!("it reached {}", checker.delivered)]
+                .into_iter()
+                .chain(checker.due()),
         )),
         _ => Ok(()),
     }
@@ -183,7 +189,11 @@ impl<'a> WatchChecker<'a> {
     fn end(&self, time: Time, response: &WatchResponse) -> Result<(), String> {
         let compacted = response.compact_revision;
         if compacted == 0 {
-            return if self.watch.cancelled.is_some() { Ok(()) } else { Err("a watch was cancelled without a request".to_owned()) };
+            return if self.watch.cancelled.is_some() {
+                Ok(())
+            } else {
+                Err("a watch was cancelled without a request".to_owned())
+            };
         }
         if compacted > self.compactions.possible(time) {
             return Err(format!("a watch was cancelled by a compaction to {compacted} that no client requested"));
@@ -210,7 +220,11 @@ impl<'a> WatchChecker<'a> {
     fn events(&mut self, time: Time, revision: i64, response: &WatchResponse) -> Result<(), String> {
         self.fragments.extend(response.events.iter().cloned());
         if response.fragment {
-            return if self.watch.request.fragment { Ok(()) } else { Err("a watch without `fragment` received a fragment".to_owned()) };
+            return if self.watch.request.fragment {
+                Ok(())
+            } else {
+                Err("a watch without `fragment` received a fragment".to_owned())
+            };
         }
         let events = std::mem::take(&mut self.fragments);
         for received in events.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
@@ -221,7 +235,7 @@ impl<'a> WatchChecker<'a> {
             match self.expected_events.next() {
                 Some((due, expected)) if due == at => self.compare(time, received, &expected)?,
                 Some((due, _)) if due < at => return Err(format!("revision {due} is missing, or was split across responses")),
-_ => return Err(format!("revision {at} is duplicated, out of order, or does not match this watch")),
+                _ => return Err(format!("revision {at} is duplicated, out of order, or does not match this watch")),
             }
             self.delivered = at;
         }

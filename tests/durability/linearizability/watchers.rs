@@ -209,7 +209,15 @@ impl Session<'_, '_> {
         self.live.insert(request.watch_id, self.watcher.watches.len());
         let requested_at = self.watcher.shared.clock.now();
         self.send(RequestUnion::CreateRequest(request.clone()));
-        self.watcher.watches.push(Watch { session, source, is_last: false, request, requested_at, cancelled: None, received: Vec::new() });
+        self.watcher.watches.push(Watch {
+            session,
+            source,
+            is_last: false,
+            request,
+            requested_at,
+            cancelled: None,
+            received: Vec::new(),
+        });
     }
 
     /// Ignores errors, since the next receive reports the end of the stream.

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use super::{CALL_BYTES, Victim, MIB, REQUEST_BYTES, Size, attacks, withstands};
+use super::{CALL_BYTES, MIB, REQUEST_BYTES, Size, Victim, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
 use crate::support::requests::{IntoOp, KEEP_ALIVE, Unary, WATCH, key, put, then};
@@ -44,7 +44,9 @@ fn open(victim: &Victim<'_>, path: &str, count: usize) -> Vec<Wire> {
 }
 
 fn unfinished_calls(server: &Server, size: Size) {
-    withstands(server, "calls without a message", CALL_BYTES, |victim| open(victim, RangeRequest::PATH, size.of(60_000, 1_000_000)));
+    withstands(server, "calls without a message", CALL_BYTES, |victim| {
+        open(victim, RangeRequest::PATH, size.of(60_000, 1_000_000))
+    });
 }
 
 fn idle_streams(server: &Server, size: Size) {
@@ -109,7 +111,9 @@ fn unread(victim: &Victim<'_>, path: &str, message: &[u8], count: usize) -> Wire
 
 fn unread_responses(server: &Server, size: Size) {
     let message = key("bystander").encode_to_vec();
-    withstands(server, "unread responses", CALL_BYTES, |victim| unread(victim, RangeRequest::PATH, &message, size.of(100_000, 2_000_000)));
+    withstands(server, "unread responses", CALL_BYTES, |victim| {
+        unread(victim, RangeRequest::PATH, &message, size.of(100_000, 2_000_000))
+    });
 }
 
 fn unread_rejections(server: &Server, size: Size) {

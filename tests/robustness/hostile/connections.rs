@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use bramble::pb::etcdserverpb::RangeRequest;
 use prost::Message;
 
-use super::{Victim, MIB, Size, attacks, withstands};
+use super::{MIB, Size, Victim, attacks, withstands};
 use crate::support::grpc;
 use crate::support::random::Random;
 use crate::support::requests::{Unary, key};
@@ -92,7 +92,7 @@ fn soak_stalled_handshake_times_out() {
     let mut stream = dial(server.addr(), 0).unwrap();
     stream.write_all(&partial_handshake(&Victim { server: &server, target: server.target() })).unwrap();
     stream.read_to_end(&mut Vec::new()).expect("the server closes the connection");
-until("the handshake timeout to be logged", || server.log().contains("no TLS handshake in").then_some(()));
+    until("the handshake timeout to be logged", || server.log().contains("no TLS handshake in").then_some(()));
 }
 
 fn random_bytes(server: &Server, size: Size) {

@@ -9,7 +9,7 @@ use prost::Message;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::watches::create;
-use super::{Victim, RESPONSE_BYTES, Size, attacks, withstands};
+use super::{RESPONSE_BYTES, Size, Victim, attacks, withstands};
 use crate::support::grpc;
 use crate::support::requests::{Unary, WATCH, key, put, watch};
 use crate::support::wire::{self, DATA, END_HEADERS, END_STREAM, HEADERS, Wire, dial_from, frame};
@@ -68,10 +68,10 @@ impl Network {
     /// Moves this thread into a new network namespace. Reports the test as skipped and returns
     /// `None` if `ip` is missing or the namespace cannot be created.
     fn create_namespace() -> Option<Network> {
-    if let Err(error) = Command::new("ip").arg("-V").output() {
-        crate::support::skipped(&format!("cannot run ip(8): {error}; install iproute2"));
-        return None;
-    }
+        if let Err(error) = Command::new("ip").arg("-V").output() {
+            crate::support::skipped(&format!("cannot run ip(8): {error}; install iproute2"));
+            return None;
+        }
         // SAFETY: Unsharing the network namespace affects neither memory nor the descriptor table,
         // and only this test's thread moves.
         if let Err(error) = unsafe { unshare_unsafe(UnshareFlags::NEWNET) } {

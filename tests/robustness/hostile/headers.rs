@@ -32,7 +32,8 @@ fn assert_rejected(server: &Server, name: &str, headers: &[u8]) {
         let stream = wire.stream();
         let sent = wire.send(&block(stream, headers));
         println!("  {name}: {sent:?}");
-        let is_rejected = wire.frame_of(HEADERS).is_none_or(|response| response.payload.windows(3).any(|status| status == b"431"));
+        let is_rejected =
+            wire.frame_of(HEADERS).is_none_or(|response| response.payload.windows(3).any(|status| status == b"431"));
         assert!(is_rejected, "{name}: the call was accepted");
         wire
     });

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
-use super::{Victim, MIB, REQUEST_BYTES, Size, attacks, withstands};
+use super::{MIB, REQUEST_BYTES, Size, Victim, attacks, withstands};
 use crate::support::Server;
 use crate::support::wire::dial;
 

@@ -1,6 +1,6 @@
 //! Responses of up to 100 MB to clients that do not read them.
 
-use super::{CALL_BYTES, Victim, MIB, RESPONSE_BYTES, Size, attacks, withstands};
+use super::{CALL_BYTES, MIB, RESPONSE_BYTES, Size, Victim, attacks, withstands};
 use crate::support::grpc::{self, Client, Stream};
 use crate::support::requests::{IntoOp, RANGE_STREAM, Unary, Watch, key, prefix, put, watch};
 use crate::support::wire::{self, DATA, END_HEADERS, END_STREAM, HEADERS, Sent, Wire, frame};
@@ -70,9 +70,12 @@ fn large_responses_on_many_connections(server: &Server, size: Size) {
     fill(server, size);
     for path in [RangeRequest::PATH, RANGE_STREAM] {
         let count = size.of(200, 1_000);
-        withstands(server, &format!("{path} on many connections"), RESPONSE_BYTES + count as u64 * PER_CONNECTION_BYTES, |victim| {
-            (0..count).map(|n| request_all(victim, path, wire::WIDE, n, 4)).collect::<Vec<_>>()
-        });
+        withstands(
+            server,
+            &format!("{path} on many connections"),
+            RESPONSE_BYTES + count as u64 * PER_CONNECTION_BYTES,
+            |victim| (0..count).map(|n| request_all(victim, path, wire::WIDE, n, 4)).collect::<Vec<_>>(),
+        );
     }
 }
 
@@ -81,9 +84,12 @@ fn large_responses_to_zero_windows(server: &Server, size: Size) {
     fill(server, size);
     for path in [RangeRequest::PATH, RANGE_STREAM] {
         let count = size.of(20, 100);
-        withstands(server, &format!("{path}, window 0"), CALL_BYTES + RESPONSE_BYTES + count as u64 * PER_CONNECTION_BYTES, |victim| {
-            (0..count).map(|n| request_all(victim, path, 0, n, size.of(50, 100))).collect::<Vec<_>>()
-        });
+        withstands(
+            server,
+            &format!("{path}, window 0"),
+            CALL_BYTES + RESPONSE_BYTES + count as u64 * PER_CONNECTION_BYTES,
+            |victim| (0..count).map(|n| request_all(victim, path, 0, n, size.of(50, 100))).collect::<Vec<_>>(),
+        );
     }
     assert_eq!(server.client().call(&key(format!("{LARGE}0000"))).count, 1);
 }
@@ -124,7 +130,9 @@ fn waiting_txns_stay_encoded() {
     fill(&server, Size::Short);
     let mut request = TxnRequest { success: vec![key("x").op(); 60_000], ..TxnRequest::default() };
     request.success.push(prefix(LARGE).op());
-    withstands(&server, "waiting transactions", 120 * MIB, |victim| send_unread(victim, TxnRequest::PATH, &request, 65_535, 0, 40));
+    withstands(&server, "waiting transactions", 120 * MIB, |victim| {
+        send_unread(victim, TxnRequest::PATH, &request, 65_535, 0, 40)
+    });
 }
 
 /// `/metrics` over HTTP/2 is not a gRPC call, but its responses must be bounded too.

@@ -1,6 +1,6 @@
 //! Excessive numbers of watches, and watch and keepalive streams that are never read.
 
-use super::{Victim, MIB, RESPONSE_BYTES, Size, attacks, withstands};
+use super::{MIB, RESPONSE_BYTES, Size, Victim, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
 use crate::support::requests::{KEEP_ALIVE, Revision, WATCH, Watch, bytes, compact, put, watch, watch_prefix};
@@ -113,9 +113,7 @@ fn stalled_watches_under_writes(server: &Server, size: Size) {
 /// Many watches need a large row from disk, as history or as `prev_kv`. Without a limit, each would
 /// hold its own copy.
 fn concurrent_watch_disk_reads(server: &Server, size: Size) {
-    for (name, is_live, prev_kv) in
-        [("unread history", false, false), ("unread prev_kv", true, true), ("both", false, true)]
-    {
+    for (name, is_live, prev_kv) in [("unread history", false, false), ("unread prev_kv", true, true), ("both", false, true)] {
         withstands(server, name, RESPONSE_BYTES, |victim| {
             let client = victim.server.client();
             let long = client.call(&put("long", vec![b'x'; 1 << 20])).revision();

@@ -10,10 +10,10 @@ use bramble::rpc::services::Method;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
+use super::harness::{self, Connection};
 use super::http2::{EMPTY_SETTINGS, PREFACE, frame};
 use super::input::Input;
 use super::messages;
-use super::harness::{self, Connection};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

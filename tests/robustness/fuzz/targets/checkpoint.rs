@@ -100,7 +100,7 @@ fn open(path: &Path) -> Result<Rows, Fault> {
     let rows = read(&backend)?;
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     store.range(&all)?.expect("the current revision is readable").rows.take_while(|_| true)?;
-store.hash_kv(0)?.expect("the current revision can be hashed");
+    store.hash_kv(0)?.expect("the current revision can be hashed");
     Ok(rows)
 }
 

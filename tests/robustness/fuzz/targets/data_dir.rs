@@ -19,7 +19,7 @@ use bramble::wal::{self, NoObserver, Wal};
 use futures_lite::future::block_on;
 
 use super::input::Input;
-use super::{messages, harness};
+use super::{harness, messages};
 
 const WAL: &str = "/wal";
 
@@ -47,7 +47,7 @@ impl Fixture {
         populate(&server.handle());
         server.stop();
         server.wait().expect("the server shuts down cleanly");
-Fixture { db: fs::read(dir.db()).expect("read the checkpoint"), disk: small(&dir.wal(), &disk) }
+        Fixture { db: fs::read(dir.db()).expect("read the checkpoint"), disk: small(&dir.wal(), &disk) }
     }
 }
 
@@ -90,7 +90,7 @@ impl DataDir {
     pub fn install_checkpoint(&self, db: &[u8]) {
         let path = self.db();
         fs::create_dir_all(path.parent().expect("the path has a parent")).expect("create the checkpoint directory");
-fs::write(path, db).expect("write the checkpoint");
+        fs::write(path, db).expect("write the checkpoint");
     }
 
     /// Starts a server on this directory, with its WAL on `disk`.
@@ -127,7 +127,7 @@ pub fn host(disk: &SimDisk) -> Host {
 pub fn serve(handle: &Handle) {
     if handle.members().len() > 1 {
         // The other members are absent, so each request would wait for a leader until it times out.
-return;
+        return;
     }
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     for revision in [0, 25, i64::MAX] {

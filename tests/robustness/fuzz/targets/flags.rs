@@ -39,7 +39,7 @@ fn shown(outcome: &Result<Command, Box<Refusal>>) -> String {
 /// Asserts the invariants of a [`Config`].
 pub fn check_config(config: &Config) {
     assert!(!config.listen_client_urls.is_empty(), "there is a client URL");
-assert!(!config.data_dir.as_os_str().is_empty(), "there is a data directory");
+    assert!(!config.data_dir.as_os_str().is_empty(), "there is a data directory");
     assert!(config.heartbeat_interval.as_millis() > 0 && config.election_timeout >= config.heartbeat_interval * 5);
     assert!(config.min_lease_ttl.as_secs() >= 1);
     assert!(config.watch_progress_notify_interval.as_millis() >= 100);

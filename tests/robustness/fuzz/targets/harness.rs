@@ -210,7 +210,7 @@ impl Harness {
     /// Revision and hash of the store.
     pub fn state(&self) -> HashKvResponse {
         let hash = self.call_unary(Method::HashKv, HashKvRequest::default().encode_to_vec().into()).expect("HashKV succeeds");
-HashKvResponse::decode(hash).expect("the response decodes")
+        HashKvResponse::decode(hash).expect("the response decodes")
     }
 
     /// The current revision, read without an RPC.
@@ -242,7 +242,7 @@ HashKvResponse::decode(hash).expect("the response decodes")
             assert!(is_accepted, "a put succeeds");
             let range = self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
             let range = RangeResponse::decode(range).expect("the response decodes");
-assert_eq!(range.kvs[0].value, value, "the value is stored");
+            assert_eq!(range.kvs[0].value, value, "the value is stored");
         } else {
             self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
         }

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::input::Input;
 use super::harness;
+use super::input::Input;
 
 pub fn run(data: &[u8]) {
     harness::with(|harness| {

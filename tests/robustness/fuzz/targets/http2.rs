@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use super::input::Input;
 use super::harness;
+use super::input::Input;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const EMPTY_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];

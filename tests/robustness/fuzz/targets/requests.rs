@@ -11,9 +11,9 @@ use bramble::rpc::services::{Kind, Method};
 use bytes::Bytes;
 use prost::Message;
 
+use super::harness::{self, Harness};
 use super::input::Input;
 use super::messages;
-use super::harness::{self, Harness};
 
 pub fn run(data: &[u8]) {
     harness::with(|harness| {
@@ -66,7 +66,8 @@ fn force_learner(method: Method, message: Vec<u8>) -> Vec<u8> {
 
 /// Lists the members and asserts that all their peer URLs are valid.
 fn members(harness: &Harness) -> Vec<Member> {
-    let MemberListResponse { members, .. } = decode_canonical(harness.call_unary(Method::MemberList, Bytes::new()).expect("MemberList succeeds"));
+    let MemberListResponse { members, .. } =
+        decode_canonical(harness.call_unary(Method::MemberList, Bytes::new()).expect("MemberList succeeds"));
     for Member { peer_ur_ls: urls, .. } in &members {
         assert!(!urls.is_empty() && urls.iter().all(|url| Url::parse(url).is_ok()), "invalid peer URLs: {urls:?}");
     }
@@ -99,7 +100,7 @@ fn check_response(harness: &Harness, method: Method, request: &Bytes, response: 
             let request = RangeRequest::decode(request.clone()).expect("the server accepted the request");
             let RangeResponse { kvs, more, count, .. } = decode_canonical(response);
             assert!(request.limit <= 0 || kvs.len() as i64 <= request.limit, "the limit is respected");
-assert!(!more || request.limit > 0, "`more` requires a limit");
+            assert!(!more || request.limit > 0, "`more` requires a limit");
             assert!(count >= kvs.len() as i64);
             assert!(!request.keys_only || kvs.iter().all(|row| row.value.is_empty()), "keys only");
         }
@@ -108,18 +109,20 @@ assert!(!more || request.limit > 0, "`more` requires a limit");
             let response: PutResponse = decode_canonical(response);
             assert_eq!(response.header.expect("the response has a header").revision, harness.revision());
             let found = RangeRequest { key: request.key, ..RangeRequest::default() };
-            let found: RangeResponse = decode_canonical(harness.call_unary(Method::Range, found.encode_to_vec().into()).expect("Range succeeds"));
+            let found: RangeResponse =
+                decode_canonical(harness.call_unary(Method::Range, found.encode_to_vec().into()).expect("Range succeeds"));
             let row = &found.kvs[0];
             assert_eq!(row.mod_revision, harness.revision());
             assert!(request.ignore_value || row.value == request.value, "the value is stored");
-assert!(request.ignore_lease || row.lease == request.lease, "the lease is attached");
+            assert!(request.ignore_lease || row.lease == request.lease, "the lease is attached");
         }
         Method::DeleteRange => {
             let request = DeleteRangeRequest::decode(request.clone()).expect("the server accepted the request");
             let response: DeleteRangeResponse = decode_canonical(response);
             assert!(!request.prev_kv || response.prev_kvs.len() as i64 == response.deleted);
             let left = RangeRequest { key: request.key, range_end: request.range_end, ..RangeRequest::default() };
-            let left: RangeResponse = decode_canonical(harness.call_unary(Method::Range, left.encode_to_vec().into()).expect("Range succeeds"));
+            let left: RangeResponse =
+                decode_canonical(harness.call_unary(Method::Range, left.encode_to_vec().into()).expect("Range succeeds"));
             assert_eq!(left.count, 0, "the deleted range is empty");
         }
         Method::Txn => check(decode_canonical::<TxnResponse>(response)),
@@ -153,7 +156,7 @@ fn check<M>(_: M) {}
 /// Decodes a response and asserts that it re-encodes to the same bytes.
 fn decode_canonical<M: Message + Default + std::fmt::Debug>(response: Bytes) -> M {
     let message = M::decode(response.clone()).expect("the response has its method's type");
-assert!(message.encode_to_vec() == response, "{message:?} is not canonically encoded");
+    assert!(message.encode_to_vec() == response, "{message:?} is not canonically encoded");
     message
 }
 

@@ -100,9 +100,12 @@ impl Written {
             }
         }
         let (wal, recovered) = open(&host(&self.disk, seed), self.released, options(input)).expect("the WAL is not corrupt");
-let found = self.find_state(&recovered, self.released).expect("the recovered state was written");
-assert!(found >= kept, "recovered state {found}, but state {kept} was durable");
-assert!(acknowledged.0 - recovered.last.index.0 <= recovered.may_have_lost.into(), "`may_have_lost` bounds the lost entries");
+        let found = self.find_state(&recovered, self.released).expect("the recovered state was written");
+        assert!(found >= kept, "recovered state {found}, but state {kept} was durable");
+        assert!(
+            acknowledged.0 - recovered.last.index.0 <= recovered.may_have_lost.into(),
+            "`may_have_lost` bounds the lost entries"
+        );
         self.states.truncate(found + 1);
         wal
     }
@@ -257,7 +260,8 @@ fn append_and_reopen(disk: &SimDisk, wal: &mut Wal, recovered: Recovered, after:
     if next.id.index > after {
         entries.push(next.clone());
     }
-    let (_, again) = open(&host(disk, 3), after, OPTIONS).unwrap_or_else(|error| panic!("cannot reopen a recovered WAL: {error}"));
+    let (_, again) =
+        open(&host(disk, 3), after, OPTIONS).unwrap_or_else(|error| panic!("cannot reopen a recovered WAL: {error}"));
     // Trailing bytes may be reported as a torn write again, but they are not part of the log.
     assert_eq!((again.last, again.hard_state), (next.id, hard_state));
     assert_eq!(again.entries, entries);
