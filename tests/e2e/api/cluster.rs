@@ -1,19 +1,19 @@
-//! The member list of one node.
+//! The Cluster service on a single member.
 
 use bramble::pb::etcdserverpb::{MemberListRequest, MemberUpdateRequest};
 
 use crate::support::Server;
 
 #[test]
-fn the_only_member_lists_itself() {
+fn single_member_lists_itself() {
     let server = Server::start();
     let client = server.client();
     for linearizable in [true, false] {
-        let reply = client.call(&MemberListRequest { linearizable });
-        let header = reply.header.unwrap();
-        assert_eq!(header.revision, 0, "answers about the cluster carry no revision");
-        assert_eq!(reply.members.len(), 1);
-        let member = &reply.members[0];
+        let response = client.call(&MemberListRequest { linearizable });
+        let header = response.header.unwrap();
+        assert_eq!(header.revision, 0, "Cluster responses carry no revision");
+        assert_eq!(response.members.len(), 1);
+        let member = &response.members[0];
         assert_eq!(member.id, header.member_id);
         assert_eq!((member.name.as_str(), member.is_learner), ("m1", false));
         assert_eq!(member.client_ur_ls, [server.url()]);
@@ -22,13 +22,13 @@ fn the_only_member_lists_itself() {
 }
 
 #[test]
-fn new_peer_urls_are_kept_over_a_crash_and_the_id_stays() {
+fn peer_url_update_survives_crash_and_keeps_id() {
     let mut server = Server::start();
     let client = server.client();
     let member = client.call(&MemberListRequest { linearizable: true }).members[0].clone();
     let urls = vec!["http://127.0.0.1:4".to_owned(), "http://127.0.0.1:5".to_owned()];
-    let reply = client.call(&MemberUpdateRequest { id: member.id, peer_ur_ls: urls.clone() });
-    assert_eq!(reply.members[0].peer_ur_ls, urls);
+    let response = client.call(&MemberUpdateRequest { id: member.id, peer_ur_ls: urls.clone() });
+    assert_eq!(response.members[0].peer_ur_ls, urls);
     server.kill();
     server.restart();
     let after = server.client().call(&MemberListRequest { linearizable: true }).members[0].clone();
@@ -36,7 +36,7 @@ fn new_peer_urls_are_kept_over_a_crash_and_the_id_stays() {
 }
 
 #[test]
-fn ids_come_from_the_urls_and_the_token_as_etcd_makes_them() {
+fn ids_are_derived_as_in_etcd() {
     let server = Server::builder().flag("--initial-cluster-token=a-token").start();
     let header = server.client().call(&MemberListRequest { linearizable: true }).header.unwrap();
     let digest = |bytes: &[u8]| {

@@ -6,7 +6,7 @@ use crate::support::Server;
 use crate::support::requests::{Revision, Watch, compact, delete, everything, key, put, watch_prefix};
 
 #[test]
-fn a_fresh_store_may_be_compacted_at_zero_once() {
+fn fresh_store_compacts_at_zero_once() {
     let server = Server::start();
     let client = server.client();
     assert_eq!(client.call(&compact(0)).revision(), 1);
@@ -15,7 +15,7 @@ fn a_fresh_store_may_be_compacted_at_zero_once() {
 }
 
 #[test]
-fn compaction_keeps_the_newest_version_of_what_lives() {
+fn compaction_keeps_latest_version_of_live_keys() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
@@ -24,14 +24,14 @@ fn compaction_keeps_the_newest_version_of_what_lives() {
     client.call(&delete("b"));
     client.call(&put("c", "1"));
     client.call(&compact(5));
-    let reply = client.call(&RangeRequest { revision: 5, ..everything() });
-    assert_eq!(reply.kvs.len(), 1);
-    assert_eq!((reply.kvs[0].value.as_ref(), reply.kvs[0].version), (&b"2"[..], 2));
+    let response = client.call(&RangeRequest { revision: 5, ..everything() });
+    assert_eq!(response.kvs.len(), 1);
+    assert_eq!((response.kvs[0].value.as_ref(), response.kvs[0].version), (&b"2"[..], 2));
     assert_eq!(client.call(&everything()).count, 2);
 }
 
 #[test]
-fn the_revision_survives_the_compaction_of_every_key() {
+fn revision_survives_compaction_of_all_keys() {
     let mut server = Server::start();
     let client = server.client();
     for _ in 0..5 {
@@ -52,7 +52,7 @@ fn the_revision_survives_the_compaction_of_every_key() {
 }
 
 #[test]
-fn a_deletion_at_the_compacted_revision_is_still_told() {
+fn delete_at_compaction_revision_is_watchable() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
@@ -67,7 +67,7 @@ fn a_deletion_at_the_compacted_revision_is_still_told() {
 }
 
 #[test]
-fn a_logical_compaction_hides_at_once() {
+fn logical_compaction_takes_effect_immediately() {
     let server = Server::start();
     let client = server.client();
     for i in 0..100 {
@@ -79,7 +79,7 @@ fn a_logical_compaction_hides_at_once() {
 }
 
 #[test]
-fn the_hash_tells_history_and_compaction() {
+fn hash_kv_reflects_history_and_compaction() {
     let server = Server::start();
     let client = server.client();
     for i in 0..20 {
@@ -92,7 +92,7 @@ fn the_hash_tells_history_and_compaction() {
     let before = hash(15);
     client.call(&compact(10));
     let after = hash(15);
-    assert_ne!(before.hash, after.hash, "what is compacted is not hashed");
+    assert_ne!(before.hash, after.hash, "compacted revisions are not hashed");
     assert_eq!((after.compact_revision, after.hash_revision), (10, 15));
     assert_eq!(hash(15).hash, after.hash);
     assert!(client.fail(&HashKvRequest { revision: 9 }).message.ends_with("has been compacted"));

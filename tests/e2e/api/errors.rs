@@ -1,4 +1,5 @@
-//! Codes and texts are protocol: etcd's clients look errors up by their text.
+//! Error codes and texts. Both are part of the protocol, because etcd clients identify an error by
+//! its text.
 
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use bramble::pb::etcdserverpb::{
@@ -12,38 +13,38 @@ use crate::support::requests::{
 };
 use crate::support::{Code, Server, Status};
 
-type Refusal = Box<dyn Fn(&Client) -> Result<String, Status>>;
+type SendRequest = Box<dyn Fn(&Client) -> Result<String, Status>>;
 
-/// A request, its name, and the refusal it gets.
+/// A named request and the error status that it must return.
 struct Case {
     name: &'static str,
-    refusal: Refusal,
+    send: SendRequest,
     expected: Status,
 }
 
 fn case<R: Unary + 'static>(name: &'static str, request: R, code: Code, text: &str) -> Case {
     Case {
         name,
-        refusal: Box::new(move |client| client.try_call(&request).map(|reply| format!("{reply:?}"))),
+        send: Box::new(move |client| client.try_call(&request).map(|response| format!("{response:?}"))),
         expected: Status::new(code, text),
     }
 }
 
-/// Checks every case and names all that are wrong, not only the first. Nothing may have changed after them.
+/// Runs all cases and reports every mismatch, then asserts that the store is unchanged.
 #[track_caller]
 fn check(server: &Server, cases: Vec<Case>) {
     let client = server.client();
     let before = client.call(&everything());
-    let wrong: Vec<String> = cases
+    let mismatches: Vec<String> = cases
         .iter()
-        .filter_map(|case| match (case.refusal)(&client) {
+        .filter_map(|case| match (case.send)(&client) {
             Err(status) if status == case.expected => None,
             other => Some(format!("{}: expected {:?}, got {other:?}", case.name, case.expected)),
         })
         .collect();
-    assert!(wrong.is_empty(), "{} of {} cases are wrong\n{}", wrong.len(), cases.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} of {} cases failed\n{}", mismatches.len(), cases.len(), mismatches.join("\n"));
     let after = client.call(&everything());
-    assert_eq!((before.kvs, before.count), (after.kvs, after.count), "a refused request changed something");
+    assert_eq!((before.kvs, before.count), (after.kvs, after.count), "a rejected request changed the store");
 }
 
 const NO_KEY: &str = "etcdserver: key is not provided";
@@ -62,7 +63,7 @@ fn puts(count: usize) -> Vec<RequestOp> {
 }
 
 #[test]
-fn requests_without_a_key_are_refused() {
+fn empty_key_is_rejected() {
     let server = Server::start();
     let invalid = Code::InvalidArgument;
     check(
@@ -85,7 +86,7 @@ fn requests_without_a_key_are_refused() {
 }
 
 #[test]
-fn puts_that_contradict_themselves_are_refused() {
+fn invalid_puts_are_rejected() {
     let server = Server::start();
     server.client().call(&put("old", "1"));
     let invalid = Code::InvalidArgument;
@@ -106,19 +107,19 @@ fn puts_that_contradict_themselves_are_refused() {
                 "etcdserver: lease is provided",
             ),
             case(
-                "ignore_value of no key",
+                "ignore_value on a missing key",
                 PutRequest { ignore_value: true, ..put_missing() },
                 invalid,
                 "etcdserver: key not found",
             ),
             case(
-                "ignore_lease of no key",
+                "ignore_lease on a missing key",
                 PutRequest { ignore_lease: true, ..put_missing() },
                 invalid,
                 "etcdserver: key not found",
             ),
             case(
-                "ignore_value of no key in txn",
+                "ignore_value on a missing key in txn",
                 then(vec![put("a", "1").op(), PutRequest { ignore_value: true, ..put_missing() }.op()]),
                 invalid,
                 "etcdserver: key not found",
@@ -136,7 +137,7 @@ fn puts_that_contradict_themselves_are_refused() {
 }
 
 #[test]
-fn revisions_out_of_reach_are_refused() {
+fn compacted_and_future_revisions_are_rejected() {
     let server = Server::start();
     let client = server.client();
     for i in 0..6 {
@@ -159,7 +160,7 @@ fn revisions_out_of_reach_are_refused() {
             case("range in txn at a negative revision", then(vec![at(-1).op()]), out, COMPACTED),
             case("range in txn in the future", then(vec![put("b", "").op(), at(8).op()]), out, FUTURE),
             case("range in a nested txn in the future", then(vec![then(vec![at(8).op()]).op()]), out, FUTURE),
-            case("compaction that is done", compact(5), out, COMPACTED),
+            case("repeated compaction", compact(5), out, COMPACTED),
             case("compaction before it", compact(2), out, COMPACTED),
             case("negative compaction", compact(-1), out, COMPACTED),
             case("compaction in the future", compact(8), out, FUTURE),
@@ -171,7 +172,7 @@ fn revisions_out_of_reach_are_refused() {
 }
 
 #[test]
-fn transactions_out_of_bounds_are_refused() {
+fn invalid_txns_are_rejected() {
     let server = Server::start();
     let invalid = Code::InvalidArgument;
     let compares = |count| (0..count).map(|_| version_is("a", 0)).collect::<Vec<_>>();
@@ -184,8 +185,8 @@ fn transactions_out_of_bounds_are_refused() {
             case("129 compares", txn(compares(129), vec![], vec![]), invalid, TOO_MANY_OPS),
             case("129 operations", then(puts(129)), invalid, TOO_MANY_OPS),
             case("129 operations in the other branch", txn(vec![], vec![], puts(129)), invalid, TOO_MANY_OPS),
-            case("a nested txn has what its parent left", then(vec![inner(puts(128))]), invalid, TOO_MANY_OPS),
-            case("an operation that is none", then(vec![empty_op()]), invalid, "etcdserver: key not found"),
+            case("a nested txn shares its parent's limit", then(vec![inner(puts(128))]), invalid, TOO_MANY_OPS),
+            case("an empty operation", then(vec![empty_op()]), invalid, "etcdserver: key not found"),
             case("a key put twice", then(vec![put("a", "1").op(), put("a", "2").op()]), invalid, DUPLICATE),
             case(
                 "a key put twice in the branch not taken",
@@ -197,7 +198,7 @@ fn transactions_out_of_bounds_are_refused() {
             case("a key deleted and put", then(vec![delete("a").op(), put("a", "1").op()]), invalid, DUPLICATE),
             case("a key put in a deleted range", then(vec![delete_range("a", "c").op(), put("b", "1").op()]), invalid, DUPLICATE),
             case(
-                "a key put within and without",
+                "a key put in the outer and the nested txn",
                 then(vec![put("a", "1").op(), inner(vec![put("a", "2").op()])]),
                 invalid,
                 DUPLICATE,
@@ -209,7 +210,7 @@ fn transactions_out_of_bounds_are_refused() {
                 DUPLICATE,
             ),
             case(
-                "a key deleted within, put without",
+                "a key deleted in the nested txn and put in the outer",
                 then(vec![inner(vec![delete("a").op()]), put("a", "2").op()]),
                 invalid,
                 DUPLICATE,
@@ -221,12 +222,13 @@ fn transactions_out_of_bounds_are_refused() {
     client.call(&then(vec![delete("a").op(), delete_range("a", "c").op(), inner(vec![delete("a").op()])]));
     client.call(&txn(compares(128), vec![put("a", "1").op()], vec![put("a", "2").op()]));
     client.call(&then(vec![inner(puts(127))]));
-    // etcd takes the end of an open range literally here, so that it overlaps with nothing.
+    // etcd's overlap check treats the `\0` end of an open range literally, so the range overlaps
+    // nothing.
     client.call(&then(vec![delete_range("a", "\0").op(), put("b", "1").op()]));
 }
 
 #[test]
-fn sort_options_that_do_not_exist_are_refused() {
+fn invalid_sort_options_are_rejected() {
     let server = Server::start();
     let text = "etcdserver: invalid sort option";
     let invalid = Code::InvalidArgument;
@@ -242,7 +244,7 @@ fn sort_options_that_do_not_exist_are_refused() {
 }
 
 #[test]
-fn requests_above_the_limit_are_refused() {
+fn oversized_requests_are_rejected() {
     let server = Server::start();
     let big = |size: usize| put("big", vec![b'x'; size]);
     let text = "etcdserver: request is too large";
@@ -258,7 +260,7 @@ fn requests_above_the_limit_are_refused() {
                 text,
             ),
             case(
-                "above what a message may have",
+                "above the gRPC message limit",
                 big(2_097_152),
                 Code::ResourceExhausted,
                 "grpc: received message larger than max (2097162 vs. 2097152)",
@@ -271,7 +273,7 @@ fn requests_above_the_limit_are_refused() {
 }
 
 #[test]
-fn leases_that_cannot_be_are_refused() {
+fn invalid_lease_requests_are_rejected() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(100, 7));
@@ -280,15 +282,15 @@ fn leases_that_cannot_be_are_refused() {
         vec![
             case("an id that is taken", grant(100, 7), Code::FailedPrecondition, "etcdserver: lease already exists"),
             case("a TTL of centuries", grant(9_000_000_001, 0), Code::OutOfRange, "etcdserver: too large lease TTL"),
-            case("revoking what is not there", LeaseRevokeRequest { id: 99 }, Code::NotFound, NO_LEASE),
-            case("revoking no lease", LeaseRevokeRequest { id: 0 }, Code::NotFound, NO_LEASE),
+            case("revoking an unknown lease", LeaseRevokeRequest { id: 99 }, Code::NotFound, NO_LEASE),
+            case("revoking lease 0", LeaseRevokeRequest { id: 0 }, Code::NotFound, NO_LEASE),
         ],
     );
     assert_eq!(client.call(&grant(9_000_000_000, 8)).ttl, 9_000_000_000);
 }
 
 #[test]
-fn members_that_are_not_there_cannot_be_changed() {
+fn unknown_members_are_rejected() {
     let server = Server::start();
     let text = "etcdserver: member not found";
     check(
@@ -297,13 +299,18 @@ fn members_that_are_not_there_cannot_be_changed() {
             case("update", MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://127.0.0.1:1".into()] }, Code::NotFound, text),
             case("remove", MemberRemoveRequest { id: 1 }, Code::NotFound, text),
             case("promote", MemberPromoteRequest { id: 1 }, Code::NotFound, text),
-            case("update to no URL", MemberUpdateRequest { id: 1, peer_ur_ls: vec!["nonsense".into()] }, Code::NotFound, text),
+            case(
+                "update to an invalid URL",
+                MemberUpdateRequest { id: 1, peer_ur_ls: vec!["nonsense".into()] },
+                Code::NotFound,
+                text,
+            ),
         ],
     );
 }
 
 #[test]
-fn the_first_fault_in_etcds_order_is_the_one_that_is_told() {
+fn validation_order_matches_etcd() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));

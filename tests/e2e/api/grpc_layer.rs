@@ -1,4 +1,4 @@
-//! gRPC itself: what holds of every method.
+//! gRPC protocol behaviour that is common to all methods.
 
 use bramble::pb::etcdserverpb::{PutRequest, RangeResponse, WatchRequest, WatchResponse};
 use bramble::pb::health::health_check_response::ServingStatus;
@@ -17,7 +17,7 @@ fn range_of_everything() -> Bytes {
 }
 
 #[test]
-fn a_server_answers_over_every_transport() {
+fn plain_tls_and_mutual_tls_are_served() {
     for security in [Security::Plain, Security::Tls, Security::Mutual] {
         let server = Server::builder().security(security).start();
         let client = server.client();
@@ -27,7 +27,7 @@ fn a_server_answers_over_every_transport() {
 }
 
 #[test]
-fn unknown_methods_and_services_are_named() {
+fn unknown_methods_and_services_are_unimplemented() {
     let server = Server::start();
     let client = server.client();
     for (path, text) in [
@@ -36,64 +36,64 @@ fn unknown_methods_and_services_are_named() {
         ("/foo.Bar/Baz", "unknown service foo.Bar"),
         ("/etcdserverpb.Nonsense/Range", "unknown service etcdserverpb.Nonsense"),
     ] {
-        let reply = client.raw(path, &[], range_of_everything()).unwrap();
-        assert_eq!(reply.status, Status::new(Code::Unimplemented, text), "{path}");
-        assert_eq!(reply.http_status, 200);
+        let response = client.raw(path, &[], range_of_everything()).unwrap();
+        assert_eq!(response.status, Status::new(Code::Unimplemented, text), "{path}");
+        assert_eq!(response.http_status, 200);
     }
 }
 
 #[test]
-fn an_answer_is_headers_a_message_and_trailers() {
+fn response_has_headers_message_and_trailers() {
     let server = Server::start();
-    let reply = server.client().raw(RANGE, &[], range_of_everything()).unwrap();
-    assert_eq!(reply.http_status, 200);
-    assert_eq!(reply.headers["content-type"], "application/grpc");
-    assert_eq!(reply.messages.len(), 1);
-    assert_eq!(reply.trailers["grpc-status"], "0");
-    assert_eq!(RangeResponse::decode(reply.messages[0].clone()).unwrap().revision(), 1);
+    let response = server.client().raw(RANGE, &[], range_of_everything()).unwrap();
+    assert_eq!(response.http_status, 200);
+    assert_eq!(response.headers["content-type"], "application/grpc");
+    assert_eq!(response.messages.len(), 1);
+    assert_eq!(response.trailers["grpc-status"], "0");
+    assert_eq!(RangeResponse::decode(response.messages[0].clone()).unwrap().revision(), 1);
 }
 
 #[test]
-fn a_refusal_is_a_200_with_a_status() {
+fn error_is_http_200_with_grpc_status() {
     let server = Server::start();
-    let reply = server.client().raw(RANGE, &[], frame(false, &key("").encode_to_vec())).unwrap();
-    assert_eq!((reply.http_status, reply.messages.len()), (200, 0));
-    assert_eq!(reply.headers["content-type"], "application/grpc");
-    assert_eq!(reply.status, Status::new(Code::InvalidArgument, "etcdserver: key is not provided"));
+    let response = server.client().raw(RANGE, &[], frame(false, &key("").encode_to_vec())).unwrap();
+    assert_eq!((response.http_status, response.messages.len()), (200, 0));
+    assert_eq!(response.headers["content-type"], "application/grpc");
+    assert_eq!(response.status, Status::new(Code::InvalidArgument, "etcdserver: key is not provided"));
 }
 
 #[test]
-fn messages_are_percent_encoded() {
+fn status_messages_are_percent_encoded() {
     let server = Server::start();
     let path = "/etcdserverpb.KV/100%25%C3%A9";
-    let reply = server.client().raw(path, &[], range_of_everything()).unwrap();
-    assert_eq!(reply.status.code, Code::Unimplemented);
-    let fields = if reply.trailers.contains_key("grpc-message") { &reply.trailers } else { &reply.headers };
+    let response = server.client().raw(path, &[], range_of_everything()).unwrap();
+    assert_eq!(response.status.code, Code::Unimplemented);
+    let fields = if response.trailers.contains_key("grpc-message") { &response.trailers } else { &response.headers };
     let raw = fields["grpc-message"].to_str().expect("plain ASCII");
     assert!(raw.contains("%25"), "a percent sign is encoded: {raw}");
 }
 
 #[test]
-fn content_types_of_grpc_are_taken() {
+fn grpc_content_types_are_accepted() {
     let server = Server::start();
     let client = server.client();
     for kind in ["application/grpc", "application/grpc+proto"] {
-        let reply = client.raw(RANGE, &[("content-type", kind)], range_of_everything()).unwrap();
-        assert_eq!(reply.status.code, Code::Ok, "{kind}");
+        let response = client.raw(RANGE, &[("content-type", kind)], range_of_everything()).unwrap();
+        assert_eq!(response.status.code, Code::Ok, "{kind}");
     }
 }
 
 #[test]
-fn an_undecodable_message_is_internal() {
+fn undecodable_message_is_internal_error() {
     let server = Server::start();
     let client = server.client();
-    let reply = client.raw(RANGE, &[], frame(false, &[0xff, 0xff, 0xff])).unwrap();
-    assert_eq!(reply.status.code, Code::Internal, "{:?}", reply.status);
+    let response = client.raw(RANGE, &[], frame(false, &[0xff, 0xff, 0xff])).unwrap();
+    assert_eq!(response.status.code, Code::Internal, "{:?}", response.status);
     client.call(&everything());
 }
 
 #[test]
-fn an_oversize_message_is_refused_with_grpcs_words() {
+fn oversized_message_gets_grpc_go_error() {
     let server = Server::start();
     let client = server.client();
     let request = put("k", vec![b'x'; 3 << 20]);
@@ -104,30 +104,30 @@ fn an_oversize_message_is_refused_with_grpcs_words() {
 }
 
 #[test]
-fn a_request_may_be_compressed() {
+fn compressed_requests_are_decoded_and_validated() {
     let server = Server::start();
     let client = server.client();
-    let squeeze = |message: &[u8]| {
+    let gzip = |message: &[u8]| {
         use std::io::Write;
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         encoder.write_all(message).unwrap();
         encoder.finish().unwrap()
     };
     let message = put("k", vec![b'x'; 100_000]).encode_to_vec();
-    let reply = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &squeeze(&message))).unwrap();
-    assert_eq!(reply.status.code, Code::Ok, "{:?}", reply.status);
+    let response = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &gzip(&message))).unwrap();
+    assert_eq!(response.status.code, Code::Ok, "{:?}", response.status);
     assert_eq!(client.call(&key("k")).kvs[0].value.len(), 100_000);
     let bomb = put("k", vec![b'x'; 64 << 20]).encode_to_vec();
-    let reply = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &squeeze(&bomb))).unwrap();
-    assert_eq!(reply.status.code, Code::ResourceExhausted, "what grows too large is refused: {:?}", reply.status);
-    let reply = client.raw(PutRequest::PATH, &[("grpc-encoding", "snappy")], frame(true, &message)).unwrap();
-    assert_eq!(reply.status.code, Code::Unimplemented, "an unknown encoding: {:?}", reply.status);
-    let reply = client.raw(PutRequest::PATH, &[], frame(true, &squeeze(&message))).unwrap();
-    assert_eq!(reply.status.code, Code::Internal, "compressed without saying how: {:?}", reply.status);
+    let response = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &gzip(&bomb))).unwrap();
+    assert_eq!(response.status.code, Code::ResourceExhausted, "the limit applies after decompression: {:?}", response.status);
+    let response = client.raw(PutRequest::PATH, &[("grpc-encoding", "snappy")], frame(true, &message)).unwrap();
+    assert_eq!(response.status.code, Code::Unimplemented, "an unknown encoding: {:?}", response.status);
+    let response = client.raw(PutRequest::PATH, &[], frame(true, &gzip(&message))).unwrap();
+    assert_eq!(response.status.code, Code::Internal, "compressed without grpc-encoding: {:?}", response.status);
 }
 
 #[test]
-fn a_deadline_ends_a_call() {
+fn deadline_ends_call() {
     let server = Server::start();
     let client = server.client();
     let mut stream: Stream<WatchRequest, WatchResponse> = client.open("/etcdserverpb.Watch/Watch", &[("grpc-timeout", "100m")]);
@@ -139,14 +139,14 @@ fn a_deadline_ends_a_call() {
 }
 
 #[test]
-fn an_unreadable_deadline_is_refused() {
+fn malformed_deadline_is_rejected() {
     let server = Server::start();
-    let reply = server.client().raw(RANGE, &[("grpc-timeout", "nonsense")], range_of_everything()).unwrap();
-    assert_eq!(reply.status.code, Code::Internal, "{:?}", reply.status);
+    let response = server.client().raw(RANGE, &[("grpc-timeout", "nonsense")], range_of_everything()).unwrap();
+    assert_eq!(response.status.code, Code::Internal, "{:?}", response.status);
 }
 
 #[test]
-fn metadata_of_etcds_clients_is_taken() {
+fn etcd_client_metadata_is_accepted() {
     let server = Server::start();
     let client = server.client();
     for fields in [
@@ -160,7 +160,7 @@ fn metadata_of_etcds_clients_is_taken() {
 }
 
 #[test]
-fn thousands_of_calls_share_a_connection() {
+fn thousand_streams_share_a_connection() {
     let server = Server::start();
     let client = server.client();
     let mut watches: Vec<Watch> = (0..1_000).map(|_| Watch::open(&client)).collect();
@@ -174,7 +174,7 @@ fn thousands_of_calls_share_a_connection() {
 }
 
 #[test]
-fn cancelled_calls_do_not_hurt_the_connection() {
+fn connection_survives_cancelled_calls() {
     let server = Server::start();
     let client = server.client();
     for _ in 0..3_000 {
@@ -184,39 +184,39 @@ fn cancelled_calls_do_not_hurt_the_connection() {
 }
 
 #[test]
-fn a_second_message_of_a_unary_call_is_no_second_request() {
+fn second_unary_message_is_not_executed() {
     let server = Server::start();
     let client = server.client();
     let mut body = frame(false, &put("a", "1").encode_to_vec()).to_vec();
     body.extend_from_slice(&frame(false, &put("b", "1").encode_to_vec()));
-    let reply = client.raw(PutRequest::PATH, &[], body.into()).unwrap();
-    assert_ne!(reply.status.code, Code::Unavailable, "{:?}", reply.status);
+    let response = client.raw(PutRequest::PATH, &[], body.into()).unwrap();
+    assert_ne!(response.status.code, Code::Unavailable, "{:?}", response.status);
     assert_eq!(client.call(&key("b")).count, 0);
 }
 
 #[test]
-fn a_call_without_a_message_is_refused() {
+fn call_without_message_is_rejected() {
     let server = Server::start();
     let client = server.client();
-    let reply = client.raw(RANGE, &[], Bytes::new()).unwrap();
-    assert_ne!(reply.status.code, Code::Ok);
-    assert!(reply.messages.is_empty());
+    let response = client.raw(RANGE, &[], Bytes::new()).unwrap();
+    assert_ne!(response.status.code, Code::Ok);
+    assert!(response.messages.is_empty());
     client.call(&everything());
 }
 
 #[test]
-fn answers_may_be_larger_than_requests() {
+fn responses_may_exceed_request_limit() {
     let server = Server::start();
     let client = server.client();
     for i in 0..10 {
         client.call(&put(format!("k{i}"), vec![b'x'; 1_000_000]));
     }
-    let reply = client.call(&everything());
-    assert_eq!(reply.kvs.iter().map(|kv| kv.value.len()).sum::<usize>(), 10_000_000);
+    let response = client.call(&everything());
+    assert_eq!(response.kvs.iter().map(|kv| kv.value.len()).sum::<usize>(), 10_000_000);
 }
 
 #[test]
-fn the_standard_health_service_answers() {
+fn grpc_health_service_is_served() {
     let server = Server::start();
     let client = server.client();
     let check = |service: &str| -> Result<HealthCheckResponse, Status> {
@@ -231,7 +231,7 @@ fn the_standard_health_service_answers() {
 }
 
 #[test]
-fn one_client_reads_what_another_has_written() {
+fn writes_are_visible_to_other_clients() {
     let server = Server::start();
     let (writer, reader) = (server.client(), server.client());
     for i in 0..100 {
@@ -243,7 +243,7 @@ fn one_client_reads_what_another_has_written() {
 }
 
 #[test]
-fn a_client_without_a_certificate_is_turned_away_when_one_is_asked_for() {
+fn mutual_tls_rejects_client_without_certificate() {
     let server = Server::builder().security(Security::Mutual).start();
     let mut target = server.target();
     target.tls = Some(server.certs().unwrap().client_config(false, &["h2"]));

@@ -14,25 +14,25 @@ fn raise(server: &Server, alarm: AlarmType) {
 }
 
 #[test]
-fn the_version_is_told() {
+fn version_is_reported() {
     let server = Server::start();
-    let reply = get(&server, "/version");
-    assert_eq!(reply.status, 200);
-    assert_eq!(reply.headers["content-type"], "application/json");
-    let json: serde_json::Value = serde_json::from_str(&reply.body).unwrap();
-    assert!(json["etcdserver"].as_str().unwrap().starts_with("3.7."), "{}", reply.body);
+    let response = get(&server, "/version");
+    assert_eq!(response.status, 200);
+    assert_eq!(response.headers["content-type"], "application/json");
+    let json: serde_json::Value = serde_json::from_str(&response.body).unwrap();
+    assert!(json["etcdserver"].as_str().unwrap().starts_with("3.7."), "{}", response.body);
     assert_eq!((json["etcdcluster"].as_str(), json["storage"].as_str()), (Some("3.7.0"), Some("3.7.0")));
     assert_eq!(request(&server, "POST", "/version", &[]).status, 405);
 }
 
 #[test]
-fn health_is_told() {
+fn health_is_reported() {
     for security in [Security::Plain, Security::Tls, Security::Mutual] {
         let server = Server::builder().security(security).start();
         for path in ["/health", "/health?serializable=true", "/health?serializable=false"] {
-            let reply = get(&server, path);
+            let response = get(&server, path);
             assert_eq!(
-                (reply.status, reply.body.as_str()),
+                (response.status, response.body.as_str()),
                 (200, r#"{"health":"true","reason":""}"#),
                 "{path} over {security:?}"
             );
@@ -41,37 +41,37 @@ fn health_is_told() {
 }
 
 #[test]
-fn health_is_only_for_reading() {
+fn health_rejects_post() {
     let server = Server::start();
-    let reply = request(&server, "POST", "/health", &[]);
-    assert_eq!((reply.status, reply.headers["allow"].as_str()), (405, "GET"));
+    let response = request(&server, "POST", "/health", &[]);
+    assert_eq!((response.status, response.headers["allow"].as_str()), (405, "GET"));
 }
 
 #[test]
-fn an_alarm_is_bad_health_unless_excluded() {
+fn alarm_fails_health_unless_excluded() {
     let server = Server::start();
     raise(&server, AlarmType::Nospace);
-    let reply = get(&server, "/health");
-    assert_eq!((reply.status, reply.body.as_str()), (503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
-    let reply = get(&server, "/health?exclude=NOSPACE");
-    assert_eq!((reply.status, reply.body.as_str()), (200, r#"{"health":"true","reason":""}"#));
+    let response = get(&server, "/health");
+    assert_eq!((response.status, response.body.as_str()), (503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
+    let response = get(&server, "/health?exclude=NOSPACE");
+    assert_eq!((response.status, response.body.as_str()), (200, r#"{"health":"true","reason":""}"#));
     assert_eq!(get(&server, "/health?exclude=NOSPACE&serializable=true").status, 200);
     for path in ["/livez", "/readyz"] {
-        assert_eq!(get(&server, path).status, 200, "{path}: no space is no reason to restart");
+        assert_eq!(get(&server, path).status, 200, "{path}: NOSPACE must not fail a probe");
     }
     raise(&server, AlarmType::Corrupt);
-    let reply = get(&server, "/health?exclude=NOSPACE");
-    assert_eq!((reply.status, reply.body.as_str()), (503, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n"));
+    let response = get(&server, "/health?exclude=NOSPACE");
+    assert_eq!((response.status, response.body.as_str()), (503, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n"));
     assert_eq!(get(&server, "/health?exclude=NOSPACE&exclude=CORRUPT").status, 200);
     assert_eq!(get(&server, "/livez").status, 200);
-    let reply = get(&server, "/readyz");
-    assert_eq!(reply.status, 503);
-    assert!(reply.body.contains("[-]data_corruption failed: alarm activated: CORRUPT"), "{}", reply.body);
+    let response = get(&server, "/readyz");
+    assert_eq!(response.status, 503);
+    assert!(response.body.contains("[-]data_corruption failed: alarm activated: CORRUPT"), "{}", response.body);
     assert_eq!(get(&server, "/readyz?exclude=data_corruption").status, 200);
 }
 
 #[test]
-fn probes_answer_ok() {
+fn probes_return_ok() {
     let server = Server::start();
     for path in [
         "/livez",
@@ -85,10 +85,10 @@ fn probes_answer_ok() {
         "/readyz?exclude=linearizable_read&exclude=data_corruption",
         "/readyz?exclude=nonsense",
     ] {
-        let reply = get(&server, path);
-        assert_eq!((reply.status, reply.body.as_str()), (200, "ok\n"), "{path}");
-        assert_eq!(reply.headers["x-content-type-options"], "nosniff", "{path}");
-        assert!(reply.headers["content-type"].starts_with("text/plain"), "{path}");
+        let response = get(&server, path);
+        assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
+        assert_eq!(response.headers["x-content-type-options"], "nosniff", "{path}");
+        assert!(response.headers["content-type"].starts_with("text/plain"), "{path}");
     }
     assert_eq!(get(&server, "/readyz/nonsense").status, 404);
     assert_eq!(get(&server, "/livez/linearizable_read").status, 404);
@@ -116,15 +116,15 @@ fn unknown_paths_are_not_found() {
 }
 
 #[test]
-fn metrics_have_their_names() {
+fn etcd_metric_names_are_exported() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
     client.call(&everything());
-    let reply = get(&server, "/metrics");
-    assert_eq!(reply.status, 200);
-    assert!(reply.headers["content-type"].starts_with("text/plain; version=0.0.4"), "{:?}", reply.headers);
-    let missing: Vec<&str> = METRICS.iter().filter(|name| !has_sample(&reply.body, name)).copied().collect();
+    let response = get(&server, "/metrics");
+    assert_eq!(response.status, 200);
+    assert!(response.headers["content-type"].starts_with("text/plain; version=0.0.4"), "{:?}", response.headers);
+    let missing: Vec<&str> = METRICS.iter().filter(|name| !has_sample(&response.body, name)).copied().collect();
     assert!(missing.is_empty(), "missing metrics: {missing:?}");
 }
 
@@ -132,7 +132,7 @@ fn has_sample(text: &str, name: &str) -> bool {
     text.lines().any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{'])))
 }
 
-/// Names that dashboards, alerts and etcd's own tests ask for.
+/// Metric names that dashboards, alerts and etcd's own tests depend on.
 const METRICS: &[&str] = &[
     "etcd_cluster_version",
     "etcd_server_version",
@@ -209,7 +209,7 @@ fn sample(server: &Server, line_start: &str) -> f64 {
 }
 
 #[test]
-fn metrics_count_what_happens() {
+fn metrics_track_requests() {
     let server = Server::start();
     let client = server.client();
     for i in 0..7 {
@@ -228,7 +228,7 @@ fn metrics_count_what_happens() {
 }
 
 #[test]
-fn a_metrics_port_serves_probes_without_certificates() {
+fn metrics_port_serves_probes_without_tls() {
     let port = crate::support::server::free_port();
     let server =
         Server::builder().security(Security::Mutual).flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}")).start();
@@ -239,7 +239,7 @@ fn a_metrics_port_serves_probes_without_certificates() {
 }
 
 #[test]
-fn http_moves_to_its_own_port() {
+fn client_http_port_serves_http() {
     let port = crate::support::server::free_port();
     let server = Server::builder().flag(format!("--listen-client-http-urls=http://127.0.0.1:{port}")).start();
     for path in ["/version", "/health", "/metrics", "/readyz"] {
@@ -249,12 +249,12 @@ fn http_moves_to_its_own_port() {
 }
 
 #[test]
-fn browsers_of_any_origin_are_let_in() {
+fn cors_allows_configured_origins() {
     let server = Server::start();
-    let reply = request(&server, "GET", "/version", &[("Origin", "http://example.com")]);
-    assert_eq!(reply.headers["access-control-allow-origin"], "*");
-    assert_eq!(reply.headers["access-control-allow-methods"], "POST, GET, OPTIONS, PUT, DELETE");
-    assert_eq!(reply.headers["access-control-allow-headers"], "accept, content-type, authorization");
+    let response = request(&server, "GET", "/version", &[("Origin", "http://example.com")]);
+    assert_eq!(response.headers["access-control-allow-origin"], "*");
+    assert_eq!(response.headers["access-control-allow-methods"], "POST, GET, OPTIONS, PUT, DELETE");
+    assert_eq!(response.headers["access-control-allow-headers"], "accept, content-type, authorization");
     assert_eq!(request(&server, "OPTIONS", "/version", &[]).status, 200);
     let strict = Server::builder().flag("--cors=http://good.example:80").start();
     let good = request(&strict, "GET", "/version", &[("Origin", "http://good.example:80")]);
@@ -264,7 +264,7 @@ fn browsers_of_any_origin_are_let_in() {
 }
 
 #[test]
-fn a_host_that_is_not_on_the_list_is_misdirected() {
+fn host_whitelist_rejects_other_hosts() {
     let server = Server::builder().flag("--host-whitelist=good.example").start();
     let from = |host: &str| crate::support::http::get_of_host(server.ports().client, "/version", host).status;
     assert_eq!(from("bad.example"), 421);

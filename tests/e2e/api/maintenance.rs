@@ -21,7 +21,7 @@ fn member_id(client: &Client) -> u64 {
 }
 
 #[test]
-fn status_tells_all() {
+fn status_reports_all_fields() {
     let server = Server::builder().flag("--quota-backend-bytes=1073741824").start();
     let client = server.client();
     client.call(&put("a", "1"));
@@ -46,7 +46,7 @@ fn status_tells_all() {
 }
 
 #[test]
-fn alarms_are_raised_listed_and_dropped() {
+fn alarms_are_activated_listed_and_deactivated() {
     let mut server = Server::start();
     let client = server.client();
     let id = member_id(&client);
@@ -55,22 +55,26 @@ fn alarms_are_raised_listed_and_dropped() {
     let nospace = AlarmMember { member_id: id, alarm: AlarmType::Nospace as i32 };
     assert_eq!(raised, [nospace]);
     assert_eq!(alarms(&client), [nospace]);
-    assert_eq!(client.call(&alarm(AlarmAction::Get, 0, AlarmType::Corrupt)).alarms, [], "of that kind only");
+    assert_eq!(client.call(&alarm(AlarmAction::Get, 0, AlarmType::Corrupt)).alarms, [], "alarms are filtered by type");
     let status = client.call(&StatusRequest {});
-    // Go's text form of a message has spaces that vary from build to build.
+    // Go's protobuf text format varies its whitespace from build to build.
     let errors: Vec<String> = status.errors.iter().map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     assert_eq!(errors, [format!("memberID:{id} alarm:NOSPACE")]);
     server.kill();
     server.restart();
     let client = server.client();
-    assert_eq!(alarms(&client), [nospace], "an alarm survives");
+    assert_eq!(alarms(&client), [nospace], "an alarm survives a crash");
     assert_eq!(client.call(&alarm(AlarmAction::Deactivate, id, AlarmType::Nospace)).alarms, [nospace]);
     assert_eq!(alarms(&client), []);
-    assert_eq!(client.call(&alarm(AlarmAction::Deactivate, id, AlarmType::Nospace)).alarms, [], "twice is once");
+    assert_eq!(
+        client.call(&alarm(AlarmAction::Deactivate, id, AlarmType::Nospace)).alarms,
+        [],
+        "a second deactivation has no effect"
+    );
 }
 
 #[test]
-fn without_space_only_what_makes_room_is_let_through() {
+fn nospace_alarm_rejects_puts_and_grants() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(600, 7));
@@ -93,7 +97,7 @@ fn without_space_only_what_makes_room_is_let_through() {
 }
 
 #[test]
-fn a_corrupt_member_may_only_be_read() {
+fn corrupt_alarm_rejects_writes() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
@@ -105,7 +109,7 @@ fn a_corrupt_member_may_only_be_read() {
     assert_eq!(client.fail(&then(vec![put("a", "2").op()])), corrupt);
     assert_eq!(client.fail(&compact(2)), corrupt);
     assert_eq!(client.fail(&grant(600, 7)), corrupt);
-    assert_eq!(client.fail(&grant(i64::MAX, 7)), corrupt, "before anything else is looked at");
+    assert_eq!(client.fail(&grant(i64::MAX, 7)), corrupt, "the alarm is checked before the TTL");
     assert_eq!(client.fail(&LeaseRevokeRequest { id: 7 }), corrupt);
     assert_eq!(client.call(&key("a")).count, 1);
     client.call(&alarm(AlarmAction::Deactivate, id, AlarmType::Corrupt));
@@ -113,7 +117,7 @@ fn a_corrupt_member_may_only_be_read() {
 }
 
 #[test]
-fn a_quota_raises_the_alarm_and_can_be_left_again() {
+fn quota_raises_alarm_until_deactivated() {
     let server = Server::builder().flag(format!("--quota-backend-bytes={}", 100 * 4096)).start();
     let client = server.client();
     let page = vec![b'x'; 4096];
@@ -131,7 +135,7 @@ fn a_quota_raises_the_alarm_and_can_be_left_again() {
 }
 
 #[test]
-fn defragmentation_changes_nothing_that_can_be_seen() {
+fn defragmentation_preserves_data() {
     let server = Server::start();
     let client = server.client();
     for i in 0..200 {
@@ -140,7 +144,7 @@ fn defragmentation_changes_nothing_that_can_be_seen() {
     client.call(&compact(150));
     let before = client.call(&everything());
     let hash = client.call(&HashKvRequest { revision: 0 }).hash;
-    assert_eq!(client.call(&DefragmentRequest {}).header, None, "an answer without a header");
+    assert_eq!(client.call(&DefragmentRequest {}).header, None, "the response has no header");
     assert_eq!(client.call(&everything()).kvs, before.kvs);
     assert_eq!(client.call(&HashKvRequest { revision: 0 }).hash, hash);
 }
@@ -162,7 +166,7 @@ fn hashes_are_equal_for_equal_histories() {
 }
 
 #[test]
-fn the_whole_store_has_a_hash() {
+fn store_hash_changes_on_write() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));

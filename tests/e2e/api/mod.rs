@@ -1,4 +1,5 @@
-//! The v3 API by its rules, over bare gRPC. Each rule holds of etcd 3.7.3 too: run with `BRAMBLE_BIN=tests/oracle/bin/etcd`.
+//! Tests of the v3 API's semantics over raw gRPC. They also pass against etcd 3.7.3: run them with
+//! `BRAMBLE_BIN=tests/oracle/bin/etcd`.
 
 mod cluster;
 mod compaction;

@@ -6,31 +6,31 @@ use crate::support::Server;
 use crate::support::requests::{Revision, delete, delete_range, everything, grant, key, put, put_leased};
 
 #[test]
-fn a_put_counts_versions_until_the_key_is_deleted() {
+fn version_increments_until_delete() {
     let server = Server::start();
     let client = server.client();
-    let facts = |create, modified, version| {
+    let assert_metadata = |create, modified, version| {
         let kv = client.call(&key("a")).kvs[0].clone();
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (create, modified, version));
     };
     assert_eq!(client.call(&put("a", "1")).revision(), 2);
-    facts(2, 2, 1);
+    assert_metadata(2, 2, 1);
     assert_eq!(client.call(&put("a", "1")).revision(), 3, "the same value is a new revision too");
-    facts(2, 3, 2);
+    assert_metadata(2, 3, 2);
     client.call(&delete("a"));
     client.call(&put("a", "1"));
-    facts(5, 5, 1);
+    assert_metadata(5, 5, 1);
 }
 
 #[test]
-fn previous_values_are_told_if_asked_for_and_there() {
+fn prev_kv_is_returned_on_request() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(600, 7));
-    let asking = |value| PutRequest { prev_kv: true, ..put("a", value) };
-    assert_eq!(client.call(&asking("1")).prev_kv, None);
+    let with_prev_kv = |value| PutRequest { prev_kv: true, ..put("a", value) };
+    assert_eq!(client.call(&with_prev_kv("1")).prev_kv, None);
     client.call(&put_leased("a", "2", 7));
-    let previous = client.call(&asking("3")).prev_kv.unwrap();
+    let previous = client.call(&with_prev_kv("3")).prev_kv.unwrap();
     assert_eq!((previous.value.as_ref(), previous.version, previous.mod_revision, previous.lease), (&b"2"[..], 2, 3, 7));
     assert_eq!(client.call(&put("a", "4")).prev_kv, None);
     client.call(&put("b", "1"));
@@ -41,13 +41,13 @@ fn previous_values_are_told_if_asked_for_and_there() {
 }
 
 #[test]
-fn a_put_may_leave_the_value_or_the_lease_as_it_is() {
+fn ignore_value_and_ignore_lease() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(600, 7));
     client.call(&grant(600, 8));
     client.call(&put_leased("a", "1", 7));
-    assert_eq!(client.call(&PutRequest { ignore_lease: true, ..put("a", "2") }).prev_kv, None, "it was read, but not asked for");
+    assert_eq!(client.call(&PutRequest { ignore_lease: true, ..put("a", "2") }).prev_kv, None, "prev_kv was not requested");
     let kv = client.call(&key("a")).kvs[0].clone();
     assert_eq!((kv.value.as_ref(), kv.lease, kv.version), (&b"2"[..], 7, 2));
     client.call(&PutRequest { ignore_value: true, ..put_leased("a", "", 8) });
@@ -55,13 +55,13 @@ fn a_put_may_leave_the_value_or_the_lease_as_it_is() {
     assert_eq!((kv.value.as_ref(), kv.lease, kv.version), (&b"2"[..], 8, 3));
     client.call(&PutRequest { ignore_value: true, ..put("a", "") });
     let kv = client.call(&key("a")).kvs[0].clone();
-    assert_eq!((kv.value.as_ref(), kv.lease), (&b"2"[..], 0), "a put without a lease takes the key out of it");
+    assert_eq!((kv.value.as_ref(), kv.lease), (&b"2"[..], 0), "a put without a lease detaches the key");
     let keys = |id| client.call(&LeaseTimeToLiveRequest { id, keys: true }).keys.len();
     assert_eq!((keys(7), keys(8)), (0, 0));
 }
 
 #[test]
-fn a_deletion_is_one_revision_and_none_if_nothing_is_there() {
+fn delete_takes_one_revision_unless_empty() {
     let server = Server::start();
     let client = server.client();
     for name in ["a", "b", "c", "d"] {
@@ -79,10 +79,11 @@ fn a_deletion_is_one_revision_and_none_if_nothing_is_there() {
     assert_eq!(client.call(&everything()).revision(), 7);
 }
 
-/// Flash wears by the page. A put is a frame of some hundred bytes in a file that is there already; what it makes the kernel write
-/// is the page with the frame, and now and then the next one.
+/// Flash wears per page written. A put appends a WAL frame of a few hundred bytes to a preallocated
+/// file, so the kernel should write only the page that holds the frame, and occasionally the next
+/// one.
 #[test]
-fn a_small_put_dirties_few_pages() {
+fn small_put_dirties_few_pages() {
     const PUTS: u64 = 100;
     let server = Server::start();
     let client = server.client();
@@ -96,5 +97,5 @@ fn a_small_put_dirties_few_pages() {
         client.call(&put("k", "x".repeat(400)));
     }
     let each = (written() - before) / PUTS;
-    assert!(each <= 16 * 1024, "{each} bytes for each put of 400");
+    assert!(each <= 16 * 1024, "{each} bytes written per 400-byte put");
 }

@@ -1,4 +1,4 @@
-//! Range: which keys, in which order, at which revision.
+//! Range: key selection, sorting and reads at old revisions.
 
 use bramble::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use bramble::pb::etcdserverpb::{RangeRequest, RangeResponse};
@@ -6,24 +6,24 @@ use bramble::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::support::requests::{Revision, bytes, compact, delete, everything, grant, key, prefix, put, put_leased, range};
 use crate::support::{Client, Server};
 
-fn names(reply: &RangeResponse) -> Vec<String> {
-    reply.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
+fn names(response: &RangeResponse) -> Vec<String> {
+    response.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
 }
 
 #[test]
-fn a_fresh_store_is_at_revision_one() {
+fn fresh_store_is_at_revision_one() {
     let server = Server::start();
-    let reply = server.client().call(&everything());
-    assert_eq!(reply.revision(), 1);
-    assert_eq!((reply.kvs.len(), reply.count, reply.more), (0, 0, false));
-    let header = reply.header.unwrap();
+    let response = server.client().call(&everything());
+    assert_eq!(response.revision(), 1);
+    assert_eq!((response.kvs.len(), response.count, response.more), (0, 0, false));
+    let header = response.header.unwrap();
     assert_ne!(header.cluster_id, 0);
     assert_ne!(header.member_id, 0);
     assert_ne!(header.raft_term, 0);
 }
 
 #[test]
-fn a_range_end_is_exclusive_and_a_zero_byte_is_open() {
+fn range_end_is_exclusive_or_open() {
     let server = Server::start();
     let client = server.client();
     for name in ["a", "a\0", "ab", "b", "c", "\u{7f}"] {
@@ -45,7 +45,7 @@ fn a_range_end_is_exclusive_and_a_zero_byte_is_open() {
 }
 
 #[test]
-fn more_and_count_tell_what_a_limit_has_left_out() {
+fn limit_sets_more_and_keeps_count() {
     let server = Server::start();
     let client = server.client();
     for i in 0..10 {
@@ -53,15 +53,15 @@ fn more_and_count_tell_what_a_limit_has_left_out() {
     }
     for (limit, returned, more) in [(0, 10, false), (-1, 10, false), (1, 1, true), (9, 9, true), (10, 10, false), (11, 10, false)]
     {
-        let reply = client.call(&RangeRequest { limit, ..prefix("k") });
-        assert_eq!((reply.kvs.len(), reply.more, reply.count), (returned, more, 10), "limit {limit}");
+        let response = client.call(&RangeRequest { limit, ..prefix("k") });
+        assert_eq!((response.kvs.len(), response.more, response.count), (returned, more, 10), "limit {limit}");
     }
     let count = client.call(&RangeRequest { count_only: true, limit: 2, min_mod_revision: 100, ..prefix("k") });
-    assert_eq!((count.kvs.len(), count.count, count.more), (0, 10, false), "count_only knows neither limit nor filter");
+    assert_eq!((count.kvs.len(), count.count, count.more), (0, 10, false), "count_only ignores limits and filters");
 }
 
 #[test]
-fn filters_cut_the_answer_but_not_the_count() {
+fn filters_do_not_affect_count() {
     let server = Server::start();
     let client = server.client();
     for name in ["k1", "k2", "k3", "k4"] {
@@ -77,21 +77,21 @@ fn filters_cut_the_answer_but_not_the_count() {
         (|r| RangeRequest { min_mod_revision: 4, max_create_revision: 4, ..r }, &["k1", "k3"]),
     ];
     for (filter, expected) in cases {
-        let reply = client.call(&filter(prefix("k")));
-        assert_eq!(names(&reply), expected);
-        assert_eq!((reply.count, reply.more), (4, false));
+        let response = client.call(&filter(prefix("k")));
+        assert_eq!(names(&response), expected);
+        assert_eq!((response.count, response.more), (4, false));
     }
     let cut = client.call(&RangeRequest { min_mod_revision: 4, limit: 1, ..prefix("k") });
     assert_eq!((names(&cut), cut.more, cut.count), (vec!["k1".to_owned()], true, 4));
 }
 
 fn sorted(client: &Client, target: SortTarget, order: SortOrder, limit: i64) -> Vec<String> {
-    let reply = client.call(&RangeRequest { sort_target: target as i32, sort_order: order as i32, limit, ..prefix("k") });
-    names(&reply)
+    let response = client.call(&RangeRequest { sort_target: target as i32, sort_order: order as i32, limit, ..prefix("k") });
+    names(&response)
 }
 
 #[test]
-fn sorting_is_by_any_column_in_both_directions() {
+fn sorts_by_every_target_and_order() {
     let server = Server::start();
     let client = server.client();
     for (name, value) in [("k2", "a"), ("k1", "d"), ("k3", "b"), ("k1", "c"), ("k1", "c"), ("k3", "b")] {
@@ -110,24 +110,24 @@ fn sorting_is_by_any_column_in_both_directions() {
         assert_eq!(sorted(&client, target, Ascend, 0), ascending, "{target:?}");
         assert_eq!(sorted(&client, target, None, 0), ascending, "{target:?}");
         assert_eq!(sorted(&client, target, Descend, 0), descending, "{target:?}");
-        assert_eq!(sorted(&client, target, Ascend, 2), ascending[..2], "{target:?} with a limit is the top of all");
-        assert_eq!(sorted(&client, target, Descend, 1), descending[..1], "{target:?} with a limit is the top of all");
+        assert_eq!(sorted(&client, target, Ascend, 2), ascending[..2], "{target:?} is sorted before the limit applies");
+        assert_eq!(sorted(&client, target, Descend, 1), descending[..1], "{target:?} is sorted before the limit applies");
     }
 }
 
 #[test]
-fn a_limit_without_an_order_is_applied_before_sorting() {
+fn limit_without_order_applies_before_sort() {
     let server = Server::start();
     let client = server.client();
     for name in ["k3", "k4", "k2", "k1"] {
         client.call(&put(name, ""));
     }
-    assert_eq!(sorted(&client, SortTarget::Mod, SortOrder::None, 2), ["k3", "k2"], "of k1, k2, k3 the two oldest");
+    assert_eq!(sorted(&client, SortTarget::Mod, SortOrder::None, 2), ["k3", "k2"], "the two oldest of k1, k2 and k3");
     assert_eq!(sorted(&client, SortTarget::Mod, SortOrder::Ascend, 2), ["k3", "k4"]);
 }
 
 #[test]
-fn keys_only_leaves_out_values_and_leases() {
+fn keys_only_omits_values_and_leases() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(600, 7));
@@ -135,7 +135,7 @@ fn keys_only_leaves_out_values_and_leases() {
     let full = client.call(&key("k")).kvs[0].clone();
     assert_eq!((full.value.as_ref(), full.lease), (&b"value"[..], 7));
     let bare = client.call(&RangeRequest { keys_only: true, ..key("k") }).kvs[0].clone();
-    assert_eq!((bare.value.len(), bare.lease), (0, 0), "keys come from the index, which knows no leases");
+    assert_eq!((bare.value.len(), bare.lease), (0, 0), "keys come from the index, which stores no leases");
     assert_eq!((bare.create_revision, bare.mod_revision, bare.version), (2, 2, 1));
     let by_value =
         RangeRequest { keys_only: true, sort_target: SortTarget::Value as i32, sort_order: SortOrder::Ascend as i32, ..key("k") };
@@ -146,7 +146,7 @@ fn keys_only_leaves_out_values_and_leases() {
     assert_eq!(
         client.call(&RangeRequest { keys_only: true, revision: 2, ..key("k") }).kvs,
         [bare],
-        "of a key's earlier life too"
+        "also for an earlier generation of the key"
     );
 }
 
@@ -160,9 +160,9 @@ fn old_revisions_stay_readable_until_compacted() {
     client.call(&delete("b"));
     client.call(&put("b", "3"));
     let at = |revision| {
-        let reply = client.call(&RangeRequest { revision, ..everything() });
-        assert_eq!(reply.revision(), 6, "a header tells the current revision, whichever was asked for");
-        reply.kvs.iter().map(|kv| (kv.key[0] as char, kv.value[0] as char, kv.version)).collect::<Vec<_>>()
+        let response = client.call(&RangeRequest { revision, ..everything() });
+        assert_eq!(response.revision(), 6, "the header always has the current revision");
+        response.kvs.iter().map(|kv| (kv.key[0] as char, kv.value[0] as char, kv.version)).collect::<Vec<_>>()
     };
     assert_eq!(at(1), []);
     assert_eq!(at(2), [('a', '1', 1)]);
@@ -173,11 +173,11 @@ fn old_revisions_stay_readable_until_compacted() {
     assert_eq!(at(0), at(6));
     assert_eq!(at(-1), at(6), "a negative revision is the latest");
     client.call(&compact(4));
-    assert_eq!(at(4), [('a', '2', 2), ('b', '1', 1)], "the compacted revision itself stays");
+    assert_eq!(at(4), [('a', '2', 2), ('b', '1', 1)], "the compaction revision stays readable");
 }
 
 #[test]
-fn a_count_at_an_old_revision_is_of_that_revision() {
+fn count_uses_requested_revision() {
     let server = Server::start();
     let client = server.client();
     for i in 0..5 {
@@ -191,7 +191,7 @@ fn a_count_at_an_old_revision_is_of_that_revision() {
 }
 
 #[test]
-fn keys_and_values_are_any_bytes() {
+fn keys_and_values_are_arbitrary_bytes() {
     let server = Server::start();
     let client = server.client();
     let all: Vec<u8> = (0..=255).collect();
@@ -208,12 +208,12 @@ fn keys_and_values_are_any_bytes() {
 }
 
 #[test]
-fn a_serializable_read_sees_what_was_acknowledged_here() {
+fn serializable_read_sees_local_writes() {
     let server = Server::start();
     let client = server.client();
     for i in 0..50 {
         client.call(&put("a", i.to_string()));
-        let reply = client.call(&RangeRequest { serializable: true, ..key("a") });
-        assert_eq!(reply.kvs[0].value, i.to_string());
+        let response = client.call(&RangeRequest { serializable: true, ..key("a") });
+        assert_eq!(response.kvs[0].value, i.to_string());
     }
 }

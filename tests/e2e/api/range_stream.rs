@@ -8,15 +8,15 @@ use crate::support::requests::{RANGE_STREAM, compact, everything, key, prefix, p
 use crate::support::{Client, Code, Server, Status};
 
 fn chunks(client: &Client, request: &RangeRequest) -> Result<Vec<RangeResponse>, Status> {
-    let replies: Vec<RangeStreamResponse> = client.collect(RANGE_STREAM, request)?;
-    Ok(replies.into_iter().map(|reply| reply.range_response.expect("a chunk holds a range")).collect())
+    let responses: Vec<RangeStreamResponse> = client.collect(RANGE_STREAM, request)?;
+    Ok(responses.into_iter().map(|response| response.range_response.expect("a chunk holds a range")).collect())
 }
 
 fn joined(chunks: &[RangeResponse]) -> Vec<KeyValue> {
     chunks.iter().flat_map(|chunk| chunk.kvs.clone()).collect()
 }
 
-fn filled() -> Server {
+fn populated_server() -> Server {
     let server = Server::start();
     let client = server.client();
     for i in 0..100 {
@@ -26,8 +26,8 @@ fn filled() -> Server {
 }
 
 #[test]
-fn chunks_join_to_what_a_range_answers() {
-    let server = filled();
+fn chunks_join_to_range_response() {
+    let server = populated_server();
     let client = server.client();
     let cases = [
         prefix("k"),
@@ -53,13 +53,16 @@ fn chunks_join_to_what_a_range_answers() {
         assert_eq!((last.count, last.more), (whole.count, whole.more), "{request:?}");
         assert_eq!(last.header.as_ref().map(|header| header.revision), Some(101), "{request:?}");
         for chunk in rest {
-            assert!(chunk.header.is_none() && chunk.count == 0 && !chunk.more, "only the last chunk sums up: {chunk:?}");
+            assert!(
+                chunk.header.is_none() && chunk.count == 0 && !chunk.more,
+                "only the last chunk may have a header, count or more: {chunk:?}"
+            );
         }
     }
 }
 
 #[test]
-fn large_answers_come_in_several_chunks() {
+fn large_response_is_chunked() {
     let server = Server::start();
     let client = server.client();
     for i in 0..40 {
@@ -67,13 +70,13 @@ fn large_answers_come_in_several_chunks() {
     }
     let chunks = chunks(&client, &prefix("k")).unwrap();
     assert!(chunks.len() > 2, "8 MB in {} chunks", chunks.len());
-    assert!(chunks[0].kvs.len() <= 10, "the first chunk comes soon");
+    assert!(chunks[0].kvs.len() <= 10, "the first chunk is small");
     assert_eq!(joined(&chunks).len(), 40);
 }
 
 #[test]
-fn a_count_is_one_message() {
-    let server = filled();
+fn count_only_is_one_chunk() {
+    let server = populated_server();
     let client = server.client();
     let chunks = chunks(&client, &RangeRequest { count_only: true, ..prefix("k") }).unwrap();
     assert_eq!(chunks.len(), 1);
@@ -81,8 +84,8 @@ fn a_count_is_one_message() {
 }
 
 #[test]
-fn orders_and_filters_are_not_streamed() {
-    let server = filled();
+fn sorting_and_filters_are_unimplemented() {
+    let server = populated_server();
     let client = server.client();
     let sort = Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders");
     let filter = Status::new(Code::Unimplemented, "RangeStream does not support revision filters");
@@ -100,8 +103,8 @@ fn orders_and_filters_are_not_streamed() {
 }
 
 #[test]
-fn a_stream_is_refused_as_a_range_is() {
-    let server = filled();
+fn errors_match_range() {
+    let server = populated_server();
     let client = server.client();
     client.call(&compact(50));
     for request in [

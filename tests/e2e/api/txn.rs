@@ -13,41 +13,41 @@ fn holds(client: &Client, compare: Compare) -> bool {
     client.call(&txn(vec![compare], vec![], vec![])).succeeded
 }
 
-/// The revision in the header of each operation's answer.
-fn inner_revisions(reply: &TxnResponse) -> Vec<i64> {
+/// Returns the header revision of each operation's response.
+fn inner_revisions(response: &TxnResponse) -> Vec<i64> {
     let revision = |response: &Response| match response {
-        Response::ResponseRange(reply) => reply.revision(),
-        Response::ResponsePut(reply) => reply.revision(),
-        Response::ResponseDeleteRange(reply) => reply.revision(),
-        Response::ResponseTxn(reply) => reply.revision(),
+        Response::ResponseRange(response) => response.revision(),
+        Response::ResponsePut(response) => response.revision(),
+        Response::ResponseDeleteRange(response) => response.revision(),
+        Response::ResponseTxn(response) => response.revision(),
     };
-    reply.responses.iter().map(|op| revision(op.response.as_ref().expect("an answer"))).collect()
+    response.responses.iter().map(|op| revision(op.response.as_ref().expect("a response"))).collect()
 }
 
 #[test]
-fn an_empty_transaction_succeeds_and_changes_nothing() {
+fn empty_txn_succeeds_without_changes() {
     let server = Server::start();
-    let reply = server.client().call(&then(vec![]));
-    assert!(reply.succeeded && reply.responses.is_empty());
-    assert_eq!(reply.revision(), 1);
+    let response = server.client().call(&then(vec![]));
+    assert!(response.succeeded && response.responses.is_empty());
+    assert_eq!(response.revision(), 1);
 }
 
 #[test]
-fn every_compare_has_to_hold() {
+fn all_compares_must_hold() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(600, 7));
     client.call(&put("a", "1"));
     client.call(&put_leased("a", "2", 7));
     use CompareResult::{Equal, Greater, Less, NotEqual};
-    let facts = [
+    let cases = [
         (TargetUnion::Version(2), TargetUnion::Version(1), TargetUnion::Version(3)),
         (TargetUnion::CreateRevision(2), TargetUnion::CreateRevision(1), TargetUnion::CreateRevision(3)),
         (TargetUnion::ModRevision(3), TargetUnion::ModRevision(2), TargetUnion::ModRevision(4)),
         (TargetUnion::Value(bytes("2")), TargetUnion::Value(bytes("1")), TargetUnion::Value(bytes("20"))),
         (TargetUnion::Lease(7), TargetUnion::Lease(6), TargetUnion::Lease(8)),
     ];
-    for (same, below, above) in facts {
+    for (same, below, above) in cases {
         let check = |result, with: &TargetUnion| holds(&client, cmp("a", result, with.clone()));
         assert_eq!([check(Equal, &same), check(Equal, &below), check(Equal, &above)], [true, false, false], "{same:?}");
         assert_eq!([check(NotEqual, &same), check(NotEqual, &below), check(NotEqual, &above)], [false, true, true], "{same:?}");
@@ -56,11 +56,11 @@ fn every_compare_has_to_hold() {
     }
     let both = vec![cmp("a", Equal, TargetUnion::Version(2)), cmp("a", Equal, TargetUnion::Version(3))];
     assert!(!client.call(&txn(both.clone(), vec![], vec![])).succeeded);
-    assert!(!client.call(&txn(both, vec![put("b", "").op()], vec![])).succeeded, "in one that would write too");
+    assert!(!client.call(&txn(both, vec![put("b", "").op()], vec![])).succeeded, "also in a txn that writes");
 }
 
 #[test]
-fn a_missing_key_compares_as_zero_but_has_no_value() {
+fn missing_key_compares_as_zero_except_by_value() {
     let server = Server::start();
     let client = server.client();
     use CompareResult::{Equal, Greater, Less, NotEqual};
@@ -78,7 +78,7 @@ fn a_missing_key_compares_as_zero_but_has_no_value() {
 }
 
 #[test]
-fn a_compare_of_a_range_holds_if_it_holds_for_every_key() {
+fn range_compare_must_hold_for_every_key() {
     let server = Server::start();
     let client = server.client();
     for name in ["k1", "k2", "k3"] {
@@ -97,13 +97,13 @@ fn a_compare_of_a_range_holds_if_it_holds_for_every_key() {
 }
 
 #[test]
-fn odd_compares_are_read_as_etcd_reads_them() {
+fn malformed_compares_match_etcd() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
     let mismatched =
         Compare { target: CompareTarget::Version as i32, ..cmp("a", CompareResult::Equal, TargetUnion::Value(bytes("1"))) };
-    assert!(!holds(&client, mismatched.clone()), "a union of another kind is zero");
+    assert!(!holds(&client, mismatched.clone()), "a mismatched union compares as zero");
     assert!(holds(&client, Compare { key: bytes("missing"), ..mismatched }));
     let unset = Compare { target_union: None, ..cmp("a", CompareResult::Greater, TargetUnion::Version(0)) };
     assert!(holds(&client, unset));
@@ -114,11 +114,11 @@ fn odd_compares_are_read_as_etcd_reads_them() {
 }
 
 #[test]
-fn the_branch_taken_runs_in_order_at_one_revision() {
+fn branch_runs_in_order_at_one_revision() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("b", "old"));
-    let reply = client.call(&then(vec![
+    let response = client.call(&then(vec![
         everything().op(),
         put("a", "1").op(),
         everything().op(),
@@ -127,9 +127,9 @@ fn the_branch_taken_runs_in_order_at_one_revision() {
         delete("missing").op(),
         everything().op(),
     ]));
-    assert!(reply.succeeded);
-    assert_eq!(reply.revision(), 3);
-    let keys: Vec<Vec<String>> = reply
+    assert!(response.succeeded);
+    assert_eq!(response.revision(), 3);
+    let keys: Vec<Vec<String>> = response
         .responses
         .iter()
         .filter_map(|op| match op.response.as_ref() {
@@ -139,14 +139,14 @@ fn the_branch_taken_runs_in_order_at_one_revision() {
             _ => None,
         })
         .collect();
-    assert_eq!(keys, [vec!["b"], vec!["a", "b"], vec!["a", "c"]], "a range sees what came before it");
-    assert_eq!(inner_revisions(&reply), [2, 3, 3, 3, 3, 3, 3]);
+    assert_eq!(keys, [vec!["b"], vec!["a", "b"], vec!["a", "c"]], "a range sees earlier operations");
+    assert_eq!(inner_revisions(&response), [2, 3, 3, 3, 3, 3, 3]);
     let modified: Vec<i64> = client.call(&everything()).kvs.iter().map(|kv| kv.mod_revision).collect();
     assert_eq!(modified, [3, 3]);
 }
 
 #[test]
-fn the_other_branch_runs_if_a_compare_fails() {
+fn failure_branch_runs_if_compare_fails() {
     let server = Server::start();
     let client = server.client();
     let create = txn(
@@ -165,7 +165,7 @@ fn the_other_branch_runs_if_a_compare_fails() {
 }
 
 #[test]
-fn reads_and_deletions_of_nothing_take_no_revision() {
+fn reads_and_empty_deletes_take_no_revision() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
@@ -175,8 +175,8 @@ fn reads_and_deletions_of_nothing_take_no_revision() {
         txn(vec![], vec![key("a").op()], vec![put("a", "2").op()]),
         then(vec![then(vec![key("a").op()]).op()]),
     ] {
-        let reply = client.call(&request);
-        assert_eq!(reply.revision(), 2);
+        let response = client.call(&request);
+        assert_eq!(response.revision(), 2);
     }
     let no_op_first = client.call(&then(vec![delete("missing").op(), key("a").op(), put("b", "1").op(), key("b").op()]));
     assert_eq!(inner_revisions(&no_op_first), [2, 2, 3, 3], "the revision is taken by the first write that changes something");
@@ -184,45 +184,46 @@ fn reads_and_deletions_of_nothing_take_no_revision() {
 }
 
 #[test]
-fn one_transaction_may_write_128_keys_and_deletes_many() {
+fn txn_allows_128_puts_and_overlapping_deletes() {
     let server = Server::start();
     let client = server.client();
-    let reply = client.call(&then((0..128).map(|i| put(format!("k{i:03}"), "").op()).collect()));
-    assert_eq!((reply.revision(), reply.responses.len()), (2, 128));
-    let reply = client.call(&then(vec![delete_range("k000", "k050").op(), delete_range("k025", "k100").op(), put("x", "").op()]));
-    let deleted: Vec<i64> = reply
+    let response = client.call(&then((0..128).map(|i| put(format!("k{i:03}"), "").op()).collect()));
+    assert_eq!((response.revision(), response.responses.len()), (2, 128));
+    let response =
+        client.call(&then(vec![delete_range("k000", "k050").op(), delete_range("k025", "k100").op(), put("x", "").op()]));
+    let deleted: Vec<i64> = response
         .responses
         .iter()
         .filter_map(|op| match op.response.as_ref() {
-            Some(Response::ResponseDeleteRange(reply)) => Some(reply.deleted),
+            Some(Response::ResponseDeleteRange(response)) => Some(response.deleted),
             _ => None,
         })
         .collect();
-    assert_eq!(deleted, [50, 50], "the second sees what the first has left");
+    assert_eq!(deleted, [50, 50], "the second delete sees the effect of the first");
     assert_eq!(client.call(&prefix("k")).count, 28);
 }
 
 #[test]
-fn nested_compares_are_decided_before_anything_is_written() {
+fn nested_compares_are_evaluated_before_writes() {
     let server = Server::start();
     let client = server.client();
     let is_new = || vec![cmp("a", CompareResult::Equal, TargetUnion::Version(0))];
-    let reply = client.call(&then(vec![
+    let response = client.call(&then(vec![
         put("a", "1").op(),
         txn(is_new(), vec![put("inner", "new").op()], vec![put("inner", "old").op()]).op(),
         key("inner").op(),
     ]));
-    let Some(Response::ResponseTxn(inner)) = &reply.responses[1].response else { panic!("not a txn: {reply:?}") };
+    let Some(Response::ResponseTxn(inner)) = &response.responses[1].response else { panic!("not a txn: {response:?}") };
     assert!(inner.succeeded, "the write of the outer transaction is not seen");
     assert_eq!(inner.header.as_ref().expect("a header, though an empty one").revision, 0);
-    let Some(Response::ResponseRange(range)) = &reply.responses[2].response else { panic!("not a range: {reply:?}") };
+    let Some(Response::ResponseRange(range)) = &response.responses[2].response else { panic!("not a range: {response:?}") };
     assert_eq!(range.kvs[0].value, "new");
     assert_eq!(range.kvs[0].mod_revision, 2, "nested writes share the revision");
-    assert_eq!(reply.revision(), 2);
+    assert_eq!(response.revision(), 2);
 }
 
 #[test]
-fn a_failing_operation_fails_the_whole_transaction() {
+fn failed_operation_aborts_txn() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
@@ -236,7 +237,7 @@ fn a_failing_operation_fails_the_whole_transaction() {
 }
 
 #[test]
-fn leases_are_attached_by_a_transaction() {
+fn txn_attaches_leases() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(600, 7));
@@ -249,13 +250,13 @@ fn leases_are_attached_by_a_transaction() {
 }
 
 #[test]
-fn a_range_in_a_transaction_reads_old_revisions_too() {
+fn range_in_txn_reads_old_revisions() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
     client.call(&put("a", "2"));
-    let reply = client.call(&then(vec![put("a", "3").op(), RangeRequest { revision: 2, ..key("a") }.op(), key("a").op()]));
-    let values: Vec<_> = reply
+    let response = client.call(&then(vec![put("a", "3").op(), RangeRequest { revision: 2, ..key("a") }.op(), key("a").op()]));
+    let values: Vec<_> = response
         .responses
         .iter()
         .filter_map(|op| match op.response.as_ref() {

@@ -1,4 +1,7 @@
-//! Watches: every rule of contracts §4.6. Silence is never waited for: something else is asked afterwards, and has to be the next answer.
+//! The Watch service.
+//!
+//! No test sleeps to show that a response is absent. It triggers another response instead, which
+//! must be the next one received.
 
 use bramble::pb::etcdserverpb::watch_create_request::FilterType;
 use bramble::pb::etcdserverpb::{LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -18,8 +21,8 @@ fn from(start_revision: i64, request: WatchCreateRequest) -> WatchCreateRequest 
     WatchCreateRequest { start_revision, ..request }
 }
 
-/// Type, key and revision of each event.
-fn facts(events: &[Event]) -> Vec<(i32, String, i64)> {
+/// Returns the type, key and revision of each event.
+fn summarize(events: &[Event]) -> Vec<(i32, String, i64)> {
     events
         .iter()
         .map(|event| {
@@ -29,11 +32,11 @@ fn facts(events: &[Event]) -> Vec<(i32, String, i64)> {
         .collect()
 }
 
-fn fact(kind: i32, key: &str, revision: i64) -> (i32, String, i64) {
+fn summary(kind: i32, key: &str, revision: i64) -> (i32, String, i64) {
     (kind, key.to_owned(), revision)
 }
 
-/// The next `count` events of one watch, in whatever answers they come.
+/// Receives exactly `count` events, however they are split across responses.
 #[track_caller]
 fn take(watch: &mut Watch, count: usize) -> Vec<Event> {
     let mut events = Vec::new();
@@ -45,16 +48,16 @@ fn take(watch: &mut Watch, count: usize) -> Vec<Event> {
 }
 
 #[track_caller]
-fn is_refused(reply: &WatchResponse, reason: &str) {
+fn assert_rejected(response: &WatchResponse, reason: &str) {
     assert_eq!(
-        (reply.watch_id, reply.created, reply.canceled, reply.cancel_reason.as_str()),
+        (response.watch_id, response.created, response.canceled, response.cancel_reason.as_str()),
         (-1, true, true, reason),
-        "{reply:?}"
+        "{response:?}"
     );
 }
 
 #[test]
-fn a_watch_without_a_start_begins_after_the_present() {
+fn watch_starts_after_current_revision_by_default() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
@@ -65,15 +68,15 @@ fn a_watch_without_a_start_begins_after_the_present() {
     let header = created.header.unwrap();
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0);
     client.call(&put("a", "2"));
-    let reply = watch.events();
-    assert_eq!(facts(&reply.events), [fact(PUT, "a", 3)]);
-    assert_eq!((reply.watch_id, reply.revision()), (0, 3));
-    let kv = reply.events[0].kv.clone().unwrap();
+    let response = watch.events();
+    assert_eq!(summarize(&response.events), [summary(PUT, "a", 3)]);
+    assert_eq!((response.watch_id, response.revision()), (0, 3));
+    let kv = response.events[0].kv.clone().unwrap();
     assert_eq!((kv.value.as_ref(), kv.create_revision, kv.version), (&b"2"[..], 2, 2));
 }
 
 #[test]
-fn ids_count_up_and_skip_those_that_clients_chose() {
+fn automatic_ids_skip_client_chosen_ids() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
@@ -82,14 +85,14 @@ fn ids_count_up_and_skip_those_that_clients_chose() {
     assert_eq!(watch.create(self::watch("c")), 1);
     assert_eq!(watch.create(self::watch("d")), 3);
     watch.ask(WatchCreateRequest { watch_id: 2, ..self::watch("e") });
-    is_refused(&watch.recv(), "mvcc: duplicate watch ID provided on the WatchStream");
-    assert_eq!(Watch::open(&client).create(self::watch("a")), 0, "each stream counts for itself");
+    assert_rejected(&watch.recv(), "mvcc: duplicate watch ID provided on the WatchStream");
+    assert_eq!(Watch::open(&client).create(self::watch("a")), 0, "IDs are per stream");
     client.call(&put("b", ""));
     assert_eq!(watch.events().watch_id, 2, "the first owner of an id keeps it");
 }
 
 #[test]
-fn an_empty_key_is_the_first_key_and_a_zero_end_is_open() {
+fn empty_key_and_zero_end_are_unbounded() {
     let server = Server::start();
     let client = server.client();
     for (key, range_end, names) in
@@ -99,34 +102,34 @@ fn an_empty_key_is_the_first_key_and_a_zero_end_is_open() {
         watch.create(WatchCreateRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() });
         for name in names {
             client.call(&put(name, ""));
-            assert_eq!(facts(&watch.events().events)[0].1, name, "{key:?}..{range_end:?}");
+            assert_eq!(summarize(&watch.events().events)[0].1, name, "{key:?}..{range_end:?}");
         }
     }
 }
 
 #[test]
-fn an_empty_range_is_refused() {
+fn empty_range_is_rejected() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
     for (key, end) in [("b", "a"), ("b", "b")] {
         watch.ask(WatchCreateRequest { range_end: bytes(end), ..self::watch(key) });
-        is_refused(&watch.recv(), "mvcc: watcher range is empty");
+        assert_rejected(&watch.recv(), "mvcc: watcher range is empty");
     }
-    assert_eq!(watch.create(self::watch("a")), 0, "the stream lives on");
+    assert_eq!(watch.create(self::watch("a")), 0, "the stream stays open");
 }
 
 #[test]
-fn a_negative_start_is_refused_as_compacted() {
+fn negative_start_is_rejected_as_compacted() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
     watch.ask(from(-1, self::watch("a")));
-    is_refused(&watch.recv(), COMPACTED);
+    assert_rejected(&watch.recv(), COMPACTED);
 }
 
 #[test]
-fn a_compacted_start_is_created_and_then_cancelled() {
+fn compacted_start_is_created_then_cancelled() {
     let server = Server::start();
     let client = server.client();
     for i in 0..9 {
@@ -140,11 +143,11 @@ fn a_compacted_start_is_created_and_then_cancelled() {
     assert_eq!((canceled.revision(), canceled.events.len(), canceled.cancel_reason.as_str()), (0, 0, ""));
     watch.create(from(6, self::watch("a")));
     let events = take(&mut watch, 5);
-    assert_eq!(facts(&events)[0], fact(PUT, "a", 6), "the compacted revision itself is still told");
+    assert_eq!(summarize(&events)[0], summary(PUT, "a", 6), "the compaction revision is still delivered");
 }
 
 #[test]
-fn nothing_earlier_than_a_future_start_is_told() {
+fn future_start_skips_earlier_events() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
@@ -153,11 +156,11 @@ fn nothing_earlier_than_a_future_start_is_told() {
         client.call(&put("a", i.to_string()));
     }
     let events = take(&mut watch, 2);
-    assert_eq!(facts(&events), [fact(PUT, "a", 4), fact(PUT, "a", 5)]);
+    assert_eq!(summarize(&events), [summary(PUT, "a", 4), summary(PUT, "a", 5)]);
 }
 
 #[test]
-fn history_is_told_in_order_and_meets_the_present_without_a_gap() {
+fn catch_up_is_ordered_and_gapless() {
     let server = Server::start();
     let client = server.client();
     const HISTORY: i64 = 3_000;
@@ -178,27 +181,31 @@ fn history_is_told_in_order_and_meets_the_present_without_a_gap() {
     watch.create(from(2, watch_prefix("k")));
     let mut expected = 2;
     while expected < 2 + HISTORY + 500 {
-        let reply = watch.events();
-        for event in &reply.events {
-            assert_eq!(event.kv.as_ref().unwrap().mod_revision, expected, "no gap, no double, no disorder");
+        let response = watch.events();
+        for event in &response.events {
+            assert_eq!(event.kv.as_ref().unwrap().mod_revision, expected, "revisions must be consecutive");
             expected += 1;
         }
-        assert!(reply.revision() >= expected - 1, "a header is not behind its events");
+        assert!(response.revision() >= expected - 1, "the header revision covers its events");
     }
     writer.join().unwrap();
 }
 
 #[test]
-fn events_of_one_revision_come_in_one_answer_in_their_order() {
+fn one_revision_is_one_ordered_response() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
     watch.create(watch_prefix("k"));
     client.call(&then(vec![put("k3", "").op(), put("k1", "").op(), put("other", "").op(), put("k2", "").op()]));
-    assert_eq!(facts(&watch.events().events), [fact(PUT, "k3", 2), fact(PUT, "k1", 2), fact(PUT, "k2", 2)]);
+    assert_eq!(summarize(&watch.events().events), [summary(PUT, "k3", 2), summary(PUT, "k1", 2), summary(PUT, "k2", 2)]);
     client.call(&delete_range("k", "l"));
     let events = watch.events().events;
-    assert_eq!(facts(&events), [fact(DELETE, "k1", 3), fact(DELETE, "k2", 3), fact(DELETE, "k3", 3)], "deletions in key order");
+    assert_eq!(
+        summarize(&events),
+        [summary(DELETE, "k1", 3), summary(DELETE, "k2", 3), summary(DELETE, "k3", 3)],
+        "deletions in key order"
+    );
     let kv = events[0].kv.clone().unwrap();
     assert_eq!(
         (kv.create_revision, kv.version, kv.value.len(), kv.lease),
@@ -208,7 +215,7 @@ fn events_of_one_revision_come_in_one_answer_in_their_order() {
 }
 
 #[test]
-fn filters_leave_out_puts_or_deletions() {
+fn filters_omit_puts_or_deletes() {
     let server = Server::start();
     let client = server.client();
     let with = |filters: &[FilterType]| WatchCreateRequest {
@@ -223,71 +230,72 @@ fn filters_leave_out_puts_or_deletions() {
         client.call(&put("a", ""));
         client.call(&delete("a"));
     }
-    assert_eq!(facts(&take(&mut no_put, 2)), [fact(DELETE, "a", 3), fact(DELETE, "a", 5)]);
-    assert_eq!(facts(&take(&mut no_delete, 2)), [fact(PUT, "a", 2), fact(PUT, "a", 4)]);
+    assert_eq!(summarize(&take(&mut no_put, 2)), [summary(DELETE, "a", 3), summary(DELETE, "a", 5)]);
+    assert_eq!(summarize(&take(&mut no_delete, 2)), [summary(PUT, "a", 2), summary(PUT, "a", 4)]);
     let mut past = Watch::open(&client);
     past.create(from(1, with(&[FilterType::Noput])));
-    assert_eq!(facts(&take(&mut past, 2)), [fact(DELETE, "a", 3), fact(DELETE, "a", 5)], "in history too");
+    assert_eq!(summarize(&take(&mut past, 2)), [summary(DELETE, "a", 3), summary(DELETE, "a", 5)], "in history too");
 }
 
 #[test]
-fn previous_values_come_with_events_if_asked_for() {
+fn prev_kv_is_sent_on_request() {
     let server = Server::start();
     let client = server.client();
-    let asking = || WatchCreateRequest { prev_kv: true, ..self::watch("a") };
+    let with_prev_kv = || WatchCreateRequest { prev_kv: true, ..self::watch("a") };
     let mut live = Watch::open(&client);
-    live.create(asking());
+    live.create(with_prev_kv());
     client.call(&put("a", "1"));
     client.call(&put("a", "2"));
     client.call(&delete("a"));
     client.call(&put("a", "3"));
     let previous = |events: &[Event]| -> Vec<Option<(String, i64)>> {
-        let told = |event: &Event| event.prev_kv.as_ref().map(|kv| (String::from_utf8_lossy(&kv.value).into_owned(), kv.version));
-        events.iter().map(told).collect()
+        let prev_kv =
+            |event: &Event| event.prev_kv.as_ref().map(|kv| (String::from_utf8_lossy(&kv.value).into_owned(), kv.version));
+        events.iter().map(prev_kv).collect()
     };
     let expected = [None, Some(("1".to_owned(), 1)), Some(("2".to_owned(), 2)), None];
     assert_eq!(previous(&take(&mut live, 4)), expected);
     let mut past = Watch::open(&client);
-    past.create(from(2, asking()));
+    past.create(from(2, with_prev_kv()));
     assert_eq!(previous(&take(&mut past, 4)), expected, "from history too");
     let mut again = Watch::open(&client);
-    again.create(asking());
-    // An open end is the one form of a delete that a put beside it may hit.
+    again.create(with_prev_kv());
+    // Only an open-ended delete may overlap a put in the same transaction.
     client.call(&then(vec![delete_range("a", "\0").op(), put("a", "4").op()]));
-    assert_eq!(previous(&take(&mut again, 2)), [Some(("3".to_owned(), 1)), None], "a key that is created anew has none");
-    let mut anew = Watch::open(&client);
-    anew.create(from(6, asking()));
-    assert_eq!(previous(&take(&mut anew, 2)), [Some(("3".to_owned(), 1)), None], "from history too");
+    assert_eq!(previous(&take(&mut again, 2)), [Some(("3".to_owned(), 1)), None], "a recreated key has no prev_kv");
+    let mut replayed = Watch::open(&client);
+    replayed.create(from(6, with_prev_kv()));
+    assert_eq!(previous(&take(&mut replayed, 2)), [Some(("3".to_owned(), 1)), None], "from history too");
     let mut silent = Watch::open(&client);
     silent.create(from(2, self::watch("a")));
-    assert_eq!(previous(&take(&mut silent, 6)), [None, None, None, None, None, None], "only if asked for");
+    assert_eq!(previous(&take(&mut silent, 6)), [None, None, None, None, None, None], "only on request");
     client.call(&compact(3));
     let mut compacted = Watch::open(&client);
-    compacted.create(from(3, asking()));
-    assert_eq!(previous(&take(&mut compacted, 5))[0], None, "what is compacted cannot be told");
+    compacted.create(from(3, with_prev_kv()));
+    assert_eq!(previous(&take(&mut compacted, 5))[0], None, "a compacted prev_kv is omitted");
 }
 
 #[test]
-fn a_cancelled_watch_is_told_so_and_is_silent_afterwards() {
+fn cancel_is_confirmed_and_stops_events() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
     let first = watch.create(self::watch("a"));
     let second = watch.create(self::watch("a"));
     watch.cancel(first);
-    let reply = watch.recv();
-    assert_eq!((reply.watch_id, reply.canceled, reply.created, reply.compact_revision), (first, true, false, 0));
+    let response = watch.recv();
+    assert_eq!((response.watch_id, response.canceled, response.created, response.compact_revision), (first, true, false, 0));
     client.call(&put("a", ""));
     assert_eq!(watch.events().watch_id, second);
     watch.cancel(first);
     watch.cancel(99);
     watch.cancel(second);
-    let reply = watch.recv();
-    assert_eq!((reply.watch_id, reply.canceled), (second, true), "cancelling what is not there is not answered");
+    let response = watch.recv();
+    assert_eq!((response.watch_id, response.canceled), (second, true), "cancelling an unknown watch gets no response");
 }
 
 #[test]
-fn an_empty_request_is_passed_over() {
+fn empty_request_is_ignored() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
@@ -296,18 +304,18 @@ fn an_empty_request_is_passed_over() {
 }
 
 #[test]
-fn closing_the_sending_half_does_not_end_the_watch() {
+fn watch_survives_half_close() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
     watch.create(self::watch("a"));
     watch.stream.close_send();
     client.call(&put("a", "1"));
-    assert_eq!(facts(&watch.events().events), [fact(PUT, "a", 2)]);
+    assert_eq!(summarize(&watch.events().events), [summary(PUT, "a", 2)]);
 }
 
 #[test]
-fn one_stream_carries_many_watches_and_they_know_their_own() {
+fn stream_multiplexes_watches() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
@@ -316,8 +324,8 @@ fn one_stream_carries_many_watches_and_they_know_their_own() {
     }
     for i in [42, 7, 99, 0] {
         client.call(&put(format!("k{i}"), ""));
-        let reply = watch.events();
-        assert_eq!((reply.watch_id, reply.events.len()), (i, 1));
+        let response = watch.events();
+        assert_eq!((response.watch_id, response.events.len()), (i, 1));
     }
     let all = watch.create(watch_prefix("k"));
     client.call(&put("k42", ""));
@@ -327,7 +335,7 @@ fn one_stream_carries_many_watches_and_they_know_their_own() {
 }
 
 #[test]
-fn progress_is_told_at_intervals_if_asked_for() {
+fn progress_notify_is_periodic() {
     let server = Server::builder().flag("--watch-progress-notify-interval=200ms").start();
     let client = server.client();
     client.call(&put("a", ""));
@@ -336,22 +344,22 @@ fn progress_is_told_at_intervals_if_asked_for() {
     let id = watch.create(WatchCreateRequest { progress_notify: true, ..self::watch("b") });
     assert_ne!(quiet, id);
     for _ in 0..2 {
-        let reply = watch.recv();
-        assert_eq!((reply.watch_id, reply.events.len(), reply.created, reply.canceled), (id, 0, false, false));
-        assert_eq!(reply.revision(), 2);
+        let response = watch.recv();
+        assert_eq!((response.watch_id, response.events.len(), response.created, response.canceled), (id, 0, false, false));
+        assert_eq!(response.revision(), 2);
     }
     client.call(&put("unrelated", ""));
     let progress = loop {
-        let reply = watch.recv();
-        if reply.revision() > 2 {
-            break reply;
+        let response = watch.recv();
+        if response.revision() > 2 {
+            break response;
         }
     };
-    assert_eq!((progress.watch_id, progress.revision()), (id, 3), "progress goes on without events");
+    assert_eq!((progress.watch_id, progress.revision()), (id, 3), "progress advances without events");
 }
 
 #[test]
-fn progress_is_told_when_asked_and_never_ahead_of_events() {
+fn requested_progress_never_precedes_events() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
@@ -361,32 +369,32 @@ fn progress_is_told_when_asked_and_never_ahead_of_events() {
         let last = (0..5).map(|i| client.call(&put(format!("k{i}"), round.to_string())).revision()).max().unwrap();
         watch.ask_progress();
         loop {
-            let reply = watch.recv();
-            if reply.watch_id == -1 {
-                assert!(reply.events.is_empty() && !reply.created && !reply.canceled, "{reply:?}");
-                assert_eq!(reply.revision(), seen, "every event up to the progress has been told before it");
+            let response = watch.recv();
+            if response.watch_id == -1 {
+                assert!(response.events.is_empty() && !response.created && !response.canceled, "{response:?}");
+                assert_eq!(response.revision(), seen, "progress must follow all events up to its revision");
                 if seen == last {
                     break;
                 }
                 watch.ask_progress();
             } else {
-                seen = reply.events.last().unwrap().kv.as_ref().unwrap().mod_revision;
+                seen = response.events.last().unwrap().kv.as_ref().unwrap().mod_revision;
             }
         }
     }
 }
 
 #[test]
-fn a_stream_without_watches_is_told_no_progress() {
+fn no_progress_without_watches() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
     watch.ask_progress();
-    assert_eq!(watch.create(self::watch("a")), 0, "the first answer is that of the creation");
+    assert_eq!(watch.create(self::watch("a")), 0, "the first response must be the creation");
 }
 
 #[test]
-fn progress_is_not_told_before_a_future_start() {
+fn no_progress_before_future_start() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
@@ -394,12 +402,12 @@ fn progress_is_not_told_before_a_future_start() {
     watch.ask_progress();
     let other = watch.create(self::watch("b"));
     client.call(&put("b", ""));
-    let reply = watch.recv();
-    assert_eq!((reply.watch_id, reply.events.len()), (other, 1), "no progress was told: {reply:?}");
+    let response = watch.recv();
+    assert_eq!((response.watch_id, response.events.len()), (other, 1), "expected an event, not progress: {response:?}");
 }
 
 #[test]
-fn a_fragmented_answer_joins_to_the_whole() {
+fn fragments_join_to_full_response() {
     let server = Server::start();
     let client = server.client();
     let big = vec![b'x'; 1_000_000];
@@ -407,29 +415,29 @@ fn a_fragmented_answer_joins_to_the_whole() {
         client.call(&put(format!("k{i}"), &big));
     }
     client.call(&delete_range("k", "l"));
-    let asking = |fragment| WatchCreateRequest { fragment, prev_kv: true, ..from(7, watch_prefix("k")) };
+    let with_prev_kv = |fragment| WatchCreateRequest { fragment, prev_kv: true, ..from(7, watch_prefix("k")) };
     let mut whole = Watch::open(&client);
-    whole.create(asking(false));
-    let reply = whole.events();
-    assert_eq!((reply.events.len(), reply.fragment), (5, false), "one revision is one answer, however large");
+    whole.create(with_prev_kv(false));
+    let response = whole.events();
+    assert_eq!((response.events.len(), response.fragment), (5, false), "one revision is one response, however large");
     let mut parts = Watch::open(&client);
-    parts.create(asking(true));
+    parts.create(with_prev_kv(true));
     let mut joined = Vec::new();
-    let mut pieces = 0;
+    let mut fragments = 0;
     loop {
         let part = parts.events();
         joined.extend(part.events);
-        pieces += 1;
+        fragments += 1;
         if !part.fragment {
             break;
         }
     }
-    assert!(pieces > 1, "5 MB in one piece");
-    assert_eq!(joined, reply.events);
+    assert!(fragments > 1, "5 MB was not fragmented");
+    assert_eq!(joined, response.events);
 }
 
 #[test]
-fn a_slow_reader_blocks_nobody_and_loses_nothing() {
+fn slow_watcher_neither_blocks_others_nor_loses_events() {
     let server = Server::start();
     let client = server.client();
     let slow_client = Client::connect_with_window(&server.target(), 16_384).unwrap();
@@ -441,7 +449,7 @@ fn a_slow_reader_blocks_nobody_and_loses_nothing() {
     let value = vec![b'x'; 20_000];
     for i in 0..COUNT {
         client.call(&put(format!("k{}", i % 3), &value));
-        assert_eq!(facts(&take(&mut quick, 1))[0].2, i + 2, "while the slow one reads nothing");
+        assert_eq!(summarize(&take(&mut quick, 1))[0].2, i + 2, "the slow watcher must not block others");
     }
     let mut expected = 2;
     while expected < COUNT + 2 {
@@ -453,7 +461,7 @@ fn a_slow_reader_blocks_nobody_and_loses_nothing() {
 }
 
 #[test]
-fn a_slow_readers_other_calls_go_on() {
+fn unread_watch_does_not_block_connection() {
     let server = Server::start();
     let client = server.client();
     let mut unread = Watch::open(&client);
@@ -461,11 +469,11 @@ fn a_slow_readers_other_calls_go_on() {
     for i in 0..100 {
         client.call(&put(format!("k{i}"), vec![b'x'; 300_000]));
     }
-    assert_eq!(client.call(&everything()).count, 100, "30 MB of unread events leave the connection's other calls alone");
+    assert_eq!(client.call(&everything()).count, 100, "30 MB of unread events must not block other calls");
 }
 
 #[test]
-fn watches_resume_after_a_restart_without_gap_or_double() {
+fn watch_resumes_after_restart() {
     let mut server = Server::start();
     let client = server.client();
     for i in 0..20 {
@@ -482,11 +490,11 @@ fn watches_resume_after_a_restart_without_gap_or_double() {
     after.create(from(2, watch_prefix("k")));
     assert_eq!(take(&mut after, 31), events);
     client.call(&put("k", "new"));
-    assert_eq!(facts(&after.events().events), [fact(PUT, "k", 23)]);
+    assert_eq!(summarize(&after.events().events), [summary(PUT, "k", 23)]);
 }
 
 #[test]
-fn a_watch_ends_with_its_server() {
+fn shutdown_ends_watch_with_unavailable() {
     let mut server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
@@ -497,7 +505,7 @@ fn a_watch_ends_with_its_server() {
 }
 
 #[test]
-fn a_revoked_leases_deletions_are_one_revision_in_key_order() {
+fn revoke_deletes_in_one_revision_in_key_order() {
     let server = Server::start();
     let client = server.client();
     client.call(&grant(600, 7));
@@ -507,11 +515,11 @@ fn a_revoked_leases_deletions_are_one_revision_in_key_order() {
     let mut watch = Watch::open(&client);
     watch.create(watch_prefix("k"));
     client.call(&LeaseRevokeRequest { id: 7 });
-    assert_eq!(facts(&watch.events().events), [fact(DELETE, "k1", 5), fact(DELETE, "k2", 5), fact(DELETE, "k3", 5)]);
+    assert_eq!(summarize(&watch.events().events), [summary(DELETE, "k1", 5), summary(DELETE, "k2", 5), summary(DELETE, "k3", 5)]);
 }
 
 #[test]
-fn a_reset_stream_frees_its_watches() {
+fn stream_reset_frees_watches() {
     let server = Server::start();
     let client = server.client();
     for _ in 0..200 {
