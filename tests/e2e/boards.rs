@@ -1,5 +1,8 @@
-//! The static binaries for boards, under emulated processors: what only another word size, another C library or another way to make
-//! atomics can break. `BOARDS` names them, made by `cross/emulate.sh`; `make test` has the 32-bit one, `make dist-test` all.
+//! Runs the static board binaries under CPU emulation, to catch bugs that depend on the word size,
+//! the C library or the implementation of atomics.
+//!
+//! `BOARDS` lists the binaries, which `cross/emulate.sh` prepares. `make dist-test` covers all of
+//! them.
 
 use std::path::PathBuf;
 
@@ -10,22 +13,22 @@ use crate::support::server::Builder;
 use crate::support::wait::DEADLINE;
 use crate::support::{Etcdctl, Security, Server, Version};
 
-/// The binary of each board.
+/// Returns the binaries listed in `BOARDS`. Reports the test as skipped if there are none.
 pub fn binaries() -> Vec<PathBuf> {
     let named = std::env::var("BOARDS").unwrap_or_default();
     if named.is_empty() {
-        crate::support::skipped("BOARDS names no binary for a board, as `make test` does");
+        crate::support::skipped("BOARDS lists no board binary; `make test-system` and `make dist-test` set it");
     }
     named.split_whitespace().map(PathBuf::from).collect()
 }
 
-/// Servers to configure, one for each board.
+/// Returns one server builder per board binary.
 fn boards() -> impl Iterator<Item = Builder> {
     binaries().into_iter().inspect(|path| println!("on {}", path.display())).map(|path| Server::builder().binary(path))
 }
 
 #[test]
-fn released_data_directories_open_whole() {
+fn system_released_data_directories_open() {
     for binary in binaries() {
         let bits = if binary.ends_with("armv6") || binary.ends_with("armv7") { 32 } else { 64 };
         crate::compat::released_formats::assert_fixtures_open(|| Server::builder().binary(binary.clone()), bits);
@@ -33,14 +36,14 @@ fn released_data_directories_open_whole() {
 }
 
 #[test]
-fn etcdctl_finds_everything_again_after_a_stop_and_a_kill() {
+fn system_data_survives_shutdown_and_kill() {
     for board in boards() {
         let mut server = board.security(Security::Mutual).start();
         let etcdctl = Etcdctl::new(Version::V37, &server);
         let mut watch = etcdctl.spawn(&["watch", "--prefix", "/pi/", "--rev=1"], "");
         assert_eq!(etcdctl.stdout(&["put", "/pi/1", "raspberry"]), "OK\n");
         assert!(watch.wait_for(DEADLINE, |seen| seen == "PUT\n/pi/1\nraspberry\n"), "{:?}", watch.so_far());
-        assert!(server.terminate().code().is_none(), "it ends by the signal");
+        assert!(server.terminate().code().is_none(), "the server must exit by the signal");
         server.restart();
         assert_eq!(etcdctl.stdout(&["put", "/pi/2", "blackberry"]), "OK\n");
         server.kill();
@@ -49,9 +52,9 @@ fn etcdctl_finds_everything_again_after_a_stop_and_a_kill() {
     }
 }
 
-/// A checkpoint of some megabytes goes through LMDB, is compacted and copied, and is read again by a start.
+/// A checkpoint of several megabytes survives compaction, defragmentation and a restart.
 #[test]
-fn the_checkpoint_keeps_what_it_was_given() {
+fn system_checkpoint_round_trips() {
     const KEYS: usize = 60;
     let value = |n: usize| vec![n as u8; 100_000];
     for board in boards() {
@@ -69,14 +72,14 @@ fn the_checkpoint_keeps_what_it_was_given() {
         server.terminate();
         server.restart();
         let found = server.client().call(&everything());
-        let is_whole = |(n, kv): (usize, &bramble::pb::mvccpb::KeyValue)| kv.value == value(n + 1);
-        assert!(found.kvs.len() == KEYS && found.kvs.iter().enumerate().all(is_whole));
+        let is_intact = |(n, kv): (usize, &bramble::pb::mvccpb::KeyValue)| kv.value == value(n + 1);
+        assert!(found.kvs.len() == KEYS && found.kvs.iter().enumerate().all(is_intact));
     }
 }
 
-/// Numbers that do not fit into a word of 32 bits, and a quota that no 32-bit process can map.
+/// Uses a lease ID and a TTL that exceed 32 bits, and a quota that a 32-bit process cannot map.
 #[test]
-fn numbers_of_64_bits_stay_whole() {
+fn system_64_bit_values_are_not_truncated() {
     const ID: i64 = 0x7123_4567_89ab_cdef;
     const TTL: i64 = 9_000_000_000;
     for board in boards() {
@@ -85,7 +88,10 @@ fn numbers_of_64_bits_stay_whole() {
         assert_eq!(client.call(&grant(TTL, ID)).ttl, TTL);
         client.call(&put_leased("k", "v", ID));
         let quota = client.call(&StatusRequest {}).db_size_quota;
-        assert!(quota == 8 << 30 || (256 << 20..2 << 30).contains(&quota), "{quota}: what was asked for, or what can be mapped");
+        assert!(
+            quota == 8 << 30 || (256 << 20..2 << 30).contains(&quota),
+            "quota {quota} is neither the requested size nor a mappable one"
+        );
         server.kill();
         server.restart();
         let client = server.client();

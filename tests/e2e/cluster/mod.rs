@@ -1,20 +1,18 @@
-//! Clusters of real processes, with the network between them in our hands: what clients are told while members die, sleep, are cut off,
-//! come, go and are replaced has to be one history, as of a single server that never failed. [`linearizable`](crate::durability::linearizability)
-//! judges it.
+//! Fault-injection tests for clusters of real processes on a test-controlled network.
 //!
-//! `BRAMBLE_BIN=tests/oracle/bin/etcd` proves the tests themselves against three real etcds. `make chaos SEED=1 N=20` plays rounds of
-//! random troubles. A seed replays what is asked and what goes wrong, not when.
+//! While members are killed, paused, partitioned and replaced, the responses that clients receive
+//! must form a linearizable history. The checker is [`crate::durability::linearizability`].
 //!
-//! ```text
-//! members.rs    the processes            net.rs        the ways between them
-//! trouble.rs    what goes wrong          directory.rs  whom clients can ask
-//! load.rs       clients and watches beside it      stories.rs    single answers, without load
-//! ```
+//! `BRAMBLE_BIN=tests/oracle/bin/etcd` validates the tests themselves against real etcd members.
+//! `make chaos SEED=1 N=20` runs rounds of random faults. A seed replays the requests and the
+//! faults, but not their timing.
+//!
+//! The processes and the network are in [`crate::support::cluster`].
 
 mod chaos;
+mod faults;
 mod load;
-mod stories;
-mod trouble;
+mod scenarios;
 mod upgrade;
 
 use bramble::pb::etcdserverpb::{MemberListRequest, RangeRequest};
@@ -22,29 +20,35 @@ use bramble::pb::etcdserverpb::{MemberListRequest, RangeRequest};
 use crate::support::cluster::members::{self, Address, Cluster};
 use crate::support::random::Random;
 use crate::support::requests::{key, put};
-use crate::support::under_test;
-use load::{Crowd, under_load};
-use trouble::Trouble::{self, CutOff, Deaf, Full, Jump, Kill, KillAll, Mute, Pause, Replace, Restart, Stall};
-use trouble::Whom::{Follower, Leader};
+use crate::support::{skipped, under_test};
+use faults::InjectedFault::{
+    self, ClockJump, DiskFull, DiskStall, DropInbound, DropOutbound, Isolate, Kill, KillAll, Pause, Replace, Restart,
+};
+use faults::Role::{Follower, Leader};
+use load::{Workload, under_load};
 
-const CROWD: Crowd = Crowd { clients: 8, watchers: 4 };
-/// Operations between two troubles, and during one.
+const WORKLOAD: Workload = Workload { clients: 8, watchers: 4 };
+/// Number of client operations between two faults, and during each fault.
 const OPERATIONS: u64 = 400;
 
-/// A disk that is soon full.
+/// Size of each member's volume: small, so that it fills quickly.
 const DISK_BYTES: u64 = 96 << 20;
 
-/// Plays these troubles, each at a cluster that is well.
-fn prove(name: &str, troubles: &[Trouble]) {
-    prove_at(name, Cluster::start(3), troubles);
+/// Runs [`check_faults_on`] on a new three-member cluster.
+fn check_faults(name: &str, faults: &[InjectedFault]) {
+    check_faults_on(name, Cluster::start(3), faults);
 }
 
-fn prove_at(name: &str, mut cluster: Cluster, troubles: &[Trouble]) {
-    let record = under_load(&mut cluster, CROWD, Random::from_seed(1), |cluster, load, random| {
-        for trouble in troubles {
+/// Injects `faults` one at a time under load, heals the cluster after each, and checks the history.
+fn check_faults_on(name: &str, mut cluster: Cluster, faults: &[InjectedFault]) {
+    let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, random| {
+        for fault in faults {
             load.wait_for(OPERATIONS);
-            println!("{name}: {trouble:?}: {}", trouble::describe(cluster));
-            trouble.begin(cluster, random);
+            println!("{name}: {fault:?}: {}", faults::describe(cluster));
+            if fault.inject(cluster, random).is_err() {
+                skipped(&format!("cannot inject {fault:?}: disk faults need root, and clock jumps need libfaketime"));
+                continue;
+            }
             load.wait_for(OPERATIONS);
             load.settle(cluster);
         }
@@ -53,15 +57,15 @@ fn prove_at(name: &str, mut cluster: Cluster, troubles: &[Trouble]) {
 }
 
 #[test]
-fn each_member_takes_writes_and_reads_what_others_wrote() {
+fn every_member_serves_reads_and_writes() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     for member in 0..3 {
         let text = format!("by {}", members::name(member));
         cluster.insist(member, &put("a", &text));
         for reader in 0..3 {
-            let reply = cluster.insist(reader, &key("a"));
-            assert_eq!(reply.kvs[0].value, text.as_bytes(), "at {}", members::name(reader));
+            let response = cluster.insist(reader, &key("a"));
+            assert_eq!(response.kvs[0].value, text.as_bytes(), "at {}", members::name(reader));
         }
     }
     let lists: Vec<_> = (0..3).map(|member| cluster.insist(member, &MemberListRequest { linearizable: true }).members).collect();
@@ -73,28 +77,28 @@ fn each_member_takes_writes_and_reads_what_others_wrote() {
 }
 
 #[test]
-fn a_leader_that_dies_or_sleeps_is_replaced_and_comes_back() {
-    prove("leaders", &[Kill(Leader), Pause(Leader), Restart(Leader), Kill(Follower)]);
+fn linearizable_under_kills_pauses_and_restarts() {
+    check_faults("leaders", &[Kill(Leader), Pause(Leader), Restart(Leader), Kill(Follower)]);
 }
 
 #[test]
-fn a_leader_that_is_cut_off_acknowledges_nothing_that_is_lost() {
-    prove("partitions", &[CutOff(Leader), Mute(Leader), Deaf(Leader), CutOff(Follower)]);
+fn linearizable_under_partitions() {
+    check_faults("partitions", &[Isolate(Leader), DropOutbound(Leader), DropInbound(Leader), Isolate(Follower)]);
 }
 
 #[test]
-fn boards_are_replaced_while_clients_write() {
-    prove("replacements", &[Replace(Follower, true), Replace(Leader, false)]);
+fn linearizable_under_member_replacement() {
+    check_faults("replacements", &[Replace(Follower, true), Replace(Leader, false)]);
 }
 
 #[test]
-fn full_and_slow_disks_and_calendars_that_jump_undo_nothing() {
+fn system_linearizable_under_disk_faults_and_clock_jumps() {
     let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), jumps: true, ..Address::free() });
-    let troubles = [Full(Leader), Stall(Leader), Jump(Leader), Full(Follower), Jump(Follower)];
-    prove_at("surroundings", Cluster::at(&addresses, under_test(), &[]), &troubles);
+    let faults = [DiskFull(Leader), DiskStall(Leader), ClockJump(Leader), DiskFull(Follower), ClockJump(Follower)];
+    check_faults_on("surroundings", Cluster::at(&addresses, under_test(), &[]), &faults);
 }
 
 #[test]
-fn the_power_may_fail_everywhere_at_once() {
-    prove("power", &[KillAll, KillAll, KillAll]);
+fn linearizable_when_all_members_are_killed() {
+    check_faults("power", &[KillAll, KillAll, KillAll]);
 }

@@ -1,7 +1,7 @@
 //! A rolling upgrade from the first release, under load and with the history checked.
 
 use super::load::under_load;
-use super::{CROWD, OPERATIONS};
+use super::{OPERATIONS, WORKLOAD};
 use crate::support::cluster::members::Cluster;
 use crate::support::random::Random;
 use crate::support::{released, under_test};
@@ -11,7 +11,7 @@ use crate::support::{released, under_test};
 fn members_upgrade_one_at_a_time() {
     // With so short a log, a restarted member needs a Raft snapshot.
     let mut cluster = Cluster::of(released(), 3, &["--snapshot-catchup-entries=10"]);
-    let record = under_load(&mut cluster, CROWD, Random::from_seed(1), |cluster, load, _| {
+    let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| {
         // The second step restarts a released member under an upgraded leader, so snapshots travel in both directions.
         for (member, binary, leader) in [(0, under_test(), 1), (1, released(), 0), (1, under_test(), 2), (2, under_test(), 0)] {
             cluster.move_leader(leader);

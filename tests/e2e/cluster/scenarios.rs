@@ -1,4 +1,4 @@
-//! What a client of one member can rely on when that member or another one is in trouble: without load, answer by answer.
+//! Scripted failure scenarios without background load, in which each response is asserted.
 
 use std::time::{Duration, Instant};
 
@@ -14,51 +14,51 @@ use crate::support::requests::{KEEP_ALIVE, Unary, WATCH, compact, grant, keep_al
 use crate::support::{Code, Status, under_test};
 
 #[test]
-fn a_member_without_a_leader_says_so_and_serves_what_it_has() {
+fn leaderless_member_serves_only_serializable_reads() {
     let mut cluster = Cluster::start(3);
     cluster.insist(0, &put("a", "1"));
     cluster.agree();
-    let alone = cluster.follower();
-    let client = cluster.server(alone).client();
+    let isolated = cluster.follower();
+    let client = cluster.server(isolated).client();
     let needs_leader = [("hasleader", "true")];
     let mut watching: Stream<WatchRequest, WatchResponse> = client.open(WATCH, &needs_leader);
     let mut renewing: Stream<LeaseKeepAliveRequest, LeaseKeepAliveResponse> = client.open(KEEP_ALIVE, &needs_leader);
-    // An answer says that it has begun.
+    // A response proves that the server has started the stream.
     renewing.send(&LeaseKeepAliveRequest { id: 7 });
     assert_eq!(renewing.recv().ttl, 0);
     let leader = cluster.id(cluster.leader());
-    cluster.cut_off(alone, true, true);
-    let status = patiently("the member to miss its leader", || cluster.status(alone).filter(|status| status.leader == 0));
+    cluster.cut_off(isolated, true, true);
+    let status = patiently("the member to lose its leader", || cluster.status(isolated).filter(|status| status.leader == 0));
     assert!(status.errors.iter().any(|error| error == "etcdserver: no leader"), "{status:?}");
-    let log = cluster.server(alone).log();
-    for what in ["elected", "lost"] {
-        assert!(log.contains(&format!("{what} leader {leader:x} at term ")), "{log}");
+    let log = cluster.server(isolated).log();
+    for event in ["elected", "lost"] {
+        assert!(log.contains(&format!("{event} leader {leader:x} at term ")), "{log}");
     }
 
     let no_leader = Status::new(Code::Unavailable, "etcdserver: no leader");
     assert_eq!([watching.end(), renewing.end()], [no_leader.clone(), no_leader.clone()]);
     let request = frame(false, &put("a", "2").encode_to_vec());
-    assert_eq!(client.raw(PutRequest::PATH, &needs_leader, request).expect("an answer").status, no_leader);
+    assert_eq!(client.raw(PutRequest::PATH, &needs_leader, request).expect("a response").status, no_leader);
     let mut stream: Stream<WatchRequest, WatchResponse> = client.open(WATCH, &needs_leader);
     assert_eq!(stream.end(), no_leader);
     assert_eq!(client.call(&RangeRequest { serializable: true, ..key("a") }).kvs[0].value, "1");
-    // Who does not ask for a leader is kept waiting for one.
+    // A request without `hasleader` waits for a leader until it times out.
     assert_eq!(client.fail(&put("a", "2")), Status::new(Code::Unavailable, "etcdserver: request timed out"));
 
     let other = cluster.leader();
     cluster.insist(other, &put("a", "3"));
     cluster.heal();
-    assert_eq!(cluster.insist(alone, &key("a")).kvs[0].value, "3");
+    assert_eq!(cluster.insist(isolated, &key("a")).kvs[0].value, "3");
 }
 
 #[test]
-fn a_lease_knows_no_calendar() {
+fn system_leases_ignore_wall_clock_jumps() {
     let mut cluster = Cluster::at(&[Address { jumps: true, ..Address::free() }], under_test(), &[]);
     let (long, short) = (cluster.insist(0, &grant(600, 0)).id, cluster.insist(0, &grant(2, 0)).id);
     cluster.insist(0, &put_leased("long", "", long));
     let is_gone = |cluster: &Cluster, id| cluster.insist(0, &LeaseTimeToLiveRequest { id, keys: false }).ttl == -1;
     if cluster.set_calendar(0, 4_000) {
-        // What it does now has the date of then.
+        // The compaction timestamp metric shows which wall clock time the server sees.
         let year = |cluster: &Cluster| {
             patiently("a compaction", || {
                 let revision = cluster.insist(0, &put("a", "")).header.unwrap().revision;
@@ -73,14 +73,14 @@ fn a_lease_knows_no_calendar() {
         cluster.set_calendar(0, -19_999);
         assert!(year(&cluster) < 1990);
     }
-    patiently("the short lease to end in 1970", || is_gone(&cluster, short).then_some(()));
+    patiently("the short lease to expire in 1970", || is_gone(&cluster, short).then_some(()));
     cluster.kill(0);
     cluster.heal();
     assert!(!is_gone(&cluster, long));
 }
 
 #[test]
-fn a_lease_outlives_its_leader_and_ends_everywhere() {
+fn lease_survives_failover_then_expires_on_all_members() {
     const TTL_SECS: i64 = 10;
     let mut cluster = Cluster::start(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
@@ -96,8 +96,8 @@ fn a_lease_outlives_its_leader_and_ends_everywhere() {
     assert_eq!(renewals.recv().ttl, TTL_SECS);
     cluster.kill(leader);
     for member in cluster.running() {
-        patiently("the lease to expire", || cluster.ask(member, &key("leased")).ok().filter(|reply| reply.count == 0));
-        assert!(renewed.elapsed() >= Duration::from_secs(TTL_SECS as u64), "too early at {}", name(member));
+        patiently("the lease to expire", || cluster.ask(member, &key("leased")).ok().filter(|response| response.count == 0));
+        assert!(renewed.elapsed() >= Duration::from_secs(TTL_SECS as u64), "the lease expired early on {}", name(member));
     }
     cluster.heal();
     assert_eq!(cluster.insist(leader, &key("leased")).count, 0);
