@@ -1,13 +1,13 @@
-//! What an idle control plane costs the store.
+//! Measures the server's resource usage under an idle control plane.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
-use super::verdict::samples;
+use super::checks::samples;
 use crate::support::Server;
 use crate::support::http::get_plain;
 
-/// Leaves everything alone for a while and prints what the server used: figures, no verdict.
+/// Sleeps for `window` and prints the server's resource usage over it. Asserts nothing.
 pub fn measure(server: &Server, window: Duration) {
     let (start, before) = (Instant::now(), Usage::of(server));
     std::thread::sleep(window);
@@ -17,17 +17,18 @@ pub fn measure(server: &Server, window: Duration) {
     println!(
         "idle for {seconds:.0} s: RSS {:.1} MiB, {:.0} bytes/s to the block layer, {:.0} bytes/s by write calls, {:.2} proposals/s, {:.2} % of a core",
         after.rss / 1_048_576.0,
-        per_second(|usage| usage.written),
-        per_second(|usage| usage.called),
+        per_second(|usage| usage.block_bytes),
+        per_second(|usage| usage.syscall_bytes),
         per_second(|usage| usage.proposals),
         100.0 * per_second(|usage| usage.cpu),
     );
 }
 
+/// A sample of the server's resource usage. Sizes are in bytes and `cpu` is in seconds.
 struct Usage {
     rss: f64,
-    written: f64,
-    called: f64,
+    block_bytes: f64,
+    syscall_bytes: f64,
     proposals: f64,
     cpu: f64,
 }
@@ -39,8 +40,8 @@ impl Usage {
         let metric = |name: &str| samples(&metrics, name).map(|(_, value)| value).sum();
         Usage {
             rss: number_after(&proc("status"), "VmRSS:") * 1024.0,
-            written: number_after(&proc("io"), "\nwrite_bytes:"),
-            called: number_after(&proc("io"), "wchar:"),
+            block_bytes: number_after(&proc("io"), "\nwrite_bytes:"),
+            syscall_bytes: number_after(&proc("io"), "wchar:"),
             proposals: metric("etcd_server_proposals_committed_total"),
             cpu: metric("process_cpu_seconds_total"),
         }

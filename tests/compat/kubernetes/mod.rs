@@ -1,14 +1,16 @@
-//! Kubernetes 1.37's control plane on the server, over mutual TLS, with kubeadm's flags: `make test-kube`.
+//! Runs the Kubernetes 1.37 control plane against the server, with mutual TLS and kubeadm's flags:
+//! `make test-kube`.
 //!
-//! The apiserver runs with both of its checkers on: it panics when a cache differs from the store
-//! (`KUBE_WATCHCACHE_CONSISTENCY_CHECKER`) and when an event cannot be decoded (`KUBE_PANIC_WATCH_DECODE_ERROR`).
+//! The apiserver has both of its self-checks enabled. It panics if a watch cache differs from the
+//! store (`KUBE_WATCHCACHE_CONSISTENCY_CHECKER`) or if it cannot decode an event
+//! (`KUBE_PANIC_WATCH_DECODE_ERROR`).
 
+mod checks;
 mod idle;
 mod members;
 mod new_pod;
 mod restore;
-mod story;
-mod verdict;
+mod scenario;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -22,56 +24,65 @@ use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::{Kubectl, items, name, revision};
 use crate::support::requests::prefix;
 use crate::support::wait::{until, until_within};
-use story::{Watch, assert_in_order};
+use scenario::{Watch, assert_in_order};
 
-/// Where the objects live that have to survive.
-const KEPT: &str = "kept";
+/// Namespace of the objects that must survive every fault.
+const KEPT_NAMESPACE: &str = "kept";
 
-/// Objects by name: uid and resource version, as the apiserver acknowledged them.
+/// Maps each object's name to the UID and resource version that the apiserver acknowledged.
 type Acknowledged = BTreeMap<String, (String, u64)>;
 
 fn identity(object: &Value) -> (String, (String, u64)) {
     (name(object), (object["metadata"]["uid"].as_str().unwrap().to_owned(), revision(object)))
 }
 
-/// Creates objects until told to stop; a failure is no promise.
+/// Creates objects until `stop` is set, and records the acknowledged ones. A failed create may or
+/// may not have taken effect.
 fn write(kubectl: &Kubectl, round: usize, acknowledged: &Mutex<Acknowledged>, stop: &AtomicBool) {
     for n in 0.. {
         if stop.load(Ordering::Relaxed) {
             return;
         }
         let name = format!("r{round}-{n}");
-        if let Some(object) = kubectl.try_json(&["create", "configmap", &name, "-n", KEPT, "--from-literal=a=b"]) {
+        if let Some(object) = kubectl.try_json(&["create", "configmap", &name, "-n", KEPT_NAMESPACE, "--from-literal=a=b"]) {
             acknowledged.lock().unwrap().extend([identity(&object)]);
         }
     }
 }
 
-/// Lists until told to stop: no list is older than the one before.
+/// Lists objects until `stop` is set, and asserts that the resource version never decreases.
 fn read(kubectl: &Kubectl, seen: &Mutex<u64>, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
         if let Some(list) = kubectl.try_raw("/api/v1/configmaps?limit=1") {
-            saw(seen, revision(&serde_json::from_str(&list).unwrap()));
+            assert_monotonic(seen, revision(&serde_json::from_str(&list).unwrap()));
         }
     }
 }
 
 #[track_caller]
-fn saw(seen: &Mutex<u64>, now: u64) {
+fn assert_monotonic(seen: &Mutex<u64>, now: u64) {
     let mut seen = seen.lock().unwrap();
     assert!(now >= *seen, "the resource version went back from {seen} to {now}");
     *seen = now;
 }
 
-/// How long Kubernetes may take to write ten objects: its clients need up to 40 seconds to give up a server that says nothing.
-const PATIENCE: Duration = Duration::from_secs(180);
+/// Time limit for writing ten objects. Kubernetes clients need up to 40 seconds to give up on an
+/// unresponsive server.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Writes and reads while something happens to the store. What was acknowledged before is there afterwards, and life goes on.
-fn outlives(kubectl: &Kubectl, round: usize, acknowledged: &Mutex<Acknowledged>, seen: &Mutex<u64>, trouble: impl FnOnce()) {
+/// Writes and reads while `inject_fault` runs. Asserts that all acknowledged objects survive and
+/// that writes resume.
+fn assert_survives(
+    kubectl: &Kubectl,
+    round: usize,
+    acknowledged: &Mutex<Acknowledged>,
+    seen: &Mutex<u64>,
+    inject_fault: impl FnOnce(),
+) {
     let count = || acknowledged.lock().unwrap().len();
     let ten_more = |what: &str| {
         let before = count();
-        until_within(what, PATIENCE, Duration::from_millis(100), || (count() >= before + 10).then_some(()));
+        until_within(what, RECOVERY_TIMEOUT, Duration::from_millis(100), || (count() >= before + 10).then_some(()));
     };
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -79,39 +90,41 @@ fn outlives(kubectl: &Kubectl, round: usize, acknowledged: &Mutex<Acknowledged>,
         scope.spawn(|| read(kubectl, seen, &stop));
         let _stop = StopOnDrop(&stop);
         ten_more("ten objects");
-        trouble();
-        until_within("the apiserver to be ready again", PATIENCE, Duration::from_millis(100), || kubectl.try_raw("/readyz"));
-        let promised = acknowledged.lock().unwrap().clone();
-        let list = until("a list", || kubectl.try_json(&["get", "configmaps", "-n", KEPT]));
+        inject_fault();
+        until_within("the apiserver to be ready again", RECOVERY_TIMEOUT, Duration::from_millis(100), || {
+            kubectl.try_raw("/readyz")
+        });
+        let expected = acknowledged.lock().unwrap().clone();
+        let list = until("a list", || kubectl.try_json(&["get", "configmaps", "-n", KEPT_NAMESPACE]));
         let found: Acknowledged = items(&list).iter().map(identity).collect();
-        for (name, object) in &promised {
+        for (name, object) in &expected {
             assert_eq!(found.get(name), Some(object), "{name} was acknowledged before the list of round {round}");
         }
         ten_more("ten objects afterwards");
     });
 }
 
-/// kill -9 and restart under load; `meanwhile` is called while the server is down.
+/// Kills the server with SIGKILL under load and restarts it. Calls `while_down` in between.
 fn crash(
     server: &mut Server,
     kubectl: &Kubectl,
     round: usize,
     acknowledged: &Mutex<Acknowledged>,
     seen: &Mutex<u64>,
-    meanwhile: impl FnOnce(),
+    while_down: impl FnOnce(),
 ) {
-    outlives(kubectl, round, acknowledged, seen, || {
-        verdict::assert_calls_answered(server, &format!("before crash {round}"));
+    assert_survives(kubectl, round, acknowledged, seen, || {
+        checks::assert_no_failed_calls(server, &format!("before crash {round}"));
         server.kill();
-        meanwhile();
+        while_down();
         server.restart();
     });
 }
 
-/// Everything acknowledged has been told to a watch, once and in order.
+/// Asserts that `watch` delivers every acknowledged object exactly once and in order.
 #[track_caller]
-fn assert_told(watch: &mut Watch, acknowledged: &Acknowledged) {
-    let added = |events: &[story::Event]| -> Acknowledged {
+fn assert_delivered(watch: &mut Watch, acknowledged: &Acknowledged) {
+    let added = |events: &[scenario::Event]| -> Acknowledged {
         events.iter().filter(|event| event.kind == "ADDED").map(|event| identity(&event.object)).collect()
     };
     let events = watch.wait_for("every object", |events| {
@@ -122,7 +135,8 @@ fn assert_told(watch: &mut Watch, acknowledged: &Acknowledged) {
     assert!(acknowledged.iter().all(|(name, object)| added(&events).get(name) == Some(object)));
 }
 
-/// A failing check must not leave the scope waiting for its threads.
+/// Sets the stop flag on drop, so that a failed assertion does not leave the scope waiting for its
+/// threads.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -131,9 +145,9 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// The namespace and all that was in it are gone, in the store too.
+/// Waits until `namespace` is deleted, and asserts that none of its keys remain in the store.
 fn assert_gone(server: &Server, kubectl: &Kubectl, namespace: &str) {
-    until(&format!("the end of namespace {namespace}"), || {
+    until(&format!("namespace {namespace} to be deleted"), || {
         kubectl.stdout(&["get", "namespace", namespace, "--ignore-not-found"]).is_empty().then_some(())
     });
     for resource in ["configmaps", "pods", "secrets", "serviceaccounts", "deployments", "replicasets", "bramble.example"] {
@@ -145,44 +159,44 @@ fn assert_gone(server: &Server, kubectl: &Kubectl, namespace: &str) {
 }
 
 #[test]
-#[ignore = "takes eight minutes and Kubernetes' binaries: make test-kube"]
-fn kubernetes_cannot_tell_it_from_etcd() {
+#[ignore = "takes eight minutes and needs the Kubernetes binaries: make test-kube"]
+fn control_plane_runs_and_survives_crashes() {
     let mut server = Server::builder().kubeadm().start();
     let mut plane = ControlPlane::start(&server);
     let kubectl = plane.kubectl().clone();
     let (acknowledged, seen) = (Mutex::default(), Mutex::default());
 
-    story::live_in(&kubectl, "first");
-    let calls = verdict::assert_calls_answered(&server, "in the first namespace");
-    assert!(calls.contains_key("etcdserverpb.KV/RangeStream OK"), "caches are filled by streams");
-    kubectl.stdout(&["create", "namespace", KEPT]);
-    let mut watch = Watch::open(&kubectl, KEPT, "configmaps");
+    scenario::run_in(&kubectl, "first");
+    let calls = checks::assert_no_failed_calls(&server, "in the first namespace");
+    assert!(calls.contains_key("etcdserverpb.KV/RangeStream OK"), "the apiserver must fill its caches with RangeStream");
+    kubectl.stdout(&["create", "namespace", KEPT_NAMESPACE]);
+    let mut watch = Watch::open(&kubectl, KEPT_NAMESPACE, "configmaps");
 
-    // Back before Kubernetes has noticed.
+    // The server restarts before Kubernetes notices the outage.
     crash(&mut server, &kubectl, 1, &acknowledged, &seen, || {});
-    // Down until the apiserver has noticed, in the middle of a namespace's end.
+    // The server crashes during a namespace deletion and stays down until the apiserver notices.
     kubectl.stdout(&["delete", "namespace", "first", "--wait=false"]);
     crash(&mut server, &kubectl, 2, &acknowledged, &seen, || {
-        until("the apiserver to miss its store", || kubectl.try_raw("/readyz").is_none().then_some(()));
+        until("the apiserver to become unready", || kubectl.try_raw("/readyz").is_none().then_some(()));
     });
     assert_gone(&server, &kubectl, "first");
 
-    // The watch has outlived both crashes and shows everything, once, in order.
-    assert_told(&mut watch, &acknowledged.into_inner().unwrap());
+    // The watch has survived both crashes.
+    assert_delivered(&mut watch, &acknowledged.into_inner().unwrap());
 
-    // And life goes on.
-    story::live_in(&kubectl, "second");
+    // The cluster still works after the crashes.
+    scenario::run_in(&kubectl, "second");
     kubectl.stdout(&["delete", "namespace", "second", "--timeout=60s"]);
     assert_gone(&server, &kubectl, "second");
     drop(watch);
 
     idle::measure(&server, Duration::from_secs(150));
-    let checked = verdict::wait_for_consistency_checks(&mut plane);
-    println!("{checked} caches are equal to the store");
-    saw(&seen, revision(&serde_json::from_str(&kubectl.raw("/api/v1/configmaps?limit=1")).unwrap()));
+    let checked = checks::wait_for_consistency_checks(&mut plane);
+    println!("{checked} caches match the store");
+    assert_monotonic(&seen, revision(&serde_json::from_str(&kubectl.raw("/api/v1/configmaps?limit=1")).unwrap()));
     println!("{}", kubectl.raw("/readyz?verbose"));
-    verdict::assert_calls_answered(&server, "since crash 2");
+    checks::assert_no_failed_calls(&server, "since crash 2");
     plane.assert_running();
-    verdict::assert_no_complaint(&plane);
-    verdict::assert_quiet(&server);
+    checks::assert_no_store_errors(&plane);
+    checks::assert_no_warnings(&server);
 }

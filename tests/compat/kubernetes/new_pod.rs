@@ -1,17 +1,17 @@
-//! What creating one Pod writes, as `registry diff` tells it on a store that the real kube-apiserver fills.
+//! Checks that `registry diff` shows the keys that a real kube-apiserver writes for a new Pod.
 
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::wait::until;
 use crate::support::{Etcdctl, Server, Version};
 
 #[test]
-#[ignore = "takes a minute and Kubernetes' binaries: make test-kube"]
-fn the_keys_of_a_new_pod_are_shown_by_name() {
+#[ignore = "takes a minute and needs the Kubernetes binaries: make test-kube"]
+fn registry_diff_shows_new_pod() {
     let server = Server::builder().kubeadm().start();
     let plane = ControlPlane::start(&server);
     let kubectl = plane.kubectl();
-    until("the account that pods run under", || kubectl.try_json(&["get", "serviceaccount", "default"]));
-    until("the authority that pods trust", || kubectl.try_json(&["get", "configmap", "kube-root-ca.crt"]));
+    until("the default service account", || kubectl.try_json(&["get", "serviceaccount", "default"]));
+    until("the root CA config map", || kubectl.try_json(&["get", "configmap", "kube-root-ca.crt"]));
     let bramble = Etcdctl::new(Version::Own, &server);
     let revision = || {
         let json: serde_json::Value = serde_json::from_str(&bramble.stdout(&["get", "none", "-w", "json"])).unwrap();
@@ -19,8 +19,8 @@ fn the_keys_of_a_new_pod_are_shown_by_name() {
     };
     let before = revision();
     kubectl.stdout(&["run", "web", "--image=registry.example/web", "--labels=app=web"]);
-    // There is no node: the scheduler says so in an event, and in the pod.
-    until("the scheduler's word", || {
+    // The cluster has no node, which the scheduler reports in an event and in the pod's status.
+    until("the FailedScheduling event", || {
         let events = kubectl.json(&["get", "events"]);
         events["items"]
             .as_array()
@@ -42,8 +42,8 @@ fn the_keys_of_a_new_pod_are_shown_by_name() {
     {
         assert!(pod.contains(part), "{part} is not in {pod}");
     }
-    let node = bramble.stdout(&["registry", "get", "apiservices/v1.apps"]);
-    assert!(node.contains("\"kind\": \"APIService\""), "{node}");
+    let api_service = bramble.stdout(&["registry", "get", "apiservices/v1.apps"]);
+    assert!(api_service.contains("\"kind\": \"APIService\""), "{api_service}");
     println!("$ bramble registry top\n{}", bramble.stdout(&["registry", "top", "--limit=5"]));
     println!("$ bramble status\n{}", bramble.stdout(&["status"]));
 }

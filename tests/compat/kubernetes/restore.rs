@@ -2,27 +2,27 @@
 
 use std::sync::Mutex;
 
-use super::{Acknowledged, KEPT, outlives, story};
+use super::{Acknowledged, KEPT_NAMESPACE, assert_survives, scenario};
 use crate::e2e::backup::Snapshot;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::{items, name};
 use crate::support::{Etcdctl, Server, Version, under_test};
 
 #[test]
-#[ignore = "takes some minutes and Kubernetes' binaries: make test-kube"]
-fn kubernetes_runs_again_from_a_backup_taken_under_load() {
+#[ignore = "takes several minutes and needs the Kubernetes binaries: make test-kube"]
+fn kubernetes_recovers_from_backup() {
     let mut server = Server::builder().kubeadm().start();
     let mut plane = ControlPlane::start(&server);
     let kubectl = plane.kubectl().clone();
-    story::live_in(&kubectl, "before");
-    kubectl.stdout(&["create", "namespace", KEPT]);
+    scenario::run_in(&kubectl, "before");
+    kubectl.stdout(&["create", "namespace", KEPT_NAMESPACE]);
     let (acknowledged, seen) = (Mutex::<Acknowledged>::default(), Mutex::default());
     let (snapshot, mut backed_up) = (Snapshot::unwritten(), Acknowledged::new());
-    outlives(&kubectl, 1, &acknowledged, &seen, || {
+    assert_survives(&kubectl, 1, &acknowledged, &seen, || {
         backed_up = acknowledged.lock().unwrap().clone();
         Etcdctl::new(Version::Own, &server).stdout(&["snapshot", "save", &snapshot.path]);
     });
-    kubectl.stdout(&["create", "configmap", "after-the-backup", "-n", KEPT]);
+    kubectl.stdout(&["create", "configmap", "after-the-backup", "-n", KEPT_NAMESPACE]);
 
     plane.stop_components();
     server.kill();
@@ -32,8 +32,12 @@ fn kubernetes_runs_again_from_a_backup_taken_under_load() {
     plane.start_components(&(&server).into());
 
     // Every backed-up object has its uid and resource version, and resource versions of lists never go back.
-    outlives(&kubectl, 2, &Mutex::new(backed_up), &seen, || {});
-    assert!(items(&kubectl.json(&["get", "configmaps", "-n", KEPT])).iter().all(|object| name(object) != "after-the-backup"));
-    story::live_in(&kubectl, "afterwards");
+    assert_survives(&kubectl, 2, &Mutex::new(backed_up), &seen, || {});
+    assert!(
+        items(&kubectl.json(&["get", "configmaps", "-n", KEPT_NAMESPACE]))
+            .iter()
+            .all(|object| name(object) != "after-the-backup")
+    );
+    scenario::run_in(&kubectl, "afterwards");
     plane.assert_running();
 }

@@ -1,5 +1,4 @@
-//! The apiserver's own work: its caches, the rules by which it writes an object, the lock of the compactors, and what it does once in
-//! a while without being asked.
+//! Simulates kube-apiserver: its watch caches, conditional writes, compactor and periodic requests.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -7,26 +6,27 @@ use std::time::{Duration, Instant};
 use bramble::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 
-use super::cache::{End, WatchCache, Watching};
-use super::follower::{Cache, Follower};
+use super::cache::{WatchCache, WatchEnd, WatchStream};
+use super::checker::{Cache, WatchChecker};
 use super::history::Span;
 use super::run::Run;
 use super::store::{Store, Written};
 use crate::support::kubernetes::resources::{RESOURCES, Resource};
 use crate::support::random::Random;
 
-/// An event's lease is shared by so many events, and for a twentieth of their life.
-const EVENTS_OF_A_LEASE: usize = 1_000;
+/// Maximum number of events that share one lease. A lease is also reused for at most a twentieth of
+/// its TTL.
+const MAX_EVENTS_PER_LEASE: usize = 1_000;
 
-/// Where the compactors agree.
+/// The key on which the compactors of all apiservers coordinate.
 const COMPACTION_LOCK: Bytes = Bytes::from_static(b"compact_rev_key");
 
-/// The apiserver.
+/// A simulated kube-apiserver.
 pub struct Apiserver<'a> {
     run: &'a Run,
-    /// One for each of [`RESOURCES`].
+    /// One watch cache per entry of [`RESOURCES`].
     pub caches: Vec<WatchCache<'a>>,
-    /// The connection of what has no watch.
+    /// The connection for keys that have no watch cache.
     pub other: Store<'a>,
     event_lease: Mutex<EventLease>,
 }
@@ -39,7 +39,8 @@ struct EventLease {
 }
 
 impl<'a> Apiserver<'a> {
-    /// With empty caches; every third is filled by pages of ten thousand, as by an apiserver before 1.37, the others by streams.
+    /// Creates an apiserver with empty caches. Every third cache is filled in pages of 10,000 keys,
+    /// as before Kubernetes 1.37; the others use RangeStream.
     pub fn new(run: &'a Run) -> Apiserver<'a> {
         let pages = |at: usize| at.is_multiple_of(3).then_some(10_000);
         let caches = RESOURCES.iter().enumerate();
@@ -47,71 +48,78 @@ impl<'a> Apiserver<'a> {
         Apiserver { run, caches, other: Store::new(run), event_lease: Mutex::default() }
     }
 
-    /// The cache that a resource's requests go through.
+    /// Returns the watch cache of the resource at `path`. The resource's requests share its
+    /// connection.
     pub fn cache(&self, path: &str) -> &WatchCache<'a> {
         let at = RESOURCES.iter().position(|resource| resource.path == path);
         &self.caches[at.unwrap_or_else(|| panic!("no resource {path}"))]
     }
 
-    /// Writes an object as the apiserver does: guarded by what it believes to be there (0: nothing), and again with what it is told.
-    /// `lease` gives the lease of a try. Gives the revision of the object.
+    /// Writes an object as the apiserver does, and returns its new revision.
+    ///
+    /// The write is conditional on `expected_revision` (0 if the key should not exist) and is
+    /// retried with the current revision after a conflict. `lease` supplies the lease for each
+    /// attempt.
     pub fn put(
         &self,
         store: &Store,
         key: &Bytes,
-        believed: i64,
+        expected_revision: i64,
         size: usize,
         lease: impl Fn() -> i64,
         random: &mut Random,
     ) -> i64 {
-        let mut believed = believed;
+        let mut expected_revision = expected_revision;
         loop {
             let value = self.run.value(size, random);
-            let written = match believed {
+            let written = match expected_revision {
                 0 => store.create(key, &value, lease()),
-                _ => store.update(key, believed, &value, lease()),
+                _ => store.update(key, expected_revision, &value, lease()),
             };
-            believed = match written {
+            expected_revision = match written {
                 Written::At(revision) => return revision,
-                Written::Conflict(Some(there)) => there.mod_revision,
+                Written::Conflict(Some(current)) => current.mod_revision,
                 Written::Conflict(None) | Written::Lost => revision_of(store.get(key)),
-                Written::LeaseEnded => believed,
+                Written::LeaseExpired => expected_revision,
             };
         }
     }
 
-    /// An object of a watched resource.
-    pub fn put_object(&self, resource: &Resource, key: &Bytes, believed: i64, random: &mut Random) -> i64 {
-        self.put(&self.cache(resource.path).store, key, believed, resource.size, || 0, random)
+    /// Writes an object of a watched resource, without a lease.
+    pub fn put_object(&self, resource: &Resource, key: &Bytes, expected_revision: i64, random: &mut Random) -> i64 {
+        self.put(&self.cache(resource.path).store, key, expected_revision, resource.size, || 0, random)
     }
 
-    /// Deletes an object as the apiserver does.
-    pub fn delete_object(&self, resource: &Resource, key: &Bytes, believed: i64) {
+    /// Deletes an object conditionally, and retries until it is gone.
+    pub fn delete_object(&self, resource: &Resource, key: &Bytes, expected_revision: i64) {
         let store = &self.cache(resource.path).store;
-        let mut believed = believed;
-        while believed != 0 {
-            believed = match store.delete(key, believed) {
+        let mut expected_revision = expected_revision;
+        while expected_revision != 0 {
+            expected_revision = match store.delete(key, expected_revision) {
                 Written::At(_) => return,
-                Written::Conflict(there) => revision_of(there),
-                Written::Lost | Written::LeaseEnded => revision_of(store.get(key)),
+                Written::Conflict(current) => revision_of(current),
+                Written::Lost | Written::LeaseExpired => revision_of(store.get(key)),
             };
         }
     }
 
-    /// The lease of the next event.
+    /// Returns the lease for the next event, and grants a new one if the current one is used up.
     pub fn event_lease(&self) -> i64 {
         let mut lease = self.event_lease.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let ttl = self.run.settings.event_ttl;
         let reuse = Duration::from_secs_f64(ttl as f64 / 20.0);
-        if lease.granted.is_none_or(|granted| granted.elapsed() > reuse) || lease.events >= EVENTS_OF_A_LEASE {
+        if lease.granted.is_none_or(|granted| granted.elapsed() > reuse) || lease.events >= MAX_EVENTS_PER_LEASE {
             *lease = EventLease { id: self.cache("events").store.grant(ttl), granted: Some(Instant::now()), events: 0 };
         }
         lease.events += 1;
         lease.id
     }
 
-    /// One apiserver's compactor: whoever takes the lock compacts to the revision that was the present one period before. The watch of
-    /// everything is not overtaken: it alone tells of leases that end.
+    /// Runs one apiserver's compactor. The compactor that takes the lock compacts to the revision
+    /// that was current one period earlier.
+    ///
+    /// Compaction never overtakes the audit watch, which is the model's only source for lease
+    /// expiries.
     pub fn compact_periodically(&self) {
         let store = Store::new(self.run);
         let (mut version, mut revision) = (0, 0);
@@ -124,53 +132,54 @@ impl<'a> Apiserver<'a> {
                     version += 1;
                     if revision > 0 {
                         store.compact(revision);
-                        self.run.figures.count("compactions");
+                        self.run.stats.count("compactions");
                     }
                 }
-                Written::Conflict(there) => version = there.map_or(0, |kv| kv.version),
-                Written::Lost | Written::LeaseEnded => {}
+                Written::Conflict(current) => version = current.map_or(0, |kv| kv.version),
+                Written::Lost | Written::LeaseExpired => {}
             }
             revision = seen.min(self.run.audited());
         });
     }
 
-    /// Follows the compactors' lock, from where it read it.
+    /// Reads the compaction lock and watches it from that revision.
     pub fn follow_compactions(&self) {
         let store = Store::new(self.run);
         let span = Span::one(COMPACTION_LOCK);
-        let mut follower: Option<Follower> = None;
-        while self.run.loads() {
-            let follower = follower.get_or_insert_with(|| {
-                let listed = store.pages(&span, 0, 0, Duration::ZERO).expect("the present is not compacted");
-                Follower::new("write to event: compactors' lock", span.clone(), listed.revision, listed.cache)
+        let mut checker: Option<WatchChecker> = None;
+        while self.run.is_loading() {
+            let checker = checker.get_or_insert_with(|| {
+                let listed = store.pages(&span, 0, 0, Duration::ZERO).expect("the current revision is not compacted");
+                WatchChecker::new("write to event: compaction lock", span.clone(), listed.revision, listed.cache)
             });
-            let ended = Watching::open(&store.client(), follower, false).and_then(|mut watching| {
-                while self.run.loads() {
-                    let take = |reply| follower.hear(reply, &self.run.model, &self.run.figures);
-                    watching.hear(self.run, Duration::from_millis(500), take).unwrap_or(Ok(()))?;
+            let ended = WatchStream::open(&store.client(), checker, false).and_then(|mut stream| {
+                while self.run.is_loading() {
+                    let handle = |response| checker.on_response(response, &self.run.model, &self.run.stats);
+                    stream.receive(self.run, Duration::from_millis(500), handle).unwrap_or(Ok(()))?;
                 }
                 Ok(())
             });
-            if let Err(End::Lost(status)) = ended {
+            if let Err(WatchEnd::Lost(status)) = ended {
                 store.disconnect();
-                self.run.expect_loss("the watch of the compactors' lock", &status);
+                self.run.expect_loss("the compaction lock watch", &status);
             }
         }
     }
 
-    /// Lists by users of the API: consistent ones, from caches.
+    /// Issues API users' consistent lists, which the watch caches serve.
     pub fn list_consistently(&self) {
         let mut random = self.run.random("consistent lists");
-        self.run.every(self.run.period(1.0), &mut random, |random| self.any(random).consistent_list());
+        self.run.every(self.run.period(1.0), &mut random, |random| self.random_cache(random).consistent_list());
     }
 
-    /// Lists by users of the API: in pages from the store, with pauses in which it goes on, or is compacted.
+    /// Issues API users' paginated lists against the store. Writes and compactions can happen
+    /// between pages.
     pub fn list_in_pages(&self) {
         let mut random = self.run.random("paged lists");
         self.run.every(self.run.period(5.0), &mut random, |random| {
             let path = ["pods", "events", "configmaps", "clusterroles", "leases"][random.below(5) as usize];
             let cache = self.cache(path);
-            // Where the limit meets the count, `more` changes.
+            // Limits near the key count test the boundary at which `more` changes.
             let all = cache.len() as i64;
             let limit = [1 + random.below(20) as i64, 500, all, all - 1, all / 2][random.below(5) as usize].max(1);
             let pause = self.run.period(0.002 * random.below(500) as f64);
@@ -178,8 +187,9 @@ impl<'a> Apiserver<'a> {
         });
     }
 
-    /// Reads of the past: an object, or all of a resource, at a revision that may be compacted meanwhile.
-    pub fn read_the_past(&self) {
+    /// Reads a resource and one of its objects at an old revision, which may be compacted
+    /// concurrently.
+    pub fn read_old_revisions(&self) {
         let mut random = self.run.random("the past");
         self.run.every(self.run.period(2.0), &mut random, |random| {
             let cache = self.cache(["pods", "leases", "minions", "events"][random.below(4) as usize]);
@@ -194,30 +204,31 @@ impl<'a> Apiserver<'a> {
         });
     }
 
-    /// Compares caches with the store: each of them every six minutes or so.
+    /// Compares each cache with the store about every six minutes.
     pub fn check_caches(&self) {
         let mut random = self.run.random("consistency");
         let period = self.run.period(360.0 / RESOURCES.len() as f64);
-        self.run.every(period, &mut random, |random| self.any(random).check_consistency());
+        self.run.every(period, &mut random, |random| self.random_cache(random).check_consistency());
     }
 
-    /// The numbers of objects, for metrics: each resource's every one and a half minutes or so.
+    /// Counts each resource's objects about every 95 seconds, as the apiserver does for its
+    /// metrics.
     pub fn count_objects(&self) {
         let mut random = self.run.random("counts");
         let period = self.run.period(95.0 / RESOURCES.len() as f64);
         self.run.every(period, &mut random, |random| {
-            let cache = self.any(random);
+            let cache = self.random_cache(random);
             cache.store.count(&cache.prefix);
         });
     }
 
-    /// `/livez` and `/readyz`, once a second each.
+    /// Sends the health check behind `/livez` or `/readyz` once a second.
     pub fn probe(&self, name: &str) {
         let store = Store::new(self.run);
         self.run.every(self.run.period(1.0), &mut self.run.random(name), |_| store.health());
     }
 
-    /// The size of the database, for metrics.
+    /// Requests the database size every 15 seconds, as the apiserver does for its metrics.
     pub fn scrape(&self) {
         let store = Store::new(self.run);
         self.run.every(self.run.period(15.0), &mut self.run.random("scrape"), |_| {
@@ -225,7 +236,7 @@ impl<'a> Apiserver<'a> {
         });
     }
 
-    fn any(&self, random: &mut Random) -> &WatchCache<'a> {
+    fn random_cache(&self, random: &mut Random) -> &WatchCache<'a> {
         &self.caches[random.below(self.caches.len() as u64) as usize]
     }
 }
@@ -234,33 +245,34 @@ fn revision_of(kv: Option<KeyValue>) -> i64 {
     kv.map_or(0, |kv| kv.mod_revision)
 }
 
-/// A watch of all keys, in fragments, that tells the model what nobody has asked for.
+/// Runs the audit watch: a fragmented watch on all keys. It reports to the model the revisions that
+/// no response accounts for, which are lease expiries and lost writes.
 pub fn audit(run: &Run) {
     let store = Store::new(run);
-    let mut follower = Follower::new("write to event: of everything", Span::everything(), 1, Cache::new());
+    let mut checker = WatchChecker::new("write to event: audit watch", Span::everything(), 1, Cache::new());
     loop {
-        match audit_once(run, &store, &mut follower) {
+        match audit_once(run, &store, &mut checker) {
             Ok(()) => break,
-            Err(End::Lost(status)) => {
+            Err(WatchEnd::Lost(status)) => {
                 store.disconnect();
-                run.expect_loss("the watch of everything", &status);
+                run.expect_loss("the audit watch", &status);
             }
-            Err(end) => panic!("the watch of everything, at {}: {end:?}", follower.reached()),
+            Err(end) => panic!("the audit watch ended at revision {}: {end:?}", checker.reached()),
         }
     }
-    super::cache::assert_is_listed(&store, &follower);
+    super::cache::assert_matches_store(&store, &checker);
 }
 
-fn audit_once(run: &Run, store: &Store, follower: &mut Follower) -> Result<(), End> {
-    let mut watching = Watching::open(&store.client(), follower, true)?;
+fn audit_once(run: &Run, store: &Store, checker: &mut WatchChecker) -> Result<(), WatchEnd> {
+    let mut stream = WatchStream::open(&store.client(), checker, true)?;
     while !run.is_closed() {
-        run.model.end_if_failed();
-        let heard = watching.hear(run, Duration::from_millis(100), |reply| {
-            run.model.tell(|history| history.hear(Instant::now(), &reply.events));
-            follower.hear(reply, &run.model, &run.figures);
-            run.set_audited(follower.reached());
+        run.model.unwind_if_failed();
+        let received = stream.receive(run, Duration::from_millis(100), |response| {
+            run.model.update(|history| history.observe_events(Instant::now(), &response.events));
+            checker.on_response(response, &run.model, &run.stats);
+            run.set_audited(checker.reached());
         });
-        heard.unwrap_or(Ok(()))?;
+        received.unwrap_or(Ok(()))?;
     }
     Ok(())
 }

@@ -1,5 +1,8 @@
-//! The watch cache of one resource, as kube-apiserver keeps it: a list, a watch from there on, progress asked for when a consistent
-//! read waits. It is made anew when the apiserver is, and resumes where it was when the connection breaks.
+//! Simulates kube-apiserver's watch cache for one resource.
+//!
+//! The cache lists, watches from the list's revision, and requests progress while a consistent read
+//! waits. It is rebuilt when the apiserver restarts, and resumes from its last revision when the
+//! connection breaks.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -9,7 +12,7 @@ use bramble::pb::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 
-use super::follower::{Cache, Follower};
+use super::checker::{Cache, WatchChecker};
 use super::history::Span;
 use super::run::Run;
 use super::store::{COMPACTED, Store};
@@ -18,38 +21,38 @@ use crate::support::requests::WATCH;
 use crate::support::wait::DEADLINE;
 use crate::support::{Client, Code, Status};
 
-/// clientv3's fields, and that the watch asks for a leader.
-const FIELDS: &[(&str, &str)] = &[("client-api-version", "3.7"), ("hasleader", "true")];
+/// The metadata that clientv3 sends on a watch that requires a leader.
+const METADATA: &[(&str, &str)] = &[("client-api-version", "3.7"), ("hasleader", "true")];
 
-/// How often progress is asked for while somebody waits for it.
-const PROGRESS: Duration = Duration::from_millis(100);
+/// Interval between progress requests while a reader waits.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A watch as it came to an end.
+/// The reason why a watch ended.
 #[derive(Debug)]
-pub enum End {
-    /// Its client wanted it to.
-    Left,
-    /// The connection is gone.
+pub enum WatchEnd {
+    /// The client closed it.
+    Closed,
+    /// The connection was lost.
     Lost(Status),
-    /// Its revision is.
+    /// Its next revision was compacted.
     Compacted,
 }
 
 /// An open watch stream with one watch.
-pub struct Watching {
+pub struct WatchStream {
     stream: Stream<WatchRequest, WatchResponse>,
-    asked: Option<Instant>,
+    requested: Option<Instant>,
 }
 
-impl Watching {
-    /// Asks for the events that the follower has not heard.
-    pub fn open(client: &Client, follower: &mut Follower, fragment: bool) -> Result<Watching, End> {
-        follower.forget_pieces();
-        let mut stream: Stream<WatchRequest, WatchResponse> = client.try_open(WATCH, FIELDS).map_err(lost)?;
+impl WatchStream {
+    /// Opens a watch that starts after the last revision that `checker` has received.
+    pub fn open(client: &Client, checker: &mut WatchChecker, fragment: bool) -> Result<WatchStream, WatchEnd> {
+        checker.discard_fragments();
+        let mut stream: Stream<WatchRequest, WatchResponse> = client.try_open(WATCH, METADATA).map_err(lost)?;
         let create = WatchCreateRequest {
-            key: follower.span().key.clone(),
-            range_end: follower.span().end.clone(),
-            start_revision: follower.reached() + 1,
+            key: checker.span().key.clone(),
+            range_end: checker.span().end.clone(),
+            start_revision: checker.reached() + 1,
             prev_kv: true,
             progress_notify: true,
             fragment,
@@ -57,120 +60,127 @@ impl Watching {
         };
         stream.try_send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).map_err(lost)?;
         let created = stream.try_recv().map_err(lost)?;
-        assert!(created.created && !created.canceled && created.events.is_empty(), "not a plain `created`: {created:?}");
-        Ok(Watching { stream, asked: None })
+        assert!(
+            created.created && !created.canceled && created.events.is_empty(),
+            "expected a plain `created` response: {created:?}"
+        );
+        Ok(WatchStream { stream, requested: None })
     }
 
-    /// Hears what comes within `patience`; none: nothing did.
+    /// Waits up to `timeout` for a response and passes it to `handle`. Returns `None` on timeout,
+    /// and an error if the watch has ended.
     ///
     /// # Panics
-    /// If it is wrong.
-    pub fn hear(&mut self, run: &Run, patience: Duration, take: impl FnOnce(WatchResponse)) -> Option<Result<(), End>> {
-        Some(match self.stream.recv_within(patience)? {
-            Ok(reply) if reply.canceled => {
+    /// If the watch ends for a reason that no compaction or lost connection explains.
+    pub fn receive(&mut self, run: &Run, timeout: Duration, handle: impl FnOnce(WatchResponse)) -> Option<Result<(), WatchEnd>> {
+        Some(match self.stream.recv_within(timeout)? {
+            Ok(response) if response.canceled => {
                 let known = run.model.compacted();
-                let words = reply.cancel_reason.is_empty() || reply.cancel_reason == COMPACTED;
-                let revision = reply.compact_revision;
-                assert!(words && revision > 0 && revision <= known.asked, "{reply:?}, and compactions are {known:?}");
-                run.figures.count("watches of compacted revisions");
-                Err(End::Compacted)
+                let is_expected_reason = response.cancel_reason.is_empty() || response.cancel_reason == COMPACTED;
+                let revision = response.compact_revision;
+                assert!(
+                    is_expected_reason && revision > 0 && revision <= known.requested,
+                    "unexpected cancellation {response:?}; compactions: {known:?}"
+                );
+                run.stats.count("watches of compacted revisions");
+                Err(WatchEnd::Compacted)
             }
-            Ok(reply) => {
-                if let Some(asked) = self.asked.take_if(|_| reply.watch_id == -1) {
-                    run.figures.latency("progress asked for", asked.elapsed());
+            Ok(response) => {
+                if let Some(requested) = self.requested.take_if(|_| response.watch_id == -1) {
+                    run.stats.latency("progress request", requested.elapsed());
                 }
-                take(reply);
+                handle(response);
                 Ok(())
             }
             Err(status) => Err(lost(status)),
         })
     }
 
-    /// Nobody waits for progress any more.
+    /// Forgets the outstanding progress request.
     pub fn forget_progress(&mut self) {
-        self.asked = None;
+        self.requested = None;
     }
 
-    /// Asks for progress.
-    pub fn ask_progress(&mut self) -> Result<(), End> {
-        if self.asked.is_some_and(|asked| asked.elapsed() < PROGRESS) {
+    /// Requests a progress notification, unless a recent request is still outstanding.
+    pub fn request_progress(&mut self) -> Result<(), WatchEnd> {
+        if self.requested.is_some_and(|requested| requested.elapsed() < PROGRESS_INTERVAL) {
             return Ok(());
         }
-        self.asked = Some(Instant::now());
+        self.requested = Some(Instant::now());
         let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
         self.stream.try_send(&request).map_err(lost)
     }
 }
 
-/// How a stream may end against its client's will.
+/// Maps a stream error to [`WatchEnd::Lost`]. Panics on any code but `Unavailable`.
 #[track_caller]
-fn lost(status: Status) -> End {
+fn lost(status: Status) -> WatchEnd {
     assert_eq!(status.code, Code::Unavailable, "a watch ended: {status:?}");
-    End::Lost(status)
+    WatchEnd::Lost(status)
 }
 
-/// The cache of one resource.
+/// The watch cache of one resource.
 pub struct WatchCache<'a> {
     run: &'a Run,
-    /// Its connection, which the resource's other requests use too.
+    /// The cache's connection, which the resource's other requests share.
     pub store: Store<'a>,
-    /// `/registry/.../`
+    /// The resource's key prefix, `/registry/.../`.
     pub prefix: String,
-    /// Filled by pages of this size, or by a stream.
+    /// Page size for filling the cache; `None` uses RangeStream.
     pages: Option<i64>,
-    follower: Mutex<Follower>,
-    moved: Condvar,
-    /// A revision that somebody waits for.
+    checker: Mutex<WatchChecker>,
+    advanced: Condvar,
+    /// The highest revision that a consistent list has waited for.
     wanted: AtomicI64,
 }
 
 impl<'a> WatchCache<'a> {
-    /// An empty one.
+    /// Creates an empty cache.
     pub fn new(run: &'a Run, prefix: &str, pages: Option<i64>) -> WatchCache<'a> {
-        let follower = Follower::new("write to event", Span::prefix(prefix.to_owned()), 0, Cache::new());
+        let checker = WatchChecker::new("write to event", Span::prefix(prefix.to_owned()), 0, Cache::new());
         WatchCache {
             run,
             store: Store::new(run),
             prefix: prefix.to_owned(),
             pages,
-            follower: Mutex::new(follower),
-            moved: Condvar::new(),
+            checker: Mutex::new(checker),
+            advanced: Condvar::new(),
             wanted: AtomicI64::new(0),
         }
     }
 
-    fn follower(&self) -> MutexGuard<'_, Follower> {
-        self.follower.lock().unwrap_or_else(PoisonError::into_inner)
+    fn checker(&self) -> MutexGuard<'_, WatchChecker> {
+        self.checker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Objects that it holds.
+    /// Returns the number of cached objects.
     pub fn len(&self) -> usize {
-        self.follower().cache().len()
+        self.checker().cache().len()
     }
 
     fn span(&self) -> Span {
         Span::prefix(self.prefix.clone())
     }
 
-    /// Lists and watches until the run ends; then the cache has to be what the server lists.
-    pub fn keep(&self) {
+    /// Lists and watches until the run ends, then asserts that the cache matches the store.
+    pub fn maintain(&self) {
         self.list();
         let mut generation = self.run.generation();
         while let Err(end) = self.watch(generation) {
             match end {
-                End::Left => {
+                WatchEnd::Closed => {
                     generation = self.run.generation();
                     self.store.disconnect();
                     self.list();
                 }
-                End::Compacted => self.list(),
-                End::Lost(status) => {
+                WatchEnd::Compacted => self.list(),
+                WatchEnd::Lost(status) => {
                     self.store.disconnect();
                     self.run.expect_loss("a watch", &status);
                 }
             }
         }
-        assert_is_listed(&self.store, &self.follower());
+        assert_matches_store(&self.store, &self.checker());
     }
 
     fn list(&self) {
@@ -179,87 +189,91 @@ impl<'a> WatchCache<'a> {
                 Some(limit) => self.store.pages(&self.span(), limit, 0, Duration::ZERO),
                 None => self.store.stream(&self.span(), 0),
             };
-            // One that was overtaken by a compaction is begun again.
+            // Retry a list that a compaction overtook.
             if let Ok(listed) = listed {
                 break listed;
             }
         };
-        self.follower().relist(listed.revision, listed.cache);
-        self.moved.notify_all();
+        self.checker().relist(listed.revision, listed.cache);
+        self.advanced.notify_all();
     }
 
-    /// Watches until the end of the run, or of the watch.
-    fn watch(&self, generation: u64) -> Result<(), End> {
-        let begun = Instant::now();
-        let mut watching = Watching::open(&self.store.client(), &mut self.follower(), false)?;
-        self.run.figures.latency("watch created", begun.elapsed());
+    /// Watches until the cache reaches the run's last revision or the watch ends.
+    fn watch(&self, generation: u64) -> Result<(), WatchEnd> {
+        let started = Instant::now();
+        let mut stream = WatchStream::open(&self.store.client(), &mut self.checker(), false)?;
+        self.run.stats.latency("watch created", started.elapsed());
         loop {
-            self.run.model.end_if_failed();
+            self.run.model.unwind_if_failed();
             if self.run.generation() != generation {
-                return Err(End::Left);
+                return Err(WatchEnd::Closed);
             }
-            let heard = watching.hear(self.run, PROGRESS, |reply| {
-                self.follower().hear(reply, &self.run.model, &self.run.figures);
-                self.moved.notify_all();
+            let received = stream.receive(self.run, PROGRESS_INTERVAL, |response| {
+                self.checker().on_response(response, &self.run.model, &self.run.stats);
+                self.advanced.notify_all();
             });
-            heard.unwrap_or(Ok(()))?;
-            let (reached, last) = (self.follower().reached(), self.run.last());
+            received.unwrap_or(Ok(()))?;
+            let (reached, last) = (self.checker().reached(), self.run.last());
             if last.is_some_and(|last| reached >= last) {
                 return Ok(());
             }
             let wanted = self.wanted.load(Ordering::SeqCst).max(last.unwrap_or(0));
             if wanted > reached {
-                watching.ask_progress()?;
+                stream.request_progress()?;
             }
         }
     }
 
-    /// A consistent list from the cache: the present's revision is asked for, and progress until the cache is there. It has to be what
-    /// the store held at the revision it is of. It is given up when the load ends.
+    /// Serves a consistent list: reads the current revision, waits until the cache reaches it, and
+    /// compares the cache with the model. Gives up if the load ends first.
     pub fn consistent_list(&self) {
-        let begun = Instant::now();
+        let started = Instant::now();
         let revision = self.store.current_revision(&self.prefix);
         self.wanted.fetch_max(revision, Ordering::SeqCst);
-        let mut follower = self.follower();
-        while follower.reached() < revision {
-            self.run.model.end_if_failed();
-            if !self.run.loads() {
+        let mut checker = self.checker();
+        while checker.reached() < revision {
+            self.run.model.unwind_if_failed();
+            if !self.run.is_loading() {
                 return;
             }
-            assert!(begun.elapsed() < DEADLINE, "the cache of {} is not at {revision} after {DEADLINE:?}", self.prefix);
-            follower = self.moved.wait_timeout(follower, PROGRESS).unwrap_or_else(PoisonError::into_inner).0;
+            assert!(
+                started.elapsed() < DEADLINE,
+                "the cache of {} did not reach revision {revision} in {DEADLINE:?}",
+                self.prefix
+            );
+            checker = self.advanced.wait_timeout(checker, PROGRESS_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
         }
-        self.run.figures.latency("consistent list from the cache", begun.elapsed());
-        let (reached, cache) = (follower.reached(), follower.cache().clone());
-        drop(follower);
+        self.run.stats.latency("consistent list from the cache", started.elapsed());
+        let (reached, cache) = (checker.reached(), checker.cache().clone());
+        drop(checker);
         let stored = self.run.model.check(reached, |history| Ok(history.cache(&self.span(), reached)));
         assert_equal(&self.prefix, reached, &cache, &stored);
     }
 
-    /// Compares what the cache holds with what the store lists at exactly that revision.
+    /// Compares the cache with a list from the store at the cache's revision.
     pub fn check_consistency(&self) {
         let (reached, cache) = {
-            let follower = self.follower();
-            (follower.reached(), follower.cache().clone())
+            let checker = self.checker();
+            (checker.reached(), checker.cache().clone())
         };
         if reached == 0 {
             return;
         }
         if let Ok(listed) = self.store.pages(&self.span(), 10_000, reached, Duration::ZERO) {
             assert_equal(&self.prefix, reached, &cache, &listed.cache);
-            self.run.figures.count("caches compared with the store");
+            self.run.stats.count("caches compared with the store");
         }
     }
 }
 
-/// What a watch has made of a list has to be what is listed now.
+/// Asserts that the cache of `checker` equals a list from the store at the same revision.
 #[track_caller]
-pub fn assert_is_listed(store: &Store, follower: &Follower) {
-    let listed = store.pages(follower.span(), 500, follower.reached(), Duration::ZERO).expect("the last revision is readable");
-    assert_equal(&format!("{:?}", follower.span()), follower.reached(), follower.cache(), &listed.cache);
+pub fn assert_matches_store(store: &Store, checker: &WatchChecker) {
+    let listed = store.pages(checker.span(), 500, checker.reached(), Duration::ZERO).expect("the last revision is readable");
+    assert_equal(&format!("{:?}", checker.span()), checker.reached(), checker.cache(), &listed.cache);
 }
 
-/// A cache has to be what a list of its revision is.
+/// Asserts that `cache` equals `listed`, and reports the keys that differ.
 #[track_caller]
 pub fn assert_equal(what: &str, revision: i64, cache: &Cache, listed: &Cache) {
     if cache != listed {

@@ -1,6 +1,8 @@
-//! What the store has to hold. In: writes as they are sent, acknowledged, refused or lost, and what one watch of everything tells.
-//! Out: the state at each revision. Always: revisions are applied one after the other, without a gap, and each has a cause: an
-//! acknowledged write, a write whose answer was lost, or the end of a lease that was due.
+//! The reference model of the store's contents at each revision.
+//!
+//! Its inputs are the writes (sent, then acknowledged, rejected or lost) and the events of the
+//! audit watch. It applies revisions in order and without gaps. Every revision must have a cause:
+//! an acknowledged write, a write whose response was lost, or the expiry of a lease that was due.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,28 +15,29 @@ use bytes::Bytes;
 
 use crate::support::requests::prefix_end;
 
-/// What is wrong, in words.
-pub type Wrong = String;
+/// Describes how the server contradicted the model.
+pub type Violation = String;
 
-/// Stands for a value, which is too long to be kept: values that are equal have equal prints.
+/// A hash that stands in for a value, because the values are too large to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Print(u64);
+pub struct Fingerprint(u64);
 
-impl Print {
-    /// Of a value.
-    pub fn of(value: &[u8]) -> Print {
+impl Fingerprint {
+    /// Hashes `value`.
+    pub fn of(value: &[u8]) -> Fingerprint {
         let mut hasher = DefaultHasher::new();
         value.hash(&mut hasher);
-        Print(hasher.finish())
+        Fingerprint(hasher.finish())
     }
 }
 
-/// The keys in `[key, end)`, in etcd's notation: no `end` is one key, an `end` of `\0` is all from `key` on.
+/// The keys in `[key, end)`, in etcd's notation: an empty `end` selects one key, and `\0` selects
+/// all keys from `key` on.
 #[derive(Clone, Debug)]
 pub struct Span {
-    /// `key`
+    /// The first key.
     pub key: Bytes,
-    /// `range_end`
+    /// The request's `range_end`.
     pub end: Bytes,
 }
 
@@ -44,7 +47,7 @@ impl Span {
         Span { key: key.into(), end: Bytes::new() }
     }
 
-    /// The keys that begin with a prefix.
+    /// The keys that start with `prefix`.
     pub fn prefix(prefix: impl Into<Bytes>) -> Span {
         let key = prefix.into();
         Span { end: prefix_end(&key), key }
@@ -55,7 +58,7 @@ impl Span {
         Span { key: Bytes::from_static(b"\0"), end: Bytes::from_static(b"\0") }
     }
 
-    /// Whether a key is in it.
+    /// Whether `key` is in the span.
     pub fn contains(&self, key: &Bytes) -> bool {
         match &self.end[..] {
             b"" => *key == self.key,
@@ -74,48 +77,48 @@ impl Span {
     }
 }
 
-/// What is stored under a key.
+/// The value and lease stored under a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// The value.
-    pub print: Print,
-    /// The lease; 0: none.
+    /// The value's hash.
+    pub fingerprint: Fingerprint,
+    /// The lease ID, or 0 for none.
     pub lease: i64,
 }
 
-/// What a transaction compares with before it writes.
+/// The comparison that a transaction makes before it writes.
 #[derive(Clone, Copy, Debug)]
-pub enum Guard {
-    /// `mod_revision`; 0: the key is not there.
+pub enum Precondition {
+    /// The key has this `mod_revision`; 0 means that it does not exist.
     Modified(i64),
-    /// `version`
+    /// The key has this `version`.
     Version(i64),
 }
 
-impl Guard {
-    /// Whether a key in this state lets the write be done.
+impl Precondition {
+    /// Whether the comparison succeeds for a key in state `now`.
     pub fn holds(self, now: Option<&Version>) -> bool {
         match self {
-            Guard::Modified(revision) => now.map_or(0, |version| version.modified) == revision,
-            Guard::Version(number) => now.map_or(0, |version| version.version) == number,
+            Precondition::Modified(revision) => now.map_or(0, |version| version.modified) == revision,
+            Precondition::Version(number) => now.map_or(0, |version| version.version) == number,
         }
     }
 }
 
-/// A write as Kubernetes writes: one key, one guard.
+/// A Kubernetes-style write: one key and one precondition.
 #[derive(Clone, Debug)]
 pub struct Write {
     /// The key.
     pub key: Bytes,
-    /// What has to hold before.
-    pub guard: Guard,
-    /// What is stored; none: a deletion.
+    /// The condition for the write to apply.
+    pub precondition: Precondition,
+    /// The new contents, or `None` for a deletion.
     pub to: Option<Stored>,
-    /// When it was sent.
+    /// The time at which the request was sent.
     pub sent: Instant,
 }
 
-/// What a key held from a revision on.
+/// The state of a key from one revision on.
 #[derive(Clone, Debug)]
 pub struct Version {
     /// `create_revision`
@@ -124,14 +127,14 @@ pub struct Version {
     pub modified: i64,
     /// `version`
     pub version: i64,
-    /// None: deleted.
+    /// `None` if the key was deleted.
     pub stored: Option<Stored>,
 }
 
 impl Version {
-    /// Whether a pair that the server tells is this one.
+    /// Whether `kv`, as returned by the server, is this version of `key`.
     pub fn is(&self, key: &Bytes, kv: &KeyValue) -> bool {
-        let stored = Some(Stored { print: Print::of(&kv.value), lease: kv.lease });
+        let stored = Some(Stored { fingerprint: Fingerprint::of(&kv.value), lease: kv.lease });
         kv.key == *key
             && (kv.create_revision, kv.mod_revision, kv.version) == (self.create, self.modified, self.version)
             && stored == self.stored
@@ -140,11 +143,11 @@ impl Version {
 
 #[derive(Debug)]
 struct Lease {
-    /// Before this it may not end.
-    promised: Instant,
+    /// The lease must not expire before this time.
+    earliest_expiry: Instant,
     keys: BTreeSet<Bytes>,
     /// The revision that deleted its keys.
-    ended: Option<i64>,
+    expired_at: Option<i64>,
 }
 
 #[derive(Default)]
@@ -153,32 +156,34 @@ struct Changes {
     sent: Option<Instant>,
 }
 
-/// Why a revision that nobody acknowledged is there.
+/// The cause of a revision that no response has acknowledged.
 enum Cause {
-    /// It may be that of a write whose answer is still to come.
+    /// A write that still awaits its response may have created it.
     Open,
+    /// The lost write at this index of `History::lost` created it.
     Lost(usize),
+    /// The expiry of this lease created it.
     Expiry(i64),
 }
 
-/// Everything that was, is, and may yet turn out to have been.
+/// The applied revisions, and the writes whose outcome is still unknown.
 pub struct History {
     keys: BTreeMap<Bytes, Vec<Version>>,
-    /// By revision; the first two are a fresh store's.
+    /// Indexed by revision. Entries 0 and 1 are empty, because a fresh store is at revision 1.
     revisions: Vec<Changes>,
     open: HashMap<u64, Write>,
     opened: u64,
     acknowledged: BTreeMap<i64, Write>,
     lost: Vec<Write>,
-    /// What the watch of everything has told of revisions that are not applied yet.
-    heard: BTreeMap<i64, (Instant, Vec<Event>)>,
+    /// Audit watch events, with their arrival time, for revisions that are not applied yet.
+    observed: BTreeMap<i64, (Instant, Vec<Event>)>,
     leases: HashMap<i64, Lease>,
     expiries: usize,
     resolved: usize,
 }
 
 impl History {
-    /// Of a fresh store.
+    /// Creates the history of a fresh store.
     pub fn new() -> History {
         History {
             keys: BTreeMap::new(),
@@ -187,7 +192,7 @@ impl History {
             opened: 0,
             acknowledged: BTreeMap::new(),
             lost: Vec::new(),
-            heard: BTreeMap::new(),
+            observed: BTreeMap::new(),
             leases: HashMap::new(),
             expiries: 0,
             resolved: 0,
@@ -199,76 +204,77 @@ impl History {
         self.revisions.len() as i64 - 1
     }
 
-    /// Leases with keys that have ended, and lost writes that turned out to have happened.
+    /// Returns the number of expired leases that had keys, and of lost writes that took effect.
     pub fn resolved(&self) -> (usize, usize) {
         (self.expiries, self.resolved)
     }
 
-    /// A write is about to be sent. Gives the name by which its answer is told.
+    /// Registers a write that is about to be sent. Returns the ID under which to report its
+    /// outcome.
     pub fn open(&mut self, write: Write) -> u64 {
         self.opened += 1;
         self.open.insert(self.opened, write);
         self.opened
     }
 
-    /// A write was done at a revision.
-    pub fn acknowledge(&mut self, id: u64, revision: i64) -> Result<(), Wrong> {
+    /// Records that write `id` was applied at `revision`.
+    pub fn acknowledge(&mut self, id: u64, revision: i64) -> Result<(), Violation> {
         let write = self.open.remove(&id).expect("an open write");
         if revision <= self.applied() || self.acknowledged.contains_key(&revision) {
-            return Err(format!("revision {revision} was acknowledged for {write:?}, but it is another's"));
+            return Err(format!("revision {revision} was acknowledged for {write:?}, but belongs to another change"));
         }
         self.acknowledged.insert(revision, write);
         self.advance()
     }
 
-    /// A write was not done.
-    pub fn refuse(&mut self, id: u64) -> Result<Write, Wrong> {
+    /// Records that write `id` was not applied, and returns it.
+    pub fn reject(&mut self, id: u64) -> Result<Write, Violation> {
         let write = self.open.remove(&id).expect("an open write");
         self.advance()?;
         Ok(write)
     }
 
-    /// Nobody knows whether a write was done.
-    pub fn lose(&mut self, id: u64) -> Result<(), Wrong> {
+    /// Records that the response to write `id` was lost, so that its outcome is unknown.
+    pub fn mark_lost(&mut self, id: u64) -> Result<(), Violation> {
         let write = self.open.remove(&id).expect("an open write");
         self.lost.push(write);
         self.advance()
     }
 
-    /// A lease was granted, which may not end before `promised`.
-    pub fn grant(&mut self, id: i64, promised: Instant) -> Result<(), Wrong> {
-        match self.leases.insert(id, Lease { promised, keys: BTreeSet::new(), ended: None }) {
+    /// Records a granted lease, which must not expire before `earliest_expiry`.
+    pub fn grant(&mut self, id: i64, earliest_expiry: Instant) -> Result<(), Violation> {
+        match self.leases.insert(id, Lease { earliest_expiry, keys: BTreeSet::new(), expired_at: None }) {
             None => Ok(()),
             Some(before) => Err(format!("lease {id} was granted twice: {before:?}")),
         }
     }
 
-    /// Whether a lease may have ended by now.
-    pub fn may_have_ended(&self, id: i64) -> bool {
-        self.leases.get(&id).is_some_and(|lease| lease.promised <= Instant::now())
+    /// Whether lease `id` may have expired by now.
+    pub fn may_have_expired(&self, id: i64) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.earliest_expiry <= Instant::now())
     }
 
-    /// The watch of everything has told these events.
-    pub fn hear(&mut self, at: Instant, events: &[Event]) -> Result<(), Wrong> {
+    /// Records events that the audit watch received at time `at`.
+    pub fn observe_events(&mut self, at: Instant, events: &[Event]) -> Result<(), Violation> {
         for event in events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             if revision > self.applied() {
-                self.heard.entry(revision).or_insert_with(|| (at, Vec::new())).1.push(event.clone());
+                self.observed.entry(revision).or_insert_with(|| (at, Vec::new())).1.push(event.clone());
             }
         }
         self.advance()
     }
 
     /// Applies every revision whose cause is known, in order.
-    fn advance(&mut self) -> Result<(), Wrong> {
+    fn advance(&mut self) -> Result<(), Violation> {
         loop {
             let next = self.applied() + 1;
             if let Some(write) = self.acknowledged.remove(&next) {
-                self.heard.remove(&next);
+                self.observed.remove(&next);
                 self.apply_write(next, &write)?;
                 continue;
             }
-            let Some((_, events)) = self.heard.get(&next) else { return Ok(()) };
+            let Some((_, events)) = self.observed.get(&next) else { return Ok(()) };
             match self.cause(next, events)? {
                 Cause::Open => return Ok(()),
                 Cause::Lost(at) => {
@@ -278,13 +284,13 @@ impl History {
                 }
                 Cause::Expiry(lease) => self.apply_expiry(next, lease),
             }
-            self.heard.remove(&next);
+            self.observed.remove(&next);
         }
     }
 
-    /// What an unacknowledged revision can come from.
-    fn cause(&self, revision: i64, events: &[Event]) -> Result<Cause, Wrong> {
-        let of = |write: &Write| matches!(events, [event] if self.may_be(write, event));
+    /// Finds the cause of an unacknowledged revision from its events.
+    fn cause(&self, revision: i64, events: &[Event]) -> Result<Cause, Violation> {
+        let of = |write: &Write| matches!(events, [event] if self.could_cause(write, event));
         if self.open.values().any(of) {
             return Ok(Cause::Open);
         }
@@ -294,42 +300,43 @@ impl History {
         self.expired(revision, events).map(Cause::Expiry)
     }
 
-    fn may_be(&self, write: &Write, event: &Event) -> bool {
+    fn could_cause(&self, write: &Write, event: &Event) -> bool {
         let Some(kv) = &event.kv else { return false };
         let stored = match event.r#type() {
-            EventType::Put => Some(Stored { print: Print::of(&kv.value), lease: kv.lease }),
+            EventType::Put => Some(Stored { fingerprint: Fingerprint::of(&kv.value), lease: kv.lease }),
             EventType::Delete => None,
         };
-        write.key == kv.key && write.to == stored && write.guard.holds(self.now(&write.key))
+        write.key == kv.key && write.to == stored && write.precondition.holds(self.now(&write.key))
     }
 
-    /// The lease whose end these events are: all of its keys, in order, and not before its time.
-    fn expired(&self, revision: i64, events: &[Event]) -> Result<i64, Wrong> {
-        let wrong = |why: &str| format!("revision {revision} was asked for by nobody ({why}): {events:?}");
+    /// Returns the lease whose expiry explains `events`. They must delete all of its keys, in key
+    /// order, and not before its TTL has elapsed.
+    fn expired(&self, revision: i64, events: &[Event]) -> Result<i64, Violation> {
+        let violation = |why: &str| format!("no request explains revision {revision} ({why}): {events:?}");
         let keys: Option<Vec<&Bytes>> = events
             .iter()
             .map(|event| event.kv.as_ref().filter(|_| event.r#type() == EventType::Delete).map(|kv| &kv.key))
             .collect();
-        let keys = keys.ok_or_else(|| wrong("it is no deletion"))?;
+        let keys = keys.ok_or_else(|| violation("it is not a deletion"))?;
         let id = self.now(keys[0]).and_then(|version| version.stored).map_or(0, |stored| stored.lease);
-        let lease = self.leases.get(&id).ok_or_else(|| wrong("its key has no lease"))?;
-        let (heard, _) = self.heard[&revision];
+        let lease = self.leases.get(&id).ok_or_else(|| violation("its key has no lease"))?;
+        let (observed, _) = self.observed[&revision];
         if !keys.iter().copied().eq(&lease.keys) {
-            return Err(wrong(&format!("lease {id} holds other keys: {lease:?}")));
+            return Err(violation(&format!("lease {id} holds other keys: {lease:?}")));
         }
-        if heard < lease.promised {
-            return Err(wrong(&format!("lease {id} ends {:?} early", lease.promised - heard)));
+        if observed < lease.earliest_expiry {
+            return Err(violation(&format!("lease {id} expired {:?} early", lease.earliest_expiry - observed)));
         }
         Ok(id)
     }
 
-    fn apply_write(&mut self, revision: i64, write: &Write) -> Result<(), Wrong> {
+    fn apply_write(&mut self, revision: i64, write: &Write) -> Result<(), Violation> {
         let now = self.now(&write.key);
-        if !write.guard.holds(now) {
+        if !write.precondition.holds(now) {
             return Err(format!("revision {revision} was acknowledged for {write:?}, but the key held {now:?}"));
         }
         if write.to.is_none() && now.is_none() {
-            return Err(format!("revision {revision} deletes what is not there: {write:?}"));
+            return Err(format!("revision {revision} deletes a missing key: {write:?}"));
         }
         self.set(revision, &write.key, write.to);
         self.revisions.push(Changes { keys: vec![write.key.clone()], sent: Some(write.sent) });
@@ -338,7 +345,7 @@ impl History {
 
     fn apply_expiry(&mut self, revision: i64, id: i64) {
         let lease = self.leases.get_mut(&id).expect("a known lease");
-        lease.ended = Some(revision);
+        lease.expired_at = Some(revision);
         let keys: Vec<Bytes> = std::mem::take(&mut lease.keys).into_iter().collect();
         for key in &keys {
             self.set(revision, key, None);
@@ -361,25 +368,25 @@ impl History {
         self.keys.entry(key.clone()).or_default().push(version);
     }
 
-    /// What a key holds as far as is known.
+    /// Returns the version of `key` at the last applied revision, if the key exists.
     fn now(&self, key: &Bytes) -> Option<&Version> {
         self.keys.get(key)?.last().filter(|version| version.stored.is_some())
     }
 
-    /// What a key holds at a revision.
+    /// Returns the version of `key` at `revision`, if the key exists.
     pub fn at(&self, key: &Bytes, revision: i64) -> Option<&Version> {
         live_at(self.keys.get(key)?, revision)
     }
 
-    /// What the keys of a span hold at a revision, in order.
+    /// Returns the keys of `span` that exist at `revision`, in key order.
     pub fn list(&self, span: &Span, revision: i64) -> Vec<(&Bytes, &Version)> {
         let keys = self.keys.range::<Bytes, _>(span.bounds());
         keys.filter_map(|(key, versions)| Some((key, live_at(versions, revision)?))).collect()
     }
 
-    /// The same as a client's cache would hold it.
-    pub fn cache(&self, span: &Span, revision: i64) -> BTreeMap<Bytes, (i64, Print)> {
-        let pair = |(key, version): (&Bytes, &Version)| Some((key.clone(), (version.modified, version.stored?.print)));
+    /// Returns [`History::list`] in the form of a client's cache.
+    pub fn cache(&self, span: &Span, revision: i64) -> BTreeMap<Bytes, (i64, Fingerprint)> {
+        let pair = |(key, version): (&Bytes, &Version)| Some((key.clone(), (version.modified, version.stored?.fingerprint)));
         self.list(span, revision).into_iter().filter_map(pair).collect()
     }
 
@@ -393,7 +400,8 @@ impl History {
         self.revisions[revision as usize].keys.iter().filter(|key| span.contains(key)).collect()
     }
 
-    /// The version that a revision made of a key, and what was there before.
+    /// Returns the version of `key` that `revision` created, and the previous version if the key
+    /// existed.
     pub fn change(&self, key: &Bytes, revision: i64) -> Option<(&Version, Option<&Version>)> {
         let versions = self.keys.get(key)?;
         let at = versions.binary_search_by_key(&revision, |version| version.modified).ok()?;
@@ -401,24 +409,32 @@ impl History {
         Some((&versions[at], before))
     }
 
-    /// When the write of a revision was sent; none: it was nobody's.
+    /// Returns the time at which the write of `revision` was sent, or `None` for a lease expiry.
     pub fn sent(&self, revision: i64) -> Option<Instant> {
         self.revisions[revision as usize].sent
     }
 
-    /// Compares the leases that the server listed after a revision with what was granted: none is missing before its time, and none
-    /// is back that has ended. The server may know `unanswered` leases whose grant was not answered.
-    pub fn check_leases(&self, listed: &BTreeSet<i64>, revision: i64, answered: Instant, unanswered: usize) -> Result<(), Wrong> {
+    /// Checks a lease list that the server returned at time `responded_at`, after `revision`.
+    ///
+    /// No lease may be missing before its TTL has elapsed, and no expired lease may be listed. Up
+    /// to `lost_grants` leases may be unknown, because their grant responses were lost.
+    pub fn check_leases(
+        &self,
+        listed: &BTreeSet<i64>,
+        revision: i64,
+        responded_at: Instant,
+        lost_grants: usize,
+    ) -> Result<(), Violation> {
         let unknown = listed.iter().filter(|id| !self.leases.contains_key(id)).count();
-        if unknown > unanswered {
-            return Err(format!("{unknown} leases that nobody asked for"));
+        if unknown > lost_grants {
+            return Err(format!("{unknown} listed leases were never granted"));
         }
         for (id, lease) in &self.leases {
-            if lease.ended.is_some_and(|ended| ended <= revision) && listed.contains(id) {
-                return Err(format!("lease {id} has ended and is still listed"));
+            if lease.expired_at.is_some_and(|expired_at| expired_at <= revision) && listed.contains(id) {
+                return Err(format!("lease {id} has expired but is still listed"));
             }
-            if answered < lease.promised && !listed.contains(id) {
-                return Err(format!("lease {id} is gone {:?} early", lease.promised - answered));
+            if responded_at < lease.earliest_expiry && !listed.contains(id) {
+                return Err(format!("lease {id} is gone {:?} early", lease.earliest_expiry - responded_at));
             }
         }
         Ok(())

@@ -1,22 +1,27 @@
-//! Kubernetes' load without Kubernetes: its keys, request shapes, sizes and rates, 66 connections and 58 watches, while a model
-//! checks every answer and every event. What the real control plane cannot show is seen here: each single row, event and revision.
+//! A synthetic Kubernetes workload, checked against a reference model.
 //!
-//! - [`history`] is the model: what the store has to hold at each revision. [`model`] shares it.
-//! - [`store`] has the apiserver's requests and checks their answers, [`follower`] checks a watch, [`cache`] is a resource's cache.
-//! - [`apiserver`], [`cluster`] and [`disturbance`] are who asks for what, and when.
+//! The workload has Kubernetes' keys, request shapes, sizes and rates, on 66 connections with 58
+//! watches. Unlike a test with the real control plane, it checks every key, event and revision in
+//! every response.
 //!
-//! The server under test may be etcd (`BRAMBLE_BIN`): so the model is checked, and figures are had to compare with.
-//! `make kube-shaped SEED= MINUTES= RATE= RESTARTS=` plays it for as long as one likes. The seed determines what is done, not when.
+//! - [`history`] is the reference model, and [`model`] shares it between threads.
+//! - [`store`] sends the apiserver's requests and checks the responses, [`checker`] checks a watch,
+//!   and [`cache`] is a resource's watch cache.
+//! - [`apiserver`], [`cluster`] and [`disruptions`] decide which requests are sent and when.
+//!
+//! With `BRAMBLE_BIN` set to etcd, a run validates the model and yields measurements for
+//! comparison. `make kube-shaped SEED= MINUTES= RATE= RESTARTS=` runs for any duration. The seed
+//! determines the random choices, but not the timing.
 
 mod apiserver;
 mod cache;
+mod checker;
 mod cluster;
-mod disturbance;
-mod figures;
-mod follower;
+mod disruptions;
 mod history;
 mod model;
 mod run;
+mod stats;
 mod store;
 
 use std::str::FromStr;
@@ -28,32 +33,33 @@ use crate::support::kubernetes::resources::Resource;
 use crate::support::server::Ports;
 use apiserver::Apiserver;
 use cluster::Cluster;
-use run::{Run, Settings, Watchdog};
+use run::{FailOnPanic, Run, Settings};
 
-/// Workers that fill a fresh store, and that replace pods.
+/// Number of threads that fill a fresh store.
 const POPULATORS: usize = 16;
+/// Number of threads that replace pods.
 const WORKERS: usize = 4;
 
-/// Plays a run and prints what it measured.
-fn play(settings: Settings, server: Server) {
+/// Runs the workload against `server` and prints the measurements.
+fn run_workload(settings: Settings, server: Server) {
     println!("{settings:?}");
     let run = &Run::new(settings, server);
     let api = &Apiserver::new(run);
     let cluster = &Cluster::new(run, api);
-    let took = with(run, |everybody| {
-        everybody.spawn(|| apiserver::audit(run));
+    let took = with_threads(run, |threads| {
+        threads.spawn(|| apiserver::audit(run));
         fill(run, cluster);
-        let took = with(run, |watchers| {
+        let took = with_threads(run, |watchers| {
             for cache in &api.caches {
-                watchers.spawn(|| cache.keep());
+                watchers.spawn(|| cache.maintain());
             }
-            watchers.spawn(|| disturbance::lag(run));
+            watchers.spawn(|| disruptions::slow_watcher(run));
             for resource in ["pods", "events"] {
-                watchers.spawn(move || disturbance::drift(run, &Resource::named(resource).prefix()));
+                watchers.spawn(move || disruptions::reconnecting_watcher(run, &Resource::named(resource).prefix()));
             }
-            let begun = Instant::now();
+            let started = Instant::now();
             load(run, api, cluster);
-            let took = begun.elapsed();
+            let took = started.elapsed();
             run.set_last(api.other.current_revision("/registry/the end"));
             took
         });
@@ -61,17 +67,17 @@ fn play(settings: Settings, server: Server) {
         run.close();
         took
     });
-    run.figures.tell(took, &run.usage());
-    run.model.tell(|history| {
+    run.stats.print_table(took, &run.usage());
+    run.model.update(|history| {
         let (expiries, resolved) = history.resolved();
-        println!("{} revisions, {expiries} of them the ends of leases; {resolved} lost writes were done", history.applied());
+        println!("{} revisions, of which {expiries} are lease expiries; {resolved} lost writes took effect", history.applied());
         Ok(())
     });
 }
 
 /// Fills the fresh store.
 fn fill(run: &Run, cluster: &Cluster) {
-    with(run, |populators| {
+    with_threads(run, |populators| {
         for part in 0..POPULATORS {
             populators.spawn(move || cluster.populate(part, POPULATORS));
         }
@@ -79,9 +85,9 @@ fn fill(run: &Run, cluster: &Cluster) {
     cluster.bootstrap_k3s();
 }
 
-/// Everybody who asks for something, until the time is over.
+/// Runs all request-issuing clients for the configured duration.
 fn load<'a>(run: &'a Run, api: &'a Apiserver<'a>, cluster: &'a Cluster<'a>) {
-    with(run, |load| {
+    with_threads(run, |load| {
         for component in ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager"] {
             load.spawn(move || cluster.renew_leader(component));
         }
@@ -93,26 +99,26 @@ fn load<'a>(run: &'a Run, api: &'a Apiserver<'a>, cluster: &'a Cluster<'a>) {
         for worker in ["first", "second", "third", "fourth"] {
             load.spawn(move || cluster.churn(worker, WORKERS));
         }
-        // Two apiservers, whose compactors meet at the lock.
+        // Two apiservers, whose compactors contend for the lock.
         load.spawn(|| api.compact_periodically());
         load.spawn(|| api.compact_periodically());
         load.spawn(|| api.follow_compactions());
         load.spawn(|| api.list_consistently());
         load.spawn(|| api.list_in_pages());
-        load.spawn(|| api.read_the_past());
+        load.spawn(|| api.read_old_revisions());
         load.spawn(|| api.check_caches());
         load.spawn(|| api.count_objects());
         load.spawn(|| api.probe("livez"));
         load.spawn(|| api.probe("readyz"));
         load.spawn(|| api.scrape());
-        load.spawn(|| disturbance::bursts(run, api, cluster));
-        load.spawn(|| disturbance::restart_server(run));
-        run.loads_for(run.settings.load);
+        load.spawn(|| disruptions::bursts(run, api, cluster));
+        load.spawn(|| disruptions::restart_server(run));
+        run.sleep_for(run.settings.load);
         run.end_load();
     });
 }
 
-/// Threads that end together: one that fails ends all others.
+/// A group of scoped threads in which one panic stops the whole run.
 struct Threads<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     run: &'scope Run,
@@ -122,21 +128,21 @@ impl<'scope> Threads<'scope, '_> {
     fn spawn(&self, work: impl FnOnce() + Send + 'scope) {
         let run = self.run;
         self.scope.spawn(move || {
-            let _watchdog = Watchdog(run);
+            let _fail_on_panic = FailOnPanic(run);
             work();
         });
     }
 }
 
 /// Runs `work` and waits for the threads that it has started.
-fn with<'env, T>(run: &'env Run, work: impl for<'scope> FnOnce(&Threads<'scope, 'env>) -> T) -> T {
+fn with_threads<'env, T>(run: &'env Run, work: impl for<'scope> FnOnce(&Threads<'scope, 'env>) -> T) -> T {
     std::thread::scope(|scope| {
-        let _watchdog = Watchdog(run);
+        let _fail_on_panic = FailOnPanic(run);
         work(&Threads { scope, run })
     })
 }
 
-/// Small and fast: half a minute of it is a quarter of an hour of a cluster's.
+/// Settings for a short run on a small cluster, at five times the real rate.
 fn small(seed: u64, restarts: u32) -> Settings {
     Settings {
         seed,
@@ -153,16 +159,17 @@ fn small(seed: u64, restarts: u32) -> Settings {
 }
 
 #[test]
-fn every_answer_and_event_is_right_under_the_load_of_kubernetes() {
-    play(small(1, 0), Server::builder().kubeadm().start());
+fn responses_match_model() {
+    run_workload(small(1, 0), Server::builder().kubeadm().start());
 }
 
 #[test]
-fn every_answer_and_event_is_right_while_the_server_is_killed_and_restarted() {
-    play(Settings { event_ttl: 3, ..small(2, 4) }, plain());
+fn responses_match_model_across_restarts() {
+    run_workload(Settings { event_ttl: 3, ..small(2, 4) }, plain());
 }
 
-/// Without TLS, often with progress, and with leases short enough to end between two restarts.
+/// Starts a server without TLS, with frequent progress notifications, and with a minimum lease TTL
+/// short enough for leases to expire between restarts.
 fn plain() -> Server {
     let ports = Ports::free();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics);
@@ -175,26 +182,27 @@ fn plain() -> Server {
         .start()
 }
 
-/// `SEED`, `MINUTES`, `RATE` (times that of Kubernetes), `RESTARTS`, `NODES`, `PODS` (on each), `COMPACTION` (seconds between two).
+/// Reads `SEED`, `MINUTES`, `RATE` (a multiple of Kubernetes' rate), `RESTARTS`, `NODES`, `PODS`
+/// (per node) and `COMPACTION` (interval in seconds) from the environment.
 #[test]
-#[ignore = "as long as one likes: make kube-shaped SEED= MINUTES= RATE= RESTARTS="]
-fn many_minutes_of_the_load_of_kubernetes() {
-    let compaction = number("COMPACTION", 60);
+#[ignore = "soak test: make kube-shaped SEED= MINUTES= RATE= RESTARTS="]
+fn soak_responses_match_model() {
+    let compaction = env_or("COMPACTION", 60);
     let settings = Settings {
-        seed: number("SEED", 1),
-        nodes: number("NODES", 10),
-        pods: number("PODS", 30),
-        load: Duration::from_secs_f64(60.0 * number("MINUTES", 10.0)),
-        rate: number("RATE", 1.0),
+        seed: env_or("SEED", 1),
+        nodes: env_or("NODES", 10),
+        pods: env_or("PODS", 30),
+        load: Duration::from_secs_f64(60.0 * env_or("MINUTES", 10.0)),
+        rate: env_or("RATE", 1.0),
         churn: 0.5,
         compaction: Duration::from_secs(compaction),
         event_ttl: 2 * compaction as i64,
         burst: Duration::from_secs(compaction) / 2,
-        restarts: number("RESTARTS", 0),
+        restarts: env_or("RESTARTS", 0),
     };
-    play(settings, Server::builder().kubeadm().start());
+    run_workload(settings, Server::builder().kubeadm().start());
 }
 
-fn number<T: FromStr<Err: std::fmt::Debug>>(name: &str, default: T) -> T {
+fn env_or<T: FromStr<Err: std::fmt::Debug>>(name: &str, default: T) -> T {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
 }

@@ -1,4 +1,4 @@
-//! What all parts of a run share: the server, the model, the pace, and the end.
+//! State shared by all threads of a run: the server, the model, pacing and shutdown.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -6,26 +6,26 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::figures::{Figures, Usage};
 use super::model::Model;
+use super::stats::{Stats, Usage};
 use crate::support::Server;
 use crate::support::random::Random;
 use crate::support::server::Target;
 
-/// How large a run is and how fast. Periods are those of Kubernetes, divided by `rate`.
+/// The size and speed of a run. Periods are those of Kubernetes, divided by `rate`.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Determines all choices, not the timing.
+    /// Determines all random choices, but not the timing.
     pub seed: u64,
-    /// Nodes of the cluster.
+    /// Number of Kubernetes nodes.
     pub nodes: usize,
-    /// Pods on each of them.
+    /// Number of pods per node.
     pub pods: usize,
-    /// How long the load lasts.
+    /// Duration of the load.
     pub load: Duration,
-    /// How many times faster than Kubernetes.
+    /// Speed as a multiple of Kubernetes' real rate.
     pub rate: f64,
-    /// Pods that are replaced in a second, at rate 1.
+    /// Pods replaced per second at rate 1.
     pub churn: f64,
     /// Time between two compactions (five minutes in Kubernetes).
     pub compaction: Duration,
@@ -33,31 +33,31 @@ pub struct Settings {
     pub event_ttl: i64,
     /// Time between two bursts.
     pub burst: Duration,
-    /// How often the server is ended and started again.
+    /// Number of server restarts.
     pub restarts: u32,
 }
 
-/// A run.
+/// The shared state of one run.
 pub struct Run {
-    /// How large and how fast.
+    /// The run's size and speed.
     pub settings: Settings,
-    /// What is known of the store.
+    /// The reference model of the store.
     pub model: Model,
-    /// What is measured.
-    pub figures: Figures,
-    /// Where the server is.
+    /// The run's measurements.
+    pub stats: Stats,
+    /// The server's address.
     pub target: Target,
     server: Mutex<Server>,
-    past: Mutex<Usage>,
-    /// Counts apiserver restarts: everything connects and lists anew.
+    past_usage: Mutex<Usage>,
+    /// Number of apiserver restarts. When it changes, every watch cache reconnects and lists again.
     generation: AtomicU64,
     loading: Mutex<bool>,
     load_ended: Condvar,
-    /// The last revision, once all writers have ended; 0 before.
+    /// The final revision once all writers have stopped, and 0 until then.
     last: AtomicI64,
-    /// How far the watch of everything is.
+    /// The revision that the audit watch has reached.
     audited: AtomicI64,
-    /// Everybody but the watch of everything has ended.
+    /// Set when all threads but the audit watch have stopped.
     closed: AtomicBool,
     values: AtomicU64,
     written: AtomicU64,
@@ -65,21 +65,21 @@ pub struct Run {
     filler: Bytes,
 }
 
-/// Bytes that values are cut from.
+/// Size in bytes of the random buffer from which values are sliced.
 const FILLER: usize = 1 << 20;
 
 impl Run {
-    /// Before anything has happened.
+    /// Creates a run against a fresh `server`.
     pub fn new(settings: Settings, server: Server) -> Run {
         let mut random = Random::from_seed(settings.seed ^ 0xf111);
         let filler: Vec<u8> = (0..FILLER / 8).flat_map(|_| random.next().to_le_bytes()).collect();
         Run {
             settings,
             model: Model::new(),
-            figures: Figures::default(),
+            stats: Stats::default(),
             target: server.target(),
             server: Mutex::new(server),
-            past: Mutex::default(),
+            past_usage: Mutex::default(),
             generation: AtomicU64::new(0),
             loading: Mutex::new(true),
             load_ended: Condvar::new(),
@@ -93,31 +93,31 @@ impl Run {
         }
     }
 
-    /// Choices of one part of the run.
+    /// Returns a random generator derived from the run's seed and the name `part`.
     pub fn random(&self, part: &str) -> Random {
         let mixed = part.bytes().fold(self.settings.seed, |mixed, byte| mixed.wrapping_mul(31).wrapping_add(u64::from(byte)));
         Random::from_seed(mixed)
     }
 
-    /// A period of Kubernetes at the run's rate.
+    /// Scales a Kubernetes period of `seconds` to the run's rate.
     pub fn period(&self, seconds: f64) -> Duration {
         Duration::from_secs_f64(seconds / self.settings.rate)
     }
 
-    /// Does something again and again until the load ends; what takes too long is not made up for.
+    /// Calls `action` once per `period` until the load ends. Missed ticks are skipped.
     pub fn every(&self, period: Duration, random: &mut Random, mut action: impl FnMut(&mut Random)) {
         let mut next = Instant::now() + period.mul_f64(random.below(1_000) as f64 / 1e3);
-        while self.loads_until(next) {
+        while self.sleep_until(next) {
             action(random);
             next = (next + period).max(Instant::now());
         }
     }
 
-    /// Waits for a moment; false: the load has ended before.
-    pub fn loads_until(&self, moment: Instant) -> bool {
+    /// Sleeps until `moment`. Returns false if the load ends first.
+    pub fn sleep_until(&self, moment: Instant) -> bool {
         let mut loading = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         while *loading {
-            self.model.end_if_failed();
+            self.model.unwind_if_failed();
             let Some(wait) = moment.checked_duration_since(Instant::now()) else { return true };
             let wait = wait.min(Duration::from_secs(1));
             loading = self.load_ended.wait_timeout(loading, wait).unwrap_or_else(PoisonError::into_inner).0;
@@ -125,14 +125,14 @@ impl Run {
         false
     }
 
-    /// Waits for a while; false: the load has ended before.
-    pub fn loads_for(&self, while_: Duration) -> bool {
-        self.loads_until(Instant::now() + while_)
+    /// Sleeps for `duration`. Returns false if the load ends first.
+    pub fn sleep_for(&self, duration: Duration) -> bool {
+        self.sleep_until(Instant::now() + duration)
     }
 
-    /// Whether the load goes on.
-    pub fn loads(&self) -> bool {
-        self.loads_for(Duration::ZERO)
+    /// Whether the load is still running.
+    pub fn is_loading(&self) -> bool {
+        self.sleep_for(Duration::ZERO)
     }
 
     /// Ends the load.
@@ -141,48 +141,48 @@ impl Run {
         self.load_ended.notify_all();
     }
 
-    /// The last revision of the run, once all writers have ended.
+    /// Returns the run's final revision, once all writers have stopped.
     pub fn last(&self) -> Option<i64> {
         Some(self.last.load(Ordering::SeqCst)).filter(|last| *last > 0)
     }
 
-    /// All writers have ended.
+    /// Records the final revision. The caller must have stopped all writers.
     pub fn set_last(&self, revision: i64) {
         self.last.store(revision, Ordering::SeqCst);
     }
 
-    /// How far the watch of everything is.
+    /// Returns the revision that the audit watch has reached.
     pub fn audited(&self) -> i64 {
         self.audited.load(Ordering::SeqCst)
     }
 
-    /// The watch of everything has come here.
+    /// Records that the audit watch has reached `revision`.
     pub fn set_audited(&self, revision: i64) {
         self.audited.store(revision, Ordering::SeqCst);
     }
 
-    /// Nobody needs to be told any more what nobody has asked for.
+    /// Signals the audit watch to stop.
     pub fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
 
-    /// Whether everybody else has ended.
+    /// Whether all threads but the audit watch have stopped.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// Which life of the apiserver this is.
+    /// Returns the number of apiserver restarts so far.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// The apiserver is started anew.
+    /// Simulates an apiserver restart.
     pub fn restart_apiserver(&self) {
         self.generation.fetch_add(1, Ordering::SeqCst);
-        self.figures.count("apiserver restarts");
+        self.stats.count("apiserver restarts");
     }
 
-    /// A value of about this size that is stored once in the run.
+    /// Returns a value of about `size` bytes that is unique within the run.
     pub fn value(&self, size: usize, random: &mut Random) -> Bytes {
         let number = self.values.fetch_add(1, Ordering::Relaxed);
         self.written.fetch_add(size as u64, Ordering::Relaxed);
@@ -193,34 +193,35 @@ impl Run {
         value.into()
     }
 
-    /// Bytes of all values so far, about.
+    /// Returns the approximate total size in bytes of all values generated so far.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// A call has not been answered because the server has gone: that is right only while it is being restarted.
+    /// Records a call that failed because the connection was lost, and backs off briefly.
     ///
     /// # Panics
-    /// If the run restarts no server.
+    /// If the run has no server restarts, which are the only valid cause.
     #[track_caller]
     pub fn expect_loss(&self, what: &str, why: &dyn std::fmt::Debug) {
         assert!(self.settings.restarts > 0, "{what}: {why:?}, but the server was not restarted");
-        self.figures.count("calls without an answer");
-        self.model.end_if_failed();
+        self.stats.count("calls without a response");
+        self.model.unwind_if_failed();
         std::thread::sleep(Duration::from_millis(50));
     }
 
-    /// A grant was not answered: there may be a lease that nobody knows.
-    pub fn lose_grant(&self) {
+    /// Records a lost grant response. The server may now hold a lease that the model does not know.
+    pub fn on_grant_lost(&self) {
         self.grants_lost.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Leases that may be there and nobody knows.
+    /// Returns the number of lost grant responses.
     pub fn grants_lost(&self) -> usize {
         self.grants_lost.load(Ordering::Relaxed) as usize
     }
 
-    /// Ends the server, by SIGKILL or in peace, and starts it again.
+    /// Stops the server, with SIGKILL if `kill` is set and otherwise with SIGTERM, and starts it
+    /// again.
     pub fn restart_server(&self, kill: bool) {
         let mut server = self.server.lock().unwrap_or_else(PoisonError::into_inner);
         let used = Usage::of(&server);
@@ -230,22 +231,22 @@ impl Run {
             let _ = server.terminate();
         }
         server.restart();
-        let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
-        *past = past.then(used);
-        self.figures.count(if kill { "restarts after SIGKILL" } else { "restarts after SIGTERM" });
+        let mut past_usage = self.past_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        *past_usage = past_usage.then(used);
+        self.stats.count(if kill { "restarts after SIGKILL" } else { "restarts after SIGTERM" });
     }
 
-    /// What the server has used until now.
+    /// Returns the resource usage of all server processes so far.
     pub fn usage(&self) -> Usage {
         let now = Usage::of(&self.server.lock().unwrap_or_else(PoisonError::into_inner));
-        self.past.lock().unwrap_or_else(PoisonError::into_inner).then(now)
+        self.past_usage.lock().unwrap_or_else(PoisonError::into_inner).then(now)
     }
 }
 
-/// Tells the others if the thread that holds it fails.
-pub struct Watchdog<'a>(pub &'a Run);
+/// Fails the run and ends the load if the owning thread panics.
+pub struct FailOnPanic<'a>(pub &'a Run);
 
-impl Drop for Watchdog<'_> {
+impl Drop for FailOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.model.fail();

@@ -1,4 +1,4 @@
-//! What logs and metrics tell of a run.
+//! Assertions on the logs and metrics of a control plane run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use crate::support::http::get_plain;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::wait::until_within;
 
-/// Lines of Kubernetes that no store may ever be the cause of.
-const NEVER: &[&str] = &[
+/// Log fragments of Kubernetes components that indicate a misbehaving store.
+const STORE_ERRORS: &[&str] = &[
     "panic:",
     "a panic",
     "panicked: true",
@@ -31,53 +31,58 @@ const NEVER: &[&str] = &[
     "Failed to check",
 ];
 
-/// What a watch ends with that is asked for while a leader is elected; the apiserver opens it again.
+/// The error that ends a watch opened during an election. The apiserver reopens the watch.
 const NO_LEADER: &str = "etcdserver: no leader";
 
-/// No component has complained of what it read from the store.
+/// Asserts that no Kubernetes component has logged an error caused by the store.
 #[track_caller]
-pub fn assert_no_complaint(plane: &ControlPlane) {
-    assert_no_complaint_but(plane, None);
+pub fn assert_no_store_errors(plane: &ControlPlane) {
+    assert_no_store_errors_except(plane, None);
 }
 
-/// The same where leaders came and went.
+/// Like [`assert_no_store_errors`], but allows the errors that leader elections cause.
 #[track_caller]
-pub fn assert_no_complaint_but_of_elections(plane: &ControlPlane) {
-    assert_no_complaint_but(plane, Some(NO_LEADER));
+pub fn assert_no_store_errors_except_no_leader(plane: &ControlPlane) {
+    assert_no_store_errors_except(plane, Some(NO_LEADER));
 }
 
 #[track_caller]
-fn assert_no_complaint_but(plane: &ControlPlane, allowed: Option<&str>) {
+fn assert_no_store_errors_except(plane: &ControlPlane, allowed: Option<&str>) {
     let logs = plane.logs();
     let is_allowed = |line: &str| allowed.is_some_and(|allowed| line.contains(allowed));
-    let complaint = |line: &&str| NEVER.iter().any(|word| line.contains(word)) && !is_allowed(line);
-    let found: Vec<String> =
-        logs.iter().flat_map(|(name, log)| log.lines().filter(complaint).map(move |line| format!("{name}: {line}"))).collect();
-    assert!(found.is_empty(), "complaints:\n{}", found.join("\n"));
+    let is_store_error = |line: &&str| STORE_ERRORS.iter().any(|word| line.contains(word)) && !is_allowed(line);
+    let found: Vec<String> = logs
+        .iter()
+        .flat_map(|(name, log)| log.lines().filter(is_store_error).map(move |line| format!("{name}: {line}")))
+        .collect();
+    assert!(found.is_empty(), "Kubernetes logged store errors:\n{}", found.join("\n"));
 }
 
-/// What etcd warns of at every start with these flags.
-const WARNED: &[&str] = &["Running http and grpc server on single port.", "simple token is not cryptographically signed"];
+/// Warnings that etcd also logs at every start with kubeadm's flags.
+const EXPECTED_WARNINGS: &[&str] =
+    &["Running http and grpc server on single port.", "simple token is not cryptographically signed"];
 
-/// The server's log has nothing above level `info`.
+/// Asserts that the server has logged only at level `info`, apart from [`EXPECTED_WARNINGS`].
 #[track_caller]
-pub fn assert_quiet(server: &Server) {
+pub fn assert_no_warnings(server: &Server) {
     let log = server.log();
-    let loud = |line: &&str| {
+    let is_unexpected = |line: &&str| {
         let entry: Value = serde_json::from_str(line).unwrap_or_default();
-        let known = entry["msg"].as_str().is_some_and(|text| WARNED.iter().any(|known| text.starts_with(known)));
+        let known = entry["msg"].as_str().is_some_and(|text| EXPECTED_WARNINGS.iter().any(|known| text.starts_with(known)));
         entry["level"] != "info" && !known
     };
-    let found: Vec<&str> = log.lines().filter(loud).collect();
+    let found: Vec<&str> = log.lines().filter(is_unexpected).collect();
     assert!(found.is_empty(), "the server logged:\n{}", found.join("\n"));
 }
 
-/// Every resource's cache has been compared with the store and found equal to it. Kubernetes does so between five and seven and a
-/// half minutes after a cache has been made.
+/// Waits until the apiserver has compared every watch cache with the store and found them equal.
+/// Returns the number of caches checked.
+///
+/// The apiserver runs the check 5 to 7.5 minutes after it creates a cache.
 pub fn wait_for_consistency_checks(plane: &mut ControlPlane) -> usize {
     until_within("every cache to be checked", Duration::from_secs(540), Duration::from_secs(2), || {
         plane.assert_running();
-        assert_no_complaint(plane);
+        assert_no_store_errors(plane);
         let metrics = plane.kubectl().raw("/metrics");
         let resources = |name: &str, label: &str| -> BTreeSet<(String, String)> {
             samples(&metrics, name)
@@ -92,17 +97,18 @@ pub fn wait_for_consistency_checks(plane: &mut ControlPlane) -> usize {
     })
 }
 
-/// The calls that the server has answered since it started, printed. None has failed; a client that turns away cancels.
+/// Prints and returns the server's call counts since its start. Asserts that every call succeeded
+/// or was cancelled by its client.
 #[track_caller]
-pub fn assert_calls_answered(server: &Server, when: &str) -> BTreeMap<String, u64> {
+pub fn assert_no_failed_calls(server: &Server, when: &str) -> BTreeMap<String, u64> {
     let calls = calls(server);
     println!("calls {when}: {calls:#?}");
-    let odd: Vec<_> = calls.keys().filter(|call| !call.ends_with(" OK") && !call.ends_with(" Canceled")).collect();
-    assert!(odd.is_empty(), "calls that failed {when}: {odd:?}");
+    let failed: Vec<_> = calls.keys().filter(|call| !call.ends_with(" OK") && !call.ends_with(" Canceled")).collect();
+    assert!(failed.is_empty(), "calls that failed {when}: {failed:?}");
     calls
 }
 
-/// Calls that are over, by `Service/Method Code`.
+/// Counts completed calls by `Service/Method Code`.
 fn calls(server: &Server) -> BTreeMap<String, u64> {
     let metrics = get_plain(server.ports().metrics, "/metrics").body;
     let call = |labels: &str| {
@@ -116,7 +122,7 @@ fn calls(server: &Server) -> BTreeMap<String, u64> {
     calls
 }
 
-/// The samples of a metric: labels and value.
+/// Returns the labels and value of each sample of the metric `name`.
 pub fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
     metrics.lines().filter_map(move |line| {
         let rest = line.strip_prefix(name)?;

@@ -1,4 +1,4 @@
-//! What people do with a cluster, each step checked.
+//! A scenario of common kubectl operations, with assertions after each step.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +11,14 @@ use crate::support::wait::{DEADLINE, until};
 const MAPS: usize = 20;
 const GROUP: &str = "bramble.example";
 
-/// Everything but the end of the namespace.
-pub fn live_in(kubectl: &Kubectl, namespace: &str) {
+/// Creates `namespace` and runs the scenario in it. The caller deletes the namespace.
+pub fn run_in(kubectl: &Kubectl, namespace: &str) {
     kubectl.stdout(&["create", "namespace", namespace]);
     create_maps(kubectl, namespace);
     list_in_chunks(kubectl, namespace);
     label_under_watch(kubectl, namespace);
     deploy(kubectl, namespace);
-    define_a_kind(kubectl, namespace);
+    create_custom_resource(kubectl, namespace);
 }
 
 fn create_maps(kubectl: &Kubectl, namespace: &str) {
@@ -28,11 +28,12 @@ fn create_maps(kubectl: &Kubectl, namespace: &str) {
     };
     let maps: Vec<Value> = (0..MAPS).map(map).collect();
     kubectl.create(&json!({"apiVersion": "v1", "kind": "List", "items": maps}));
-    // The controller manager adds the cluster's authority to every namespace.
+    // The controller manager adds the cluster's CA certificate to every namespace.
     until("kube-root-ca.crt", || kubectl.try_json(&["get", "configmap", "kube-root-ca.crt", "-n", namespace]));
 }
 
-/// Pages have one resource version, tell how much is left, and hold every object once.
+/// Asserts that the pages of a list share one resource version, report the remaining count and
+/// contain every object once.
 fn list_in_chunks(kubectl: &Kubectl, namespace: &str) {
     let path = format!("/api/v1/namespaces/{namespace}/configmaps?limit=7");
     let (mut from, mut left) = (String::new(), MAPS + 1);
@@ -48,7 +49,7 @@ fn list_in_chunks(kubectl: &Kubectl, namespace: &str) {
             None => break,
         }
     }
-    assert_eq!(revisions.len(), 1, "one list is of one resource version");
+    assert_eq!(revisions.len(), 1, "all pages must have the same resource version");
     let expected: Vec<String> =
         std::iter::once("kube-root-ca.crt".to_owned()).chain((0..MAPS).map(|n| format!("map-{n:02}"))).collect();
     assert_eq!(found, expected);
@@ -58,31 +59,32 @@ fn list_in_chunks(kubectl: &Kubectl, namespace: &str) {
 
 fn label_under_watch(kubectl: &Kubectl, namespace: &str) {
     let mut watch = Watch::open(kubectl, namespace, "configmaps");
-    kubectl.stdout(&["label", "configmaps", "-n", namespace, "--all", "story=told"]);
-    let labelled = |event: &Event| event.kind == "MODIFIED" && event.object["metadata"]["labels"]["story"] == "told";
+    kubectl.stdout(&["label", "configmaps", "-n", namespace, "--all", "step=labelled"]);
+    let labelled = |event: &Event| event.kind == "MODIFIED" && event.object["metadata"]["labels"]["step"] == "labelled";
     let events = watch.wait_for("every label", |events| events.iter().filter(|event| labelled(event)).count() == MAPS + 1);
-    assert!(events.iter().all(labelled), "nothing else happened: {events:?}");
+    assert!(events.iter().all(labelled), "unexpected events: {events:?}");
     assert_in_order(&events);
     let names: BTreeSet<String> = events.iter().map(|event| name(&event.object)).collect();
     assert_eq!(names.len(), MAPS + 1);
 }
 
-/// Resource versions of events only grow.
+/// Asserts that the resource versions of `events` strictly increase.
 #[track_caller]
 pub fn assert_in_order(events: &[Event]) {
     let order: Vec<u64> = events.iter().map(|event| revision(&event.object)).collect();
     assert!(order.is_sorted_by(|a, b| a < b), "events are out of order: {order:?}");
 }
 
-/// There is no node: the pods stay pending, and the scheduler says why.
+/// Creates a Deployment. The cluster has no node, so its pods stay pending and are marked
+/// unschedulable.
 fn deploy(kubectl: &Kubectl, namespace: &str) {
     kubectl.stdout(&["create", "deployment", "web", "-n", namespace, "--image=registry.example/web", "--replicas=3"]);
     until("three pods that cannot be scheduled", || {
         let pods = kubectl.json(&["get", "pods", "-n", namespace, "-l", "app=web"]);
         let unschedulable = |pod: &Value| {
             let conditions = pod["status"]["conditions"].as_array();
-            let told = conditions.is_some_and(|all| all.iter().any(|one| one["reason"] == "Unschedulable"));
-            told && pod["status"]["phase"] == "Pending"
+            let has_reason = conditions.is_some_and(|all| all.iter().any(|one| one["reason"] == "Unschedulable"));
+            has_reason && pod["status"]["phase"] == "Pending"
         };
         (items(&pods).len() == 3 && items(&pods).iter().all(unschedulable)).then_some(())
     });
@@ -90,8 +92,8 @@ fn deploy(kubectl: &Kubectl, namespace: &str) {
     assert_eq!(deployment["status"]["unavailableReplicas"], 3, "{deployment}");
 }
 
-/// A kind of our own (one for each namespace of the story), and an object of it.
-fn define_a_kind(kubectl: &Kubectl, namespace: &str) {
+/// Creates a CustomResourceDefinition named after `namespace`, and one object of that kind.
+fn create_custom_resource(kubectl: &Kubectl, namespace: &str) {
     let (plural, kind) = (format!("{namespace}thorns"), format!("{namespace}thorn"));
     let crd = format!("{plural}.{GROUP}");
     kubectl.create(&json!({
@@ -113,29 +115,29 @@ fn define_a_kind(kubectl: &Kubectl, namespace: &str) {
         "apiVersion": format!("{GROUP}/v1"), "kind": kind,
         "metadata": {"name": "sharp", "namespace": namespace}, "spec": {"length": 7},
     });
-    // Established comes a moment before the apiserver serves the kind everywhere.
+    // The CRD becomes Established shortly before the apiserver serves the kind everywhere.
     until("the object of the new kind", || {
         (kubectl.run(&["create", "-f", "-"], &thorn.to_string()).code == Some(0)).then_some(())
     });
     assert_eq!(kubectl.json(&["get", &crd, "sharp", "-n", namespace])["spec"]["length"], 7);
 }
 
-/// What an event of a watch says.
+/// A Kubernetes watch event.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// ADDED, MODIFIED, DELETED.
+    /// `ADDED`, `MODIFIED` or `DELETED`.
     pub kind: String,
-    /// The object after it, for DELETED before it.
+    /// The object after the event; for `DELETED`, the object before it.
     pub object: Value,
 }
 
-/// A watch on a resource of a namespace, from the moment it was opened.
+/// A watch on one resource in one namespace, run by a kubectl process.
 pub struct Watch {
     running: Running,
 }
 
 impl Watch {
-    /// Opens it behind a list, as clients do.
+    /// Lists the resource and watches from the list's resource version, as Kubernetes clients do.
     pub fn open(kubectl: &Kubectl, namespace: &str, resource: &str) -> Watch {
         let path = format!("/api/v1/namespaces/{namespace}/{resource}");
         let list: Value = serde_json::from_str(&kubectl.raw(&path)).unwrap();
@@ -143,17 +145,18 @@ impl Watch {
         Watch { running: kubectl.spawn(&["get", "--raw", &path], "") }
     }
 
-    /// Waits until the events so far are `enough`, and gives them.
+    /// Waits until the events received so far satisfy `enough`, and returns them. Panics after
+    /// [`DEADLINE`].
     #[track_caller]
     pub fn wait_for(&mut self, what: &str, enough: impl Fn(&[Event]) -> bool) -> Vec<Event> {
-        let came = self.running.wait_for(DEADLINE, |text| enough(&events(text)));
+        let arrived = self.running.wait_for(DEADLINE, |text| enough(&events(text)));
         let output = self.running.so_far();
-        assert!(came, "the watch does not show {what}: {}{}", output.text(), output.stderr);
+        assert!(arrived, "the watch does not show {what}: {}{}", output.text(), output.stderr);
         events(&output.text())
     }
 }
 
-/// Whole lines only: the last one may still be on its way.
+/// Parses the complete lines of `text`. kubectl may still be writing the last line.
 fn events(text: &str) -> Vec<Event> {
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     let event = |line: &str| {
