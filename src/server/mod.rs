@@ -1,45 +1,59 @@
-//! The only room that knows all the others: the order between disk, wire and state is decided here and nowhere else.
+//! The server: joins Raft, the WAL, the store and the peer transport. This is the only module that
+//! decides the order between disk writes, network messages and state changes.
 //!
-//! In: calls on a [`Handle`], from any thread. Out: their answers, and events to the watch hub. One thread runs the loop
-//! (`run.rs`); the WAL and the checkpoint have a thread each, so that a stalled disk stops neither reads nor watches. A simulator does
-//! without threads (`stepped.rs`).
+//! Callers on any thread use a [`Handle`]. One thread runs the event loop. The WAL and the checkpoint
+//! each have their own thread, so a stalled disk stops neither reads nor watches. The simulator runs
+//! the same code without threads through [`stepped`].
 //!
-//! Always: an answer leaves after its entry is durable (or written, if it is relaxed), committed and applied, and after its events are
-//! with the hub; a checkpoint holds one moment whole, and is not ahead of what is durable of the log; the WAL lets go only of what a
-//! checkpoint holds.
+//! # Invariants
+//!
+//! - A write is acknowledged only after its entry is durable (or written, under relaxed durability),
+//!   committed and applied, and after its events have been published to the watch hub.
+//! - A checkpoint holds the complete state at one applied index and is never ahead of the durable WAL.
+//! - The WAL releases only entries that a durable checkpoint covers.
+//!
+//! # Layout
+//!
+//! A module may import only from the rows above it.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `state`, `peer`, `status` | Replicated state machine; peer request encoding; published Raft status |
+//! | `storage` | Checkpoint format, Raft snapshots, relaxed durability |
+//! | `message`, `admission`, `offline` | Event loop inputs; resource limits; tools for stopped members |
+//! | `inbox`, `io` | The event loop's input queue and its I/O traits |
+//! | `shared` | The components that the event loop and its callers both use |
+//! | `checkpointer`, `handle`, `run` | Checkpoint thread; request API; event loop |
+//! | `links` | Adapter to the peer transport |
+//! | `startup` | Bootstrap, recovery and thread start |
+//! | `stepped` | A member without threads, for the simulator |
 
-mod alarm;
-mod apply;
-mod boot;
-mod bootstrap;
-mod checkpoint;
-mod command;
-mod compactor;
-mod copy;
+mod admission;
+mod checkpointer;
 mod handle;
 mod inbox;
-mod leavings;
+mod io;
 mod links;
-mod membership;
+mod message;
 pub(crate) mod offline;
-mod open_log;
-mod questions;
-mod relaxed;
+mod peer;
 mod run;
-mod seams;
 mod shared;
+mod startup;
 mod state;
+mod status;
 pub mod stepped;
-mod tables;
+mod storage;
 #[cfg(test)]
 mod tests;
 
-pub use alarm::Alarms;
-pub use boot::{Server, Tuning};
-pub use copy::{Incoming, Outgoing};
-pub use handle::{Handle, LONGEST_ANSWER, LeaseTimes, Response, Status};
-pub(crate) use membership::Membership;
-pub use membership::{Change, Member, cluster_id, member_id};
-pub use seams::Unanswered;
+pub use handle::{Handle, LONGEST_ANSWER, LeaseTimes, Status};
+pub use peer::Unanswered;
+pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
-pub(crate) use tables::Tables;
+pub use state::alarm::Alarms;
+pub use state::apply::Response;
+pub(crate) use state::membership::Membership;
+pub use state::membership::{Change, Member, cluster_id, member_id};
+pub(crate) use state::tables::Tables;
+pub use storage::snapshot::{Incoming, Outgoing};

@@ -1,5 +1,6 @@
-//! A member without threads: whoever holds it decides when the loop, the log's disk and the checkpoint come to their work, and carries the
-//! messages. All else is what the product runs. For the simulator, in which a seed is a run.
+//! A member without threads, for deterministic simulation. The caller decides when the event loop,
+//! the WAL and the checkpointer make progress, and delivers the messages. Everything else is
+//! production code.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -9,220 +10,226 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::boot::{Opened, Tuning, open};
-pub use super::bootstrap::{Outside, put_together};
-use super::checkpoint::{Job, work};
-pub use super::copy::{Incoming, Outgoing};
+use super::checkpointer::run_job;
 use super::handle::Handle;
-use super::inbox::{Ask, Queues};
-use super::membership::Membership;
-pub use super::questions::read_cluster;
-use super::run::{Loop, Next, Parts};
-pub use super::seams::Unanswered;
-use super::seams::{Checkpoints, Log, Peers};
+use super::inbox::Queues;
+use super::io::{CheckpointIo, Io, PeerIo, WalIo};
+use super::message::{Input, Job};
+use super::run::{EventLoop, Next, Parts};
 use super::shared::Shared;
+use super::startup::{Opened, Tuning, open};
+use super::state::membership::Membership;
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::Host;
 use crate::raft::{Core, Index, MemberId, Message, Unsynced};
 use crate::wal::{self, NoObserver};
 
-/// A member in steps. Dropping it is a crash: nothing more reaches a disk.
+pub use super::peer::{Unanswered, read_cluster};
+pub use super::startup::{Outside, put_together};
+pub use super::storage::snapshot::{Incoming, Outgoing};
+
+/// A member that runs one step at a time. Dropping it simulates a crash: no queued work reaches the
+/// disk.
 pub struct Stepped {
-    run: Option<Loop>,
+    run: Option<EventLoop>,
     queues: Queues,
     shared: Arc<Shared>,
-    desk: Arc<Desk>,
+    pending: Arc<PendingIo>,
     _stopping: smol::channel::Sender<Infallible>,
 }
 
-/// What the loop has handed out, and nobody has done yet.
-struct Desk {
+/// The I/O that the event loop has submitted and the caller has not yet run.
+struct PendingIo {
     log: Mutex<wal::Stepped>,
     jobs: Mutex<VecDeque<Job>>,
     messages: Mutex<Vec<Message>>,
-    questions: Mutex<Vec<Question>>,
-    copies: Mutex<Vec<(Message, Box<Outgoing>)>>,
-    /// Members that are none any more, as far as this one knows.
+    requests: Mutex<Vec<Question>>,
+    snapshots: Mutex<Vec<(Message, Box<Outgoing>)>>,
+    /// The removed members, as far as this member knows.
     removed: Mutex<Vec<MemberId>>,
     shared: Arc<Shared>,
-    /// The member ends in good order, and what waits is still done.
-    in_order: AtomicBool,
+    /// Set during a clean shutdown, which still runs the queued jobs.
+    is_clean_shutdown: AtomicBool,
 }
 
-/// What a member asks another. The answer goes to [`Stepped::answered`].
+/// A peer request. Pass its response to [`Stepped::answered`].
 pub struct Question {
-    /// Who is asked.
+    /// The recipient.
     pub to: MemberId,
-    /// What the answer is known by.
+    /// Identifies the request in its response.
     pub number: u64,
-    /// For the other's [`Handle::answer_peer`].
+    /// The encoded request, for the recipient's [`Handle::answer_peer`].
     pub question: Bytes,
 }
 
 impl Stepped {
-    /// Reads what the data directory holds, or begins a new one.
+    /// Recovers from the data directory, or bootstraps a new one.
     ///
     /// # Errors
     /// As [`super::Server::start`].
     pub fn start(config: &Config, host: &Host, tuning: Tuning, outside: Outside<'_>) -> Result<Stepped, Fault> {
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, host, tuning, outside)?;
         let reports = shared.clone();
-        let report = Box::new(move |report| reports.inbox.ask(Ask::Wal(report)));
+        let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
         let (writer, log) = wal::Writer::stepped(wal, Arc::new(NoObserver), report);
-        let desk = Arc::new(Desk {
+        let pending = Arc::new(PendingIo {
             log: Mutex::new(log),
             jobs: Mutex::default(),
             messages: Mutex::default(),
-            questions: Mutex::default(),
-            copies: Mutex::default(),
+            requests: Mutex::default(),
+            snapshots: Mutex::default(),
             removed: Mutex::default(),
             shared: shared.clone(),
-            in_order: AtomicBool::new(false),
+            is_clean_shutdown: AtomicBool::new(false),
         });
-        let mut run = Loop::new(Parts {
+        let mut run = EventLoop::new(Parts {
             shared: shared.clone(),
             settings,
             core,
-            log: Box::new(SteppedLog { writer, desk: desk.clone() }),
-            checkpoints: Box::new(Outbox(desk.clone())),
-            peers: Box::new(Outbox(desk.clone())),
+            io: Io {
+                wal: Box::new(SteppedWal { writer, pending: pending.clone() }),
+                checkpointer: Box::new(Outbox(pending.clone())),
+                peers: Box::new(Outbox(pending.clone())),
+                locks,
+            },
             compactor,
             applied,
-            locks,
             ready: Box::new(|| {}),
         });
-        run.begin()?;
-        Ok(Stepped { run: Some(run), queues: Queues::default(), shared, desk, _stopping: stopping })
+        run.start()?;
+        Ok(Stepped { run: Some(run), queues: Queues::default(), shared, pending, _stopping: stopping })
     }
 
-    /// What clients are served with.
+    /// The member's request API.
     pub fn handle(&self) -> Handle {
         Handle::new(self.shared.clone())
     }
 
-    /// The loop takes in what has come, and the time. False: it has ended, because it was told to.
+    /// Runs one turn of the event loop. Returns false once the member has shut down.
     ///
     /// # Errors
-    /// What ends the process.
+    /// A fault that would end the process.
     pub fn turn(&mut self) -> Result<bool, Fault> {
         self.shared.inbox.take(Duration::ZERO, &mut self.queues);
         let Some(run) = &mut self.run else { return Ok(false) };
         if run.turn(&mut self.queues)? == Next::Wait {
             return Ok(true);
         }
-        self.desk.in_order.store(true, Ordering::Relaxed);
-        self.run.take().into_iter().for_each(|run| run.leave(true));
+        self.pending.is_clean_shutdown.store(true, Ordering::Relaxed);
+        self.run.take().into_iter().for_each(|run| run.shut_down(true));
         Ok(false)
     }
 
-    /// Whether something has come for the loop.
+    /// Whether the event loop has queued input.
     pub fn has_mail(&self) -> bool {
-        self.shared.inbox.has_mail()
+        self.shared.inbox.has_input()
     }
 
-    /// How long the loop has nothing to do, unless something comes.
+    /// How long the event loop may sleep without input.
     pub fn until_next(&self) -> Duration {
-        self.run.as_ref().map_or(Duration::MAX, Loop::until_next)
+        self.run.as_ref().map_or(Duration::MAX, EventLoop::until_next)
     }
 
-    /// Whether the log's disk has something to do.
+    /// Whether the WAL has queued work.
     pub fn log_waits(&self) -> bool {
-        lock(&self.desk.log).has_work()
+        lock(&self.pending.log).has_work()
     }
 
-    /// The log's disk does one piece of its work: a frame written and synced.
+    /// Runs one step of the WAL writer: writes and syncs one frame.
     pub fn step_log(&self) {
-        lock(&self.desk.log).step();
+        lock(&self.pending.log).step();
     }
 
-    /// The log's helper does one piece of its work, if there is any: a file prepared, recycled or removed.
+    /// Runs one WAL file job, if there is any: prepares, recycles or removes a segment.
     pub fn do_chore(&self) {
-        lock(&self.desk.log).do_chore();
+        lock(&self.pending.log).do_chore();
     }
 
-    /// Whether the checkpoint has something to do.
+    /// Whether the checkpointer has queued jobs.
     pub fn checkpoint_waits(&self) -> bool {
-        !lock(&self.desk.jobs).is_empty()
+        !lock(&self.pending.jobs).is_empty()
     }
 
-    /// The checkpoint does the next of its jobs, whole.
+    /// Runs the next checkpoint job to completion.
     pub fn step_checkpoint(&self) {
-        let job = lock(&self.desk.jobs).pop_front();
-        self.desk.work(job);
+        let job = lock(&self.pending.jobs).pop_front();
+        self.pending.work(job);
     }
 
-    /// What it has to tell other members.
+    /// Takes the outgoing Raft messages.
     pub fn take_messages(&mut self) -> Vec<Message> {
-        std::mem::take(&mut lock(&self.desk.messages))
+        std::mem::take(&mut lock(&self.pending.messages))
     }
 
-    /// What it asks other members.
+    /// Takes the outgoing peer requests.
     pub fn take_questions(&mut self) -> Vec<Question> {
-        std::mem::take(&mut lock(&self.desk.questions))
+        std::mem::take(&mut lock(&self.pending.requests))
     }
 
-    /// A question has an answer, or will have none.
-    pub fn answered(&self, number: u64, answer: Result<Bytes, Unanswered>) {
-        self.shared.inbox.ask(Ask::Answered(number, answer));
+    /// Delivers the response to a peer request, or the reason why there is none.
+    pub fn answered(&self, number: u64, response: Result<Bytes, Unanswered>) {
+        self.shared.inbox.push(Input::PeerResponse(number, response));
     }
 
-    /// Whether it refuses to hear this member, because that is removed. That is told of it by [`Stepped::is_refused`].
+    /// Whether this member rejects messages from `member` because it was removed. The caller
+    /// reports that to the sender through [`Stepped::is_refused`].
     pub fn refuses(&self, member: MemberId) -> bool {
-        lock(&self.desk.removed).contains(&member)
+        lock(&self.pending.removed).contains(&member)
     }
 
-    /// Another member refuses to hear this one, and says why: it is removed.
+    /// Reports that another member has rejected this one as removed.
     pub fn is_refused(&self) {
-        self.shared.inbox.ask(Ask::Removed);
+        self.shared.inbox.push(Input::Removed);
     }
 
-    /// Copies of its state that it sends, each with the message that goes with it: for the receiver's [`Handle::receive_copy`] and
-    /// [`Handle::has_received`]. The end is told to [`Stepped::copy_sent`].
+    /// Takes the outgoing snapshots and their Raft messages, for the recipient's
+    /// [`Handle::receive_copy`] and [`Handle::has_received`]. Report each outcome to
+    /// [`Stepped::copy_sent`].
     pub fn take_copies(&mut self) -> Vec<(Message, Box<Outgoing>)> {
-        std::mem::take(&mut lock(&self.desk.copies))
+        std::mem::take(&mut lock(&self.pending.snapshots))
     }
 
-    /// This member has got its copy, or it is lost.
-    pub fn copy_sent(&self, to: MemberId, arrived: bool) {
-        self.shared.inbox.ask(Ask::CopySent(to, arrived));
+    /// Reports whether the snapshot that was sent to `to` has been delivered.
+    pub fn copy_sent(&self, to: MemberId, delivered: bool) {
+        self.shared.inbox.push(Input::SnapshotSent(to, delivered));
     }
 
-    /// Asks it to end in good order, at the next turn.
+    /// Requests a clean shutdown on the next turn.
     pub fn stop(&self) {
-        self.shared.inbox.ask(Ask::Stop);
+        self.shared.inbox.push(Input::Stop);
     }
 
-    /// Whether it is no member of its cluster any more.
+    /// Whether this member has been removed from its cluster.
     pub fn is_removed(&self) -> bool {
-        self.shared.is_removed.load(Ordering::Relaxed)
+        self.shared.lifecycle.is_removed()
     }
 
-    /// Its view of Raft; none once it has ended.
+    /// The Raft core; `None` after shutdown.
     pub fn raft(&self) -> Option<&Core> {
-        self.run.as_ref().map(Loop::raft)
+        self.run.as_ref().map(EventLoop::raft)
     }
 }
 
 impl Drop for Stepped {
-    /// What waits may hold on to the member, and with it to its open files: one that starts after it needs them.
+    /// Queued inputs may keep files open that the next start of this member needs.
     fn drop(&mut self) {
         self.shared.inbox.close();
     }
 }
 
-impl Desk {
+impl PendingIo {
     fn work(&self, job: Option<Job>) {
-        job.into_iter().for_each(|job| work(&self.shared, job));
+        job.into_iter().for_each(|job| run_job(&self.shared, job));
     }
 }
 
-struct SteppedLog {
+struct SteppedWal {
     writer: wal::Writer,
-    desk: Arc<Desk>,
+    pending: Arc<PendingIo>,
 }
 
-impl Log for SteppedLog {
+impl WalIo for SteppedWal {
     fn submit(&self, batch: Unsynced) -> u64 {
         self.writer.submit(batch)
     }
@@ -231,7 +238,7 @@ impl Log for SteppedLog {
         self.writer.submit_relaxed(batch)
     }
 
-    fn submit_behind(&self, log: wal::Wal, batch: Unsynced) -> u64 {
+    fn switch_to(&self, log: wal::Wal, batch: Unsynced) -> u64 {
         self.writer.submit_behind(log, batch)
     }
 
@@ -252,17 +259,17 @@ impl Log for SteppedLog {
     }
 
     fn close(self: Box<Self>) -> Index {
-        lock(&self.desk.log).finish();
+        lock(&self.pending.log).finish();
         self.writer.close()
     }
 }
 
-struct Outbox(Arc<Desk>);
+struct Outbox(Arc<PendingIo>);
 
-impl Checkpoints for Outbox {
+impl CheckpointIo for Outbox {
     fn submit(&self, job: Job) {
-        // The heap is the simulator's, and what it holds depends on more than this run.
-        if !matches!(job, Job::GiveBackMemory) {
+        // The heap belongs to the simulator and is shared with other runs.
+        if !matches!(job, Job::TrimHeap) {
             lock(&self.0.jobs).push_back(job);
         }
     }
@@ -270,14 +277,14 @@ impl Checkpoints for Outbox {
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        if self.0.in_order.load(Ordering::Relaxed) {
+        if self.0.is_clean_shutdown.load(Ordering::Relaxed) {
             let jobs = std::mem::take(&mut *lock(&self.0.jobs));
             jobs.into_iter().for_each(|job| self.0.work(Some(job)));
         }
     }
 }
 
-impl Peers for Outbox {
+impl PeerIo for Outbox {
     fn send(&mut self, messages: Vec<Message>) {
         lock(&self.0.messages).extend(messages);
     }
@@ -286,15 +293,15 @@ impl Peers for Outbox {
         *lock(&self.0.removed) = members.removed().collect();
     }
 
-    fn ask(&mut self, to: MemberId, number: u64, question: Bytes) {
-        lock(&self.0.questions).push(Question { to, number, question });
+    fn request(&mut self, to: MemberId, number: u64, body: Bytes) {
+        lock(&self.0.requests).push(Question { to, number, question: body });
     }
 
-    fn send_copy(&mut self, announced: Message, copy: Box<Outgoing>) {
-        lock(&self.0.copies).push((announced, copy));
+    fn send_snapshot(&mut self, message: Message, snapshot: Box<Outgoing>) {
+        lock(&self.0.snapshots).push((message, snapshot));
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("one thread holds the member")
+    mutex.lock().expect("a panic aborts the process")
 }

@@ -1,50 +1,51 @@
-//! What only the leader can do, asked of any member.
+//! Runs leader-only operations from any member.
 
 use futures_channel::oneshot;
 
 use super::Handle;
 use crate::error::Error;
 use crate::pb::etcdserverpb::{PeerAnswer, PeerQuestion};
-use crate::server::inbox::Ask;
-use crate::server::questions;
+use crate::server::message::Input;
+use crate::server::peer::encode_request;
 
-/// How often somebody is looked for who leads, while the office moves.
+/// How many times the leader is looked up while leadership keeps moving.
 const ATTEMPTS: usize = 3;
 
 impl Handle {
-    /// Does something `here`, if this member leads; if not, the leader is asked to, and `told` finds the outcome in its answer.
+    /// Runs `local` if this member is the leader. Otherwise sends `request` to the leader, and
+    /// `extract` takes the result from its response.
     ///
     /// # Errors
-    /// Those of `here`, and `LeaderChanged` if the office goes on moving.
+    /// Those of `local`, or `LeaderChanged` if leadership keeps moving.
     pub(super) async fn at_leader<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        here: impl Fn() -> F,
-        question: &PeerQuestion,
-        told: impl FnOnce(PeerAnswer) -> Option<T>,
+        local: impl Fn() -> F,
+        request: &PeerQuestion,
+        extract: impl FnOnce(PeerAnswer) -> Option<T>,
     ) -> Result<T, Error> {
         for _ in 0..ATTEMPTS {
-            match here().await {
+            match local().await {
                 Err(Error::NotLeader) => {}
                 done => return done,
             }
-            match self.ask_leader(question).await {
-                // Not taken, or this member leads by now.
+            match self.forward_to_leader(request).await {
+                // The peer is not the leader, or this member has become the leader.
                 Err(Error::NotLeader) => {}
                 Err(error) => return Err(error),
-                // An answer to something else tells nothing.
-                Ok(answer) => return told(answer).ok_or(Error::Timeout),
+                // A response of another kind leaves the outcome unknown.
+                Ok(response) => return extract(response).ok_or(Error::Timeout),
             }
         }
-        match here().await {
+        match local().await {
             Err(Error::NotLeader) => Err(Error::LeaderChanged),
             done => done,
         }
     }
 
-    /// Refused as `NotLeader` if this member is the leader, as soon as it can answer itself.
-    async fn ask_leader(&self, question: &PeerQuestion) -> Result<PeerAnswer, Error> {
-        let (reply, answer) = oneshot::channel();
-        self.shared.inbox.ask(Ask::Question(questions::question(question), reply));
-        answer.await.unwrap_or(Err(Error::Stopped))
+    /// Fails with `NotLeader` if this member is the leader, once it can handle the request itself.
+    async fn forward_to_leader(&self, request: &PeerQuestion) -> Result<PeerAnswer, Error> {
+        let (responder, response) = oneshot::channel();
+        self.shared.inbox.push(Input::ForwardToLeader(encode_request(request), responder));
+        response.await.unwrap_or(Err(Error::Stopped))
     }
 }

@@ -1,4 +1,4 @@
-//! Leases live at the leader: it alone knows how long each still has.
+//! Lease renewal and TTL queries. Only the leader knows the leases' deadlines.
 
 use futures_channel::oneshot;
 
@@ -10,26 +10,27 @@ use crate::pb::etcdserverpb::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PeerAnswer,
     PeerQuestion,
 };
-use crate::server::command::Command;
-use crate::server::inbox::Ask;
+use crate::server::message::Input;
+use crate::server::state::command::Command;
 
 impl Handle {
-    /// Starts a lease's time again and returns its time to live.
+    /// Renews a lease and returns its TTL in seconds.
     ///
     /// # Errors
     /// `LeaseNotFound`, or as [`Handle::put`].
     pub async fn lease_renew(&self, id: i64) -> Result<i64, Error> {
         match self.renew_at_once(id) {
             Some(ttl_secs) => Ok(ttl_secs),
-            // In a place of its own: nearly all renewals need none of what this may have to remember.
-            None => Box::pin(self.renew_anywhere(id)).await,
+            // Boxed to keep this future small: almost all renewals take the fast path.
+            None => Box::pin(self.renew_at_leader(id)).await,
         }
     }
 
-    /// [`Handle::lease_renew`] of a lease of which this member knows, without waiting for anybody, that it may live on; none if it does not.
+    /// The fast path of [`Handle::lease_renew`], which never waits. Returns `None` if the renewal
+    /// needs the slow path.
     pub fn renew_at_once(&self, id: i64) -> Option<i64> {
         let now = self.shared.host.clock.now();
-        if !self.shared.is_in_time(now) {
+        if !self.shared.raft.is_fresh(now) {
             return None;
         }
         match self.shared.lessor().renew(LeaseId(id), now) {
@@ -41,26 +42,28 @@ impl Handle {
         }
     }
 
-    async fn renew_anywhere(&self, id: i64) -> Result<i64, Error> {
-        let question = PeerQuestion { renew: Some(LeaseKeepAliveRequest { id }), ..PeerQuestion::default() };
-        let told = |answer: PeerAnswer| answer.renewed.map(|renewed| renewed.ttl);
-        self.at_leader(|| self.renew_here(id), &question, told).await
+    async fn renew_at_leader(&self, id: i64) -> Result<i64, Error> {
+        let request = PeerQuestion { renew: Some(LeaseKeepAliveRequest { id }), ..PeerQuestion::default() };
+        let extract = |response: PeerAnswer| response.renewed.map(|renewed| renewed.ttl);
+        self.at_leader(|| self.renew_as_leader(id), &request, extract).await
     }
 
-    /// [`Handle::lease_renew`] at the leader.
-    pub(super) async fn renew_here(&self, id: i64) -> Result<i64, Error> {
-        let mut is_current = false;
+    /// [`Handle::lease_renew`] on the leader.
+    pub(super) async fn renew_as_leader(&self, id: i64) -> Result<i64, Error> {
+        let mut is_confirmed = false;
         loop {
             let now = self.shared.host.clock.now();
-            // A leader that has stood still may be none any more: what it renews then ends under the next.
-            let renewal = match is_current || self.shared.is_in_time(now) {
+            // A leader that was paused may have been replaced, and the new leader would not know of
+            // this renewal.
+            let renewal = match is_confirmed || self.shared.raft.is_fresh(now) {
                 true => self.shared.lessor().renew(LeaseId(id), now),
                 false => Err(Error::LeaseNotFound),
             };
-            if renewal == Err(Error::LeaseNotFound) && !is_current {
-                // Another member may also have applied its grant sooner than this one, and told of it.
+            if renewal == Err(Error::LeaseNotFound) && !is_confirmed {
+                // Also, another member may have applied the grant first and already responded to
+                // the client.
                 self.read_index().await?;
-                is_current = true;
+                is_confirmed = true;
                 continue;
             }
             match renewal? {
@@ -70,45 +73,46 @@ impl Handle {
                 }
                 Renewal::ResetFirst => {
                     let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl: 0 }];
-                    self.done(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await?;
+                    self.propose_for_revision(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await?;
                 }
                 Renewal::Expired => {
-                    let (reply, ended) = oneshot::channel();
-                    self.shared.inbox.ask(Ask::Ended(LeaseId(id), reply));
-                    ended.await.unwrap_or(Err(Error::Stopped))?;
+                    let (responder, revoked) = oneshot::channel();
+                    self.shared.inbox.push(Input::AwaitRevoke(LeaseId(id), responder));
+                    revoked.await.unwrap_or(Err(Error::Stopped))?;
                     return Err(Error::LeaseNotFound);
                 }
             }
         }
     }
 
-    /// What remains of a lease.
+    /// The remaining TTL of a lease and, if `with_keys` is set, its keys.
     ///
     /// # Errors
     /// `LeaseNotFound`, or as [`Handle::read_index`].
     pub async fn lease_times(&self, id: i64, with_keys: bool) -> Result<LeaseTimes, Error> {
         self.read_index().await?;
         let time_to_live = Some(LeaseTimeToLiveRequest { id, keys: with_keys });
-        let question = PeerQuestion { time_to_live, ..PeerQuestion::default() };
-        let told = |answer: PeerAnswer| {
-            let LeaseTimeToLiveResponse { ttl, granted_ttl, keys, .. } = answer.time_to_live?;
+        let request = PeerQuestion { time_to_live, ..PeerQuestion::default() };
+        let extract = |response: PeerAnswer| {
+            let LeaseTimeToLiveResponse { ttl, granted_ttl, keys, .. } = response.time_to_live?;
             Some(LeaseTimes { remaining_secs: ttl, granted_secs: granted_ttl, keys })
         };
-        self.at_leader(|| std::future::ready(self.times_here(id, with_keys)), &question, told).await
+        self.at_leader(|| std::future::ready(self.lease_times_as_leader(id, with_keys)), &request, extract).await
     }
 
-    /// [`Handle::lease_times`] at the leader.
-    pub(super) fn times_here(&self, id: i64, with_keys: bool) -> Result<LeaseTimes, Error> {
+    /// [`Handle::lease_times`] on the leader.
+    pub(super) fn lease_times_as_leader(&self, id: i64, with_keys: bool) -> Result<LeaseTimes, Error> {
         let lessor = self.shared.lessor();
         let times = lessor.time_to_live(LeaseId(id), self.shared.host.clock.now())?;
         let keys = if with_keys { lessor.keys(LeaseId(id)).cloned().collect() } else { Vec::new() };
         Ok(LeaseTimes { remaining_secs: times.remaining_secs, granted_secs: times.granted_secs, keys })
     }
 
-    /// Has the log hold that a lease has only so long to live, as the loop does from time to time: its next renewal goes through the log.
+    /// Logs a lease's remaining TTL, as the leader does periodically. The next renewal then has to go
+    /// through the log.
     #[cfg(test)]
     pub async fn note_remaining(&self, id: i64, remaining_ttl: i64) -> Result<i64, Error> {
         let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl }];
-        self.done(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await
+        self.propose_for_revision(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await
     }
 }

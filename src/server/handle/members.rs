@@ -1,4 +1,4 @@
-//! Changes of the membership, and of who leads. The leader decides; other members ask it.
+//! Membership changes and leadership transfer. Followers forward membership changes to the leader.
 
 use futures_channel::oneshot;
 
@@ -7,15 +7,17 @@ use crate::error::Error;
 use crate::metrics;
 use crate::pb::etcdserverpb::{PeerAnswer, PeerQuestion};
 use crate::raft::MemberId;
-use crate::server::command::Command;
-use crate::server::inbox::Ask;
-use crate::server::membership::{Change, Member, added_member_id};
+use crate::server::message::Input;
+use crate::server::state::command::Command;
+use crate::server::state::membership::{Change, Member, added_member_id};
 
 impl Handle {
-    /// Adds a member, which has to be started then. Returns it, and all members.
+    /// Adds a member, which the operator then has to start. Returns the new member and the member
+    /// list.
     ///
     /// # Errors
-    /// As [`Handle::put`], and what the change is refused for: `PeerUrlExists`, `TooManyLearners`, `MemberNotEnoughStarted`, `Unhealthy`.
+    /// As [`Handle::put`], `PeerUrlExists`, `TooManyLearners`, `MemberNotEnoughStarted` or
+    /// `Unhealthy`.
     pub async fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> Result<(Member, Vec<Member>), Error> {
         let id = added_member_id(&peer_urls, self.shared.host.clock.unix_time().as_secs());
         let member = Member::new(id, peer_urls, learner);
@@ -23,7 +25,7 @@ impl Handle {
         Ok((member, members))
     }
 
-    /// Gives a learner a vote.
+    /// Promotes a learner to a voter. Returns the member list.
     ///
     /// # Errors
     /// As [`Handle::member_add`], `MemberNotFound`, `MemberNotLearner` and `LearnerNotReady`.
@@ -31,7 +33,7 @@ impl Handle {
         self.change(Change::Promote(id)).await
     }
 
-    /// Removes a member. Its process ends when it hears of it.
+    /// Removes a member, whose process exits when it learns of that. Returns the member list.
     ///
     /// # Errors
     /// As [`Handle::member_add`] and `MemberNotFound`.
@@ -46,43 +48,43 @@ impl Handle {
     pub async fn member_update(&self, id: MemberId, peer_urls: Vec<String>) -> Result<Vec<Member>, Error> {
         match self.propose(Command::MemberUpdate(id, peer_urls)).await? {
             Response::Members(members) => Ok(members),
-            other => unreachable!("a membership change was answered with {other:?}"),
+            other => unreachable!("unexpected response to a member update: {other:?}"),
         }
     }
 
     async fn change(&self, change: Change) -> Result<Vec<Member>, Error> {
-        let question = PeerQuestion { change: Some(change.message()), ..PeerQuestion::default() };
-        let here = || async { Ok((self.change_here(change.clone()).await?, true)) };
-        let told = |answer: PeerAnswer| Some((answer.cluster?.members.into_iter().map(Member::from).collect(), false));
-        let (members, is_here) = self.at_leader(here, &question, told).await?;
-        if !is_here && change != Change::Remove(self.member_id()) {
-            // What was changed there is seen here too.
+        let request = PeerQuestion { change: Some(change.message()), ..PeerQuestion::default() };
+        let local = || async { Ok((self.change_as_leader(change.clone()).await?, true)) };
+        let extract = |response: PeerAnswer| Some((response.cluster?.members.into_iter().map(Member::from).collect(), false));
+        let (members, is_local) = self.at_leader(local, &request, extract).await?;
+        if !is_local && change != Change::Remove(self.member_id()) {
+            // Make the change visible on this member before responding.
             self.read_index().await?;
         }
         Ok(members)
     }
 
-    /// A change, at the leader.
-    pub(super) async fn change_here(&self, change: Change) -> Result<Vec<Member>, Error> {
-        let (reply, answer) = oneshot::channel();
+    /// Proposes a membership change on the leader.
+    pub(super) async fn change_as_leader(&self, change: Change) -> Result<Vec<Member>, Error> {
+        let (responder, response) = oneshot::channel();
         let promotes = matches!(change, Change::Promote(_));
-        self.shared.inbox.ask(Ask::Change(change, reply));
-        match answer.await.unwrap_or(Err(Error::Stopped))? {
+        self.shared.inbox.push(Input::ChangeMembership(change, responder));
+        match response.await.unwrap_or(Err(Error::Stopped))? {
             Response::Members(members) => {
                 metrics::LEARNERS_PROMOTED.add(promotes.into());
                 Ok(members)
             }
-            other => unreachable!("a membership change was answered with {other:?}"),
+            other => unreachable!("unexpected response to a membership change: {other:?}"),
         }
     }
 
-    /// Hands the leader's office to another voter; to the one that has most of the log, if none is named.
+    /// Transfers leadership to the voter `to`, or to the most up-to-date voter if it is `None`.
     ///
     /// # Errors
     /// `NotLeader`, `BadLeaderTransferee`, `TransferTimeout`, `Stopped`.
     pub async fn move_leader(&self, to: Option<MemberId>) -> Result<(), Error> {
-        let (reply, answer) = oneshot::channel();
-        self.shared.inbox.ask(Ask::HandOver(to, reply));
-        answer.await.unwrap_or(Err(Error::Stopped))
+        let (responder, response) = oneshot::channel();
+        self.shared.inbox.push(Input::TransferLeadership(to, responder));
+        response.await.unwrap_or(Err(Error::Stopped))
     }
 }

@@ -1,6 +1,5 @@
-//! What other members say, ask and send. The transport calls this, on threads of its own.
-
-use std::sync::atomic::Ordering;
+//! Handles Raft messages, requests and snapshots from other members. The transport calls these
+//! methods on its own threads.
 
 use bytes::Bytes;
 use futures_channel::oneshot;
@@ -13,202 +12,211 @@ use crate::pb::etcdserverpb::{
     PeerQuestion,
 };
 use crate::raft::{Body, MemberId, Message};
-use crate::server::bootstrap::voters_of;
-use crate::server::command::Command;
-use crate::server::copy::Incoming;
-use crate::server::inbox::{Ask, Proposal};
-use crate::server::membership::Change;
-use crate::server::questions::{answer, number_of};
-use crate::server::seams::Unanswered;
+use crate::server::message::{Input, Proposal};
+use crate::server::peer::{Unanswered, encode_response, error_code, voters_of};
+use crate::server::state::command::Command;
+use crate::server::state::membership::Change;
+use crate::server::storage::snapshot::Incoming;
 
-/// What every member takes beside a request of the longest kind, whatever its `--max-request-bytes`. Only the keys of a lease can be more.
+/// The largest peer response in bytes. Every member accepts this much regardless of its
+/// `--max-request-bytes`. Only the key list of a lease can exceed it.
 pub const LONGEST_ANSWER: usize = 16 << 20;
 
 impl Handle {
-    /// What another member says. Never waits; it may be dropped, as on any network.
+    /// Queues a Raft message without blocking. Under overload the message is dropped, which Raft
+    /// tolerates.
     pub fn receive(&self, message: Message) {
         self.shared.inbox.receive(message);
     }
 
-    /// Answers what another member asks; one that has no id yet is 0. Bytes that make no sense are answered too.
-    pub async fn answer_peer(&self, from: MemberId, question: Bytes) -> Bytes {
-        let answered = match PeerQuestion::decode(question) {
-            // Whoever has not joined yet may be anybody.
-            Ok(question) if from.0 == 0 => {
-                let cluster = if question.members.is_some() { Some(self.cluster_for_newcomer().await) } else { None };
+    /// Handles an encoded peer request and returns the encoded response, also for malformed input.
+    /// `from` is 0 for a member that has no id yet.
+    pub async fn answer_peer(&self, from: MemberId, request: Bytes) -> Bytes {
+        let result = match PeerQuestion::decode(request) {
+            // A sender that has not joined may only ask for the member list.
+            Ok(request) if from.0 == 0 => {
+                let cluster = if request.members.is_some() { Some(self.cluster_for_joiner().await) } else { None };
                 Ok(PeerAnswer { cluster, ..PeerAnswer::default() })
             }
-            Ok(question) => self.answer_question(from, question).await,
+            Ok(request) => self.handle_request(from, request).await,
             Err(error) => {
-                log::warn!("another member's question cannot be read: {error}");
+                log::warn!(from:% = from, error:% = error; "cannot decode peer request");
                 Err(Error::Timeout)
             }
         };
-        let bytes = answer(answered);
+        let bytes = encode_response(result);
         if bytes.len() <= LONGEST_ANSWER {
             return bytes;
         }
-        log::warn!("{from} asks for more than can be told to another member ({} bytes): ask this one", bytes.len());
-        answer(Err(Error::RequestTooLarge))
+        log::warn!(from:% = from, bytes = bytes.len(); "peer response is too large: send this request to the leader");
+        encode_response(Err(Error::RequestTooLarge))
     }
 
-    /// The cluster, for somebody who has no id yet. It may have been added a moment ago, or have lost its disk: if there is a leader, that one
-    /// tells, and no less than it knew when it was asked.
-    async fn cluster_for_newcomer(&self) -> ClusterState {
+    /// Describes the cluster to a member that has no id yet. That member may have just been added
+    /// or may have lost its disk, so the leader provides a linearizable view if there is a leader.
+    async fn cluster_for_joiner(&self) -> ClusterState {
         let cluster = self.cluster();
         let is_second = voters_of(&cluster).count() == 2 && voters_of(&cluster).any(|voter| !cluster.started.contains(&voter));
-        if self.shared.leader().is_none() || is_second {
-            // It may be the one that a quorum lacks, and the leader about to notice it.
+        if self.shared.raft.leader().is_none() || is_second {
+            // The sender may be the member that the quorum lacks, and the leader may be about to
+            // step down.
             return cluster;
         }
-        let question = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
-        let told = self.at_leader(|| self.cluster_here(), &question, |answer| answer.cluster).await;
-        told.unwrap_or_else(|_| self.cluster())
+        let request = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
+        let from_leader = self.at_leader(|| self.cluster_as_leader(), &request, |response| response.cluster).await;
+        from_leader.unwrap_or_else(|_| self.cluster())
     }
 
-    /// The cluster, as its leader knows it.
-    async fn cluster_here(&self) -> Result<ClusterState, Error> {
-        let (reply, begun) = oneshot::channel();
-        self.shared.inbox.ask(Ask::Begun(reply));
-        let begun = begun.await.unwrap_or(Err(Error::Stopped))?;
-        // Only now it is certain that this member led when it said so.
+    /// The leader's linearizable view of the cluster.
+    async fn cluster_as_leader(&self) -> Result<ClusterState, Error> {
+        let (responder, started) = oneshot::channel();
+        self.shared.inbox.push(Input::StartedMembers(responder));
+        let started = started.await.unwrap_or(Err(Error::Stopped))?;
+        // Confirm that this member was still the leader when it listed them.
         self.read_index().await?;
         let mut cluster = ClusterState { is_certain: true, ..self.cluster() };
-        cluster.started.extend(begun.into_iter().map(|id| id.0));
+        cluster.started.extend(started.into_iter().map(|id| id.0));
         Ok(cluster)
     }
 
-    async fn answer_question(&self, from: MemberId, question: PeerQuestion) -> Result<PeerAnswer, Error> {
-        let mut answer = PeerAnswer::default();
-        if !question.proposals.is_empty() {
-            answer.taken = self.take(question.proposals).await;
-        } else if let Some(renew) = question.renew {
-            let ttl = match self.renew_here(renew.id).await {
+    async fn handle_request(&self, from: MemberId, request: PeerQuestion) -> Result<PeerAnswer, Error> {
+        let mut response = PeerAnswer::default();
+        if !request.proposals.is_empty() {
+            response.taken = self.accept_forwarded(request.proposals).await;
+        } else if let Some(renew) = request.renew {
+            let ttl = match self.renew_as_leader(renew.id).await {
                 Err(Error::NotLeader) => {
-                    self.await_office().await?;
-                    self.renew_here(renew.id).await?
+                    self.await_leadership().await?;
+                    self.renew_as_leader(renew.id).await?
                 }
                 renewed => renewed?,
             };
-            answer.renewed = Some(LeaseKeepAliveResponse { id: renew.id, ttl, ..LeaseKeepAliveResponse::default() });
-        } else if let Some(asked) = question.time_to_live {
-            if self.times_here(asked.id, false) == Err(Error::NotLeader) {
-                self.await_office().await?;
+            response.renewed = Some(LeaseKeepAliveResponse { id: renew.id, ttl, ..LeaseKeepAliveResponse::default() });
+        } else if let Some(query) = request.time_to_live {
+            if self.lease_times_as_leader(query.id, false) == Err(Error::NotLeader) {
+                self.await_leadership().await?;
             }
-            // Another member may have applied its grant, or the put of a key, sooner than this one, and told of it.
+            // Another member may have applied the grant or a put first and already responded to the
+            // client.
             self.read_index().await?;
-            let times = self.times_here(asked.id, asked.keys)?;
+            let times = self.lease_times_as_leader(query.id, query.keys)?;
             let (ttl, granted_ttl) = (times.remaining_secs, times.granted_secs);
-            answer.time_to_live =
-                Some(LeaseTimeToLiveResponse { id: asked.id, ttl, granted_ttl, keys: times.keys, header: None });
-        } else if let Some(change) = question.change {
+            response.time_to_live =
+                Some(LeaseTimeToLiveResponse { id: query.id, ttl, granted_ttl, keys: times.keys, header: None });
+        } else if let Some(change) = request.change {
             let change = Change::of(change).ok_or(Error::Unhealthy)?;
-            self.change_here(change).await?;
-            answer.cluster = Some(self.cluster());
-        } else if let Some(asked) = question.hash {
-            let (reply, hashed) = oneshot::channel();
-            self.shared.inbox.ask(Ask::Hash(asked.revision, reply));
+            self.change_as_leader(change).await?;
+            response.cluster = Some(self.cluster());
+        } else if let Some(query) = request.hash {
+            let (responder, hashed) = oneshot::channel();
+            self.shared.inbox.push(Input::Hash(query.revision, responder));
             let hash = hashed.await.unwrap_or(Err(Error::Stopped))?;
             let (compact_revision, hash_revision) = (hash.compact_revision, hash.revision);
-            answer.hash = Some(HashKvResponse { header: None, hash: hash.hash, compact_revision, hash_revision });
-        } else if question.lacks_room {
-            self.shared.inbox.ask(Ask::LacksRoom(from));
-        } else if question.members.is_some() {
-            answer.cluster = Some(self.cluster_here().await?);
+            response.hash = Some(HashKvResponse { header: None, hash: hash.hash, compact_revision, hash_revision });
+        } else if request.lacks_room {
+            self.shared.inbox.push(Input::PeerDiskFull(from));
+        } else if request.members.is_some() {
+            response.cluster = Some(self.cluster_as_leader().await?);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Waits until this member can answer as the leader: a new one does not know the leases' times yet.
-    async fn await_office(&self) -> Result<(), Error> {
-        let (reply, answer) = oneshot::channel();
-        self.shared.inbox.ask(Ask::Office(reply));
-        answer.await.unwrap_or(Err(Error::Stopped))
+    /// Waits until this leader is established. Before that it does not know the leases' deadlines.
+    async fn await_leadership(&self) -> Result<(), Error> {
+        let (responder, response) = oneshot::channel();
+        self.shared.inbox.push(Input::AwaitLeadership(responder));
+        response.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Puts other members' proposals into the log, and says of each whether it is there, or why not.
-    async fn take(&self, proposals: Vec<Bytes>) -> Vec<u32> {
-        let taken: Vec<_> = proposals.into_iter().map(|data| self.begin_to_take(data)).collect();
-        let mut answers = Vec::with_capacity(taken.len());
-        for taken in taken {
-            let taken = match taken {
-                Ok(taken) => taken.await.unwrap_or(Err(Error::Stopped)),
+    /// Appends forwarded proposals to the log. Returns an error code for each, 0 if it was
+    /// appended.
+    async fn accept_forwarded(&self, proposals: Vec<Bytes>) -> Vec<u32> {
+        let submitted: Vec<_> = proposals.into_iter().map(|data| self.submit_forwarded(data)).collect();
+        let mut codes = Vec::with_capacity(submitted.len());
+        for submitted in submitted {
+            let result = match submitted {
+                Ok(result) => result.await.unwrap_or(Err(Error::Stopped)),
                 Err(error) => Err(error),
             };
-            answers.push(taken.map_or_else(|error| number_of(&error), |()| 0));
+            codes.push(result.map_or_else(|error| error_code(&error), |()| 0));
         }
-        answers
+        codes
     }
 
-    fn begin_to_take(&self, data: Bytes) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+    fn submit_forwarded(&self, data: Bytes) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
         let (command, id) = Command::decode(data.clone()).map_err(|fault| {
-            log::warn!("another member's proposal is refused: {fault}");
+            log::warn!(error:% = fault; "rejecting forwarded proposal");
             Error::RequestTooLarge
         })?;
         self.shared.admit(command.growth())?;
-        let (taken, is_taken) = oneshot::channel();
-        self.shared.inbox.propose(Proposal { id, command, data, reply: None, taken: Some(taken) })?;
-        Ok(is_taken)
+        let (accepted, result) = oneshot::channel();
+        self.shared.inbox.propose(Proposal { id, command, data, responder: None, accepted: Some(accepted) })?;
+        Ok(result)
     }
 
-    /// What this member asked under `number` has an answer, or will have none.
-    pub fn answered(&self, number: u64, answer: Result<Bytes, Unanswered>) {
-        self.shared.inbox.ask(Ask::Answered(number, answer));
+    /// Delivers the response to this member's peer request `number`, or the reason why there is none.
+    pub fn answered(&self, number: u64, response: Result<Bytes, Unanswered>) {
+        self.shared.inbox.push(Input::PeerResponse(number, response));
     }
 
-    /// Another member says that this one has been removed.
+    /// Reports that another member has rejected this one as removed.
     pub fn removed(&self) {
-        self.shared.inbox.ask(Ask::Removed);
+        self.shared.inbox.push(Input::Removed);
     }
 
-    /// The process of another member has ended, as far as its connection tells.
+    /// Reports that the connection to `member` indicates that its process has exited.
     pub fn gone(&self, member: MemberId) {
-        self.shared.inbox.ask(Ask::Gone(member));
+        self.shared.inbox.push(Input::PeerDown(member));
     }
 
-    /// This member has got the copy of the state that it was sent, or has not.
-    pub fn copy_sent(&self, to: MemberId, arrived: bool) {
-        self.shared.inbox.ask(Ask::CopySent(to, arrived));
+    /// Reports whether the snapshot that was sent to `to` has been delivered.
+    pub fn copy_sent(&self, to: MemberId, delivered: bool) {
+        self.shared.inbox.push(Input::SnapshotSent(to, delivered));
     }
 
-    /// What a member has to know that is about to join, or to be made anew.
+    /// The local view of the cluster, for a member that is bootstrapping or joining.
     fn cluster(&self) -> ClusterState {
         let members = self.shared.state.members();
         let list = members.list();
         ClusterState {
-            cluster_id: self.shared.identity.cluster_id,
+            cluster_id: self.shared.storage.identity().cluster_id,
             members: list.iter().map(pb::Member::from).collect(),
             started: list.iter().filter(|member| member.has_started()).map(|member| member.id.0).collect(),
             removed: members.removed().map(|id| id.0).collect(),
-            told_by: self.shared.identity.member_id,
+            told_by: self.member_id().0,
             is_certain: false,
-            applied: self.shared.applied.load(Ordering::Acquire),
+            applied: self.shared.raft.applied().0,
         }
     }
 
-    /// Begins to receive a copy of the state, which this message announces.
+    /// Starts to receive the snapshot that a Raft message announces.
     ///
     /// # Errors
-    /// A reason for the log: another copy is coming, there is no room, or the message announces none.
-    pub fn receive_copy(&self, announced: &Message) -> Result<Incoming, Fault> {
-        match &announced.body {
-            Body::Snapshot { last, conf } => Incoming::new(&self.shared, *last, conf.clone()),
-            _ => Err(Fault::new("no copy of the state was announced")),
+    /// A fault to log, which is not fatal here: another snapshot is being received, the disk is
+    /// full, or the message announces no snapshot.
+    pub fn receive_copy(&self, message: &Message) -> Result<Incoming, Fault> {
+        match &message.body {
+            Body::Snapshot { last, conf } => {
+                let lease_config = self.shared.lessor().config().clone();
+                Incoming::new(&self.shared.storage, *last, conf.clone(), lease_config)
+            }
+            _ => Err(Fault::new("the message announces no snapshot")),
         }
     }
 
-    /// All of a copy has come. Waits for the disk.
+    /// Verifies a completely received snapshot and passes it to the event loop. Blocks on the disk.
     ///
     /// # Errors
-    /// A reason for the log: it is damaged, or not what was announced.
-    pub fn has_received(&self, announced: Message, copy: Incoming) -> Result<(), Fault> {
-        let arrived = copy.finish()?;
-        self.shared.inbox.ask(Ask::Copied(announced, arrived));
+    /// A fault to log, which is not fatal here: the snapshot is corrupt or does not match its
+    /// announcement.
+    pub fn has_received(&self, message: Message, snapshot: Incoming) -> Result<(), Fault> {
+        let received = snapshot.finish()?;
+        self.shared.inbox.push(Input::SnapshotReceived(message, received));
         Ok(())
     }
 
     /// This member's id.
     pub fn member_id(&self) -> MemberId {
-        MemberId(self.shared.identity.member_id)
+        self.shared.member_id()
     }
 }

@@ -12,11 +12,10 @@ use crate::host::Host;
 use crate::lease::LeaseRecord;
 use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowHead, Stats};
 use crate::raft::{Index, LogId};
-use crate::server::checkpoint::{Position, Stored};
-use crate::server::copy::log_dir;
-use crate::server::run::FIRST_TERM;
 use crate::server::state::LoadedState;
-use crate::server::tables::{Tables, write_lease};
+use crate::server::state::tables::{Tables, write_lease};
+use crate::server::storage::checkpoint::{Position, Stored};
+use crate::server::storage::{FIRST_TERM, wal_dir};
 use crate::wal::{self, Identity, Wal};
 
 /// Bytes of rows per transaction, which LMDB holds in memory until it commits.
@@ -60,17 +59,17 @@ impl CheckpointBuilder {
         self.write(|writer| writer.put(Table::Row, &key, &row))
     }
 
-    /// Verifies the checkpoint, creates an empty WAL after it in `wal_dir`, and renames the file into place.
-    pub fn install(self, state: InitialState, identity: Identity, wal_dir: &Path) -> Result<Stats, Fault> {
-        self.install_with_log(state, identity, wal_dir, 0)
+    /// Verifies the checkpoint, creates an empty WAL after it in `wal_root`, and renames the file into place.
+    pub fn install(self, state: InitialState, identity: Identity, wal_root: &Path) -> Result<Stats, Fault> {
+        self.install_with_log(state, identity, wal_root, 0)
     }
 
-    /// Like [`CheckpointBuilder::install`], with the WAL in a subdirectory, apart from etcd's segments in `wal_dir`.
-    pub fn install_beside_etcd(self, state: InitialState, identity: Identity, wal_dir: &Path) -> Result<Stats, Fault> {
-        self.install_with_log(state, identity, wal_dir, 1)
+    /// Like [`CheckpointBuilder::install`], with the WAL in a subdirectory, apart from etcd's segments in `wal_root`.
+    pub fn install_beside_etcd(self, state: InitialState, identity: Identity, wal_root: &Path) -> Result<Stats, Fault> {
+        self.install_with_log(state, identity, wal_root, 1)
     }
 
-    fn install_with_log(mut self, state: InitialState, identity: Identity, wal_dir: &Path, log: u64) -> Result<Stats, Fault> {
+    fn install_with_log(mut self, state: InitialState, identity: Identity, wal_root: &Path, log: u64) -> Result<Stats, Fault> {
         let InitialState { revision, compacted, leases, tables } = state;
         // An empty member started with the same flags has one entry per member, in the same term. If the restored log ended at
         // that index, Raft would take the two states for equal. With a higher index, that member receives a Raft snapshot.
@@ -87,7 +86,7 @@ impl CheckpointBuilder {
         backend.sync()?;
         let stored = Stored::read(&backend)?;
         let stats = LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?.check_leases()?.store.stats();
-        let (host, dir) = (Host::real(), log_dir(wal_dir, log));
+        let (host, dir) = (Host::real(), wal_dir(wal_root, log));
         // An interrupted attempt may have come this far.
         Wal::remove(&host, &dir)?;
         Wal::create(&host, &dir, identity, applied, wal::Options::default())?;

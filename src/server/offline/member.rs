@@ -13,9 +13,9 @@ use crate::backend::Backend;
 use crate::error::Fault;
 use crate::mvcc::Stats;
 use crate::raft::Index;
-use crate::server::checkpoint::Stored;
-use crate::server::copy::log_dir;
 use crate::server::state::{LoadedState, StateView};
+use crate::server::storage::checkpoint::Stored;
+use crate::server::storage::wal_dir;
 use crate::wal::{self, Identity};
 
 /// A data directory that no server can open while this value exists. It must outlive any view taken from it.
@@ -68,7 +68,7 @@ impl StoppedMember {
         let backend = self.open_checkpoint()?;
         let Stored { identity, applied, log, kept, leases, tables } = Stored::read(&backend)?;
         let mut replay = Replay::new(LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
-        let dir = log_dir(&self.wal, log);
+        let dir = wal_dir(&self.wal, log);
         let log = wal::read_only(&dir, identity, kept.index)?;
         if log.last.index < applied.index {
             let (dir, last) = (dir.display(), log.last);

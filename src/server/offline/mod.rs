@@ -5,13 +5,13 @@ mod member;
 mod replay;
 mod salvage;
 
-pub(crate) use builder::{CheckpointBuilder, InitialState};
-pub(crate) use member::{StoppedMember, Verified};
-pub(crate) use salvage::Salvage;
-
 use std::time::Duration;
 
 use crate::lease;
+
+pub(crate) use builder::{CheckpointBuilder, InitialState};
+pub(crate) use member::{StoppedMember, Verified};
+pub(crate) use salvage::Salvage;
 
 /// Leases are neither granted by clients nor expired offline, so these values have no effect.
 const LEASE_CONFIG: lease::Config =

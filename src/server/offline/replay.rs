@@ -4,8 +4,8 @@ use crate::error::Fault;
 use crate::host::BootClock;
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{Entry, EntryKind, LogId};
-use crate::server::apply::Applier;
-use crate::server::command::Command;
+use crate::server::state::apply::Applier;
+use crate::server::state::command::Command;
 use crate::server::state::{LoadedState, ReplicatedState, StateView};
 
 /// A state and the last entry applied to it.
@@ -55,6 +55,6 @@ impl Replay {
 
     /// A command that the state machine rejects was rejected in the same way when the member ran.
     fn execute(&self, command: Command) -> Result<(), Fault> {
-        Applier::default().run(&self.state, &BootClock::new()).apply(command, false).map(drop)
+        Applier::default().batch(&self.state, &BootClock::new()).apply(command, false).map(drop)
     }
 }

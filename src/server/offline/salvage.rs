@@ -16,9 +16,9 @@ use crate::error::Fault;
 use crate::lease::LeaseRecord;
 use crate::mvcc::{META_REVISION, Revision, Stats};
 use crate::raft::LogId;
-use crate::server::checkpoint::Stored;
-use crate::server::copy::log_dir;
 use crate::server::state::{LoadedState, StateView};
+use crate::server::storage::checkpoint::Stored;
+use crate::server::storage::wal_dir;
 use crate::wal;
 
 /// TTL of a lease that has to be recreated. Its keys were meant to expire, and their owner gets time to renew.
@@ -30,7 +30,7 @@ const LISTED_GAPS: usize = 20;
 pub(crate) struct Salvage {
     pub stats: Stats,
     pub view: StateView,
-    /// What is missing from it, one phrase each. Empty if everything was recovered.
+    /// The data that is missing, one phrase per loss. Empty if everything was recovered.
     pub losses: Vec<String>,
 }
 
@@ -54,7 +54,7 @@ impl Candidate {
 }
 
 /// How a base differs from the checkpoint that the member wrote.
-enum Damage {
+enum Corruption {
     None,
     /// Rows were dropped from the end, so the WAL does not continue it.
     RolledBack,
@@ -72,16 +72,16 @@ impl StoppedMember {
     /// Returns the newest consistent state or, with `allow_gaps`, a newer one that lacks the unreadable rows.
     pub fn salvage(&mut self, allow_gaps: bool) -> Result<Salvage, Fault> {
         let mut best = None;
-        consider(&mut best, self.open_checkpoint().and_then(|backend| self.candidate(backend, Damage::None)))?;
+        consider(&mut best, self.open_checkpoint().and_then(|backend| self.candidate(backend, Corruption::None)))?;
         if best.is_none() {
             for commit in Commit::list(&self.db.clone()) {
                 consider(
                     &mut best,
-                    self.rebuild(&commit, allow_gaps).and_then(|(backend, damage)| self.candidate(backend, damage)),
+                    self.rebuild(&commit, allow_gaps).and_then(|(backend, corruption)| self.candidate(backend, corruption)),
                 )?;
             }
             let empty = self.scratch_checkpoint(0)?.into_backend()?;
-            consider(&mut best, self.candidate(empty, Damage::None))?;
+            consider(&mut best, self.candidate(empty, Corruption::None))?;
         }
         let Some(Candidate { replay, losses, .. }) = best else {
             return Err(Fault::new(match allow_gaps {
@@ -93,7 +93,7 @@ impl StoppedMember {
     }
 
     /// Copies the readable rows of `commit` to a scratch checkpoint.
-    fn rebuild(&mut self, commit: &Commit<'_>, allow_gaps: bool) -> Result<(Arc<Backend>, Damage), Fault> {
+    fn rebuild(&mut self, commit: &Commit<'_>, allow_gaps: bool) -> Result<(Arc<Backend>, Corruption), Fault> {
         let mut builder = self.scratch_checkpoint(std::fs::metadata(&self.db).map_or(0, |file| file.len()))?;
         let mut gaps = Vec::new();
         // The last row copied. It is set from the last metadata key on, after which only rows can be missing.
@@ -117,9 +117,9 @@ impl StoppedMember {
                 builder.write(|writer| writer.put(table, key, value))
             }
         })?;
-        let damage = match last {
-            _ if gaps.is_empty() => Damage::None,
-            _ if allow_gaps => Damage::Gaps(gaps),
+        let corruption = match last {
+            _ if gaps.is_empty() => Corruption::None,
+            _ if allow_gaps => Corruption::Gaps(gaps),
             None => return Err(Fault::corrupt("the checkpoint's metadata is unreadable")),
             Some(Revision { main, sub }) => {
                 // The last transaction may continue in the gap. Loading fails if this falls below the compacted revision.
@@ -127,21 +127,21 @@ impl StoppedMember {
                     (0..=sub).try_for_each(|sub| writer.delete(Table::Row, &Revision { main, sub }.to_key()))?;
                     writer.put(Table::Meta, META_REVISION, &(main - 1).to_be_bytes())
                 })?;
-                Damage::RolledBack
+                Corruption::RolledBack
             }
         };
-        Ok((builder.into_backend()?, damage))
+        Ok((builder.into_backend()?, corruption))
     }
 
     /// Loads `base` and replays the WAL on it.
-    fn candidate(&self, base: Arc<Backend>, damage: Damage) -> Result<Candidate, Fault> {
+    fn candidate(&self, base: Arc<Backend>, corruption: Corruption) -> Result<Candidate, Fault> {
         let stored = Stored::read(&base)?;
-        if stored.identity.is_none() && !matches!(damage, Damage::None) {
+        if stored.identity.is_none() && !matches!(corruption, Corruption::None) {
             return Err(Fault::corrupt("the checkpoint's position in the log is unreadable"));
         }
         let mut losses = Vec::new();
         let mut replay = Replay::new(load_recreating_leases(base, &stored, &mut losses)?, stored.applied);
-        if let Damage::RolledBack = damage {
+        if let Corruption::RolledBack = corruption {
             replay.applied = LogId::default();
             losses.push(format!(
                 "all writes after revision {} (--allow-gaps keeps the readable ones)",
@@ -150,16 +150,16 @@ impl StoppedMember {
         } else {
             losses.extend(self.replay_wal(&mut replay, &stored)?);
         }
-        if let Damage::Gaps(gaps) = &damage {
+        if let Corruption::Gaps(gaps) = &corruption {
             losses.extend(gaps.iter().take(LISTED_GAPS).map(describe_gap));
             losses.extend((gaps.len() > LISTED_GAPS).then(|| format!("writes in {} more ranges", gaps.len() - LISTED_GAPS)));
         }
-        Ok(Candidate { replay, is_consistent: !matches!(damage, Damage::Gaps(_)), losses })
+        Ok(Candidate { replay, is_consistent: !matches!(corruption, Corruption::Gaps(_)), losses })
     }
 
     /// Applies the readable entries after the checkpoint, and describes the unreadable ones.
     fn replay_wal(&self, replay: &mut Replay, stored: &Stored) -> Result<Option<String>, Fault> {
-        let (dir, after) = (log_dir(&self.wal, stored.log), stored.applied.index);
+        let (dir, after) = (wal_dir(&self.wal, stored.log), stored.applied.index);
         match wal::read_only(&dir, stored.identity, after) {
             Ok(log) if log.last.index >= after => {
                 replay.apply(log.entries)?;

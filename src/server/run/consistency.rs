@@ -1,192 +1,188 @@
-//! The guard of consistency: members that have applied the same log have to hold the same. The leader has all of them hash the same
-//! history from time to time, and a member that starts compares itself with the others before it serves, as the flags ask for.
+//! Corruption checks: members that have applied the same log must hold the same data. Depending on
+//! the flags, the leader periodically compares the members' hashes, and a starting member compares
+//! its hash with the others' before it serves.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::Loop;
+use super::forwarding::{Forwarding, PeerHash};
+use super::settings::{Checks, Settings};
 use crate::error::Fault;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, PeerQuestion};
-use crate::raft::MemberId;
-use crate::server::checkpoint::Job;
-use crate::server::command::Command;
-use crate::server::questions;
+use crate::raft::{Core, MemberId};
+use crate::server::io::Io;
+use crate::server::message::Job;
+use crate::server::peer::encode_request;
+use crate::server::shared::Shared;
+use crate::server::state::command::Command;
 
-/// What is to be compared, and when.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::server) struct Checks {
-    /// Before this member serves.
-    pub at_start: bool,
-    /// So often; zero for never.
-    pub interval: Duration,
-    /// After compactions, but no sooner than this after the last time; zero for never.
-    pub after_compaction: Duration,
-}
-
-pub(super) struct Consistency {
+pub(super) struct ConsistencyCheck {
+    shared: Arc<Shared>,
+    checks: Checks,
+    election_timeout: Duration,
+    request_timeout: Duration,
     stage: Stage,
-    /// When the last comparison began.
+    /// When the last check started.
     last: Duration,
     has_compacted: bool,
 }
 
 enum Stage {
     Idle,
-    /// This member hashes.
+    /// This member is computing its hash.
     Hashing,
-    /// The others do.
+    /// The other members are computing theirs.
     Comparing {
         own: HashKv,
         since: Duration,
-        /// How long the own hash has taken.
+        /// How long this member's hash took.
         took: Duration,
-        unheard: BTreeSet<MemberId>,
+        /// Members that the request did not reach. It is resent on the next tick.
+        unreached: BTreeSet<MemberId>,
         waiting: BTreeSet<MemberId>,
         hashes: BTreeMap<MemberId, HashKv>,
     },
 }
 
-impl Consistency {
-    pub fn new(now: Duration) -> Consistency {
-        Consistency { stage: Stage::Idle, last: now, has_compacted: false }
+impl ConsistencyCheck {
+    pub fn new(shared: Arc<Shared>, settings: &Settings, now: Duration) -> ConsistencyCheck {
+        let Settings { checks, election_timeout, request_timeout, .. } = *settings;
+        ConsistencyCheck {
+            shared,
+            checks,
+            election_timeout,
+            request_timeout,
+            stage: Stage::Idle,
+            last: now,
+            has_compacted: false,
+        }
     }
 
-    /// History was compacted: what is left is worth a look.
-    pub fn compacted(&mut self) {
+    /// Enables the check that follows a compaction.
+    pub fn on_compacted(&mut self) {
         self.has_compacted = true;
     }
-}
 
-impl Loop {
-    /// Before the first turn.
-    pub(super) fn check_start(&mut self) {
-        if self.settings.checks.at_start && self.others().next().is_some() {
-            log::info!("comparing this member's data with the others'");
-            self.shared.is_compared.store(true, Ordering::Relaxed);
-            self.begin_to_compare();
+    /// Starts the initial check, if it is enabled and there are other members.
+    pub fn start_initial_check(&mut self, core: &Core, io: &Io) {
+        if self.checks.at_start && others(core).next().is_some() {
+            log::info!("starting initial corruption check");
+            self.shared.lifecycle.set_in_initial_check(true);
+            self.start(io);
         }
     }
 
-    fn others(&self) -> impl Iterator<Item = MemberId> + '_ {
-        self.core.conf().members().filter(|member| *member != self.core.id())
-    }
-
-    fn begin_to_compare(&mut self) {
-        self.consistency.last = self.shared.host.clock.now();
-        self.consistency.stage = Stage::Hashing;
-        self.checkpoints.submit(Job::Hash(0, None));
-    }
-
-    /// Begins a comparison that is due, and goes on with the one under way.
-    pub(super) fn compare(&mut self, now: Duration) -> Result<(), Fault> {
-        let checks = self.settings.checks;
-        let Consistency { stage, last, has_compacted } = &mut self.consistency;
-        match stage {
+    /// Starts a check that is due, or advances the one in progress.
+    pub fn tick(&mut self, now: Duration, core: &Core, forwarding: &mut Forwarding, io: &mut Io) -> Result<(), Fault> {
+        match &mut self.stage {
             Stage::Idle => {
-                let is_due = |interval: Duration| !interval.is_zero() && now >= *last + interval;
-                let due = is_due(checks.interval) || *has_compacted && is_due(checks.after_compaction);
-                if due && self.core.is_leader() {
-                    (*last, *has_compacted) = (now, false);
-                    if self.others().next().is_some() {
-                        self.begin_to_compare();
+                let is_due = |interval: Duration| !interval.is_zero() && now >= self.last + interval;
+                let due = is_due(self.checks.interval) || self.has_compacted && is_due(self.checks.after_compaction);
+                if due && core.is_leader() {
+                    (self.last, self.has_compacted) = (now, false);
+                    if others(core).next().is_some() {
+                        self.start(io);
                     }
                 }
-                Ok(())
             }
-            Stage::Hashing => Ok(()),
-            Stage::Comparing { since, took, unheard, waiting, .. } => {
-                // Links need a moment after a start; whoever cannot be reached at all is not waited for. The others hash as much as this member
-                // has, on boards that may be slower, and may have other work.
-                let is_unheard = self.shared.is_compared.load(Ordering::Relaxed) && waiting.is_empty();
-                let patience =
-                    if is_unheard { self.settings.election_timeout } else { self.settings.request_timeout + *took * 4 };
-                if waiting.is_empty() && unheard.is_empty() || now >= *since + patience {
-                    return self.conclude();
+            Stage::Hashing => {}
+            Stage::Comparing { since, took, unreached, waiting, .. } => {
+                // At startup, give connections a moment but do not wait for unreachable members. A
+                // reachable member hashes as much data as this one, on hardware that may be slower or busy.
+                let only_unreached = self.shared.lifecycle.in_initial_check() && waiting.is_empty();
+                let timeout = if only_unreached { self.election_timeout } else { self.request_timeout + *took * 4 };
+                if waiting.is_empty() && unreached.is_empty() || now >= *since + timeout {
+                    return self.conclude(core);
                 }
-                let again = std::mem::take(unheard);
-                self.ask_for_hashes(again);
-                Ok(())
+                let retry = std::mem::take(unreached);
+                self.request_hashes(retry, forwarding, io);
             }
         }
+        Ok(())
     }
 
-    /// This member has hashed its history.
-    pub(super) fn hashed(&mut self, own: HashKv) {
-        if matches!(self.consistency.stage, Stage::Hashing) {
-            let (since, others) = (self.shared.host.clock.now(), self.others().collect());
-            let took = since.saturating_sub(self.consistency.last);
-            let (unheard, waiting, hashes) = Default::default();
-            self.consistency.stage = Stage::Comparing { own, since, took, unheard, waiting, hashes };
-            self.ask_for_hashes(others);
+    /// Asks the other members for their hashes at the revision of `own`.
+    pub fn on_own_hash(&mut self, own: HashKv, core: &Core, forwarding: &mut Forwarding, io: &mut Io) {
+        if matches!(self.stage, Stage::Hashing) {
+            let since = self.shared.host.clock.now();
+            let took = since.saturating_sub(self.last);
+            let (unreached, waiting, hashes) = Default::default();
+            self.stage = Stage::Comparing { own, since, took, unreached, waiting, hashes };
+            self.request_hashes(others(core).collect(), forwarding, io);
         }
     }
 
-    fn ask_for_hashes(&mut self, of: BTreeSet<MemberId>) {
-        let Stage::Comparing { own, waiting, .. } = &mut self.consistency.stage else { return };
-        waiting.extend(&of);
-        let question = PeerQuestion { hash: Some(HashKvRequest { revision: own.revision }), ..PeerQuestion::default() };
-        let question = questions::question(&question);
-        for member in of {
-            let number = self.forwarding.ask_for_hash(member);
-            self.peers.ask(member, number, question.clone());
-        }
-    }
-
-    /// Another member has hashed its history, or has not: it may be behind, or have compacted more. `heard`: it was asked.
-    pub(super) fn compared(&mut self, member: MemberId, hash: Option<HashKv>, heard: bool) -> Result<(), Fault> {
-        let Stage::Comparing { unheard, waiting, hashes, .. } = &mut self.consistency.stage else { return Ok(()) };
+    /// Records another member's hash, and concludes the check if it was the last.
+    pub fn on_peer_hash(&mut self, response: PeerHash, core: &Core) -> Result<(), Fault> {
+        let PeerHash { member, hash, delivered } = response;
+        let Stage::Comparing { unreached, waiting, hashes, .. } = &mut self.stage else { return Ok(()) };
         waiting.remove(&member);
-        if !heard {
-            unheard.insert(member);
+        if !delivered {
+            unreached.insert(member);
         }
         hashes.extend(hash.map(|hash| (member, hash)));
-        if waiting.is_empty() && unheard.is_empty() { self.conclude() } else { Ok(()) }
+        if waiting.is_empty() && unreached.is_empty() { self.conclude(core) } else { Ok(()) }
     }
 
-    fn conclude(&mut self) -> Result<(), Fault> {
-        let stage = std::mem::replace(&mut self.consistency.stage, Stage::Idle);
-        let is_start = self.shared.is_compared.load(Ordering::Relaxed);
-        let Stage::Comparing { own, mut hashes, unheard, waiting, .. } = stage else { return Ok(()) };
-        if is_start && !(unheard.is_empty() && waiting.is_empty()) {
-            let silent: Vec<String> = unheard.iter().chain(&waiting).map(ToString::to_string).collect();
-            log::warn!("not compared with {}: no answer", silent.join(" and "));
+    fn start(&mut self, io: &Io) {
+        self.last = self.shared.host.clock.now();
+        self.stage = Stage::Hashing;
+        io.checkpointer.submit(Job::Hash(0, None));
+    }
+
+    fn request_hashes(&mut self, members: BTreeSet<MemberId>, forwarding: &mut Forwarding, io: &mut Io) {
+        let Stage::Comparing { own, waiting, .. } = &mut self.stage else { return };
+        waiting.extend(&members);
+        let request =
+            encode_request(&PeerQuestion { hash: Some(HashKvRequest { revision: own.revision }), ..PeerQuestion::default() });
+        for member in members {
+            forwarding.request_hash(member, request.clone(), &mut *io.peers);
         }
-        let id = self.core.id();
+    }
+
+    /// On a mismatch, fails the startup of a corrupt member, or raises the CORRUPT alarm as the leader.
+    fn conclude(&mut self, core: &Core) -> Result<(), Fault> {
+        let stage = std::mem::replace(&mut self.stage, Stage::Idle);
+        let is_initial = self.shared.lifecycle.in_initial_check();
+        let Stage::Comparing { own, mut hashes, unreached, waiting, .. } = stage else { return Ok(()) };
+        if is_initial && !(unreached.is_empty() && waiting.is_empty()) {
+            let silent: Vec<String> = unreached.iter().chain(&waiting).map(ToString::to_string).collect();
+            log::warn!(members:% = silent.join(","); "initial corruption check skips members that did not respond");
+        }
+        let (id, revision) = (core.id(), own.revision);
         hashes.insert(id, own);
-        let wrong = differing(&own, &hashes);
-        if is_start && wrong.iter().any(|member| *member == id || member.0 == 0) {
+        let corrupt = outliers(&own, &hashes);
+        if is_initial && corrupt.iter().any(|member| *member == id || member.0 == 0) {
             return Err(Fault::new(format!(
-                "{id} found data inconsistency with peers: its history up to revision {} is another than theirs. Remove this member, delete \
-                 its data directory and add it again",
-                own.revision
+                "{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs. Remove this \
+                 member, delete its data directory and add it again"
             )));
         }
-        // Nobody is served before.
-        self.shared.is_compared.store(false, Ordering::Relaxed);
-        if wrong.is_empty() && !is_start {
-            log::debug!("{} members have the same history up to revision {}", hashes.len(), own.revision);
-        } else if wrong.is_empty() {
-            log::info!("{} members have the same history up to revision {}", hashes.len(), own.revision);
-        } else if self.core.is_leader() {
-            for member in wrong {
-                log::error!(
-                    "the members' histories up to revision {} differ: raising the CORRUPT alarm for {member}",
-                    own.revision
-                );
+        self.shared.lifecycle.set_in_initial_check(false);
+        if corrupt.is_empty() {
+            let level = if is_initial { log::Level::Info } else { log::Level::Debug };
+            log::log!(level, members = hashes.len(), revision = revision; "corruption check passed");
+        } else if core.is_leader() {
+            for member in corrupt {
+                log::error!(member:% = member, revision = revision; "hash mismatch between members: raising the CORRUPT alarm");
                 let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Corrupt as i32);
-                self.shared.propose_own(Command::Alarm(AlarmRequest { action, member_id: member.0, alarm }));
+                self.shared.propose_internal(Command::Alarm(AlarmRequest { action, member_id: member.0, alarm }));
             }
         }
         Ok(())
     }
 }
 
-/// Members whose history differs from what most have; member 0 if nobody can tell whom to believe. Only those can be compared that have
-/// compacted to the same revision.
-fn differing(own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Vec<MemberId> {
+fn others(core: &Core) -> impl Iterator<Item = MemberId> + '_ {
+    core.conf().members().filter(|member| *member != core.id())
+}
+
+/// The members whose hash differs from the majority's, or member 0 if there is no majority. Only
+/// members that have compacted at the same revision are comparable.
+fn outliers(own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Vec<MemberId> {
     let comparable = |hash: &&HashKv| (hash.revision, hash.compact_revision) == (own.revision, own.compact_revision);
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     hashes.values().filter(comparable).for_each(|hash| *counts.entry(hash.hash).or_default() += 1);
@@ -194,8 +190,10 @@ fn differing(own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Vec<MemberId>
     if counts.len() <= 1 {
         return Vec::new();
     }
-    let Some(right) = counts.iter().find(|(_, count)| **count * 2 > all).map(|(hash, _)| *hash) else { return vec![MemberId(0)] };
-    let wrong = hashes.iter().filter(|(_, hash)| comparable(hash) && hash.hash != right);
+    let Some(majority) = counts.iter().find(|(_, count)| **count * 2 > all).map(|(hash, _)| *hash) else {
+        return vec![MemberId(0)];
+    };
+    let wrong = hashes.iter().filter(|(_, hash)| comparable(hash) && hash.hash != majority);
     wrong.map(|(member, _)| *member).collect()
 }
 
@@ -204,16 +202,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_differs_from_most_is_wrong() {
+    fn minority_hashes_are_outliers() {
         let hash = |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
         let wrong = |hashes: &[HashKv]| {
             let members: BTreeMap<MemberId, HashKv> = (1..).map(MemberId).zip(hashes.iter().copied()).collect();
-            differing(&hashes[0], &members).into_iter().map(|member| member.0).collect::<Vec<_>>()
+            outliers(&hashes[0], &members).into_iter().map(|member| member.0).collect::<Vec<_>>()
         };
         assert_eq!(wrong(&[hash(1, 3), hash(1, 3), hash(1, 3)]), [0_u64; 0]);
         assert_eq!(wrong(&[hash(1, 3), hash(1, 3), hash(2, 3)]), [3]);
-        assert_eq!(wrong(&[hash(2, 3), hash(1, 3), hash(1, 3)]), [1], "the one that asks may be it");
-        assert_eq!(wrong(&[hash(1, 3), hash(2, 3)]), [0], "nobody knows");
-        assert_eq!(wrong(&[hash(1, 3), hash(2, 4)]), [0_u64; 0], "they have compacted differently");
+        assert_eq!(wrong(&[hash(2, 3), hash(1, 3), hash(1, 3)]), [1], "the checking member can be the outlier");
+        assert_eq!(wrong(&[hash(1, 3), hash(2, 3)]), [0], "there is no majority");
+        assert_eq!(wrong(&[hash(1, 3), hash(2, 4)]), [0_u64; 0], "the compacted revisions differ");
     }
 }

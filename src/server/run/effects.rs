@@ -1,149 +1,237 @@
-//! What Raft wants done, in the order that `raft/mod.rs` gives.
+//! Executes the Raft core's effects in the order that [`crate::raft`] requires: installs snapshots,
+//! persists entries, sends messages and applies committed entries.
 
-use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
+use std::iter::Peekable;
+use std::time::Duration;
+use std::vec::IntoIter;
 
-use super::Loop;
-use crate::error::Fault;
+use super::EventLoop;
+use crate::error::{Error, Fault};
 use crate::metrics;
-use crate::raft::{Effects, Event, Leadership, Message, PersistSeq, Unsynced};
-use crate::server::relaxed::RelaxedEnd;
+use crate::raft::{Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, Message, PersistSeq, Snapshot, Unsynced};
+use crate::server::message::{Responder, respond};
+use crate::server::state::apply::{Applier, Response};
+use crate::server::state::command::Command;
+use crate::server::storage::snapshot::{Outgoing, ReceivedSnapshot};
 
-/// What is with the log and not yet said to be kept.
-#[derive(Default)]
-pub(super) struct Persisting {
-    /// Batches: the log's ticket and Raft's number.
-    batches: VecDeque<(u64, PersistSeq)>,
-    /// Messages that vouch for what is to be durable up to a number.
-    vouching: VecDeque<(PersistSeq, Message)>,
-}
+/// Most entries applied under one store lock. This bounds how long a reader waits.
+const APPLY_BATCH_ENTRIES: usize = 128;
 
-/// Messages that may wait for the disk. One without room takes nothing for days, while others ask and ask: what they are answered last is what
-/// counts.
-const VOUCHING: usize = 1000;
-
-impl Persisting {
-    /// The log was given a batch.
-    pub fn add(&mut self, ticket: u64, seq: PersistSeq) {
-        self.batches.push_back((ticket, seq));
-    }
-}
-
-impl Loop {
-    /// Does everything that Raft wants done, until it wants nothing more.
-    pub(super) fn settle(&mut self) -> Result<(), Fault> {
+impl EventLoop {
+    /// Executes Raft's effects until it has none left.
+    pub(super) fn process_effects(&mut self) -> Result<(), Fault> {
         loop {
             let effects = self.core.effects();
             if effects == (Effects { seq: effects.seq, ..Effects::default() }) {
                 return Ok(());
             }
-            self.carry_out(effects)?;
+            self.execute(effects)?;
         }
     }
 
-    fn carry_out(&mut self, effects: Effects) -> Result<(), Fault> {
+    fn execute(&mut self, effects: Effects) -> Result<(), Fault> {
         let Effects { install, mut persist, seq, commit, reads, lost_reads, leadership, send_now, send_then, snapshots, removed } =
             effects;
-        if let Some(copy) = install {
-            self.install(&copy, persist.take().unwrap_or_default(), seq)?;
+        if let Some(snapshot) = install {
+            self.install_snapshot(&snapshot, persist.take().unwrap_or_default(), seq)?;
         }
         if !send_now.is_empty() {
-            self.peers.send(send_now);
+            self.io.peers.send(send_now);
         }
         if let Some(unsynced) = persist {
             self.persist(unsynced, seq);
         }
         if !send_then.is_empty() {
-            self.send_once_durable(send_then, seq);
+            self.persisting.send_once_durable(send_then, seq, &mut *self.io.peers);
         }
-        self.shared.committed.store(self.core.committed().0, Ordering::Relaxed);
+        self.shared.raft.set_committed(self.core.committed());
         if let Some(leadership) = leadership {
-            self.take_note(leadership);
+            self.on_leadership_changed(leadership);
         }
         if !commit.is_empty() {
             self.apply(commit)?;
         }
-        lost_reads.into_iter().for_each(|id| self.reads.lose(id));
-        reads.into_iter().for_each(|read| self.reads.confirm(read));
+        lost_reads.into_iter().for_each(|id| self.reads.on_lost(id));
+        reads.into_iter().for_each(|read| self.reads.on_confirmed(read));
         self.reads.serve(self.applied.index);
-        snapshots.into_iter().for_each(|member| self.send_copy(member));
+        snapshots.into_iter().for_each(|member| self.send_snapshot(member));
         if removed {
-            self.is_removed(true);
+            self.presence.on_removed(true);
         }
         Ok(())
     }
 
     fn persist(&mut self, unsynced: Unsynced, seq: PersistSeq) {
         if !self.core.is_leader() && !unsynced.entries.is_empty() {
-            // Another leader's entries: they may stand where relaxed ones of ours did.
-            self.relaxed_end = RelaxedEnd::default();
+            // Another leader's entries may reuse the indexes of this member's relaxed entries.
+            self.proposals.forget_relaxed();
         }
-        let ticket = match self.relaxed_end.holds(&unsynced.entries) && self.is_alone() {
-            true => self.log.submit_relaxed(unsynced),
-            false => self.log.submit(unsynced),
+        let wal_seq = match self.proposals.are_relaxed(&unsynced.entries) && self.is_single_member() {
+            true => self.io.wal.submit_relaxed(unsynced),
+            false => self.io.wal.submit(unsynced),
         };
-        self.persisting.add(ticket, seq);
+        self.persisting.add(wal_seq, seq);
     }
 
-    fn send_once_durable(&mut self, messages: Vec<Message>, seq: PersistSeq) {
-        // The number is the newest batch's, and batches become durable in order.
-        if self.persisting.batches.is_empty() {
-            self.peers.send(messages);
-        } else {
-            let vouching = &mut self.persisting.vouching;
-            vouching.extend(messages.into_iter().map(|message| (seq, message)));
-            vouching.drain(..vouching.len().saturating_sub(VOUCHING));
+    /// Handles the WAL's report that all batches up to `wal_seq` are synced, or written if relaxed.
+    pub(super) fn on_persisted(&mut self, wal_seq: u64) -> Result<(), Fault> {
+        self.shared.admission.set_wal_full(false);
+        let wal_seq = self.incoming.limit_persisted(wal_seq, &self.io);
+        match self.persisting.complete(wal_seq, &mut *self.io.peers) {
+            Some(durable) => self.core.step(Event::Persisted(durable)),
+            None => self.core.step(Event::PartPersisted),
         }
     }
 
-    /// The log keeps everything up to this ticket; what is relaxed of it, unless the power goes.
-    pub(super) fn persisted(&mut self, ticket: u64) -> Result<(), Fault> {
-        self.shared.wal_full.store(false, Ordering::Relaxed);
-        let ticket = self.up_to_copy(ticket);
-        let mut persisted = None;
-        while let Some((_, seq)) = self.persisting.batches.pop_front_if(|(next, _)| *next <= ticket) {
-            persisted = Some(seq);
-        }
-        let Some(durable) = persisted else { return self.core.step(Event::PartPersisted) };
-        let vouching = &mut self.persisting.vouching;
-        let sound = vouching.partition_point(|(seq, _)| *seq <= durable);
-        if sound > 0 {
-            self.peers.send(vouching.drain(..sound).map(|(_, message)| message).collect());
-        }
-        self.core.step(Event::Persisted(durable))
+    fn on_leadership_changed(&mut self, leadership: Leadership) {
+        self.leader.on_changed(leadership, &self.core);
+        self.forwarding.clear_backoff();
+        self.leader.poll_transfer(self.now(), &self.core);
     }
 
-    fn take_note(&mut self, leadership: Leadership) {
-        let term = leadership.term.0;
-        match (leadership.leader, self.shared.leader()) {
-            (Some(leader), _) => log::info!("elected leader {leader} at term {term}"),
-            (None, Some(leader)) => log::info!("lost leader {leader} at term {term}"),
-            (None, None) => {}
+    fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Fault> {
+        let mut rest = entries.into_iter().peekable();
+        while rest.peek().is_some() {
+            match rest.next_if(|entry| entry.kind == EntryKind::ConfChange) {
+                Some(entry) => self.apply_conf_change(entry)?,
+                None => self.apply_batch(&mut rest)?,
+            }
+            self.core.step(Event::Applied(self.applied.index))?;
+            self.shared.raft.set_applied(self.applied.index);
         }
-        self.shared.term.store(term, Ordering::Relaxed);
-        let leader = leadership.leader.map_or(0, |id| id.0);
-        if self.shared.leader.swap(leader, Ordering::Relaxed) != leader && leader != 0 {
-            metrics::LEADER_CHANGES.inc();
+        if self.applier.take_peers_changed() {
+            self.on_members_changed();
         }
-        if leader != 0 {
-            self.leaderless_since = None;
-            self.shared.leader_loss.found();
-        }
-        if leadership.leader.is_some() {
-            self.led_since = Some(self.shared.host.clock.now());
-        }
-        if !self.core.is_leader() {
-            self.shared.reads_are_linearizable.store(false, Ordering::Release);
-            self.shared.lessor().demote();
-        }
-        self.ask_anew();
-        self.look_after_transfer(self.shared.host.clock.now());
+        self.proposals.retry_lost(&mut self.forwarding);
+        self.compact_log();
+        self.shared.admission.on_applied();
+        self.proposals.shrink();
+        self.leader.on_applied(self.applied.term, &self.core);
+        Ok(())
     }
 
-    /// Whether nobody else counts on what this member has said to be in its log. With others, nothing is relaxed: a member that has
-    /// lost what it acknowledged could elect a leader that lacks it.
-    pub(super) fn is_alone(&self) -> bool {
-        let conf = self.core.conf();
-        conf.voters == [self.core.id()] && conf.learners.is_empty() && self.applied.index >= self.strict_until
+    fn apply_conf_change(&mut self, entry: Entry) -> Result<(), Fault> {
+        self.applied = entry.id;
+        let (_, responder) = self.proposals.claim(entry.id);
+        let (conf, result) = self.applier.conf_change(&self.shared.state, entry.data)?;
+        if conf.voters != [self.core.id()] {
+            self.shared.raft.set_local_reads_linearizable(false);
+        }
+        self.core.apply_conf_change(conf)?;
+        respond(responder, result);
+        Ok(())
+    }
+
+    /// Applies normal entries up to the next configuration change or [`APPLY_BATCH_ENTRIES`].
+    fn apply_batch(&mut self, rest: &mut Peekable<IntoIter<Entry>>) -> Result<(), Fault> {
+        let shared = &*self.shared;
+        let started = shared.host.clock.now();
+        let mut batch = self.applier.batch(&shared.state, &*shared.host.clock);
+        let mut results: Vec<(Responder<Response>, Result<Response, Error>)> = Vec::new();
+        let mut entries = 0;
+        let mut since = started;
+        while entries < APPLY_BATCH_ENTRIES
+            && let Some(entry) = rest.next_if(|entry| entry.kind == EntryKind::Normal)
+        {
+            entries += 1;
+            self.applied = entry.id;
+            let (command, responder) = self.proposals.claim(entry.id);
+            if entry.data.is_empty() {
+                continue; // A new leader's no-op entry.
+            }
+            let (command, responder) = match command {
+                Some(command) => (command, responder),
+                None => {
+                    let (command, id) = Command::decode(entry.data)?;
+                    (command, self.forwarding.claim(id))
+                }
+            };
+            let op = command.op();
+            let has_waiter = responder.as_ref().is_some_and(|responder| !responder.is_canceled());
+            let result = batch.apply(command, has_waiter)?;
+            let now = shared.host.clock.now();
+            metrics::APPLY.of(op as usize, result.is_ok()).observe(now.saturating_sub(std::mem::replace(&mut since, now)));
+            if let Some(responder) = responder {
+                results.push((responder, result));
+            }
+        }
+        let outcome = batch.finish();
+        if outcome.alarm_applied {
+            shared.admission.on_alarm_applied();
+        }
+        // Publish the events and the applied index first: a client that has its response must see both.
+        shared.hub.publish(&outcome.events, outcome.revision);
+        shared.raft.set_applied(self.applied.index);
+        for (responder, result) in results {
+            respond(responder, result);
+        }
+        if outcome.prune {
+            self.consistency.on_compacted();
+            self.checkpoints.on_compacted(&self.io);
+        }
+        self.warn_if_slow(entries, self.now().saturating_sub(started));
+        Ok(())
+    }
+
+    fn warn_if_slow(&self, entries: usize, took: Duration) {
+        if took > self.settings.warning_apply {
+            metrics::SLOW_APPLY.inc();
+            log::warn!(entries = entries, applied:% = self.applied, took:? = took; "apply request took too long");
+        }
+    }
+
+    /// Propagates a change of the members or their peer URLs.
+    pub(super) fn on_members_changed(&mut self) {
+        let members = self.shared.state.members();
+        self.shared.raft.set_learner(members.get(self.core.id()).is_some_and(|own| own.learner));
+        let is_removed = members.is_removed(self.core.id());
+        self.io.peers.set_members(&members);
+        drop(members);
+        if is_removed {
+            // The others may not know yet if this member is the leader, or was the leader before a
+            // restart and has found its removal in the log.
+            self.presence.on_removed(self.shared.raft.leader().is_some_and(|leader| leader != self.core.id()));
+        }
+    }
+
+    /// Starts to send a snapshot of the applied state to a follower.
+    fn send_snapshot(&mut self, to: MemberId) {
+        log::info!(to:% = to, applied:% = self.applied; "sending snapshot: the follower needs entries that have been compacted");
+        self.outgoing.on_started(to, self.applied.index);
+        let body = Body::Snapshot { last: self.applied, conf: self.core.conf().clone() };
+        let message = Message { from: self.core.id(), to, term: self.core.term(), body };
+        self.io.peers.send_snapshot(message, Box::new(Outgoing::new(self.shared.state.view())));
+    }
+
+    /// Offers a received snapshot to Raft, which either installs or ignores it.
+    pub(super) fn offer_snapshot(&mut self) -> Result<(), Fault> {
+        let Some(message) = self.incoming.message_for(&self.core) else { return Ok(()) };
+        self.core.step(Event::Recv(message))?;
+        self.process_effects()?;
+        self.incoming.discard_unused();
+        Ok(())
+    }
+
+    /// Replaces the state with the received snapshot. Raft sees it as persisted only after the new WAL
+    /// holds the hard state and the snapshot's file has replaced the checkpoint.
+    fn install_snapshot(&mut self, snapshot: &Snapshot, following: Unsynced, seq: PersistSeq) -> Result<(), Fault> {
+        let ReceivedSnapshot { state, wal, commit } = self.incoming.take(snapshot.last)?;
+        metrics::COPIES_INSTALLING.set(1);
+        let revision = state.store.current();
+        log::info!(applied:% = snapshot.last, revision = revision; "installing snapshot");
+        self.shared.state.install(state);
+        self.shared.hub.jump(revision);
+        // The snapshot came with its own checkpoint, so no change is pending.
+        self.applier = Applier::default();
+        self.on_members_changed();
+        self.applied = snapshot.last;
+        self.shared.raft.set_applied(snapshot.last.index);
+        self.proposals.on_snapshot_installed(snapshot.last.index);
+        self.checkpoints.on_snapshot_installed(snapshot.last, self.io.wal.written_bytes());
+        let following = Unsynced { hard_state: Some(self.core.hard_state()), ..following };
+        let wal_seq = self.io.wal.switch_to(wal, following);
+        self.incoming.commit_after(wal_seq, commit);
+        self.persisting.add(wal_seq, seq);
+        Ok(())
     }
 }

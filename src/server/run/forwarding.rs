@@ -1,125 +1,136 @@
-//! What another member has to do: proposals of this one's clients while it does not lead, and questions to others.
+//! Forwards proposals to the leader, and tracks this member's other peer requests.
 //!
-//! A proposal goes to the leader once. If that says that it has not taken it, or cannot have heard of it, it goes to the next one; in no
-//! other case, or it could be applied twice. Its client is answered when the entry is applied here. While nobody leads, everything waits.
+//! A proposal is sent at most once per leader. It is sent again only if the leader rejected it or
+//! certainly never received it; otherwise it could be applied twice. The client gets its response
+//! when this member applies the entry. While there is no leader, everything waits.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Loop, send};
-use crate::error::{Error, Fault};
+use crate::error::Error;
 use crate::metrics;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::{HashKvResponse, PeerAnswer, PeerQuestion};
 use crate::raft::MemberId;
-use crate::server::handle::Response;
-use crate::server::inbox::{Proposal, Reply};
-use crate::server::questions::{self, read_answer, refusal};
-use crate::server::seams::Unanswered;
+use crate::server::io::PeerIo;
+use crate::server::message::{Proposal, Responder, respond};
+use crate::server::peer::{Unanswered, decode_response, encode_request, error_from_code};
+use crate::server::state::apply::Response;
 
-/// Bytes of proposals that go together, but for one.
-const TOGETHER_BYTES: usize = 1 << 20;
+/// A batch of forwarded proposals is closed once it has this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Forwarding {
-    /// Nobody has taken these, each since when.
+    /// Proposals that no leader has accepted, with their start times.
     waiting: VecDeque<(Duration, Proposal)>,
-    /// The leader was given these, by their ids.
+    /// Proposals sent to the leader, by request id.
     sent: HashMap<u64, (Duration, Proposal)>,
-    /// Questions for the leader that nobody was asked.
-    unasked: Vec<Question>,
-    /// Others have asked this member as the leader, each since when, and it may have to wait for what leaders know.
-    inaugurations: Vec<(Duration, Reply<()>)>,
-    /// What was asked, by number.
-    asked: BTreeMap<u64, Asked>,
+    /// Other requests for the leader that have not been sent.
+    unsent: Vec<LeaderRequest>,
+    /// Peer requests awaiting a response, by number.
+    in_flight: BTreeMap<u64, InFlight>,
     last_number: u64,
-    /// Whoever was asked last does not lead. One of us will know better soon.
+    /// Backoff after the supposed leader rejected a request or was unreachable.
     not_before: Duration,
 }
 
-/// A question of this member's own for whoever leads.
-struct Question {
+/// An encoded peer request for the current leader.
+struct LeaderRequest {
     at: Duration,
-    question: Bytes,
-    reply: Reply<PeerAnswer>,
+    body: Bytes,
+    responder: Responder<PeerAnswer>,
 }
 
-enum Asked {
-    /// To take these proposals.
+enum InFlight {
+    /// Forwarded proposals, by request id.
     Proposals(Vec<u64>),
-    /// For the hash of its history.
+    /// A request for this member's hash.
     Hash(MemberId),
-    Question(Question),
+    Leader(LeaderRequest),
+}
+
+/// The outcome of [`Forwarding::request_hash`].
+pub(super) struct PeerHash {
+    pub member: MemberId,
+    /// `None` if the member did not provide one, for example because it lags or has compacted further.
+    pub hash: Option<HashKv>,
+    /// False if the request certainly did not reach the member.
+    pub delivered: bool,
 }
 
 impl Forwarding {
-    /// Proposals that are here.
+    /// The number of proposals that are waiting or sent.
     pub fn len(&self) -> usize {
         self.waiting.len() + self.sent.len()
     }
 
-    /// Takes in a proposal that waits for somebody to take it.
-    pub fn wait(&mut self, at: Duration, proposal: Proposal) {
+    /// Queues a proposal that arrived at `at` for the leader.
+    pub fn queue_proposal(&mut self, at: Duration, proposal: Proposal) {
         self.waiting.push_back((at, proposal));
     }
 
-    /// The entry with this id is applied: who waits for it, if it was sent from here.
-    pub fn claim(&mut self, id: u64) -> Option<Reply<Response>> {
-        if self.sent.is_empty() { None } else { self.sent.remove(&id)?.1.reply }
+    /// The responder for an entry being applied, if it was forwarded from here.
+    pub fn claim(&mut self, id: u64) -> Option<Responder<Response>> {
+        if self.sent.is_empty() { None } else { self.sent.remove(&id)?.1.responder }
     }
 
-    /// The loop ends: nobody will be answered any more.
+    /// Fails all queued requests because the event loop is stopping.
     pub fn stop(&mut self) {
         metrics::PROPOSALS_FAILED.add(self.len() as u64);
         let sent = self.sent.drain().map(|(_, sent)| sent);
-        self.waiting.drain(..).chain(sent).for_each(|(_, proposal)| send(proposal.reply, Err(Error::Stopped)));
-        self.unasked.drain(..).for_each(|question| send(Some(question.reply), Err(Error::Stopped)));
+        self.waiting.drain(..).chain(sent).for_each(|(_, proposal)| respond(proposal.responder, Err(Error::Stopped)));
+        self.unsent.drain(..).for_each(|request| respond(request.responder, Err(Error::Stopped)));
     }
 
-    /// Gives up what has waited for so long; `why` knows the reason by when it came.
-    pub fn time_out(&mut self, now: Duration, timeout: Duration, why: impl Fn(Duration) -> Error) {
-        // Their clients may have come again, and the memory for requests counts only those who wait.
-        self.waiting.retain(|(_, proposal)| !proposal.is_given_up());
+    /// Fails the requests that are older than `timeout`. `cause` maps a start time to the error.
+    pub fn time_out(&mut self, now: Duration, timeout: Duration, cause: impl Fn(Duration) -> Error) {
+        // Their clients may have retried, and the request memory budget counts only waiting
+        // clients.
+        self.waiting.retain(|(_, proposal)| !proposal.is_canceled());
         let is_late = |at: Duration| at + timeout <= now;
         let late = self.sent.extract_if(|_, (at, _)| is_late(*at)).map(|(_, late)| late);
         let mut late: Vec<(Duration, Proposal)> = late.collect();
         if self.waiting.iter().any(|(at, _)| is_late(*at)) {
-            let (gone, waiting) =
+            let (expired, waiting) =
                 std::mem::take(&mut self.waiting).into_iter().partition::<VecDeque<_>, _>(|(at, _)| is_late(*at));
             self.waiting = waiting;
-            late.extend(gone);
+            late.extend(expired);
         }
         for (at, proposal) in late {
             metrics::PROPOSALS_FAILED.inc();
-            send(proposal.reply, Err(why(at)));
+            respond(proposal.responder, Err(cause(at)));
         }
-        let unasked = self.unasked.extract_if(.., |question| is_late(question.at));
-        unasked.for_each(|question| send(Some(question.reply), Err(why(question.at))));
-        let inaugurations = self.inaugurations.extract_if(.., |(at, _)| is_late(*at));
-        inaugurations.for_each(|(at, reply)| send(Some(reply), Err(why(at))));
-        self.asked.retain(|_, asked| !matches!(asked, Asked::Question(question) if question.reply.is_canceled()));
+        let unsent = self.unsent.extract_if(.., |request| is_late(request.at));
+        unsent.for_each(|request| respond(request.responder, Err(cause(request.at))));
+        self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Leader(request) if request.responder.is_canceled()));
     }
 
-    fn number(&mut self, asked: Asked) -> u64 {
+    /// Queues a request for the leader. It fails with `NotLeader` if this member is the leader.
+    pub fn queue_request(&mut self, at: Duration, body: Bytes, responder: Responder<PeerAnswer>) {
+        self.unsent.push(LeaderRequest { at, body, responder });
+    }
+
+    /// Sends `member` an encoded hash request.
+    pub fn request_hash(&mut self, member: MemberId, body: Bytes, peers: &mut dyn PeerIo) {
+        peers.request(member, self.register(InFlight::Hash(member)), body);
+    }
+
+    fn register(&mut self, request: InFlight) -> u64 {
         self.last_number += 1;
-        self.asked.insert(self.last_number, asked);
+        self.in_flight.insert(self.last_number, request);
         self.last_number
     }
 
-    /// A number for the question for this member's hash.
-    pub fn ask_for_hash(&mut self, member: MemberId) -> u64 {
-        self.number(Asked::Hash(member))
-    }
-
-    /// The next proposals that go together, and their ids.
-    fn next_together(&mut self) -> (Vec<Bytes>, Vec<u64>) {
+    /// Marks the next batch of proposals as sent, and returns their data and ids.
+    fn next_batch(&mut self) -> (Vec<Bytes>, Vec<u64>) {
         let (mut proposals, mut ids, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while bytes < TOGETHER_BYTES
+        while bytes < BATCH_BYTES
             && let Some((at, proposal)) = self.waiting.pop_front()
         {
-            if proposal.is_given_up() {
+            if proposal.is_canceled() {
                 continue;
             }
             bytes += proposal.data.len();
@@ -129,135 +140,93 @@ impl Forwarding {
         }
         (proposals, ids)
     }
-}
 
-impl Loop {
-    /// Gives what waits to whoever leads. True if that is this member, and Raft has something to do.
-    pub(super) fn forward(&mut self) -> bool {
-        self.inaugurate();
-        let forwarding = &mut self.forwarding;
-        if forwarding.waiting.is_empty() && forwarding.unasked.is_empty() {
-            return false;
-        }
-        let now = self.shared.host.clock.now();
-        let Some(leader) = self.core.leader().filter(|_| now >= forwarding.not_before) else { return false };
-        if leader == self.core.id() {
-            self.take_over();
-            return true;
-        }
-        while !self.forwarding.waiting.is_empty() {
-            let (proposals, ids) = self.forwarding.next_together();
+    pub fn has_unsent(&self) -> bool {
+        !self.waiting.is_empty() || !self.unsent.is_empty()
+    }
+
+    /// Whether the backoff has elapsed.
+    pub fn may_send(&self, now: Duration) -> bool {
+        now >= self.not_before
+    }
+
+    /// Ends the backoff, because the leader has changed.
+    pub fn clear_backoff(&mut self) {
+        self.not_before = Duration::ZERO;
+    }
+
+    /// Sends all queued proposals and requests to another member that is the leader.
+    pub fn send_all(&mut self, leader: MemberId, peers: &mut dyn PeerIo) {
+        while !self.waiting.is_empty() {
+            let (proposals, ids) = self.next_batch();
             if ids.is_empty() {
                 break;
             }
-            let number = self.forwarding.number(Asked::Proposals(ids));
-            let question = questions::question(&PeerQuestion { proposals, ..PeerQuestion::default() });
-            self.peers.ask(leader, number, question);
+            let number = self.register(InFlight::Proposals(ids));
+            peers.request(leader, number, encode_request(&PeerQuestion { proposals, ..PeerQuestion::default() }));
         }
-        for question in std::mem::take(&mut self.forwarding.unasked) {
-            self.ask_now(leader, question);
-        }
-        false
-    }
-
-    /// This member leads now: it proposes what waited for a leader, and answers its own questions as soon as it can.
-    fn take_over(&mut self) {
-        for (at, proposal) in
-            std::mem::take(&mut self.forwarding.waiting).into_iter().filter(|(_, waiting)| !waiting.is_given_up())
-        {
-            self.propose(proposal, at);
-        }
-        if self.promoted == Some(self.core.term()) {
-            self.forwarding.unasked.drain(..).for_each(|question| send(Some(question.reply), Err(Error::NotLeader)));
+        for request in std::mem::take(&mut self.unsent) {
+            let body = request.body.clone();
+            peers.request(leader, self.register(InFlight::Leader(request)), body);
         }
     }
 
-    /// Tells whoever asked this member as the leader when it can answer, or that it does not lead.
-    fn inaugurate(&mut self) {
-        let waits = self.core.is_leader() && self.promoted != Some(self.core.term());
-        if !waits && !self.forwarding.inaugurations.is_empty() {
-            let answer = if self.core.is_leader() { Ok(()) } else { Err(Error::NotLeader) };
-            self.forwarding.inaugurations.drain(..).for_each(|(_, reply)| send(Some(reply), answer.clone()));
-        }
+    /// Takes the queued proposals, for this member to propose as the new leader.
+    pub fn take_unsent_proposals(&mut self) -> impl Iterator<Item = (Duration, Proposal)> + use<> {
+        std::mem::take(&mut self.waiting).into_iter().filter(|(_, proposal)| !proposal.is_canceled())
     }
 
-    /// Somebody wants to know when this member can answer as the leader.
-    pub(super) fn await_office(&mut self, reply: Reply<()>) {
-        self.forwarding.inaugurations.push((self.shared.host.clock.now(), reply));
+    /// Fails the queued requests with `NotLeader`, so that their callers handle them locally.
+    pub fn return_unsent_requests(&mut self) {
+        self.unsent.drain(..).for_each(|request| respond(request.responder, Err(Error::NotLeader)));
     }
 
-    /// Asks the leader, whoever it is; refused as [`Error::NotLeader`] if it is this member.
-    pub(super) fn ask_leader(&mut self, question: Bytes, reply: Reply<PeerAnswer>) {
-        self.forwarding.unasked.push(Question { at: self.shared.host.clock.now(), question, reply });
-    }
-
-    fn ask_now(&mut self, to: MemberId, question: Question) {
-        let bytes = question.question.clone();
-        let number = self.forwarding.number(Asked::Question(question));
-        self.peers.ask(to, number, bytes);
-    }
-
-    /// A question has come to its end.
-    pub(super) fn answered(&mut self, number: u64, answer: Result<Bytes, Unanswered>) -> Result<(), Fault> {
-        match self.forwarding.asked.remove(&number) {
-            None => {}
-            Some(Asked::Hash(member)) => {
-                let heard = answer != Err(Unanswered::Unheard);
-                let answer = answer.ok().and_then(|answer| read_answer(answer).ok()?.hash);
-                let hash = answer.map(|HashKvResponse { hash, compact_revision, hash_revision: revision, .. }| HashKv {
+    /// Handles the outcome of peer request `number`, and returns it if it was a hash request. A request
+    /// that is safe to retry is queued again, with a backoff until `retry_at`.
+    pub fn on_response(&mut self, number: u64, response: Result<Bytes, Unanswered>, retry_at: Duration) -> Option<PeerHash> {
+        match self.in_flight.remove(&number)? {
+            InFlight::Hash(member) => {
+                let delivered = response != Err(Unanswered::Unheard);
+                let response = response.ok().and_then(|response| decode_response(response).ok()?.hash);
+                let hash = response.map(|HashKvResponse { hash, compact_revision, hash_revision: revision, .. }| HashKv {
                     hash,
                     compact_revision,
                     revision,
                     current: revision,
                 });
-                return self.compared(member, hash, heard);
+                return Some(PeerHash { member, hash, delivered });
             }
-            Some(Asked::Proposals(ids)) => self.proposals_answered(&ids, answer),
-            Some(Asked::Question(question)) => match answer {
-                Ok(answer) => match read_answer(answer) {
-                    Err(Error::NotLeader) => self.ask_again(question),
-                    answer => send(Some(question.reply), answer),
-                },
-                Err(Unanswered::Unheard) => self.ask_again(question),
-                Err(Unanswered::Unknown) => send(Some(question.reply), Err(Error::TimeoutConnectionLost)),
+            InFlight::Proposals(ids) => self.on_proposals_response(&ids, response, retry_at),
+            InFlight::Leader(request) => match response.map(decode_response) {
+                Ok(Err(Error::NotLeader)) | Err(Unanswered::Unheard) => {
+                    self.unsent.push(request);
+                    self.not_before = retry_at;
+                }
+                Ok(result) => respond(request.responder, result),
+                Err(Unanswered::Unknown) => respond(request.responder, Err(Error::TimeoutConnectionLost)),
             },
         }
-        Ok(())
+        None
     }
 
-    /// Who was asked does not lead, or was not reached.
-    fn ask_again(&mut self, question: Question) {
-        self.forwarding.unasked.push(question);
-        self.wait_a_tick();
-    }
-
-    fn proposals_answered(&mut self, ids: &[u64], answer: Result<Bytes, Unanswered>) {
-        let refusals: Vec<Option<Error>> = match answer.map(read_answer) {
-            Ok(Ok(answer)) => answer.taken.into_iter().map(refusal).collect(),
+    fn on_proposals_response(&mut self, ids: &[u64], response: Result<Bytes, Unanswered>, retry_at: Duration) {
+        let errors: Vec<Option<Error>> = match response.map(decode_response) {
+            Ok(Ok(response)) => response.taken.into_iter().map(error_from_code).collect(),
             Err(Unanswered::Unheard) => vec![Some(Error::NotLeader); ids.len()],
-            // They may be in the log: their clients wait until they are applied, or too long.
+            // They may be in the log, so their clients wait until they are applied or time out.
             Ok(Err(_)) | Err(Unanswered::Unknown) => return,
         };
-        for (id, refusal) in ids.iter().zip(refusals) {
-            let Some(refusal) = refusal else { continue };
-            let Some((at, proposal)) = self.forwarding.sent.remove(id) else { continue };
-            if matches!(refusal, Error::NotLeader | Error::NoLeader | Error::LeaderChanged | Error::Stopped) {
-                self.forwarding.waiting.push_back((at, proposal));
-                self.wait_a_tick();
+        for (id, error) in ids.iter().zip(errors) {
+            let Some(error) = error else { continue };
+            let Some((at, proposal)) = self.sent.remove(id) else { continue };
+            if matches!(error, Error::NotLeader | Error::NoLeader | Error::LeaderChanged | Error::Stopped) {
+                self.waiting.push_back((at, proposal));
+                self.not_before = retry_at;
             } else {
                 metrics::PROPOSALS_FAILED.inc();
-                send(proposal.reply, Err(refusal));
+                respond(proposal.responder, Err(error));
             }
         }
-    }
-
-    fn wait_a_tick(&mut self) {
-        self.forwarding.not_before = self.shared.host.clock.now() + self.settings.tick;
-    }
-
-    /// Another member leads now than the one that was asked last, or nobody does.
-    pub(super) fn ask_anew(&mut self) {
-        self.forwarding.not_before = Duration::ZERO;
     }
 }
 
@@ -265,15 +234,17 @@ impl Loop {
 mod tests {
     use super::*;
     use crate::pb::etcdserverpb::PutRequest;
-    use crate::server::command::Command;
+    use crate::server::state::command::Command;
 
-    /// A client that gives up every second and tries again would leave as many requests in memory as there are seconds without a leader.
+    /// Otherwise a client that retries every second would leave one request in memory for each
+    /// second without a leader.
     #[test]
-    fn nothing_is_kept_for_clients_that_have_given_up() {
+    fn canceled_proposals_are_dropped() {
         let mut forwarding = Forwarding::default();
-        let (reply, client) = futures_channel::oneshot::channel();
+        let (responder, client) = futures_channel::oneshot::channel();
         let (command, at) = (Command::Put(PutRequest::default()), Duration::ZERO);
-        forwarding.wait(at, Proposal { id: 1, command, data: Bytes::new(), reply: Some(reply), taken: None });
+        forwarding
+            .queue_proposal(at, Proposal { id: 1, command, data: Bytes::new(), responder: Some(responder), accepted: None });
         let tick = |forwarding: &mut Forwarding| forwarding.time_out(at, Duration::from_secs(5), |_| Error::Timeout);
         tick(&mut forwarding);
         assert_eq!(forwarding.len(), 1);

@@ -1,4 +1,5 @@
-//! Clusters of several members: whatever is asked of one is as if it had been asked of the leader.
+//! Clusters of several members. A request to any member must behave as if it were sent to the
+//! leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +13,8 @@ use crate::error::Error;
 use crate::mvcc::watch::{Delivery, NewWatch, WatchStream};
 use crate::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest};
 use crate::raft::MemberId;
-use crate::server::{Handle, Server};
+use crate::server::handle::Handle;
+use crate::server::startup::Server;
 
 fn three(more: &[&str]) -> Vec<Board> {
     ["a", "b", "c"].map(|name| Board::new(name, &["a", "b", "c"], "new", more)).into()
@@ -22,7 +24,7 @@ fn handles(servers: &[Server]) -> Vec<Handle> {
     servers.iter().map(Server::handle).collect()
 }
 
-/// The leader comes first.
+/// Sorts the leader to the front.
 fn leader_first(mut servers: Vec<Server>) -> Vec<Server> {
     block_on(servers[0].handle().read_index()).unwrap();
     let leader = servers[0].handle().leader();
@@ -31,7 +33,7 @@ fn leader_first(mut servers: Vec<Server>) -> Vec<Server> {
 }
 
 #[test]
-fn whatever_is_written_at_one_member_is_read_at_all() {
+fn writes_are_visible_on_all_members() {
     let (net, boards) = (Arc::new(Net::default()), three(&[]));
     let servers = start_all(&boards, &net);
     let handles = handles(&servers);
@@ -46,7 +48,7 @@ fn whatever_is_written_at_one_member_is_read_at_all() {
     names.sort();
     assert_eq!(names, ["a", "b", "c"]);
     assert!(handles.iter().all(|handle| handle.cluster_version().as_deref() == Some("3.7.0")));
-    // The others go on without their leader, and it finds the cluster in its own data.
+    // The others continue without the leader, which then rejoins from its own data.
     drop(handles);
     let mut servers = leader_first(servers);
     let board = board_of(&boards, &servers[0]);
@@ -64,7 +66,7 @@ fn board_of<'b>(boards: &'b [Board], server: &Server) -> &'b Board {
 }
 
 #[test]
-fn leases_are_the_leaders_wherever_they_are_renewed() {
+fn leases_work_through_any_member() {
     let (net, boards) = (Arc::new(Net::default()), three(&[]));
     let servers = leader_first(start_all(&boards, &net));
     let (leader, follower) = (servers[0].handle(), servers[1].handle());
@@ -77,7 +79,7 @@ fn leases_are_the_leaders_wherever_they_are_renewed() {
         assert_eq!(block_on(handle.lease_renew(7)), Err(Error::LeaseNotFound));
         assert_eq!(block_on(handle.lease_times(7, true)), Err(Error::LeaseNotFound));
     }
-    // The next leader keeps it too.
+    // The lease survives a leadership transfer.
     assert_eq!(block_on(follower.move_leader(None)), Err(Error::NotLeader));
     assert_eq!(block_on(leader.move_leader(Some(MemberId(5)))), Err(Error::BadLeaderTransferee));
     assert_eq!(block_on(leader.move_leader(Some(follower.member_id()))), Ok(()));
@@ -89,7 +91,7 @@ fn leases_are_the_leaders_wherever_they_are_renewed() {
 }
 
 #[test]
-fn clients_outlast_a_leader_that_is_cut_off() {
+fn requests_survive_a_partitioned_leader() {
     let (net, boards) = (Arc::new(Net::default()), three(&[]));
     let servers = leader_first(start_all(&boards, &net));
     let (old, other) = (servers[0].handle(), servers[1].handle());
@@ -100,7 +102,7 @@ fn clients_outlast_a_leader_that_is_cut_off() {
         assert_eq!(get(&other, "stuck"), None);
         put(&other, "meanwhile", "1").unwrap();
         net.heal();
-        // It is in a log that the others do not follow: once more, then, if it is not too late for that.
+        // The old leader's entry is overwritten. The put is proposed again unless it has timed out.
         match stuck.join().unwrap() {
             Ok(_) => assert_eq!(get(&other, "stuck").as_deref(), Some("1")),
             Err(error) => assert!(matches!(error, Error::Timeout | Error::TimeoutLeaderFailed), "{error:?}"),
@@ -111,9 +113,9 @@ fn clients_outlast_a_leader_that_is_cut_off() {
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
-/// One full disk of three stops nobody: not even if the leader has it.
+/// One full disk out of three does not stop writes, even if it is the leader's.
 #[test]
-fn growing_commands_need_room_on_most_disks_and_no_more() {
+fn writes_need_disk_space_on_a_quorum() {
     let (net, boards) = (Arc::new(Net::default()), three(&[]));
     let servers = leader_first(start_all(&boards, &net));
     let handles = handles(&servers);
@@ -121,22 +123,22 @@ fn growing_commands_need_room_on_most_disks_and_no_more() {
         which.iter().for_each(|at| board_of(&boards, &servers[*at]).free.store(free, Ordering::Relaxed));
     };
     let until = |what: &str, holds: &dyn Fn() -> bool| {
-        let begun = Instant::now();
+        let started = Instant::now();
         while !holds() {
-            assert!(begun.elapsed() < Duration::from_secs(60), "waited in vain for {what}");
+            assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
         }
     };
     let is_refused = || put(&handles[1], "k", "v") == Err(Error::NoSpace);
     let until_refused = |refused: bool| until(if refused { "a refusal" } else { "a put" }, &|| is_refused() == refused);
     until_refused(false);
-    // The only room left is what deletions need.
+    // Leave only the space that is reserved for deletions.
     set_free(&[0], 4 << 20);
     until_refused(true);
     until_refused(false);
     assert_ne!(handles[1].leader(), Some(handles[0].member_id()));
-    until("the old leader to hear of it", &|| handles[0].leader() == handles[1].leader());
+    until("the old leader to learn the new one", &|| handles[0].leader() == handles[1].leader());
     put(&handles[0], "k", "by another").unwrap();
-    // One of three has room, whoever leads.
+    // Now only one of three has space.
     set_free(&[1], 4 << 20);
     until_refused(true);
     delete(&handles[0], "k").unwrap();
@@ -146,18 +148,18 @@ fn growing_commands_need_room_on_most_disks_and_no_more() {
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
-/// Writes at the leader while this member is cut off, and for the leader as good as ended: it keeps nothing for it, however fast this goes.
-/// Returns the last revision.
+/// Writes to the leader while `late` is partitioned and marked as down, so that the leader keeps no
+/// entries for it however fast the writes are. Returns the last revision.
 fn write_without(late: &Handle, net: &Net, leader: &Handle, pairs: impl Iterator<Item = (String, String)>) -> i64 {
     net.cut_off(late.member_id());
     pairs.fold(0, |_, (key, value)| {
-        // Each time: a last word of it may still have been on its way.
+        // Repeat this, because a message from the member may still have been in flight.
         leader.gone(late.member_id());
         put(leader, &key, &value).unwrap()
     })
 }
 
-/// Takes deliveries until the events up to this revision are there; returns their revisions.
+/// Reads events up to revision `upto` and returns their revisions.
 fn events(stream: &mut WatchStream, upto: i64) -> Vec<i64> {
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| *last < upto) {
@@ -174,7 +176,7 @@ fn events(stream: &mut WatchStream, upto: i64) -> Vec<i64> {
 }
 
 #[test]
-fn a_member_that_lags_too_far_gets_a_copy_of_the_state() {
+fn lagging_member_gets_a_snapshot() {
     let (net, boards) = (Arc::new(Net::default()), three(&["--snapshot-catchup-entries=5"]));
     let servers = leader_first(start_all(&boards, &net));
     let (leader, late) = (servers[0].handle(), servers[2].handle());
@@ -191,15 +193,15 @@ fn a_member_that_lags_too_far_gets_a_copy_of_the_state() {
         assert_eq!(get(&late, "key99").as_deref(), Some(&*format!("{round}/2999")), "round {round}");
         assert_eq!(late.hash_kv(last).unwrap(), leader.hash_kv(last).unwrap());
         let seen = events(&mut watch, last);
-        assert_eq!(seen, (next..=last).collect::<Vec<_>>(), "no event is lost or doubled");
+        assert_eq!(seen, (next..=last).collect::<Vec<_>>(), "no event is lost or duplicated");
         next = last + 1;
         assert_eq!(late.leases(), [lease.id]);
-        // The log goes on behind the copy, and a restart finds both.
+        // The log continues after the snapshot, and a restart recovers both.
         put(&late, "after", "copy").unwrap();
     }
     let mut servers = servers;
     let board = board_of(&boards, &servers[2]);
-    assert!(board.wal_dir().join("2").exists(), "no copy was needed");
+    assert!(board.wal_dir().join("2").exists(), "two snapshots were installed");
     stop(servers.pop().unwrap(), &net);
     let back = board.start(&net).unwrap();
     assert_eq!(get(&back.handle(), "after").as_deref(), Some("copy"));
@@ -208,7 +210,7 @@ fn a_member_that_lags_too_far_gets_a_copy_of_the_state() {
 }
 
 #[test]
-fn a_watch_whose_past_is_compacted_in_the_copy_is_told_so() {
+fn compacted_snapshot_cancels_a_lagging_watch() {
     let (net, boards) = (Arc::new(Net::default()), three(&["--snapshot-catchup-entries=5"]));
     let servers = leader_first(start_all(&boards, &net));
     let (leader, late) = (servers[0].handle(), servers[2].handle());
@@ -249,12 +251,12 @@ fn members_are_added_promoted_and_removed() {
     let joined = second.handle();
     assert_eq!((joined.member_id(), joined.is_learner()), (learner.id, true));
     assert_eq!(get(&joined, "k").as_deref(), Some("v"));
-    // From then on nothing can be committed without it: it has to be there.
+    // After the promotion, commits depend on the learner, so it must be active.
     net.cut_off(learner.id);
     handle.gone(learner.id);
     assert_eq!(block_on(handle.member_promote(learner.id)), Err(Error::LearnerNotReady));
     net.heal();
-    // Asked at the member itself, which asks the leader.
+    // The learner forwards the request to the leader.
     let members = loop {
         match block_on(joined.member_promote(learner.id)) {
             Err(Error::LearnerNotReady) => std::thread::yield_now(),
@@ -263,7 +265,7 @@ fn members_are_added_promoted_and_removed() {
     };
     assert!(members.iter().all(|member| !member.learner) && !joined.is_learner());
     put(&joined, "k", "w").unwrap();
-    // Its data is lost: it cannot come back as the one it was.
+    // A member that lost its data cannot return under the same id.
     stop(second, &net);
     let lost = Board::new("b", &["a", "b"], "existing", &[]).start(&net).err().unwrap().to_string();
     assert!(lost.contains("already been bootstrapped"), "{lost}");
@@ -275,13 +277,13 @@ fn members_are_added_promoted_and_removed() {
     let removed = b.start(&net).err().map(|fault| fault.to_string()).unwrap_or_default();
     assert!(removed.contains("permanently removed"), "{removed}");
     assert_eq!(get(&handle, "k").as_deref(), Some("w"));
-    assert_eq!(block_on(handle.member_remove(handle.member_id())), Err(Error::MemberNotEnoughStarted), "nobody would be left");
+    assert_eq!(block_on(handle.member_remove(handle.member_id())), Err(Error::MemberNotEnoughStarted), "no voter would remain");
     stop(first, &net);
 }
 
-/// A checkpoint of nothing would name no members, and the next start call it damaged.
+/// An empty checkpoint would have no members, and the next start would reject it as corrupt.
 #[test]
-fn a_member_that_has_nothing_yet_can_be_defragmented() {
+fn empty_member_can_be_defragmented() {
     let (net, a) = (Arc::new(Net::default()), Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]));
     let first = a.start(&net).unwrap();
     put(&first.handle(), "k", "v").unwrap();
@@ -298,7 +300,7 @@ fn a_member_that_has_nothing_yet_can_be_defragmented() {
 }
 
 #[test]
-fn one_member_goes_on_alone_when_the_others_are_lost() {
+fn force_new_cluster_keeps_the_data() {
     let (net, mut boards) = (Arc::new(Net::default()), three(&[]));
     let servers = start_all(&boards, &net);
     put(&servers[0].handle(), "k", "v").unwrap();
@@ -314,9 +316,9 @@ fn one_member_goes_on_alone_when_the_others_are_lost() {
     }
 }
 
-/// The removal stands in the log of the one that is left, and nobody can confirm it any more.
+/// The survivor's log has a removal that can no longer be committed.
 #[test]
-fn one_member_goes_on_alone_whoever_was_about_to_be_removed() {
+fn force_new_cluster_handles_an_uncommitted_removal() {
     for removes_itself in [false, true] {
         let net = Arc::new(Net::default());
         let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
@@ -326,7 +328,7 @@ fn one_member_goes_on_alone_whoever_was_about_to_be_removed() {
         block_on(other.read_index()).unwrap();
         let left = &servers[usize::from(removes_itself)];
         if removes_itself {
-            net.lose_words_of(other.member_id());
+            net.drop_messages_from(other.member_id());
         } else {
             net.cut_off(other.member_id());
         }
@@ -347,9 +349,9 @@ fn one_member_goes_on_alone_whoever_was_about_to_be_removed() {
     }
 }
 
-/// Its flags name nobody whom it could ask, so it has to begin; but those who know it speak to it.
+/// Its flags name no peer to ask, so it bootstraps again. It exits when an old peer contacts it.
 #[test]
-fn the_first_member_of_all_ends_if_it_comes_back_without_its_disk() {
+fn founding_member_exits_after_losing_its_disk() {
     let (net, a) = (Arc::new(Net::default()), Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]));
     let first = a.start(&net).unwrap();
     block_on(first.handle().member_add(vec![url("b")], false)).unwrap();
@@ -362,13 +364,13 @@ fn the_first_member_of_all_ends_if_it_comes_back_without_its_disk() {
     stop(second, &net);
 }
 
-/// Followers do not hear each other, so the next leader knows nobody at first.
+/// Followers do not exchange messages, so a new leader starts without any active contact.
 #[test]
-fn a_leader_of_three_can_be_removed_under_strict_checks() {
+fn leader_can_be_removed_under_strict_checks() {
     let (net, boards) = (Arc::new(Net::default()), three(&[]));
     let mut servers = leader_first(start_all(&boards, &net));
     let leader = servers.remove(0);
-    // Refused until all have been heard for five seconds.
+    // Rejected until all members have been active for five seconds.
     let added = loop {
         match block_on(leader.handle().member_add(vec![url("d")], true)) {
             Err(Error::Unhealthy) => std::thread::yield_now(),
@@ -376,7 +378,7 @@ fn a_leader_of_three_can_be_removed_under_strict_checks() {
         }
     };
     let taken = block_on(leader.handle().member_add(vec![url("b")], true));
-    assert_eq!(taken.err(), Some(Error::PeerUrlExists), "and not that there are too many learners");
+    assert_eq!(taken.err(), Some(Error::PeerUrlExists), "this error takes priority over TooManyLearners");
     block_on(leader.handle().member_remove(added.id)).unwrap();
     let members = block_on(leader.handle().member_remove(leader.handle().member_id())).unwrap();
     assert_eq!(members.len(), 2);
@@ -385,9 +387,9 @@ fn a_leader_of_three_can_be_removed_under_strict_checks() {
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
-/// Its acknowledgement counts from the first moment, and it tells its name later.
+/// A member's acknowledgements count before it has published its name.
 #[test]
-fn who_has_acknowledged_something_has_begun_though_nobody_has_its_name() {
+fn acknowledging_member_counts_as_started() {
     let net = Arc::new(Net::default());
     let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
     let servers = leader_first(start_all(&boards, &net));
@@ -410,14 +412,14 @@ fn who_has_acknowledged_something_has_begun_though_nobody_has_its_name() {
 }
 
 #[test]
-fn a_leader_that_is_asked_to_remove_itself_has_the_next_one_do_it() {
+fn leader_transfers_before_removing_itself() {
     let net = Arc::new(Net::default());
     let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
     let mut servers = leader_first(start_all(&boards, &net));
     let (leader, other) = (servers.remove(0), servers.remove(0));
     let members = block_on(leader.handle().member_remove(leader.handle().member_id())).unwrap();
     assert_eq!(members.iter().map(|member| member.id).collect::<Vec<_>>(), [other.handle().member_id()]);
-    // It knows at once that it is alone.
+    // The remaining member knows immediately that it is the only one.
     assert_eq!(other.handle().leader(), Some(other.handle().member_id()));
     assert_eq!(other.handle().members(), members);
     end(leader, &net);

@@ -1,46 +1,48 @@
-//! A random client, and a machine that goes down while it is at work. After each restart: what was acknowledged or read is there,
-//! what was not is there whole or not at all, once, and history has not changed.
+//! Crashes a server under a random workload. After each restart, every acknowledged or observed
+//! write must be present, every other write must be applied once or not at all, and the history
+//! must be unchanged.
 //!
-//! The seed decides what the client does, when the disk goes down and what it loses. Which requests meet in one sync is up to the
-//! threads, so that a seed replays a run nearly and not exactly. `CRASH_SEED` runs one seed, `CRASH_RUNS` that many.
+//! The seed determines the workload, the crash point and what the disk loses. Thread scheduling
+//! decides which requests share a sync, so a replay is approximate. `CRASH_SEED` runs one seed, and
+//! `CRASH_RUNS` sets the number of seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{BoxFuture, join_all};
 use smol::block_on;
 
-use super::super::{Handle, Server};
 use super::rig::{Rig, get, put, put_request, rows, written_at};
 use crate::error::{Error, Fault};
 use crate::host::sim::SimRandom;
-use crate::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
-};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::server::handle::Handle;
+use crate::server::startup::Server;
 
-/// What a revision wrote: keys and values, in key order. A deletion writes none.
+/// The keys and values put at one revision, in key order. Empty for a deletion.
 type Rows = Vec<(String, String)>;
 
-/// What the client knows.
+/// The client's model of the store.
 #[derive(Default)]
-struct Known {
-    /// What revisions hold, because it was acknowledged or found after a restart.
+struct Model {
+    /// The contents of each revision that was acknowledged or found after a restart.
     history: BTreeMap<i64, Rows>,
     /// Keys that were deleted, by revision.
     deleted: BTreeMap<i64, String>,
     /// Writes whose outcome is unknown.
     unknown: Vec<Rows>,
-    /// The newest revision that an answer has named.
+    /// The newest revision seen in a response.
     revision: i64,
-    /// The newest compaction acknowledged, and the newest asked for.
+    /// The newest compaction that was acknowledged, and the newest that was requested.
     compacted: i64,
-    compaction_asked: i64,
+    compaction_requested: i64,
     leases: BTreeSet<i64>,
-    /// Leases of which it is not known whether they are there.
+    /// Leases that may or may not exist.
     unsure: BTreeSet<i64>,
     next: u64,
 }
 
-/// An answer, and what it was about.
+/// A finished request and its result.
 enum Done {
     Wrote(Rows, Result<i64, Error>),
     Deleted(String, Result<i64, Error>),
@@ -55,7 +57,7 @@ fn op(put: (String, String)) -> RequestOp {
     RequestOp { request: Some(Request::RequestPut(put_request(&put.0, &put.1, 0))) }
 }
 
-impl Known {
+impl Model {
     /// A value that no other write has.
     fn value(&mut self, random: &SimRandom) -> String {
         self.next += 1;
@@ -74,8 +76,8 @@ impl Known {
                 let value = self.value(random);
                 let request = put_request(&key, &value, 0);
                 Box::pin(async move {
-                    let answer = handle.put(request).await.map(|r| r.header.unwrap().revision);
-                    Done::Wrote(vec![(key, value)], answer)
+                    let result = handle.put(request).await.map(|r| r.header.unwrap().revision);
+                    Done::Wrote(vec![(key, value)], result)
                 })
             }
             8..11 => {
@@ -83,8 +85,8 @@ impl Known {
                 let pair: Rows = ["pair-a", "pair-b"].iter().map(|key| ((*key).to_owned(), value.clone())).collect();
                 let request = TxnRequest { success: pair.iter().cloned().map(op).collect(), ..TxnRequest::default() };
                 Box::pin(async move {
-                    let answer = handle.txn(request).await.map(|r| r.header.unwrap().revision);
-                    Done::Wrote(pair, answer)
+                    let result = handle.txn(request).await.map(|r| r.header.unwrap().revision);
+                    Done::Wrote(pair, result)
                 })
             }
             11..13 => {
@@ -92,7 +94,7 @@ impl Known {
                 Box::pin(async move {
                     match handle.delete_range(request).await {
                         Ok(response) if response.deleted == 0 => Done::Nothing,
-                        answer => Done::Deleted(key, answer.map(|r| r.header.unwrap().revision)),
+                        result => Done::Deleted(key, result.map(|r| r.header.unwrap().revision)),
                     }
                 })
             }
@@ -113,24 +115,24 @@ impl Known {
                     let (key, value) = (format!("leased-by-{id}"), self.value(random));
                     let request = put_request(&key, &value, id);
                     Box::pin(async move {
-                        let answer = handle.put(request).await.map(|r| r.header.unwrap().revision);
-                        Done::Wrote(vec![(key, value)], answer)
+                        let result = handle.put(request).await.map(|r| r.header.unwrap().revision);
+                        Done::Wrote(vec![(key, value)], result)
                     })
                 }
             },
             16 => {
                 let (revision, physical) = (handle.revision() - random.below(20).cast_signed(), random.below(4) == 0);
-                self.compaction_asked = self.compaction_asked.max(revision);
+                self.compaction_requested = self.compaction_requested.max(revision);
                 Box::pin(async move { Done::Compacted(revision, handle.compact(CompactionRequest { revision, physical }).await) })
             }
             17 if random.below(3) == 0 => Box::pin(async {
-                // Its answer says nothing about data.
+                // The result does not affect the model.
                 let _ = handle.defragment().await;
                 Done::Nothing
             }),
             _ => {
                 let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-                Box::pin(async move { handle.range(&request).await.map_or(Done::Nothing, |answer| Done::Read(answer.revision)) })
+                Box::pin(async move { handle.range(&request).await.map_or(Done::Nothing, |result| Done::Read(result.revision)) })
             }
         }
     }
@@ -147,7 +149,7 @@ impl Known {
                 self.take(Done::Wrote(Rows::new(), Ok(revision)));
             }
             Done::Deleted(_, Err(error)) => self.take(Done::Wrote(Rows::new(), Err(error))),
-            // Answers of the state machine, which changed nothing.
+            // Rejected by the state machine, so nothing changed.
             Done::Wrote(_, Err(Error::LeaseNotFound)) | Done::Compacted(_, Err(Error::Compacted)) => {}
             Done::Wrote(rows, Err(_)) => self.unknown.push(rows),
             Done::Granted(id, Ok(_)) => {
@@ -159,7 +161,7 @@ impl Known {
             Done::Revoked(id, Ok(revision)) => {
                 self.leases.remove(&id);
                 self.unsure.remove(&id);
-                // If it had keys, their deletion is a revision that writes nothing.
+                // If the lease had keys, deleting them created a revision without puts.
                 self.revision = self.revision.max(revision);
             }
             Done::Revoked(_, Err(Error::LeaseNotFound)) => {}
@@ -173,16 +175,16 @@ impl Known {
         }
     }
 
-    /// After a restart.
+    /// Checks the store against the model after a restart.
     fn check(&mut self, handle: &Handle) {
         let current = handle.revision();
-        assert!(current >= self.revision, "revision {} was told, and the store is at {current}", self.revision);
+        assert!(current >= self.revision, "a client saw revision {}, but the store is at {current}", self.revision);
         let all = RangeRequest { key: "k".into(), range_end: "z".into(), ..RangeRequest::default() };
         let oldest = (1..=current)
             .find(|revision| rows(handle, &RangeRequest { revision: *revision, ..all.clone() }).is_ok())
             .expect("the newest revision can be read");
         assert!(oldest >= self.compacted, "revision {oldest} can be read, and {} was compacted", self.compacted);
-        assert!(oldest <= self.compaction_asked.max(1), "{oldest} is the oldest, and nobody asked for that");
+        assert!(oldest <= self.compaction_requested.max(1), "compacted at {oldest}, which was never requested");
         let mut values = BTreeSet::new();
         for revision in oldest + 1..=current {
             let found = written_at(handle, revision).unwrap();
@@ -194,7 +196,7 @@ impl Known {
                 None if found.is_empty() => {}
                 None => {
                     let whole = self.unknown.iter().position(|rows| *rows == found);
-                    let at = whole.unwrap_or_else(|| panic!("nobody wrote {found:?}, which is at revision {revision}"));
+                    let at = whole.unwrap_or_else(|| panic!("revision {revision} holds {found:?}, which was never written"));
                     self.unknown.swap_remove(at);
                 }
             }
@@ -204,7 +206,8 @@ impl Known {
             let one = RangeRequest { key: key.clone().into(), revision: *revision, ..RangeRequest::default() };
             assert_eq!(rows(handle, &one), Ok(Rows::new()), "{key} was deleted at revision {revision}");
         }
-        // Writes that are not there now never will be, unless a compaction hides that they are.
+        // A write that is missing now will never appear. A compaction may hide one that was
+        // applied.
         self.unknown.clear();
         self.revision = current;
         self.compacted = oldest.max(self.compacted);
@@ -212,7 +215,7 @@ impl Known {
         let leases: BTreeSet<i64> = handle.leases().into_iter().collect();
         assert!(leases.is_superset(&self.leases), "leases {:?} were granted, and {leases:?} are there", self.leases);
         for id in leases.difference(&self.leases) {
-            assert!(self.unsure.contains(id), "lease {id} was never asked for, or was revoked");
+            assert!(self.unsure.contains(id), "lease {id} was never requested, or was revoked");
         }
         let everything = rows(handle, &all).unwrap();
         for (key, _) in everything.iter().filter(|(key, _)| key.starts_with("leased-by-")) {
@@ -224,7 +227,7 @@ impl Known {
     }
 }
 
-/// Starts, though it may go down once or twice while it does.
+/// Starts the server, after up to two crashes during startup.
 fn start(rig: &Rig, random: &SimRandom) -> Server {
     for _ in 0..random.below(3) {
         rig.disk.crash_after(random.below(12));
@@ -233,16 +236,16 @@ fn start(rig: &Rig, random: &SimRandom) -> Server {
             if rig.disk.call_off_crash() {
                 return server;
             }
-            // If it struck the making of a spare segment, only the next write notices.
+            // If the crash hit the creation of a spare segment, only the next write notices it.
             assert!(put(&server.handle(), "too late", "v").is_err());
             assert!(server.wait().is_err());
         }
-        go_down(rig, random);
+        crash(rig, random);
     }
     rig.start().unwrap()
 }
 
-fn go_down(rig: &Rig, random: &SimRandom) {
+fn crash(rig: &Rig, random: &SimRandom) {
     if random.below(3) == 0 {
         rig.disk.kill();
     } else {
@@ -250,14 +253,14 @@ fn go_down(rig: &Rig, random: &SimRandom) {
     }
 }
 
-fn run(seed: u64, lives: u64) {
+fn run(seed: u64, restarts: u64) {
     let random = SimRandom::new(seed);
     let rig = Rig::small(seed);
-    let mut known = Known { revision: 1, next: 1000, ..Known::default() };
-    for _ in 0..lives {
+    let mut model = Model { revision: 1, next: 1000, ..Model::default() };
+    for _ in 0..restarts {
         let server = start(&rig, &random);
         let handle = server.handle();
-        known.check(&handle);
+        model.check(&handle);
         let calm = random.below(20);
         let breaks = random.below(4);
         for batch in 0.. {
@@ -268,15 +271,15 @@ fn run(seed: u64, lives: u64) {
                     _ => rig.disk.crash_after(random.below(60)),
                 }
             }
-            let requests: Vec<_> = (0..=random.below(8)).map(|_| known.request(&handle, &random)).collect();
+            let requests: Vec<_> = (0..=random.below(8)).map(|_| model.request(&handle, &random)).collect();
             for done in block_on(join_all(requests)) {
-                known.take(done);
+                model.take(done);
             }
-            let value = known.value(&random);
-            let answer = put(&handle, "last", &value);
-            let goes_on = answer.is_ok();
-            known.take(Done::Wrote(vec![("last".into(), value)], answer));
-            if !goes_on {
+            let value = model.value(&random);
+            let result = put(&handle, "last", &value);
+            let is_alive = result.is_ok();
+            model.take(Done::Wrote(vec![("last".into(), value)], result));
+            if !is_alive {
                 break;
             }
         }
@@ -287,7 +290,7 @@ fn run(seed: u64, lives: u64) {
         } else {
             assert!(server.wait().is_err());
         }
-        go_down(&rig, &random);
+        crash(&rig, &random);
     }
 }
 

@@ -1,4 +1,4 @@
-//! A disk that is full, stalls or breaks.
+//! Behaviour on a full, stalled or failing disk.
 
 use std::thread;
 use std::time::Duration;
@@ -6,16 +6,16 @@ use std::time::Duration;
 use smol::block_on;
 use smol::future::poll_once;
 
-use super::super::Handle;
-use super::super::shared::LeaderLoss;
 use super::rig::{Rig, delete, get, put, put_request, step};
 use super::stop;
 use crate::error::Error;
 use crate::host::Disk;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, RequestOp, TxnRequest};
+use crate::server::handle::Handle;
+use crate::server::status::LeaderLoss;
 
-/// Writes the same hundred keys so many times.
+/// Writes the same hundred keys `times` times.
 fn overwrite(handle: &Handle, times: usize, value: &str) {
     let op = |n: usize| RequestOp { request: Some(Request::RequestPut(put_request(&format!("key{n}"), value, 0))) };
     let txn = TxnRequest { success: (0..100).map(op).collect(), ..TxnRequest::default() };
@@ -25,7 +25,7 @@ fn overwrite(handle: &Handle, times: usize, value: &str) {
 }
 
 #[test]
-fn a_start_may_be_cut_short_anywhere() {
+fn first_start_survives_a_crash_at_any_point() {
     let seed = 7;
     for lose_checkpoint in [false, true] {
         for power_cut in [false, true] {
@@ -33,7 +33,7 @@ fn a_start_may_be_cut_short_anywhere() {
                 let rig = Rig::small(seed + changes);
                 rig.disk.crash_after(changes);
                 let server = match rig.start() {
-                    // A start that was not cut short itself: the crash comes with a write of its own, or later.
+                    // Startup finished before the injected crash.
                     Ok(server) if !rig.disk.has_crashed() => {
                         stop(server);
                         break;
@@ -50,7 +50,7 @@ fn a_start_may_be_cut_short_anywhere() {
                         if lose_checkpoint {
                             rig.lose_checkpoint();
                         }
-                        rig.start().unwrap_or_else(|fault| panic!("cut short after {changes} changes: {fault}"))
+                        rig.start().unwrap_or_else(|fault| panic!("interrupted after {changes} changes: {fault}"))
                     }
                 };
                 assert_eq!(put(&server.handle(), "a", "1"), Ok(2));
@@ -62,7 +62,7 @@ fn a_start_may_be_cut_short_anywhere() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_acknowledged_and_the_process_ends() {
+fn failed_sync_is_fatal() {
     for syncs in 0..12 {
         let rig = Rig::small(syncs);
         let server = rig.start().unwrap();
@@ -85,20 +85,20 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_the_process_ends() {
 }
 
 #[test]
-fn on_a_disk_that_fills_up_deletes_and_compactions_go_on_and_puts_return_with_the_room() {
+fn full_disk_allows_deletes_and_compactions() {
     let rig = Rig::new(1, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
     rig.disk.set_capacity(Some(24 << 20));
     let value = "x".repeat(32 << 10);
     let put_next = |n| {
-        // The disks are asked from time to time.
+        // Free space is sampled periodically.
         rig.clock.advance(Duration::from_secs(1));
         put(&handle, &format!("key{n}"), &value).err()
     };
     let mut puts = 0..1000;
     let mut lease = Ok(());
-    // A checkpoint that was under way at the first refusal may make room once more.
+    // A checkpoint that was in progress at the first rejection may free space again.
     while lease.is_ok() {
         assert_eq!(puts.find_map(put_next), Some(Error::NoSpace));
         lease = block_on(handle.lease_grant(LeaseGrantRequest { id: puts.start, ttl: 100 })).map(drop);
@@ -114,17 +114,17 @@ fn on_a_disk_that_fills_up_deletes_and_compactions_go_on_and_puts_return_with_th
     rig.wait_for(handle.defragment()).unwrap();
     rig.disk.set_capacity(None);
     rig.clock.advance(Duration::from_secs(1));
-    put(&handle, "room", "again").unwrap();
+    put(&handle, "space", "again").unwrap();
     drop(handle);
     stop(server);
     let server = rig.start().unwrap();
-    assert_eq!(get(&server.handle(), "room").as_deref(), Some("again"));
+    assert_eq!(get(&server.handle(), "space").as_deref(), Some("again"));
     assert_eq!(get(&server.handle(), "key9"), None);
     stop(server);
 }
 
 #[test]
-fn while_the_wal_takes_nothing_puts_are_refused_at_once_and_what_waits_is_written_later() {
+fn full_wal_rejects_new_puts_and_finishes_queued_ones() {
     let rig = Rig::new(2, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -133,12 +133,12 @@ fn while_the_wal_takes_nothing_puts_are_refused_at_once_and_what_waits_is_writte
         let handle = handle.clone();
         move || put(&handle, "waiting", "v")
     });
-    // Until the WAL has told that it finds no room, others would wait too; reads never do.
+    // Until the WAL reports the full disk, other writes would wait too. Reads never wait.
     while handle.admit_put(&put_request("k", "v", 0)).is_ok() {
         assert_eq!(get(&handle, "waiting"), None);
     }
     assert_eq!(put(&handle, "k", "v"), Err(Error::NoSpace));
-    assert_eq!(server.shared().shortage(), Some("the disk has no room"));
+    assert_eq!(server.shared().admission.shortage(), Some("the disk is full"));
     rig.disk.set_refuses_writes(false);
     assert_eq!(waiting.join().unwrap(), Ok(2));
     assert_eq!(put(&handle, "k", "v"), Ok(3));
@@ -155,7 +155,7 @@ fn while_the_wal_takes_nothing_puts_are_refused_at_once_and_what_waits_is_writte
 }
 
 #[test]
-fn a_stalled_disk_holds_up_writes_and_nothing_else_and_an_end_only_for_a_while() {
+fn stalled_disk_blocks_only_writes() {
     let mut rig = Rig::new(3, &[]);
     rig.tuning.leave_wait = Duration::from_millis(20);
     let server = rig.start().unwrap();
@@ -173,7 +173,7 @@ fn a_stalled_disk_holds_up_writes_and_nothing_else_and_an_end_only_for_a_while()
     assert_eq!(block_on(handle.lease_times(9, false)).unwrap().remaining_secs, 100);
     assert!(handle.status().unwrap().errors.is_empty());
     drop(handle.open_watch_stream());
-    // Told after its time that nobody knows; and it is done all the same when the disk goes on.
+    // The write times out with an unknown outcome, and still takes effect when the disk resumes.
     rig.clock.advance(Duration::from_secs(6));
     assert_eq!(stuck.join().unwrap(), Err(Error::Timeout));
     rig.disk.let_go();
@@ -189,14 +189,14 @@ fn a_stalled_disk_holds_up_writes_and_nothing_else_and_an_end_only_for_a_while()
     assert_eq!(stuck.join().unwrap(), Err(Error::Stopped));
     drop(handle);
     rig.disk.let_go();
-    // The lock is held until the disk has let go of the WAL's thread.
+    // The directory stays locked until the WAL thread has exited.
     let server = rig.start().unwrap();
     assert_eq!(get(&server.handle(), "b").as_deref(), Some("after"));
     stop(server);
 }
 
 #[test]
-fn a_backlog_of_expired_leases_is_worked_off_and_holds_up_no_one() {
+fn expired_leases_are_revoked_in_batches() {
     let rig = Rig::new(4, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -208,26 +208,26 @@ fn a_backlog_of_expired_leases_is_worked_off_and_holds_up_no_one() {
     block_on(handle.put(put_request("leased", "v", 2000))).unwrap();
     for _ in 0..99 {
         step(&rig, &handle, Duration::from_secs(1));
-        // Every lease but this one stays unrenewed.
+        // Only this lease is renewed.
         assert_eq!(block_on(handle.lease_renew(1)), Ok(100));
     }
     assert_eq!(handle.leases().len(), 2000);
     step(&rig, &handle, Duration::from_secs(2));
-    assert!(handle.leases().len() >= 1500, "one tick revokes 500 at the most, and not all but {}", handle.leases().len());
+    assert!(handle.leases().len() >= 1500, "one tick revokes at most 500, but {} remain", handle.leases().len());
     let mut steps = 0;
     while handle.leases() != [1] {
         step(&rig, &handle, Duration::from_millis(10));
         steps += 1;
         assert!(steps < 1000, "{} leases left", handle.leases().len());
     }
-    assert!(steps >= 3, "so many take four ticks");
+    assert!(steps >= 3, "2000 leases take four ticks");
     assert_eq!(get(&handle, "leased"), None);
     assert_eq!(get(&handle, "kept").as_deref(), Some("v"));
     stop(server);
 }
 
 #[test]
-fn what_clients_have_sent_while_the_process_stood_still_renews_their_leases() {
+fn keepalive_sent_during_a_pause_renews_the_lease() {
     let rig = Rig::new(7, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -238,7 +238,7 @@ fn what_clients_have_sent_while_the_process_stood_still_renews_their_leases() {
 }
 
 #[test]
-fn over_its_quota_a_server_says_so_before_it_looks_at_the_request() {
+fn quota_is_checked_before_validation() {
     let rig = Rig::new(5, &["--quota-backend-bytes=100"]);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -249,7 +249,7 @@ fn over_its_quota_a_server_says_so_before_it_looks_at_the_request() {
 }
 
 #[test]
-fn every_directory_on_the_way_to_the_wal_has_its_name_on_disk_before_the_first_acknowledgement() {
+fn wal_ancestors_are_synced_before_the_first_write() {
     let rig = Rig::small(6);
     let server = rig.start().unwrap();
     let wal_dir = rig.wal_dir();
@@ -262,9 +262,9 @@ fn every_directory_on_the_way_to_the_wal_has_its_name_on_disk_before_the_first_a
     }
 }
 
-/// More than one checkpoint removes.
+/// The compaction frees more rows than one checkpoint deletes.
 #[test]
-fn a_defragmentation_gives_back_all_that_compactions_have_freed_before_it() {
+fn defragmentation_reclaims_all_compacted_rows() {
     let rig = Rig::new(8, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -279,20 +279,20 @@ fn a_defragmentation_gives_back_all_that_compactions_have_freed_before_it() {
 }
 
 #[test]
-fn nobody_is_told_of_a_lost_leader_before_it_is_lost_nor_after_it_is_found() {
-    let loss = LeaderLoss::new();
+fn leader_loss_is_signalled_only_while_leaderless() {
+    let loss = LeaderLoss::default();
     let early = loss.waiter();
     assert!(!early.is_closed());
-    loss.found();
+    loss.reset();
     assert!(!early.is_closed());
-    loss.lost();
+    loss.notify();
     assert!(early.is_closed() && loss.waiter().is_closed());
-    loss.found();
+    loss.reset();
     assert!(early.is_closed() && !loss.waiter().is_closed());
 }
 
 #[test]
-fn the_log_is_kept_while_its_checkpoint_is_written() {
+fn wal_is_retained_until_the_checkpoint_is_written() {
     let mut rig = Rig::new(9, &[]);
     rig.tuning.wal_segment_bytes = 8 << 10;
     let server = rig.start().unwrap();
@@ -301,7 +301,7 @@ fn the_log_is_kept_while_its_checkpoint_is_written() {
     let has_first = || rig.disk.list(&rig.wal_dir()).unwrap().iter().any(|name| name == "0000000000000001.wal");
     fill_segments();
     let mut checkpoint = Box::pin(handle.defragment());
-    // LMDB has one writer at a time: the checkpoint begins, and waits for this one.
+    // LMDB allows one writer, so the checkpoint starts and then waits for this transaction.
     let held = server.shared().state.store.backend().write(|_| {
         assert_eq!(block_on(poll_once(&mut checkpoint)), None);
         fill_segments();
@@ -317,7 +317,7 @@ fn the_log_is_kept_while_its_checkpoint_is_written() {
 }
 
 #[test]
-fn a_physical_compaction_waits_for_all_the_checkpoints_that_it_takes() {
+fn physical_compaction_waits_for_all_checkpoints() {
     let rig = Rig::new(10, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();

@@ -1,9 +1,10 @@
-//! One fixed story, and a machine, a disk or a file that fails at each of its IOs in turn. What comes up afterwards is the store as
-//! it was after the last answer, or after the request that was under way: whole, with all history, leases and alarms. Then the
-//! story is told to its end, and ends as it does without a fault.
+//! Runs one fixed scenario and injects a fault at each of its I/O operations in turn. The recovered
+//! store must equal the state after the last response or after the request in flight, including its
+//! history, leases and alarms. The rest of the scenario must then reach the same final state.
 //!
-//! What is right is not computed but seen: a run without faults is looked at after each step. `EACH_IO=k` runs one place,
-//! `EACH_IO_STEP=n` every nth. Checkpoints go beside the story in their own thread, so a place means nearly the same IO each time.
+//! The expected states are recorded from a run without faults. `EACH_IO=k` runs only fault point k,
+//! and `EACH_IO_STEP=n` every nth. Checkpoints run on their own thread, so a point maps only
+//! approximately to the same operation each time.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +12,6 @@ use std::time::Duration;
 
 use smol::block_on;
 
-use super::super::{Handle, Server};
 use super::rig::{Rig, put_request};
 use super::stop;
 use crate::error::Error;
@@ -21,11 +21,13 @@ use crate::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
+use crate::server::handle::Handle;
+use crate::server::startup::Server;
 
-/// A step of the story. One is under way at a time.
+/// One step of the scenario. Steps run sequentially.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A key, bytes of its value, a lease.
+    /// Key, value size and lease.
     Put(&'static str, usize, i64),
     /// Two puts and a deletion.
     Txn(&'static str, &'static str, &'static str),
@@ -33,17 +35,17 @@ enum Step {
     Grant(i64, i64),
     Revoke(i64),
     Renew(i64),
-    /// Up to this far below the newest revision.
+    /// Compacts this many revisions below the newest, physically if the flag is set.
     Compact(i64, bool),
     Defragment,
     Alarm(AlarmAction),
-    /// So many seconds pass, and more until this lease has run out. No other may: a step is done whole or not at all. Leases that have long to
-    /// live are written to the log meanwhile.
+    /// Advances the clock by this many seconds and waits for this lease to expire. No other lease
+    /// may expire, so that the step is atomic. Long leases are checkpointed meanwhile.
     Expire(i64, u64),
 }
 
-/// Some 60 KiB of log: eight segments, a dozen checkpoints.
-fn story() -> Vec<Step> {
+/// About 60 KiB of WAL: eight segments and a dozen checkpoints.
+fn scenario() -> Vec<Step> {
     use Step::*;
     let mut steps =
         vec![Put("a", 10, 0), Grant(7, 60), Put("leased", 300, 7), Grant(8, 4000), Put("long", 20, 8), Expire(7, 301)];
@@ -75,9 +77,9 @@ fn story() -> Vec<Step> {
     steps
 }
 
-/// Everything that a client could ask for, but times.
+/// All state that a client can observe, except remaining TTLs.
 #[derive(Clone, Debug, PartialEq)]
-struct Seen {
+struct Observed {
     revision: i64,
     compacted: i64,
     hash: u32,
@@ -89,15 +91,15 @@ struct Seen {
     member: String,
 }
 
-impl Seen {
-    fn of(handle: &Handle) -> Seen {
+impl Observed {
+    fn of(handle: &Handle) -> Observed {
         let stats = handle.store_stats();
         let all = || bytes::Bytes::from_static(b"\0");
         let at = |revision| {
             let request = RangeRequest { key: all(), range_end: all(), revision, ..RangeRequest::default() };
             let mut rows = Vec::new();
-            let mut answer = block_on(handle.range(&request)).unwrap().rows;
-            answer
+            let mut range = block_on(handle.range(&request)).unwrap().rows;
+            range
                 .take_while(|row| {
                     rows.push(row.to_vec());
                     true
@@ -112,7 +114,7 @@ impl Seen {
         };
         let below = RangeRequest { key: all(), revision: stats.compacted - 1, ..RangeRequest::default() };
         assert!(below.revision < 1 || block_on(handle.range(&below)).err() == Some(Error::Compacted));
-        Seen {
+        Observed {
             revision: stats.current,
             compacted: stats.compacted,
             hash: handle.hash_kv(0).unwrap().hash,
@@ -124,7 +126,7 @@ impl Seen {
     }
 }
 
-/// Time goes on, tick by tick and each of them seen, until `done`.
+/// Advances the clock one turn of the event loop at a time until `done`.
 fn wait_until(rig: &Rig, handle: &Handle, done: impl Fn() -> bool) -> Result<(), Error> {
     while !done() {
         rig.clock.advance(Duration::from_millis(20));
@@ -133,7 +135,7 @@ fn wait_until(rig: &Rig, handle: &Handle, done: impl Fn() -> bool) -> Result<(),
     Ok(())
 }
 
-fn take(rig: &Rig, server: &Server, step: &Step) -> Result<(), Error> {
+fn run_step(rig: &Rig, server: &Server, step: &Step) -> Result<(), Error> {
     let handle = server.handle();
     let value = |len: usize| "v".repeat(len);
     let delete = |key: &str, end: &str| DeleteRangeRequest {
@@ -169,13 +171,13 @@ fn take(rig: &Rig, server: &Server, step: &Step) -> Result<(), Error> {
     }
 }
 
-/// Tells the story from a step on, and returns how many steps have been answered in all.
-fn tell(rig: &Rig, server: &Server, steps: &[Step], from: usize) -> usize {
+/// Runs the scenario from step `from`, and returns the total number of completed steps.
+fn run_steps(rig: &Rig, server: &Server, steps: &[Step], from: usize) -> usize {
     for (at, step) in steps.iter().enumerate().skip(from) {
         loop {
-            match take(rig, server, step) {
+            match run_step(rig, server, step) {
                 Ok(()) => break,
-                // Refused, and nothing done. The disk is asked again from time to time.
+                // The step had no effect. Free space is sampled again after a while.
                 Err(Error::NoSpace) => rig.clock.advance(Duration::from_secs(1)),
                 Err(_) => return at,
             }
@@ -187,62 +189,62 @@ fn tell(rig: &Rig, server: &Server, steps: &[Step], from: usize) -> usize {
 /// The run without faults.
 struct Reference {
     steps: Vec<Step>,
-    /// Before the first step, and after each.
-    seen: Vec<Seen>,
-    /// Changes of the disk from the first start to a clean stop.
+    /// The state before the first step and after each step.
+    observed: Vec<Observed>,
+    /// Disk operations from the first start to a clean shutdown.
     changes: u64,
 }
 
 fn reference() -> Reference {
-    let steps = story();
+    let steps = scenario();
     let rig = Rig::small(1);
     let server = rig.start().unwrap();
-    let mut seen = vec![Seen::of(&server.handle())];
+    let mut observed = vec![Observed::of(&server.handle())];
     for (at, step) in steps.iter().enumerate() {
-        assert_eq!(tell(&rig, &server, &steps[..=at], at), at + 1, "{step:?}");
-        seen.push(Seen::of(&server.handle()));
+        assert_eq!(run_steps(&rig, &server, &steps[..=at], at), at + 1, "{step:?}");
+        observed.push(Observed::of(&server.handle()));
     }
     stop(server);
     let changes = rig.disk.counts().changes;
-    assert!(changes > 100, "{changes} changes: too short to mean anything");
-    Reference { steps, seen, changes }
+    assert!(changes > 100, "the scenario is too short: {changes} disk operations");
+    Reference { steps, observed, changes }
 }
 
-/// What goes wrong.
+/// An injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Wrong {
+enum Injected {
     /// The process dies; the machine stays up.
     Killed,
-    /// What was not synced is lost, reordered or torn.
+    /// Unsynced writes are lost, reordered or torn.
     PowerCut,
-    /// As before, and again with the nth change of the start after it.
+    /// A power failure, and another at the nth disk operation of the following start.
     Twice(u64),
-    /// One write, sync, creation, renaming or removal fails.
+    /// One write, sync, create, rename or remove fails.
     Io,
-    /// The same, and then the power goes: what a failed sync was to cover is not there.
+    /// An I/O error followed by a power failure, which loses the data of a failed sync.
     IoAndPowerCut,
-    /// No room for some writes.
+    /// The disk is full for a few writes.
     Full,
-    /// A power cut that leaves LMDB's file without its last meta page: the commit's pages are there, the commit is not.
+    /// A power failure that loses LMDB's last meta page, so the last transaction is not committed.
     HalfCommitted,
-    /// A power cut, and LMDB's file is gone, has no length, or holds zeros.
+    /// A power failure that leaves the LMDB file missing, empty or zeroed.
     Emptied,
 }
 
-/// What came of the runs with one thing going wrong.
+/// Statistics for the runs with one kind of fault.
 #[derive(Debug, Default)]
 struct Tally {
     runs: u64,
-    /// Those in which it happened before the story's end.
-    struck: u64,
-    /// Starts on an older checkpoint, and those that were refused for one.
+    /// Runs in which the fault occurred before the end of the scenario.
+    triggered: u64,
+    /// Starts on an older checkpoint that succeeded, and those that were rejected.
     old_starts: u64,
     refused: u64,
 }
 
-/// What the file is without its last commit.
+/// Rolls an LMDB file back by one transaction.
 fn without_last_commit(mut file: Vec<u8>) -> Option<Vec<u8>> {
-    // The transaction's number stands in each of two pages, at the end of LMDB's meta data.
+    // Each of the two meta pages ends with its transaction id.
     let txn_at = size_of::<usize>() * 14 + 32;
     let page = usize::from(u16::from_ne_bytes(file.get(3 * size_of::<usize>() + 16..)?[..2].try_into().ok()?));
     let number = |file: &[u8], at: usize| usize::from_ne_bytes(file[at..][..size_of::<usize>()].try_into().unwrap());
@@ -252,8 +254,9 @@ fn without_last_commit(mut file: Vec<u8>) -> Option<Vec<u8>> {
     Some(file)
 }
 
-/// Starts on a checkpoint that is older than the WAL: with the same answers, or, where the WAL has let go of what lies between, not
-/// at all; and what was there comes up all the same when the right file is put back.
+/// Starts on an outdated checkpoint. Either the start recovers everything, or it fails because the
+/// WAL has released the entries in between. In that case it must succeed once the right file is
+/// back.
 fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
     let db = rig.db();
     let right = fs::read(&db).ok();
@@ -269,132 +272,137 @@ fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
         Err(fault) => {
             tally.refused += 1;
             let fault = fault.to_string();
-            // The file of a segment that was let go of may be another segment's already, in all sectors or in some.
+            // A released segment's file may already have been recycled, wholly or in part.
             let gone = [".wal is missing, and the checkpoint stands at index", "under another name", "a frame is invalid here"];
             assert!(gone.iter().any(|what| fault.contains(what)), "{fault}");
             assert!(fault.contains("Restore its data directory"), "{fault}");
-            fs::write(&db, right.expect("without one there is nothing to miss")).unwrap();
+            fs::write(&db, right.expect("the WAL is released only after a checkpoint")).unwrap();
             rig.start().unwrap()
         }
     }
 }
 
-/// Runs with one thing going wrong at one place.
-fn run(reference: &Reference, wrong: Wrong, place: u64, tally: &mut Tally) {
-    let Reference { steps, seen, .. } = reference;
-    let rig = Rig::small(place * 31 + 7);
-    match wrong {
-        Wrong::Io | Wrong::IoAndPowerCut => rig.disk.fail_change_after(place),
-        Wrong::Full => rig.disk.fill_up_after(place, 2),
-        _ => rig.disk.crash_after(place),
+/// Runs the scenario with one fault at one point.
+fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally) {
+    let Reference { steps, observed, .. } = reference;
+    let rig = Rig::small(point * 31 + 7);
+    match injected {
+        Injected::Io | Injected::IoAndPowerCut => rig.disk.fail_change_after(point),
+        Injected::Full => rig.disk.fill_up_after(point, 2),
+        _ => rig.disk.crash_after(point),
     }
-    let (mut told, mut reached) = (0, true);
+    let (mut completed, mut reached) = (0, true);
     match rig.start() {
         Ok(server) => {
-            told = tell(&rig, &server, steps, 0);
+            completed = run_steps(&rig, &server, steps, 0);
             server.stop();
-            reached = server.wait().is_err() || wrong == Wrong::Full && rig.disk.counts().changes > place;
+            reached = server.wait().is_err() || injected == Injected::Full && rig.disk.counts().changes > point;
         }
-        Err(fault) if wrong == Wrong::Full => {
+        Err(fault) if injected == Injected::Full => {
             let fault = fault.to_string();
-            let said = ["is full", "no space left", "no storage space"];
-            assert!(said.iter().any(|what| fault.contains(what)), "{fault}");
+            let expected = ["is full", "no space left", "no storage space"];
+            assert!(expected.iter().any(|what| fault.contains(what)), "{fault}");
         }
         Err(_) => {}
     }
-    match wrong {
-        Wrong::Killed | Wrong::Io | Wrong::Full => rig.disk.kill(),
+    match injected {
+        Injected::Killed | Injected::Io | Injected::Full => rig.disk.kill(),
         _ => rig.disk.power_cut(),
     }
-    if let Wrong::Twice(second) = wrong {
+    if let Injected::Twice(second) = injected {
         rig.disk.crash_after(second);
         if let Ok(server) = rig.start() {
-            // Up, and down a little later.
+            // The start succeeded, so the crash hits the shutdown.
             server.stop();
             drop(server.wait());
         }
         rig.disk.power_cut();
     }
-    let server = match wrong {
-        Wrong::HalfCommitted => match fs::read(rig.db()).ok().and_then(without_last_commit) {
+    let server = match injected {
+        Injected::HalfCommitted => match fs::read(rig.db()).ok().and_then(without_last_commit) {
             Some(file) => start_on(&rig, Some(file), tally),
             None => rig.start().unwrap(),
         },
-        Wrong::Emptied => start_on(&rig, [None, Some(0), Some(8192)][place as usize % 3].map(|len| vec![0; len]), tally),
+        Injected::Emptied => start_on(&rig, [None, Some(0), Some(8192)][point as usize % 3].map(|len| vec![0; len]), tally),
         _ => rig.start().unwrap(),
     };
-    let now = Seen::of(&server.handle());
-    if now != seen[told] {
-        assert_eq!(Some(&now), seen.get(told + 1), "neither after {told} steps nor after the next: {:?}", steps.get(told));
-        told += 1;
+    let now = Observed::of(&server.handle());
+    if now != observed[completed] {
+        assert_eq!(
+            Some(&now),
+            observed.get(completed + 1),
+            "neither after {completed} steps nor after the next: {:?}",
+            steps.get(completed)
+        );
+        completed += 1;
     }
-    assert_eq!(tell(&rig, &server, steps, told), steps.len());
-    assert_eq!(Some(&Seen::of(&server.handle())), seen.last());
+    assert_eq!(run_steps(&rig, &server, steps, completed), steps.len());
+    assert_eq!(Some(&Observed::of(&server.handle())), observed.last());
     stop(server);
     let server = rig.start().unwrap();
-    assert_eq!(Some(&Seen::of(&server.handle())), seen.last(), "after a clean stop");
+    assert_eq!(Some(&Observed::of(&server.handle())), observed.last(), "after a clean stop");
     stop(server);
     tally.runs += 1;
-    tally.struck += u64::from(reached);
+    tally.triggered += u64::from(reached);
 }
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// Every `step`th place from the first start on, until the story ends before it.
-fn everywhere(wrongs: impl Fn(u64) -> Vec<Wrong>, step: u64) {
+/// Injects faults at every `step`th point, from the first start to the end of the scenario.
+fn inject_everywhere(faults_at: impl Fn(u64) -> Vec<Injected>, step: u64) {
     let reference = reference();
-    let mut tallies = BTreeMap::<Wrong, Tally>::new();
+    let mut tallies = BTreeMap::<Injected, Tally>::new();
     let step = number("EACH_IO_STEP").unwrap_or(step);
     let last = reference.changes + reference.changes / 20;
-    let places: Vec<u64> = match number("EACH_IO") {
-        Some(place) => vec![place],
+    let points: Vec<u64> = match number("EACH_IO") {
+        Some(point) => vec![point],
         None => (0..last).step_by(step as usize).collect(),
     };
-    for place in places {
-        for wrong in wrongs(place) {
-            println!("EACH_IO={place} {wrong:?}");
-            let kind = if let Wrong::Twice(_) = wrong { Wrong::Twice(0) } else { wrong };
-            run(&reference, wrong, place, tallies.entry(kind).or_default());
+    for point in points {
+        for injected in faults_at(point) {
+            println!("EACH_IO={point} {injected:?}");
+            let kind = if let Injected::Twice(_) = injected { Injected::Twice(0) } else { injected };
+            run(&reference, injected, point, tallies.entry(kind).or_default());
         }
     }
-    for (wrong, tally) in tallies {
-        println!("{wrong:?} among {last} places: {tally:?}");
-        // Among few places there may be none at which the file has a commit to lose.
-        let is_of_the_file = step == 1 && matches!(wrong, Wrong::HalfCommitted | Wrong::Emptied);
-        let has_happened = tally.struck > 0 && (!is_of_the_file || tally.old_starts + tally.refused > 0);
-        assert!(has_happened || number("EACH_IO").is_some(), "{wrong:?} has never happened");
+    for (injected, tally) in tallies {
+        println!("{injected:?} at {last} points: {tally:?}");
+        // A sparse sample may include no point at which the file has a commit to lose.
+        let is_of_the_file = step == 1 && matches!(injected, Injected::HalfCommitted | Injected::Emptied);
+        let has_happened = tally.triggered > 0 && (!is_of_the_file || tally.old_starts + tally.refused > 0);
+        assert!(has_happened || number("EACH_IO").is_some(), "{injected:?} has never happened");
     }
 }
 
-const CRASHES: [Wrong; 6] =
-    [Wrong::PowerCut, Wrong::Killed, Wrong::Io, Wrong::IoAndPowerCut, Wrong::HalfCommitted, Wrong::Emptied];
+const CRASHES: [Injected; 6] =
+    [Injected::PowerCut, Injected::Killed, Injected::Io, Injected::IoAndPowerCut, Injected::HalfCommitted, Injected::Emptied];
 
 #[test]
-fn whatever_io_fails_nothing_acknowledged_is_lost_and_nothing_is_half() {
-    // Each place with one of the things that go wrong.
-    let one = |place: u64| match place / 7 % 7 {
-        6 => vec![Wrong::Twice(place % 9)],
+fn sampled_io_faults_lose_nothing() {
+    // One kind of fault per point.
+    let one = |point: u64| match point / 7 % 7 {
+        6 => vec![Injected::Twice(point % 9)],
         kind => vec![CRASHES[kind as usize]],
     };
-    everywhere(one, 7);
+    inject_everywhere(one, 7);
 }
 
 #[test]
 #[ignore = "minutes; make crash-disk"]
-fn whatever_io_fails_in_whatever_way_nothing_acknowledged_is_lost_and_nothing_is_half() {
-    everywhere(|_| CRASHES.to_vec(), 1);
+fn all_io_faults_lose_nothing() {
+    inject_everywhere(|_| CRASHES.to_vec(), 1);
 }
 
 #[test]
 #[ignore = "many minutes; make crash-disk"]
-fn a_second_crash_at_any_io_of_the_start_after_the_first_loses_nothing_either() {
-    everywhere(|_| (0..10).map(Wrong::Twice).collect(), 1);
+fn crash_during_recovery_loses_nothing() {
+    inject_everywhere(|_| (0..10).map(Injected::Twice).collect(), 1);
 }
 
 #[test]
-#[ignore = "minutes, in which a full disk is tried again; make crash-disk"]
-fn a_disk_that_is_full_for_a_while_at_any_io_changes_nothing() {
-    everywhere(|_| vec![Wrong::Full], 1);
+#[ignore = "minutes, because of disk-full retries; make crash-disk"]
+fn temporarily_full_disk_loses_nothing() {
+    inject_everywhere(|_| vec![Injected::Full], 1);
 }

@@ -1,4 +1,4 @@
-//! Several members in one process, on real disks and clocks, and a network of the tests' own between them.
+//! Several members in one process, with real disks and clocks and an in-memory network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -10,30 +10,29 @@ use std::thread;
 use bytes::Bytes;
 use smol::block_on;
 
-use super::super::boot::{Server, Tuning};
-use super::super::bootstrap::Outside;
-use super::super::copy::Outgoing;
-use super::super::handle::Handle;
-use super::super::membership::Membership;
-use super::super::questions::{question, read_answer};
-use super::super::seams::{Peers, Unanswered};
 use super::config;
 use crate::error::Fault;
 use crate::host::{Disk, File, Host, OsDisk};
 use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use crate::raft::{MemberId, Message};
+use crate::server::handle::Handle;
+use crate::server::io::PeerIo;
+use crate::server::peer::{Unanswered, decode_response, encode_request};
+use crate::server::startup::{Outside, Server, Tuning};
+use crate::server::state::membership::Membership;
+use crate::server::storage::snapshot::Outgoing;
 use crate::wal::NoObserver;
 
 /// Short enough for a test, long enough for a machine that others use too.
 const FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=1000"];
 
-/// The members that run, and which links are cut.
+/// The running members and the injected network faults.
 #[derive(Default)]
 pub struct Net {
     members: Mutex<BTreeMap<MemberId, (String, Handle)>>,
     cut_off: Mutex<BTreeSet<MemberId>>,
     mute: Mutex<BTreeSet<MemberId>>,
-    unheard: Mutex<BTreeSet<MemberId>>,
+    send_blocked: Mutex<BTreeSet<MemberId>>,
 }
 
 impl Net {
@@ -45,44 +44,44 @@ impl Net {
         self.members.lock().unwrap().get(&to).map(|(_, handle)| handle.clone())
     }
 
-    /// Nothing comes to this member or from it.
+    /// Drops all traffic to and from this member.
     pub fn cut_off(&self, member: MemberId) {
         self.cut_off.lock().unwrap().insert(member);
     }
 
-    /// Whatever this member asks others is lost, its proposals included. Raft goes on.
+    /// Drops this member's peer requests, including forwarded proposals. Raft messages still pass.
     pub fn mute(&self, member: MemberId) {
         self.mute.lock().unwrap().insert(member);
     }
 
-    /// Whatever this member says to others is lost. It hears them.
-    pub fn lose_words_of(&self, member: MemberId) {
-        self.unheard.lock().unwrap().insert(member);
+    /// Drops this member's outgoing Raft messages. It still receives.
+    pub fn drop_messages_from(&self, member: MemberId) {
+        self.send_blocked.lock().unwrap().insert(member);
     }
 
     pub fn heal(&self) {
         self.cut_off.lock().unwrap().clear();
     }
 
-    /// What the members at these URLs say of the cluster.
+    /// Fetches the cluster's state from a member at one of these URLs.
     fn cluster(&self, urls: &[String]) -> Option<ClusterState> {
         let members = self.members.lock().unwrap().clone();
         let handle = members.values().find(|(url, _)| urls.contains(url)).map(|(_, handle)| handle.clone())?;
-        let asked = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
-        read_answer(block_on(handle.answer_peer(MemberId(0), question(&asked)))).unwrap().cluster
+        let request = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
+        decode_response(block_on(handle.answer_peer(MemberId(0), encode_request(&request)))).unwrap().cluster
     }
 }
 
-/// One member's links.
+/// One member's connection to the network.
 struct Links {
     net: Arc<Net>,
     own: Handle,
 }
 
-impl Peers for Links {
+impl PeerIo for Links {
     fn send(&mut self, messages: Vec<Message>) {
-        let is_unheard = |message: &Message| self.net.unheard.lock().unwrap().contains(&message.from);
-        for message in messages.into_iter().filter(|message| !is_unheard(message)) {
+        let is_blocked = |message: &Message| self.net.send_blocked.lock().unwrap().contains(&message.from);
+        for message in messages.into_iter().filter(|message| !is_blocked(message)) {
             if let Some(peer) = self.net.reach(message.from, message.to) {
                 peer.receive(message);
             }
@@ -91,56 +90,56 @@ impl Peers for Links {
 
     fn set_members(&mut self, _: &Membership) {}
 
-    fn ask(&mut self, to: MemberId, number: u64, question: Bytes) {
+    fn request(&mut self, to: MemberId, number: u64, body: Bytes) {
         let own = self.own.clone();
         let is_mute = self.net.mute.lock().unwrap().contains(&own.member_id());
         let peer = if is_mute { None } else { self.net.reach(own.member_id(), to) };
-        let answer = async move {
-            let answer = match peer {
-                Some(peer) => Ok(peer.answer_peer(own.member_id(), question).await),
+        let response = async move {
+            let response = match peer {
+                Some(peer) => Ok(peer.answer_peer(own.member_id(), body).await),
                 None => Err(Unanswered::Unheard),
             };
-            own.answered(number, answer);
+            own.answered(number, response);
         };
-        smol::spawn(answer).detach();
+        smol::spawn(response).detach();
     }
 
-    fn send_copy(&mut self, announced: Message, mut copy: Box<Outgoing>) {
-        let (own, peer) = (self.own.clone(), self.net.reach(announced.from, announced.to));
+    fn send_snapshot(&mut self, message: Message, mut snapshot: Box<Outgoing>) {
+        let (own, peer) = (self.own.clone(), self.net.reach(message.from, message.to));
         thread::spawn(move || {
-            let (to, mut arrived) = (announced.to, false);
+            let (to, mut delivered) = (message.to, false);
             if let Some(peer) = peer
-                && let Ok(mut incoming) = peer.receive_copy(&announced)
+                && let Ok(mut incoming) = peer.receive_copy(&message)
             {
-                let mut piece = [0; 777];
+                let mut chunk = [0; 777];
                 loop {
-                    let read = copy.read(&mut piece).unwrap();
+                    let read = snapshot.read(&mut chunk).unwrap();
                     if read == 0 {
                         break;
                     }
-                    incoming.write(&piece[..read]).unwrap();
+                    incoming.write(&chunk[..read]).unwrap();
                 }
-                peer.has_received(announced, incoming).unwrap();
-                arrived = true;
+                peer.has_received(message, incoming).unwrap();
+                delivered = true;
             }
-            own.copy_sent(to, arrived);
+            own.copy_sent(to, delivered);
         });
     }
 }
 
-/// A member's directory and flags, from one life to the next.
+/// A member's directory and flags, which outlive its restarts.
 pub struct Board {
     pub dir: tempfile::TempDir,
     pub name: String,
     pub flags: Vec<String>,
-    /// Bytes that its disk says are free.
+    /// The free bytes that its disk reports.
     pub free: Arc<AtomicU64>,
 }
 
-/// The real disk, but for how much room it tells.
-struct Told(Arc<AtomicU64>);
+/// The real disk, with a configurable amount of reported free space.
+struct FakeFreeSpace(Arc<AtomicU64>);
 
-impl Disk for Told {
+impl Disk for FakeFreeSpace {
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>> {
         OsDisk.open(path)
     }
@@ -179,7 +178,7 @@ pub fn url(name: &str) -> String {
 }
 
 impl Board {
-    /// `cluster`: the members' names at its beginning, or when it joins.
+    /// `cluster` lists the member names for `--initial-cluster`.
     pub fn new(name: &str, cluster: &[&str], state: &str, more: &[&str]) -> Board {
         let named: Vec<String> = cluster.iter().map(|name| format!("{name}={}", url(name))).collect();
         let mut flags: Vec<String> = FLAGS.iter().chain(more).map(|flag| (*flag).to_owned()).collect();
@@ -198,11 +197,11 @@ impl Board {
         let connect = |own: &Handle| {
             let links = Links { net: net.clone(), own: own.clone() };
             net.members.lock().unwrap().insert(own.member_id(), (url(&self.name), own.clone()));
-            Ok(Box::new(links) as Box<dyn Peers>)
+            Ok(Box::new(links) as Box<dyn PeerIo>)
         };
         let tuning = Tuning { wal_segment_bytes: 256 << 10, ..Tuning::default() };
         let config = config(self.dir.path(), &flags);
-        let host = Host { disk: Arc::new(Told(self.free.clone())), ..Host::real() };
+        let host = Host { disk: Arc::new(FakeFreeSpace(self.free.clone())), ..Host::real() };
         let outside = Outside { ask: &|urls| net.cluster(urls), ..Outside::EMPTY };
         Server::start_tuned(&config, host, Arc::new(NoObserver), tuning, outside, connect)
     }
@@ -212,7 +211,7 @@ impl Board {
     }
 }
 
-/// Starts all of them at once: none leads alone.
+/// Starts all members concurrently, because startup waits for a leader.
 pub fn start_all(boards: &[Board], net: &Arc<Net>) -> Vec<Server> {
     thread::scope(|scope| {
         let starts: Vec<_> = boards.iter().map(|board| scope.spawn(|| board.start(net).unwrap())).collect();
@@ -220,14 +219,14 @@ pub fn start_all(boards: &[Board], net: &Arc<Net>) -> Vec<Server> {
     })
 }
 
-/// Ends a member as a process does.
+/// Stops a member and disconnects it.
 pub fn stop(server: Server, net: &Net) {
     net.members.lock().unwrap().remove(&server.handle().member_id());
     server.stop();
     server.wait().unwrap();
 }
 
-/// Waits until a member has ended by itself.
+/// Waits until a member exits by itself.
 pub fn end(server: Server, net: &Net) {
     let id = server.handle().member_id();
     server.wait().unwrap();

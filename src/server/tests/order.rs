@@ -1,4 +1,4 @@
-//! What has to come before what, and what may not be started from.
+//! Ordering guarantees, startup validation and memory bounds.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,7 +7,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use smol::block_on;
 
-use super::super::Server;
 use super::rig::{Rig, get, put, put_request};
 use super::{config, start, stop};
 use crate::backend::{Backend, Options, Table, WriteError, Writer};
@@ -16,12 +15,13 @@ use crate::host::Host;
 use crate::mvcc::watch::{Delivery, NewWatch};
 use crate::pb::etcdserverpb::LeaseGrantRequest;
 use crate::raft::LogId;
+use crate::server::startup::Server;
 use crate::wal::{self, Identity, NoObserver, Wal};
 
-/// Why a start was refused.
-fn refusal(dir: &Path, flags: &[&str]) -> String {
+/// The error of a start that must fail.
+fn start_error(dir: &Path, flags: &[&str]) -> String {
     let refused = Server::start(&config(dir, flags), Host::real(), Arc::new(NoObserver));
-    refused.err().expect("the start is refused").to_string()
+    refused.err().expect("the start fails").to_string()
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -30,7 +30,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn whoever_has_an_answer_finds_its_event_published() {
+fn event_is_published_before_the_response() {
     let rig = Rig::new(1, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -44,14 +44,14 @@ fn whoever_has_an_answer_finds_its_event_published() {
             other => panic!("{other:?} at revision {revision}"),
         }
         stream.request_progress(1);
-        assert!(matches!(stream.pop(), Some(Delivery::Progress { revision: told, .. }) if told == revision));
+        assert!(matches!(stream.pop(), Some(Delivery::Progress { revision: reported, .. }) if reported == revision));
     }
     drop(stream);
     stop(server);
 }
 
 #[test]
-fn a_log_that_is_older_than_the_checkpoint_is_refused() {
+fn wal_older_than_the_checkpoint_is_rejected() {
     let (dir, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let wal = dir.path().join("member/wal");
     let server = start(dir.path(), &[]);
@@ -63,12 +63,12 @@ fn a_log_that_is_older_than_the_checkpoint_is_refused() {
     stop(server);
     std::fs::remove_dir_all(&wal).unwrap();
     copy(older.path(), &wal);
-    let fault = refusal(dir.path(), &[]);
-    assert!(fault.contains("they are not of one time"), "{fault}");
+    let fault = start_error(dir.path(), &[]);
+    assert!(fault.contains("the WAL is older than the checkpoint"), "{fault}");
 }
 
 #[test]
-fn a_log_of_another_cluster_than_the_checkpoints_is_refused() {
+fn wal_of_another_cluster_is_rejected() {
     let (ours, others) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for (dir, flags) in [(&ours, &[][..]), (&others, &["--initial-cluster-token=other"][..])] {
         let server = start(dir.path(), flags);
@@ -78,23 +78,23 @@ fn a_log_of_another_cluster_than_the_checkpoints_is_refused() {
     let wal = ours.path().join("member/wal");
     std::fs::remove_dir_all(&wal).unwrap();
     copy(&others.path().join("member/wal"), &wal);
-    let fault = refusal(ours.path(), &[]);
+    let fault = start_error(ours.path(), &[]);
     assert!(fault.contains("it comes from another data directory"), "{fault}");
 }
 
 #[test]
-fn a_log_begun_for_other_members_is_refused() {
+fn empty_wal_of_another_member_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let wal = dir.path().join("member/wal");
     std::fs::create_dir_all(&wal).unwrap();
     let identity = Identity { cluster_id: 1, member_id: 2 };
     drop(Wal::create(&Host::real(), &wal, identity, LogId::default(), wal::Options::default()).unwrap());
-    let fault = refusal(dir.path(), &[]);
-    assert!(fault.contains("the WAL was begun for member 2 of cluster 1"), "{fault}");
+    let fault = start_error(dir.path(), &[]);
+    assert!(fault.contains("the WAL was created for member 2 of cluster 1"), "{fault}");
 }
 
 #[test]
-fn a_checkpoint_that_cannot_be_ours_is_refused() {
+fn invalid_checkpoint_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path(), &[]);
     let handle = server.handle();
@@ -105,37 +105,37 @@ fn a_checkpoint_that_cannot_be_ours_is_refused() {
     let db = |dir: &Path| dir.join("member/snap/db");
     type Change = fn(&mut Writer<'_>) -> Result<(), WriteError>;
     let changes: [(Change, &str); 3] = [
-        (|writer| writer.clear(Table::Member), "it names no members"),
-        (|writer| writer.clear(Table::Lease), "1 keys refer to leases that it lacks"),
-        (|writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()), "has format 2, and this bramble knows 1"),
+        (|writer| writer.clear(Table::Member), "it has no members"),
+        (|writer| writer.clear(Table::Lease), "1 keys refer to missing leases"),
+        (|writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()), "has format 2, but this bramble supports format 1"),
     ];
-    for (change, words) in changes {
+    for (change, expected) in changes {
         let copied = tempfile::tempdir().unwrap();
         copy(dir.path(), copied.path());
         let backend = Backend::open(&db(copied.path()), Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
         backend.write(change).unwrap();
         drop(backend);
-        let fault = refusal(copied.path(), &[]);
-        assert!(fault.contains(words), "{fault}");
+        let fault = start_error(copied.path(), &[]);
+        assert!(fault.contains(expected), "{fault}");
     }
 }
 
-/// Proposals wait in the inbox (10,000 at the most) and in the log (20,000 at the most).
+/// At most 10,000 proposals wait in the inbox and 20,000 in the log.
 #[test]
-fn proposals_that_a_stalled_disk_holds_up_are_bounded() {
+fn proposals_are_bounded_on_a_stalled_disk() {
     let rig = Rig::new(2, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
     rig.disk.hold_syncs();
     let mut waiting: FuturesUnordered<_> = (0..60_000).map(|_| handle.put(put_request("k", "v", 0))).collect();
-    // The clock stands still, so nothing ends by time, and the disk lets nothing succeed.
+    // The clock is stopped, so nothing times out, and the disk is stalled, so nothing succeeds.
     while waiting.len() > 30_000 {
         assert_eq!(block_on(waiting.next()).unwrap().err(), Some(Error::TooManyRequests));
     }
     rig.disk.let_go();
     block_on(async {
-        while let Some(answer) = waiting.next().await {
-            assert!(matches!(answer, Ok(_) | Err(Error::TooManyRequests)), "{answer:?}");
+        while let Some(result) = waiting.next().await {
+            assert!(matches!(result, Ok(_) | Err(Error::TooManyRequests)), "{result:?}");
         }
     });
     drop(waiting);
@@ -143,17 +143,17 @@ fn proposals_that_a_stalled_disk_holds_up_are_bounded() {
 }
 
 #[test]
-fn what_is_in_memory_alone_is_bounded() {
+fn uncheckpointed_rows_are_bounded() {
     let mut rig = Rig::new(3, &[]);
     (rig.tuning.checkpoint_recent_bytes, rig.tuning.checkpoint_wal_bytes) = (u64::MAX, u64::MAX);
     let server = rig.start().unwrap();
     let handle = server.handle();
     let value = "x".repeat(1 << 20);
     let refused = (0..100).find_map(|n| put(&handle, &format!("key{n}"), &value).err().map(|error| (n, error)));
-    // The count is taken after the answer has left, so that one more may slip in.
+    // The accounting is updated after the response is sent, so one more put may be admitted.
     assert!(matches!(refused, Some((64..=66, Error::TooManyRequests))), "{refused:?}");
     assert_eq!(get(&handle, "key0").as_deref(), Some(&*value));
-    // What is written makes room.
+    // A checkpoint frees the memory.
     rig.wait_for(handle.defragment()).unwrap();
     assert!(put(&handle, "again", "v").is_ok());
     stop(server);

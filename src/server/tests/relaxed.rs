@@ -1,4 +1,5 @@
-//! The relaxed class: keys below `r/`, and leases. What a power cut may take of them, and that it takes nothing else.
+//! Relaxed durability for keys under `r/` and for leases: what a power failure may lose, and that
+//! it loses nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +8,6 @@ use bytes::Bytes;
 use smol::block_on;
 use smol::future::poll_once;
 
-use super::super::{Handle, Server};
 use super::rig::{Rig, delete, get, put, put_request, written_at};
 use super::{config, start, stop};
 use crate::error::Error;
@@ -16,27 +16,29 @@ use crate::host::{Host, Random};
 use crate::mvcc::watch::{Delivery, NewWatch};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::server::handle::Handle;
+use crate::server::startup::Server;
 use crate::wal::NoObserver;
 
 const FLAGS: [&str; 3] = ["--relaxed-prefixes=r/", "--relaxed-leases", "--relaxed-interval=5s"];
-/// More than may wait for a sync.
+/// Revisions skipped after a possible loss: the most entries that may be unsynced.
 const SKIPPED: i64 = 1000;
 
 fn relaxed(seed: u64) -> Rig {
     Rig::new(seed, &FLAGS)
 }
 
-/// With checkpoints and segments so small that a short run sees many.
+/// Uses checkpoints and segments so small that a short run creates many.
 fn small(seed: u64) -> Rig {
     let mut rig = relaxed(seed);
     rig.tuning = Rig::small(seed).tuning;
     rig
 }
 
-/// The power goes, and comes back.
-fn cut(rig: &Rig, server: Server) -> Server {
+/// Simulates a power failure and restarts the server.
+fn power_cycle(rig: &Rig, server: Server) -> Server {
     rig.disk.crash_after(0);
-    // Whatever it is that reaches the disk next, it does not.
+    // The next disk operation triggers the crash.
     let _ = put(&server.handle(), "last", "");
     assert!(server.wait().is_err());
     rig.disk.power_cut();
@@ -44,7 +46,7 @@ fn cut(rig: &Rig, server: Server) -> Server {
 }
 
 #[test]
-fn a_relaxed_write_is_answered_without_a_sync_and_a_strict_one_after_it() {
+fn only_strict_writes_wait_for_a_sync() {
     let rig = relaxed(1);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -72,7 +74,7 @@ fn a_relaxed_write_is_answered_without_a_sync_and_a_strict_one_after_it() {
 }
 
 #[test]
-fn a_strict_write_keeps_everything_before_it() {
+fn strict_write_makes_earlier_writes_durable() {
     for seed in 0..20 {
         let rig = relaxed(seed);
         let server = rig.start().unwrap();
@@ -84,7 +86,7 @@ fn a_strict_write_keeps_everything_before_it() {
         block_on(handle.put(put_request("strict", "", 7))).unwrap();
         let revision = put(&handle, "r/0", "after").unwrap();
         drop(handle);
-        let server = cut(&rig, server);
+        let server = power_cycle(&rig, server);
         let handle = server.handle();
         assert_eq!(handle.leases(), [7]);
         assert!(get(&handle, "strict").is_some() && get(&handle, "r/4").is_some());
@@ -93,9 +95,9 @@ fn a_strict_write_keeps_everything_before_it() {
     }
 }
 
-/// When the end of the lease is proposed, the key is in the log and not yet on it.
+/// When the revocation is proposed, the key's put is in the log but not yet applied.
 #[test]
-fn the_end_of_a_lease_is_strict_while_a_strict_key_may_be_on_its_way_to_it() {
+fn revoke_is_strict_while_a_strict_put_is_pending() {
     for seed in 0..10 {
         let rig = relaxed(seed);
         let server = rig.start().unwrap();
@@ -108,20 +110,20 @@ fn the_end_of_a_lease_is_strict_while_a_strict_key_may_be_on_its_way_to_it() {
         rig.disk.await_held_sync();
         let mut end = Box::pin(handle.lease_revoke(7));
         assert!(block_on(poll_once(&mut end)).is_none());
-        // When this is answered, the loop has proposed it.
+        // Once this returns, the event loop has proposed the revocation.
         block_on(handle.defragment()).unwrap();
         rig.disk.let_go();
         block_on(put).unwrap();
         block_on(end).unwrap();
         drop(handle);
-        let server = cut(&rig, server);
+        let server = power_cycle(&rig, server);
         assert_eq!(get(&server.handle(), "leased"), None, "seed {seed}");
         stop(server);
     }
 }
 
 #[test]
-fn what_waits_is_synced_in_time_and_no_sooner() {
+fn relaxed_writes_are_synced_at_the_interval() {
     let rig = relaxed(4);
     let server = rig.start().unwrap();
     let handle = server.handle();
@@ -130,7 +132,7 @@ fn what_waits_is_synced_in_time_and_no_sooner() {
     let before = rig.disk.counts().syncs;
     let mut waited = Duration::ZERO;
     while rig.disk.counts().syncs == before {
-        // Each step is seen by the loop before the next.
+        // The event loop sees each step before the next.
         rig.clock.advance(Duration::from_millis(100));
         waited += Duration::from_millis(100);
         put(&handle, "r/b", "1").unwrap();
@@ -138,13 +140,13 @@ fn what_waits_is_synced_in_time_and_no_sooner() {
     }
     assert!(waited > Duration::from_secs(4), "synced after {waited:?} of five seconds");
     drop(handle);
-    let server = cut(&rig, server);
+    let server = power_cycle(&rig, server);
     assert_eq!(get(&server.handle(), "r/a").as_deref(), Some("1"));
     stop(server);
 }
 
 #[test]
-fn after_a_power_cut_no_revision_is_given_out_again() {
+fn revisions_are_not_reused_after_a_power_cut() {
     for seed in 0..20 {
         let rig = relaxed(seed);
         let server = rig.start().unwrap();
@@ -156,14 +158,14 @@ fn after_a_power_cut_no_revision_is_given_out_again() {
         }
         let last = *seen.last_key_value().unwrap().0;
         drop(handle);
-        let server = cut(&rig, server);
+        let server = power_cycle(&rig, server);
         let handle = server.handle();
         assert!(handle.revision() > last, "seed {seed}");
         let mut stream = handle.open_watch_stream();
         for start_revision in [0, kept, last, last + 1, handle.revision() + 1] {
             stream.create(&NewWatch { key: "a".into(), start_revision, ..NewWatch::default() });
         }
-        // What is there of them is what was told of them.
+        // Each surviving revision holds the value that was acknowledged.
         let lost: Vec<i64> = seen
             .iter()
             .filter_map(|(revision, value)| match &written_at(&handle, *revision).unwrap()[..] {
@@ -175,7 +177,7 @@ fn after_a_power_cut_no_revision_is_given_out_again() {
                 more => panic!("{more:?}"),
             })
             .collect();
-        assert_eq!(lost, seen.keys().rev().take(lost.len()).rev().copied().collect::<Vec<_>>(), "the last ones, or none");
+        assert_eq!(lost, seen.keys().rev().take(lost.len()).rev().copied().collect::<Vec<_>>(), "only a suffix is lost");
         let next = put(&handle, "a", "after").unwrap();
         assert!(next > last + 1, "seed {seed}");
         let mut events = 0;
@@ -194,8 +196,8 @@ fn after_a_power_cut_no_revision_is_given_out_again() {
                 }
             }
         }
-        assert_eq!(events, 5, "every watch goes on, wherever it begins");
-        // In the gap, as anywhere.
+        assert_eq!(events, 5, "every watch continues, whatever its start revision");
+        // Hashing and compaction also work at skipped revisions.
         let hash = handle.hash_kv(next - 1).unwrap().hash;
         assert_eq!(handle.hash_kv(next - 2).unwrap().hash, hash);
         rig.wait_for(handle.compact(CompactionRequest { revision: next - 2, physical: true })).unwrap();
@@ -211,57 +213,58 @@ fn after_a_power_cut_no_revision_is_given_out_again() {
 }
 
 #[test]
-fn a_stop_in_good_order_loses_nothing_and_skips_nothing() {
+fn clean_shutdown_loses_and_skips_nothing() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..3 {
         let server = start(dir.path(), &FLAGS);
         assert_eq!(put(&server.handle(), "r/a", "1"), Ok(2 + round));
         stop(server);
     }
-    // Neither does leaving the class.
+    // Nor does disabling relaxed durability.
     let server = start(dir.path(), &[]);
     assert_eq!(put(&server.handle(), "r/a", "1"), Ok(5));
     stop(server);
 }
 
 #[test]
-fn the_class_may_be_left_after_a_power_cut_and_skips_once() {
+fn disabling_after_a_power_cut_skips_once() {
     let rig = relaxed(3);
     let server = rig.start().unwrap();
     let revision = put(&server.handle(), "r/a", "1").unwrap();
     let flags = |rig: &mut Rig, flags: &[&str]| rig.set_flags(flags);
-    let server = cut(&rig, server);
+    let server = power_cycle(&rig, server);
     let after = server.handle().revision();
-    // What was on its way to the disk may have arrived.
+    // Unsynced writes may have reached the disk.
     let kept = |key| i64::from(get(&server.handle(), key).is_some());
     assert_eq!(after, revision - 1 + kept("r/a") + kept("last") + SKIPPED);
     let mut rig = rig;
     flags(&mut rig, &[]);
-    let server = cut(&rig, server);
+    let server = power_cycle(&rig, server);
     assert!(server.handle().revision() >= after + SKIPPED);
     let strict = put(&server.handle(), "r/a", "2").unwrap();
-    let server = cut(&rig, server);
+    let server = power_cycle(&rig, server);
     assert!(server.handle().revision() - strict <= 1, "nothing was relaxed, and nothing is skipped");
     assert_eq!(get(&server.handle(), "r/a").as_deref(), Some("2"));
     stop(server);
 }
 
-/// Nothing says yet that the last write is committed, and `--force-new-cluster` may stand in the flags for ever.
+/// The last write's commit is not recorded yet, and `--force-new-cluster` may be left in the flags
+/// permanently.
 #[test]
-fn whoever_goes_on_alone_by_force_keeps_what_was_acknowledged() {
+fn force_new_cluster_keeps_acknowledged_writes() {
     let rig = Rig::new(4, &[&FLAGS[..], &["--force-new-cluster"]].concat());
     let mut server = rig.start().unwrap();
     for n in 0..4 {
         let key = format!("strict {n}");
         put(&server.handle(), &key, "v").unwrap();
-        server = cut(&rig, server);
+        server = power_cycle(&rig, server);
         assert_eq!(get(&server.handle(), &key).as_deref(), Some("v"));
     }
     stop(server);
 }
 
 #[test]
-fn the_end_of_the_process_loses_nothing() {
+fn process_crash_loses_nothing() {
     for seed in 0..10 {
         let rig = small(seed);
         let server = rig.start().unwrap();
@@ -282,34 +285,35 @@ fn the_end_of_the_process_loses_nothing() {
     }
 }
 
-/// All that is stored: rows as they are, and leases with their keys.
+/// The observable state: the current rows, and the leases with their keys.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Seen {
+struct Observed {
     rows: BTreeMap<Bytes, Vec<u8>>,
     leases: BTreeMap<i64, Vec<Bytes>>,
 }
 
-impl Seen {
-    fn of(handle: &Handle) -> Seen {
+impl Observed {
+    fn of(handle: &Handle) -> Observed {
         let all = || Bytes::from_static(b"\0");
         let request = RangeRequest { key: all(), range_end: all(), ..RangeRequest::default() };
         let mut rows = BTreeMap::new();
-        let mut answer = block_on(handle.range(&request)).unwrap().rows;
-        answer
+        let mut range = block_on(handle.range(&request)).unwrap().rows;
+        range
             .take_while(|row| {
                 rows.insert(Bytes::copy_from_slice(crate::mvcc::RowHead::parse(row).unwrap().key), row.to_vec());
                 true
             })
             .unwrap();
         let keys = |id| (id, block_on(handle.lease_times(id, true)).unwrap().keys);
-        Seen { rows, leases: handle.leases().into_iter().map(keys).collect() }
+        Observed { rows, leases: handle.leases().into_iter().map(keys).collect() }
     }
 
-    /// Equal but for what a step touches.
-    fn is_like(&self, other: &Seen, step: &Step) -> bool {
-        let rows =
-            |seen: &Seen| seen.rows.clone().into_iter().filter(|(key, _)| !step.touches(key, self, other)).collect::<Vec<_>>();
-        let leases = |seen: &Seen| {
+    /// Whether the states are equal apart from the keys and lease that `step` touches.
+    fn is_like(&self, other: &Observed, step: &Step) -> bool {
+        let rows = |seen: &Observed| {
+            seen.rows.clone().into_iter().filter(|(key, _)| !step.touches(key, self, other)).collect::<Vec<_>>()
+        };
+        let leases = |seen: &Observed| {
             let rest = |keys: &Vec<Bytes>| keys.iter().filter(|key| !step.touches(key, self, other)).cloned().collect::<Vec<_>>();
             seen.leases
                 .iter()
@@ -323,19 +327,19 @@ impl Seen {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Keys, bytes of their values, a lease.
+    /// Keys, value size and lease.
     Put(Vec<String>, usize, i64),
     Delete(String, String),
     Grant(i64),
     Revoke(i64),
-    /// So far below the newest revision.
+    /// Compacts this many revisions below the newest.
     Compact(i64),
     Pass,
     Defragment,
 }
 
 impl Step {
-    fn random(random: &SimRandom, seen: &Seen) -> Step {
+    fn random(random: &SimRandom, seen: &Observed) -> Step {
         let key = || format!("{}{}", ["r/", "s/"][random.below(3) as usize % 2], random.below(6));
         let leases: Vec<i64> = seen.leases.keys().copied().collect();
         let lease = || leases.get(random.below(leases.len() as u64 + 1) as usize).copied();
@@ -357,8 +361,9 @@ impl Step {
         }
     }
 
-    /// Whether its answer means that a power cut cannot take it, nor anything before it. `before`: the store then.
-    fn is_strict(&self, before: &Seen) -> bool {
+    /// Whether the response makes this step and all earlier ones durable. `before` is the state
+    /// before it.
+    fn is_strict(&self, before: &Observed) -> bool {
         let relaxed = |key: &[u8]| key.starts_with(b"r/");
         match self {
             Step::Put(keys, ..) => !keys.iter().all(|key| relaxed(key.as_bytes())),
@@ -376,7 +381,7 @@ impl Step {
         }
     }
 
-    fn touches(&self, key: &[u8], one: &Seen, other: &Seen) -> bool {
+    fn touches(&self, key: &[u8], one: &Observed, other: &Observed) -> bool {
         match self {
             Step::Put(keys, ..) => keys.iter().any(|touched| touched.as_bytes() == key),
             Step::Delete(from, end) if end.is_empty() => from.as_bytes() == key,
@@ -388,7 +393,7 @@ impl Step {
         }
     }
 
-    /// Does it; the revision it made, if it made one.
+    /// Runs the step and returns the revision that it created, if any.
     fn take(&self, rig: &Rig, handle: &Handle, stamp: u64) -> Result<Option<i64>, Error> {
         let before = handle.revision();
         match self {
@@ -425,12 +430,12 @@ impl Step {
     }
 }
 
-/// What a client that asks one thing at a time knows.
+/// A sequential client's model of the store.
 #[derive(Default)]
-struct Known {
-    /// The store after each step that was answered since the last that a power cut cannot take.
-    states: Vec<Seen>,
-    /// What revisions wrote, by all that was answered and is not lost.
+struct Model {
+    /// The state after the last strict step and after each acknowledged step since.
+    states: Vec<Observed>,
+    /// The puts of each revision that was acknowledged and is not lost.
     written: BTreeMap<i64, Vec<(String, String)>>,
     lost: BTreeSet<i64>,
     newest: i64,
@@ -441,15 +446,15 @@ struct Known {
 #[derive(Debug, Default)]
 struct Tally {
     cuts: u64,
-    cuts_that_took_something: u64,
+    lossy_cuts: u64,
     steps: u64,
-    steps_taken: u64,
-    in_flight_came: u64,
+    steps_lost: u64,
+    in_flight_applied: u64,
 }
 
-impl Known {
-    /// Asks for steps until one has no answer; that one.
-    fn live(&mut self, rig: &Rig, server: &Server, random: &SimRandom, count: u64) -> Option<Step> {
+impl Model {
+    /// Runs up to `count` random steps. Returns the step that failed, if any.
+    fn run_steps(&mut self, rig: &Rig, server: &Server, random: &SimRandom, count: u64) -> Option<Step> {
         let handle = server.handle();
         for _ in 0..count {
             let before = self.states.last().expect("there is always one").clone();
@@ -458,34 +463,39 @@ impl Known {
             self.tally.steps += 1;
             let Ok(revision) = step.take(rig, &handle, self.stamp) else { return Some(step) };
             if let Some(revision) = revision {
-                assert!(revision > self.newest && !self.lost.contains(&revision), "revision {revision} is given out twice");
+                assert!(revision > self.newest && !self.lost.contains(&revision), "revision {revision} was reused");
                 self.newest = revision;
                 self.written.insert(revision, written_at(&handle, revision).unwrap());
             }
             if step.is_strict(&before) {
                 self.states.clear();
             }
-            self.states.push(Seen::of(&handle));
+            self.states.push(Observed::of(&handle));
         }
         None
     }
 
-    /// After a start. `all`: nothing that was answered may be missing.
+    /// Checks the store after a restart. If `all` is set, no acknowledged step may be missing.
     fn check(&mut self, handle: &Handle, all: bool, in_flight: Option<&Step>) {
-        let now = Seen::of(handle);
-        assert!(handle.revision() >= self.newest, "revision {} was told, and the store is at {}", self.newest, handle.revision());
+        let now = Observed::of(handle);
+        assert!(
+            handle.revision() >= self.newest,
+            "a client saw revision {}, but the store is at {}",
+            self.newest,
+            handle.revision()
+        );
         let newest = self.states.last().expect("there is always one");
-        let place = self.states.iter().rposition(|state| *state == now);
-        let came = in_flight.is_some_and(|step| now.is_like(newest, step));
-        match place {
-            Some(place) if place + 1 == self.states.len() => {}
-            _ if came => self.tally.in_flight_came += 1,
-            Some(place) => {
-                assert!(!all, "{} steps are lost with the process", self.states.len() - 1 - place);
-                self.tally.cuts_that_took_something += 1;
-                self.tally.steps_taken += (self.states.len() - 1 - place) as u64;
+        let point = self.states.iter().rposition(|state| *state == now);
+        let in_flight_applied = in_flight.is_some_and(|step| now.is_like(newest, step));
+        match point {
+            Some(point) if point + 1 == self.states.len() => {}
+            _ if in_flight_applied => self.tally.in_flight_applied += 1,
+            Some(point) => {
+                assert!(!all, "{} steps were lost without a power failure", self.states.len() - 1 - point);
+                self.tally.lossy_cuts += 1;
+                self.tally.steps_lost += (self.states.len() - 1 - point) as u64;
             }
-            None => panic!("the store is as it never was: {now:?}\nnewest: {newest:?}\nunder way: {in_flight:?}"),
+            None => panic!("the store never had this state: {now:?}\nnewest: {newest:?}\nin flight: {in_flight:?}"),
         }
         self.tally.cuts += u64::from(!all);
         let oldest = handle.store_stats().compacted;
@@ -498,12 +508,12 @@ impl Known {
             .collect();
         for revision in &taken {
             let now = written_at(handle, *revision).unwrap();
-            assert!(now.is_empty(), "revision {revision} is another: {now:?}, not {:?}", self.written[revision]);
+            assert!(now.is_empty(), "revision {revision} changed: {now:?}, not {:?}", self.written[revision]);
             self.written.remove(revision);
         }
         let kept = self.written.iter().rev().find(|(_, rows)| !rows.is_empty()).map(|(revision, _)| *revision);
         assert!(taken.iter().all(|revision| Some(*revision) > kept), "{taken:?} are lost, and {kept:?} is not");
-        assert!(!all || taken.is_empty(), "{taken:?} are lost with the process");
+        assert!(!all || taken.is_empty(), "{taken:?} were lost without a power failure");
         self.lost.extend(taken);
         for revision in self.lost.range(oldest.max(1)..) {
             assert_eq!(written_at(handle, *revision).unwrap(), [], "revision {revision} was lost, and is back");
@@ -513,15 +523,15 @@ impl Known {
     }
 }
 
-/// Some lives, the first of which ends at this change of the disk.
-fn run(seed: u64, place: u64, killed: bool, tally: &mut Tally) -> bool {
-    let random = SimRandom::new(seed ^ place << 20);
-    let rig = small(seed ^ place);
-    let mut known = Known { states: vec![Seen::default()], tally: std::mem::take(tally), ..Known::default() };
+/// Runs several restarts. The first crash occurs at this disk operation.
+fn run(seed: u64, point: u64, killed: bool, tally: &mut Tally) -> bool {
+    let random = SimRandom::new(seed ^ point << 20);
+    let rig = small(seed ^ point);
+    let mut model = Model { states: vec![Observed::default()], tally: std::mem::take(tally), ..Model::default() };
     let mut in_flight = None;
     let (mut reached, mut all) = (false, false);
-    rig.disk.crash_after(place);
-    for life in 0..4 {
+    rig.disk.crash_after(point);
+    for restart in 0..4 {
         let server = loop {
             match rig.start() {
                 Ok(server) => break server,
@@ -533,14 +543,14 @@ fn run(seed: u64, place: u64, killed: bool, tally: &mut Tally) -> bool {
                 }
             }
         };
-        known.check(&server.handle(), all, in_flight.as_ref());
-        in_flight = known.live(&rig, &server, &random, if life == 0 { 120 } else { 40 });
+        model.check(&server.handle(), all, in_flight.as_ref());
+        in_flight = model.run_steps(&rig, &server, &random, if restart == 0 { 120 } else { 40 });
         if in_flight.is_none() && random.below(3) == 0 && rig.disk.call_off_crash() {
             stop(server);
             // Everything is synced now.
             rig.disk.power_cut();
             all = true;
-            known.states.drain(..known.states.len() - 1);
+            model.states.drain(..model.states.len() - 1);
             continue;
         }
         rig.disk.crash_after(0);
@@ -554,38 +564,38 @@ fn run(seed: u64, place: u64, killed: bool, tally: &mut Tally) -> bool {
         all = killed;
         rig.disk.crash_after(random.below(400));
     }
-    *tally = known.tally;
+    *tally = model.tally;
     reached
 }
 
-fn everywhere(places: impl Iterator<Item = u64>) -> Tally {
+fn crash_at(points: impl Iterator<Item = u64>) -> Tally {
     let mut tally = Tally::default();
-    for place in places {
-        println!("RELAXED_PLACE={place}");
-        run(17, place, place % 4 == 3, &mut tally);
+    for point in points {
+        println!("RELAXED_PLACE={point}");
+        run(17, point, point % 4 == 3, &mut tally);
     }
     println!("{tally:?}");
     tally
 }
 
 #[test]
-fn whenever_the_power_goes_it_takes_the_last_relaxed_steps_and_nothing_else() {
+fn sampled_power_cuts_lose_only_a_relaxed_suffix() {
     let tally = match std::env::var("RELAXED_PLACE") {
-        Ok(place) => everywhere([place.parse().unwrap()].into_iter()),
-        Err(_) => everywhere((0..400).step_by(9)),
+        Ok(point) => crash_at([point.parse().unwrap()].into_iter()),
+        Err(_) => crash_at((0..400).step_by(9)),
     };
-    assert!(tally.cuts_that_took_something > tally.cuts / 20 && tally.steps_taken > 0, "{tally:?}");
+    assert!(tally.lossy_cuts > tally.cuts / 20 && tally.steps_lost > 0, "{tally:?}");
 }
 
 #[test]
 #[ignore = "minutes; make crash-disk"]
-fn wherever_the_power_goes_it_takes_the_last_relaxed_steps_and_nothing_else() {
-    everywhere(0..1500);
+fn all_power_cuts_lose_only_a_relaxed_suffix() {
+    crash_at(0..1500);
 }
 
-/// Alone a class changes nothing that clients see: another Bramble answers the same.
+/// On a single member, relaxed durability does not change the data that clients see.
 #[test]
-fn a_member_with_a_class_says_so_and_starts_without_it_too() {
+fn relaxed_flags_are_reported_and_can_be_removed() {
     let dir = tempfile::tempdir().unwrap();
     let with = config(dir.path(), &FLAGS);
     assert!(with.notices.iter().any(|notice| notice.message.contains("acknowledged before they are synced")));

@@ -1,5 +1,5 @@
-//! A server on a simulated disk, clock and random source. Its WAL is there; LMDB's file is on the real one, and what it has
-//! committed when the server ends is what a crash leaves of it.
+//! A server with a simulated disk, clock and random source. The WAL is on the simulated disk. The
+//! LMDB file is on the real one, so its committed transactions always survive a crash.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -10,16 +10,15 @@ use std::time::Duration;
 use smol::block_on;
 use smol::future::poll_once;
 
-use super::super::boot::Tuning;
-use super::super::bootstrap::Outside;
-use super::super::seams::Nobody;
-use super::super::{Handle, Server};
 use super::config;
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::host::sim::{SimClock, SimDisk, SimRandom};
 use crate::mvcc::RowHead;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use crate::server::handle::Handle;
+use crate::server::io::NoPeers;
+use crate::server::startup::{Outside, Server, Tuning};
 use crate::wal::NoObserver;
 
 const OWN_FLAGS: [&str; 2] = ["--heartbeat-interval=10", "--election-timeout=100"];
@@ -34,19 +33,19 @@ pub struct Rig {
 }
 
 impl Rig {
-    /// With short ticks, so that a clock that was moved is soon looked at.
+    /// Uses short ticks, so that the event loop soon notices an advanced clock.
     pub fn new(seed: u64, flags: &[&str]) -> Rig {
         let disk = SimDisk::new(seed);
         let clock = Arc::new(SimClock::default());
         let random = Arc::new(SimRandom::new(seed ^ 0x5eed));
         let host = Host { disk: Arc::new(disk.clone()), clock: clock.clone(), random };
         let flags = OWN_FLAGS.iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
-        // Nothing of LMDB's file is lost with the power here, so it need not wait for a real disk.
+        // Simulated power failures do not affect the LMDB file, so a tmpfs is enough.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         Rig { disk, clock, tuning: Tuning::default(), host, dir, flags }
     }
 
-    /// With checkpoints and segments so small that a short run sees many.
+    /// Uses checkpoints and segments so small that a short run creates many.
     pub fn small(seed: u64) -> Rig {
         let mut rig = Rig::new(seed, &[]);
         rig.tuning.checkpoint_recent_bytes = 6 << 10;
@@ -55,7 +54,7 @@ impl Rig {
         rig
     }
 
-    /// Other flags from the next start on.
+    /// Replaces the flags for later starts.
     pub fn set_flags(&mut self, flags: &[&str]) {
         self.flags.truncate(OWN_FLAGS.len());
         self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
@@ -65,12 +64,13 @@ impl Rig {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         let config = config(self.dir.path(), &flags);
         Server::start_tuned(&config, self.host.clone(), Arc::new(NoObserver), self.tuning, Outside::EMPTY, |_| {
-            Ok(Box::new(Nobody))
+            Ok(Box::new(NoPeers))
         })
     }
 
-    /// Waits for `work`, which may rest: between two checkpoints of a compaction the disk is left to others for a while.
-    /// The clock goes no faster than the real one, or the request's time would be over while a thread waits for a processor.
+    /// Waits for `work` while advancing the clock, because checkpoints pause between the steps of a
+    /// compaction. The clock runs no faster than real time, or the request could time out while a
+    /// thread waits for a CPU.
     pub fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
         const STEP: Duration = Duration::from_micros(50);
         let mut work = pin!(work);
@@ -87,12 +87,12 @@ impl Rig {
         self.dir.path().join("member/wal")
     }
 
-    /// The checkpoint's file.
+    /// The path of the checkpoint file.
     pub fn db(&self) -> PathBuf {
         self.dir.path().join("member/snap/db")
     }
 
-    /// Forgets LMDB's directory, as a power cut does to a name that was never synced.
+    /// Deletes the checkpoint's directory, as a power failure does to an unsynced directory entry.
     pub fn lose_checkpoint(&self) {
         std::fs::remove_dir_all(self.dir.path().join("member")).unwrap();
     }
@@ -111,7 +111,7 @@ pub fn delete(handle: &Handle, key: &str) -> Result<i64, Error> {
     block_on(handle.delete_range(request)).map(|response| response.header.unwrap().revision)
 }
 
-/// Keys and values of an answer, in key order.
+/// The keys and values in a range, in key order.
 pub fn rows(handle: &Handle, request: &RangeRequest) -> Result<Vec<(String, String)>, Error> {
     let mut found = Vec::new();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
@@ -131,7 +131,7 @@ pub fn get(handle: &Handle, key: &str) -> Option<String> {
     rows(handle, &request).unwrap().pop().map(|(_, value)| value)
 }
 
-/// Everything that a revision has written and not deleted.
+/// The keys and values that were put at `revision`.
 pub fn written_at(handle: &Handle, revision: i64) -> Result<Vec<(String, String)>, Error> {
     let all = || bytes::Bytes::from_static(b"\0");
     rows(
@@ -147,7 +147,7 @@ pub fn written_at(handle: &Handle, revision: i64) -> Result<Vec<(String, String)
     )
 }
 
-/// One step of the clock, and the loop has seen it when this returns.
+/// Advances the clock and waits for a turn of the event loop.
 pub fn step(rig: &Rig, handle: &Handle, by: Duration) {
     rig.clock.advance(by);
     put(handle, "step", "").unwrap();

@@ -1,0 +1,290 @@
+//! Admission control: rejects commands that grow the store when the quota, disk space or memory is
+//! exhausted, and applies backpressure when checkpoints fall behind.
+//!
+//! Deletions and compactions are always admitted, because they are how an operator frees space.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::storage::Storage;
+use crate::error::{Error, Fault};
+use crate::host::{self, Clock, Host};
+use crate::mvcc::Store;
+
+/// Free space reserved on the checkpoint's disk. Deleting and compacting need space before they
+/// release any.
+const RESERVED_BYTES: u64 = 16 << 20;
+/// Free space reserved on the WAL's disk. Segments are recycled, so this only has to cover one more
+/// segment and one oversized segment.
+const WAL_RESERVED_BYTES: u64 = 6 << 20;
+/// A command above this size needs free space of its own, once in the WAL and once in the checkpoint.
+/// If it were admitted without, it would block every later entry.
+const LARGE_COMMAND_BYTES: u64 = 1 << 20;
+/// How often free disk space and memory use are sampled.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Limit on rows that are only in memory. Reaching it means that the checkpoint's disk has stalled.
+const MAX_RECENT_BYTES: u64 = 64 << 20;
+/// Above this many bytes of such rows, checkpoint work no longer yields the disk to WAL syncs.
+const URGENT_RECENT_BYTES: u64 = MAX_RECENT_BYTES / 4;
+/// Measured index memory per key of 40 bytes.
+const KEY_BYTES: u64 = 240;
+/// Approximate index memory per additional revision of a key.
+const REVISION_BYTES: u64 = 24;
+
+/// The configured limits.
+pub(super) struct Limits {
+    /// `--quota-backend-bytes`, reduced to what can be mapped.
+    pub quota_bytes: Option<u64>,
+    /// `--memory-limit`, in bytes.
+    pub memory_bytes: Option<u64>,
+    /// `--max-request-bytes`.
+    pub request_bytes: usize,
+}
+
+/// Tracks this member's resource use against its [`Limits`].
+pub(super) struct Admission {
+    limits: Limits,
+    host: Host,
+    storage: Arc<Storage>,
+    store: Arc<Store>,
+    /// Bytes that count towards the quota: checkpoint pages in use, plus rows not yet checkpointed.
+    used_bytes: AtomicU64,
+    /// Bytes of rows not yet checkpointed.
+    recent_bytes: AtomicU64,
+    /// Limits how often the NOSPACE alarm is proposed while an earlier proposal is in flight.
+    alarm_proposal: Throttle,
+    disk: DiskState,
+    memory: MemoryState,
+}
+
+#[derive(Default)]
+struct DiskState {
+    check: Throttle,
+    /// The last sample of [`Admission::available_bytes`].
+    available_bytes: AtomicU64,
+    /// Whether the last sample was below the reserve. Used to log only transitions.
+    is_low: AtomicBool,
+    /// The last checkpoint failed for lack of space.
+    checkpoint_full: AtomicBool,
+    /// The WAL cannot write its current batch for lack of space.
+    wal_full: AtomicBool,
+    /// This member is the leader, and every quorum includes a member whose disk is full.
+    quorum_full: AtomicBool,
+}
+
+#[derive(Default)]
+struct MemoryState {
+    check: Throttle,
+    /// Whether the last sample exceeded the limit.
+    is_low: AtomicBool,
+}
+
+/// Lets one caller through per [`CHECK_INTERVAL`]. Holds the next due time in milliseconds.
+#[derive(Default)]
+struct Throttle(AtomicU64);
+
+impl Throttle {
+    fn try_claim(&self, clock: &dyn Clock) -> bool {
+        let now = u64::try_from(clock.now().as_millis()).unwrap_or(u64::MAX);
+        let due = self.0.load(Ordering::Relaxed);
+        let next = now.saturating_add(CHECK_INTERVAL.as_millis() as u64);
+        now >= due && self.0.compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    }
+
+    fn reset(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+}
+
+impl Admission {
+    /// `used_bytes` is the size of the checkpoint's pages in use.
+    pub fn new(limits: Limits, host: Host, storage: Arc<Storage>, store: Arc<Store>, used_bytes: u64) -> Admission {
+        Admission {
+            limits,
+            host,
+            storage,
+            store,
+            used_bytes: used_bytes.into(),
+            recent_bytes: AtomicU64::new(0),
+            alarm_proposal: Throttle::default(),
+            disk: DiskState { available_bytes: u64::MAX.into(), ..DiskState::default() },
+            memory: MemoryState::default(),
+        }
+    }
+
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.limits.quota_bytes
+    }
+
+    pub fn max_request_bytes(&self) -> usize {
+        self.limits.request_bytes
+    }
+
+    /// Whether adding `cost` bytes would reach the quota.
+    pub fn exceeds_quota(&self, cost: u64) -> bool {
+        self.limits.quota_bytes.is_some_and(|quota| self.used_bytes.load(Ordering::Relaxed).saturating_add(cost) >= quota)
+    }
+
+    pub fn exceeds_half_of_quota(&self) -> bool {
+        self.limits.quota_bytes.is_some_and(|quota| self.used_bytes.load(Ordering::Relaxed) > quota / 2)
+    }
+
+    /// Checks disk space, memory and checkpoint backlog for a command that may add `cost` bytes.
+    ///
+    /// # Errors
+    /// `NoSpace` if disk space or memory is exhausted, `TooManyRequests` if checkpoints are behind.
+    pub fn check_resources(&self, cost: u64, is_leader: impl FnOnce() -> bool) -> Result<(), Error> {
+        if cost > LARGE_COMMAND_BYTES
+            && self.host.disk.free_bytes(self.storage.wal_root()).is_ok_and(|free| free < 2 * cost + WAL_RESERVED_BYTES)
+        {
+            return Err(Error::NoSpace);
+        }
+        // The leader decides for the cluster, because it knows which members have space. A follower
+        // rejects only if its own WAL is full: it could not apply the entry, so it could never respond.
+        let cluster_is_full = is_leader() && (self.disk.quorum_full.load(Ordering::Relaxed) || self.is_disk_full());
+        if cluster_is_full || self.disk.wal_full.load(Ordering::Relaxed) || self.is_memory_low() {
+            return Err(Error::NoSpace);
+        }
+        if self.is_backlogged() { Err(Error::TooManyRequests) } else { Ok(()) }
+    }
+
+    /// Whether this member's disk has no space for commands that grow the store.
+    pub fn is_disk_full(&self) -> bool {
+        self.disk.wal_full.load(Ordering::Relaxed) || self.is_checkpoint_full() || self.is_disk_low()
+    }
+
+    /// Describes the exhausted resource, if any, for `StatusResponse.errors`.
+    pub fn shortage(&self) -> Option<&'static str> {
+        if self.is_disk_full() {
+            Some("the disk is full")
+        } else if self.is_memory_low() {
+            Some("--memory-limit is reached")
+        } else {
+            None
+        }
+    }
+
+    /// Bytes of rows that are not yet checkpointed.
+    pub fn recent_bytes(&self) -> u64 {
+        self.recent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether more rows are waiting for a checkpoint than should be held in memory.
+    pub fn is_backlogged(&self) -> bool {
+        self.recent_bytes() > MAX_RECENT_BYTES
+    }
+
+    /// Whether checkpoint work should yield the disk to WAL syncs: clients have written recently, but
+    /// not so much that the next checkpoint is urgent.
+    pub fn should_yield_to_writes(&self) -> bool {
+        (1..URGENT_RECENT_BYTES).contains(&self.recent_bytes())
+    }
+
+    /// Accounts for newly applied rows. Only the event loop may call this.
+    pub fn on_applied(&self) {
+        let recent = self.store.stats().recent_bytes as u64;
+        let before = self.recent_bytes.swap(recent, Ordering::Relaxed);
+        self.used_bytes.store((self.used_bytes.load(Ordering::Relaxed) + recent).saturating_sub(before), Ordering::Relaxed);
+    }
+
+    /// Restarts the accounting from the checkpoint's size. Only the event loop may call this.
+    ///
+    /// # Errors
+    /// A fault if the size cannot be read.
+    pub fn remeasure(&self) -> Result<(), Fault> {
+        let measured = self.store.size().map(|size| self.used_bytes.store(size.in_use, Ordering::Relaxed));
+        self.recent_bytes.store(self.store.stats().recent_bytes as u64, Ordering::Relaxed);
+        measured
+    }
+
+    /// Returns true if the caller should propose the NOSPACE alarm now.
+    pub fn claim_alarm_proposal(&self) -> bool {
+        self.alarm_proposal.try_claim(&*self.host.clock)
+    }
+
+    /// Allows the next NOSPACE proposal immediately, because none is in flight any more.
+    pub fn on_alarm_applied(&self) {
+        self.alarm_proposal.reset();
+    }
+
+    pub fn is_checkpoint_full(&self) -> bool {
+        self.disk.checkpoint_full.load(Ordering::Relaxed)
+    }
+
+    pub fn set_checkpoint_full(&self, full: bool) {
+        self.disk.checkpoint_full.store(full, Ordering::Relaxed);
+    }
+
+    pub fn set_wal_full(&self, full: bool) {
+        self.disk.wal_full.store(full, Ordering::Relaxed);
+    }
+
+    pub fn set_quorum_full(&self, full: bool) {
+        self.disk.quorum_full.store(full, Ordering::Relaxed);
+    }
+
+    fn is_disk_low(&self) -> bool {
+        let sampled = self.disk.check.try_claim(&*self.host.clock);
+        if sampled {
+            self.disk.available_bytes.store(self.available_bytes(), Ordering::Relaxed);
+        }
+        // Admitted rows will need space in the checkpoint, and many can arrive between two samples.
+        let needed = self.recent_bytes().saturating_add(RESERVED_BYTES);
+        let low = self.disk.available_bytes.load(Ordering::Relaxed) < needed;
+        if sampled && self.disk.is_low.swap(low, Ordering::Relaxed) != low {
+            let path = self.storage.data_dir().display();
+            match low {
+                true => {
+                    log::error!(path:% = path; "disk is almost full: accepting only deletions and compactions")
+                }
+                false => log::info!(path:% = path; "disk has free space again"),
+            }
+        }
+        low
+    }
+
+    /// Bytes that checkpoints can use: free disk space plus free pages in the file. Zero if the WAL's
+    /// reserve is used up. A disk that cannot report its free space counts as unlimited.
+    fn available_bytes(&self) -> u64 {
+        let free = |dir: &Path| self.host.disk.free_bytes(dir).unwrap_or(u64::MAX);
+        if free(self.storage.wal_root()) < WAL_RESERVED_BYTES {
+            return 0;
+        }
+        let free_pages = self.store.size().map_or(0, |size| size.file - size.in_use);
+        free(self.storage.data_dir()).saturating_add(free_pages)
+    }
+
+    /// Whether the process is over its memory limit because of the key index. If the index uses less
+    /// than half of the limit, rejecting writes would not help: the rest belongs to a burst of client
+    /// requests and is freed when the burst ends.
+    fn is_memory_low(&self) -> bool {
+        let Some(limit) = self.limits.memory_bytes else { return false };
+        if !self.memory.check.try_claim(&*self.host.clock) {
+            return self.memory.is_low.load(Ordering::Relaxed);
+        }
+        let is_over = || self.index_bytes() > limit / 2 && host::own_memory().is_some_and(|bytes| bytes > limit);
+        let low = is_over() && {
+            // Free heap memory left by a burst does not count.
+            host::give_back_memory();
+            is_over()
+        };
+        if self.memory.is_low.swap(low, Ordering::Relaxed) != low {
+            match low {
+                true => {
+                    log::error!(limit_bytes = limit; "--memory-limit exceeded: accepting only deletions and compactions")
+                }
+                false => log::info!("memory use is below --memory-limit again"),
+            }
+        }
+        low
+    }
+
+    /// Estimated memory use of the key index.
+    fn index_bytes(&self) -> u64 {
+        let stats = self.store.stats();
+        let revisions = u64::try_from(stats.current - stats.compacted).unwrap_or(0);
+        (stats.keys as u64).saturating_mul(KEY_BYTES).saturating_add(revisions.saturating_mul(REVISION_BYTES))
+    }
+}

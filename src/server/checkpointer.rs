@@ -1,0 +1,141 @@
+//! The checkpoint thread, which is the only writer of the checkpoint file. It runs the event loop's
+//! [`Job`]s in order and sends their [`Outcome`]s to the inbox.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::Instant;
+
+use super::io::CheckpointIo;
+use super::message::{Input, Job, Outcome, Responder, respond};
+use super::shared::Shared;
+use super::storage::checkpoint::CheckpointBatch;
+use crate::backend::WriteError;
+use crate::error::{Error, Fault, is_no_space};
+use crate::host;
+use crate::metrics;
+use crate::mvcc;
+
+/// Owns the checkpoint thread.
+pub(super) struct Checkpointer {
+    jobs: Option<Sender<Job>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Checkpointer {
+    pub fn start(shared: Arc<Shared>) -> Result<Checkpointer, Fault> {
+        let (jobs, todo) = channel();
+        let work = move || todo.into_iter().for_each(|job| run_job(&shared, job));
+        let thread = thread::Builder::new().name("checkpoint".into()).spawn(work);
+        let thread = thread.map_err(|e| Fault::new(format!("cannot start the checkpoint thread: {e}")))?;
+        Ok(Checkpointer { jobs: Some(jobs), thread: Some(thread) })
+    }
+}
+
+impl CheckpointIo for Checkpointer {
+    fn submit(&self, job: Job) {
+        self.jobs.as_ref().expect("the sender is set until drop").send(job).expect("a panic aborts the process");
+    }
+}
+
+impl Drop for Checkpointer {
+    /// Waits for the queued jobs.
+    fn drop(&mut self) {
+        self.jobs = None;
+        if let Some(thread) = self.thread.take() {
+            thread.join().expect("a panic aborts the process");
+        }
+    }
+}
+
+/// Runs one job and reports its outcome.
+pub(super) fn run_job(shared: &Shared, job: Job) {
+    let outcome = match job {
+        Job::Checkpoint(batch) => write_checkpoint(shared, batch),
+        Job::Prune => {
+            prune(shared);
+            Ok(Some(Outcome::Pruned))
+        }
+        Job::Hash(revision, responder) => hash(shared, revision, responder),
+        Job::CommitSnapshot(commit) => commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied))),
+        Job::Defragment(responders) => return defragment(shared, responders),
+        Job::TrimHeap => return host::give_back_memory(),
+    };
+    match outcome {
+        Ok(Some(outcome)) => shared.inbox.push(Input::Checkpoint(outcome)),
+        Ok(None) => {}
+        Err(fault) => shared.inbox.push(Input::Fail(fault)),
+    }
+}
+
+fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Option<Outcome>, Fault> {
+    let started = shared.host.clock.now();
+    // A batch is obsolete if a snapshot has been installed since it was taken.
+    let Some(backend) = shared.state.store.backend_for(&batch.rows) else { return Ok(None) };
+    let written = if batch.has_changes() { backend.write(|writer| batch.write(writer)) } else { Ok(()) };
+    match written {
+        Ok(()) => {
+            shared.state.store.checkpointed(&batch.rows);
+            let (applied, took) = (batch.position.applied, shared.host.clock.now().saturating_sub(started));
+            log::debug!(applied:% = applied, took:? = took; "checkpoint written");
+            let blocked = batch.rows.leaves_garbage() && !batch.rows.removes_rows();
+            Ok(Some(Outcome::Written { applied, took, blocked }))
+        }
+        Err(WriteError::Full(error)) => {
+            let level = if shared.admission.is_checkpoint_full() { log::Level::Debug } else { log::Level::Error };
+            log::log!(level, error:% = error; "cannot write the checkpoint: out of space; will retry");
+            Ok(Some(Outcome::Full(batch)))
+        }
+        Err(WriteError::Fault(fault)) => Err(fault),
+    }
+}
+
+fn hash(shared: &Shared, revision: i64, responder: Option<Responder<mvcc::HashKv>>) -> Result<Option<Outcome>, Fault> {
+    match (shared.state.store.hash_kv(revision)?, responder) {
+        (result, Some(responder)) => {
+            respond(responder, result);
+            Ok(None)
+        }
+        (Ok(hashed), None) => Ok(Some(Outcome::Hashed(hashed))),
+        // The revision was compacted while it was being hashed.
+        (Err(_), None) => hash(shared, revision, None),
+    }
+}
+
+fn defragment(shared: &Shared, responders: Vec<Responder<()>>) {
+    let result = match shared.state.store.backend().defragment(&|| shared.admission.should_yield_to_writes()) {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => {
+            let path = shared.storage.db_path().display();
+            log::error!(path:% = path, error:% = error; "defragmentation failed: the existing checkpoint stays in use");
+            Err(if is_no_space(&error) { Error::NoSpace } else { Error::NotDefragmented })
+        }
+        Err(fault) => {
+            shared.inbox.push(Input::Fail(fault));
+            Err(Error::Stopped)
+        }
+    };
+    shared.inbox.push(Input::Checkpoint(Outcome::Defragmented));
+    for responder in responders {
+        respond(responder, result.clone());
+    }
+}
+
+/// Prunes the key index for the last compaction, in short steps.
+fn prune(shared: &Shared) {
+    if !shared.state.store.needs_pruning() {
+        return;
+    }
+    let started = Instant::now();
+    loop {
+        let step = Instant::now();
+        let more = shared.state.store.prune_step();
+        metrics::INDEX_COMPACTION_PAUSE.observe(step.elapsed());
+        if !more {
+            break;
+        }
+        // Readers and the event loop wait for the same lock.
+        thread::yield_now();
+    }
+    metrics::COMPACTION_TOTAL.observe(started.elapsed());
+}

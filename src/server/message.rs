@@ -1,0 +1,133 @@
+//! The messages that the event loop receives, and the jobs that it sends to the checkpoint thread.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_channel::oneshot;
+
+use super::peer::Unanswered;
+use super::state::StateView;
+use super::state::apply::Response;
+use super::state::command::Command;
+use super::state::membership::Change;
+use super::storage::checkpoint::CheckpointBatch;
+use super::storage::snapshot::{ReceivedSnapshot, SnapshotCommit};
+use crate::error::{Error, Fault};
+use crate::lease::LeaseId;
+use crate::mvcc::HashKv;
+use crate::pb::etcdserverpb::PeerAnswer;
+use crate::raft::{LogId, MemberId, Message};
+use crate::wal;
+
+/// Sends the result of a request to its caller. It is canceled if the caller has gone away.
+pub(super) type Responder<T> = oneshot::Sender<Result<T, Error>>;
+
+/// Sends `result`, if there is a caller and it is still waiting.
+pub(super) fn respond<T>(responder: impl Into<Option<Responder<T>>>, result: Result<T, Error>) {
+    if let Some(responder) = responder.into() {
+        let _ = responder.send(result);
+    }
+}
+
+/// A command to be appended to the Raft log.
+pub(super) struct Proposal {
+    /// The request id, which is also encoded in `data`.
+    pub id: u64,
+    pub command: Command,
+    /// The encoded command.
+    pub data: Bytes,
+    /// Receives the result of applying the command. `None` for internal and forwarded proposals.
+    pub responder: Option<Responder<Response>>,
+    /// For a proposal forwarded by another member: receives whether it was appended to the log.
+    pub accepted: Option<Responder<()>>,
+}
+
+impl Proposal {
+    /// Whether the client has gone away. Such a proposal must not enter the log later.
+    pub fn is_canceled(&self) -> bool {
+        self.responder.as_ref().is_some_and(|responder| responder.is_canceled())
+    }
+}
+
+/// Every input to the event loop other than a [`Proposal`].
+pub(super) enum Input {
+    /// Respond once the local state includes every write committed before this request.
+    ReadIndex(Responder<()>),
+    /// A Raft message from another member.
+    Raft(Message),
+    /// List the members that have acknowledged entries to this leader.
+    StartedMembers(Responder<Vec<MemberId>>),
+    /// Propose a membership change. Leader only.
+    ChangeMembership(Change, Responder<Response>),
+    /// Transfer leadership to this voter, or to the most up-to-date one.
+    TransferLeadership(Option<MemberId>, Responder<()>),
+    /// Send an encoded peer request to the leader.
+    ForwardToLeader(Bytes, Responder<PeerAnswer>),
+    /// Respond once this leader has applied an entry of its term, or with `NotLeader`.
+    AwaitLeadership(Responder<()>),
+    /// Another member reports that its disk is full.
+    PeerDiskFull(MemberId),
+    /// Respond once this expired lease is revoked, or with `NotLeader` if this member is not the leader.
+    AwaitRevoke(LeaseId, Responder<()>),
+    /// The outcome of the peer request with this number.
+    PeerResponse(u64, Result<Bytes, Unanswered>),
+    /// Take a view of the replicated state, for a backup.
+    View(Responder<StateView>),
+    /// Hash the history up to this revision.
+    Hash(i64, Responder<HashKv>),
+    /// Another member reports that this member has been removed.
+    Removed,
+    /// The connection to another member indicates that its process has exited.
+    PeerDown(MemberId),
+    /// A complete snapshot has been received, with the Raft message that announced it.
+    SnapshotReceived(Message, Box<ReceivedSnapshot>),
+    /// Sending a snapshot to this member has finished; `true` if it was delivered.
+    SnapshotSent(MemberId, bool),
+    /// Respond once the rows compacted at this revision are deleted from disk.
+    AwaitPhysicalCompaction(i64, Responder<()>),
+    /// Checkpoint the applied state, then defragment the file.
+    Defragment(Responder<()>),
+    /// Respond immediately. The watchdog uses this to detect a stuck event loop.
+    Ping(Responder<()>),
+    /// Progress of the WAL thread.
+    Wal(wal::Report),
+    /// The result of a [`Job`].
+    Checkpoint(Outcome),
+    /// Exit with a fatal error.
+    Fail(Fault),
+    /// Shut down cleanly.
+    Stop,
+}
+
+/// Work for the checkpoint thread.
+pub(super) enum Job {
+    Checkpoint(Box<CheckpointBatch>),
+    /// Prune the key index for the last compaction.
+    Prune,
+    /// Rewrite the file without free pages, once for all these callers.
+    Defragment(Vec<Responder<()>>),
+    /// Replace the checkpoint and the WAL with those of an installed snapshot.
+    CommitSnapshot(SnapshotCommit),
+    /// Hash the history up to this revision (0 for the current one). Without a responder, the result
+    /// goes to the event loop.
+    Hash(i64, Option<Responder<HashKv>>),
+    /// Return free heap memory to the kernel, which takes too long for the event loop.
+    TrimHeap,
+}
+
+/// The result of a [`Job`].
+pub(super) enum Outcome {
+    /// The checkpoint now covers `applied`. `blocked` means that compacted rows remain and none could
+    /// be deleted, because reads in progress still need them.
+    Written { applied: LogId, took: Duration, blocked: bool },
+    /// The disk is full. The next checkpoint has to include this batch's changes.
+    Full(Box<CheckpointBatch>),
+    /// The key index is pruned.
+    Pruned,
+    /// Defragmentation has finished or failed.
+    Defragmented,
+    /// The hash that the event loop requested.
+    Hashed(HashKv),
+    /// The snapshot that ends at this entry is now the durable checkpoint.
+    SnapshotCommitted(LogId),
+}

@@ -1,0 +1,121 @@
+//! Encodes the requests that members send each other besides Raft messages (`PeerQuestion` and
+//! `PeerAnswer`). A request gets at most one response. Without a response, the sender may not know
+//! whether the request was handled.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::error::Error;
+use crate::pb::etcdserverpb::{ClusterState, PeerAnswer, PeerQuestion};
+
+/// Why a peer request has no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unanswered {
+    /// The request was certainly not delivered, so it is safe to retry.
+    Unheard,
+    /// The request may or may not have been handled.
+    Unknown,
+}
+
+/// Defines both directions of the mapping from one list. The match on `Error` is exhaustive, so a new
+/// variant does not compile until it is listed here.
+macro_rules! error_codes {
+    ($($code:literal => $error:ident,)* local: $($local:ident),* $(,)?) => {
+        /// The wire code of an error.
+        pub(super) fn error_code(error: &Error) -> u32 {
+            match error {
+                $(Error::$error => $code,)*
+                $(Error::$local)|* => error_code(&Error::Timeout),
+            }
+        }
+
+        /// The error for a wire code; `None` for 0. A code from a newer version becomes `Timeout`.
+        pub(super) fn error_from_code(code: u32) -> Option<Error> {
+            match code {
+                0 => None,
+                $($code => Some(Error::$error),)*
+                _ => Some(Error::Timeout),
+            }
+        }
+    };
+}
+
+// Members of different versions talk to each other, so a code must never be reused.
+error_codes! {
+    1 => NotLeader,
+    2 => NoLeader,
+    3 => LeaderChanged,
+    4 => TooManyRequests,
+    5 => NoSpace,
+    6 => RequestTooLarge,
+    7 => Corrupt,
+    8 => Stopped,
+    9 => Timeout,
+    10 => TimeoutLeaderFailed,
+    11 => TimeoutConnectionLost,
+    12 => LeaseNotFound,
+    13 => MemberNotFound,
+    14 => MemberExists,
+    15 => PeerUrlExists,
+    16 => MemberNotEnoughStarted,
+    17 => MemberNotLearner,
+    18 => LearnerNotReady,
+    19 => TooManyLearners,
+    20 => Unhealthy,
+    21 => BadLeaderTransferee,
+    22 => TransferTimeout,
+    23 => Compacted,
+    24 => FutureRevision,
+    25 => MemberBadUrls,
+    // No peer request fails with these. They would be sent as `Timeout`: the outcome is unknown.
+    local: EmptyKey, KeyNotFound, ValueProvided, LeaseProvided, TooManyOps, DuplicateKey, InvalidClientApiVersion,
+    InvalidSortOption, UnknownAlarmAction, LeaseTtlTooLarge, AnswerTooLarge, LeaseExists, LearnerNotSupported,
+    TimeoutWaitAppliedIndex, NotDefragmented, StreamSort, StreamRevisionFilter, Canceled, DeadlineExceeded,
+}
+
+/// The ids of a cluster's voters.
+pub(super) fn voters_of(cluster: &ClusterState) -> impl Iterator<Item = u64> + '_ {
+    cluster.members.iter().filter(|member| !member.is_learner).map(|member| member.id)
+}
+
+pub(super) fn encode_request(request: &PeerQuestion) -> Bytes {
+    request.encode_to_vec().into()
+}
+
+pub(super) fn encode_response(result: Result<PeerAnswer, Error>) -> Bytes {
+    let response = result.unwrap_or_else(|error| PeerAnswer { refusal: error_code(&error), ..PeerAnswer::default() });
+    response.encode_to_vec().into()
+}
+
+/// Decodes a response or its error. Malformed input becomes `Timeout`, as if there were no response.
+pub(super) fn decode_response(bytes: Bytes) -> Result<PeerAnswer, Error> {
+    let response = PeerAnswer::decode(bytes).map_err(|error| {
+        log::warn!(error:% = error; "cannot decode peer response");
+        Error::Timeout
+    })?;
+    error_from_code(response.refusal).map_or(Ok(response), Err)
+}
+
+/// The cluster state in an encoded peer response, if it has one.
+pub fn read_cluster(bytes: Bytes) -> Option<ClusterState> {
+    decode_response(bytes).ok()?.cluster
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_codes_round_trip() {
+        for code in 1..=25 {
+            let error = error_from_code(code).unwrap();
+            assert_eq!(error_code(&error), code);
+            assert_eq!(decode_response(encode_response(Err(error.clone()))), Err(error));
+        }
+        assert_eq!(error_code(&Error::EmptyKey), 9);
+        assert_eq!(error_from_code(0), None);
+        assert_eq!(error_from_code(9999), Some(Error::Timeout), "a code from a newer version");
+        assert_eq!(decode_response(encode_response(Ok(PeerAnswer::default()))), Ok(PeerAnswer::default()));
+        assert_eq!(decode_response(Bytes::from_static(b"\xff")), Err(Error::Timeout));
+    }
+}

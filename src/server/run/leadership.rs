@@ -1,0 +1,201 @@
+//! Leader changes, the duties of a new leader, and leadership transfer (Raft thesis §3.10).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::contacts::Contacts;
+use crate::error::{Error, Fault};
+use crate::metrics;
+use crate::raft::{Core, Event, Leadership, MemberId, Term};
+use crate::server::io::PeerIo;
+use crate::server::message::{Responder, respond};
+use crate::server::shared::Shared;
+
+/// Election timeouts without a leader after which requests that require one are failed.
+const LEADER_LOSS_TIMEOUTS: u32 = 3;
+
+/// The leader-related state that the server keeps outside the Raft core.
+pub(super) struct LeaderState {
+    shared: Arc<Shared>,
+    election_timeout: Duration,
+    /// The last term in which this member, as leader, applied an entry and started the lease timers.
+    established: Option<Term>,
+    leaderless_since: Option<Duration>,
+    /// When this member learned of the current leader.
+    leader_since: Option<Duration>,
+    /// Requests waiting for this leader to be established, with their start times.
+    waiters: Vec<(Duration, Responder<()>)>,
+    transfer: Option<Transfer>,
+}
+
+struct Transfer {
+    to: MemberId,
+    deadline: Duration,
+    responder: Responder<()>,
+}
+
+impl LeaderState {
+    pub fn new(shared: Arc<Shared>, election_timeout: Duration) -> LeaderState {
+        LeaderState {
+            shared,
+            election_timeout,
+            established: None,
+            leaderless_since: None,
+            leader_since: None,
+            waiters: Vec::new(),
+            transfer: None,
+        }
+    }
+
+    /// Whether this member has applied an entry as leader of the current term. Only then does it know
+    /// all committed entries (Raft paper §8) and the leases' deadlines.
+    pub fn is_established(&self, core: &Core) -> bool {
+        self.established == Some(core.term())
+    }
+
+    /// How long this member has known the current leader.
+    pub fn leader_age(&self) -> Duration {
+        self.leader_since.map_or(Duration::ZERO, |since| self.now().saturating_sub(since))
+    }
+
+    /// Publishes a new term or leader.
+    pub fn on_changed(&mut self, leadership: Leadership, core: &Core) {
+        let (status, term) = (&self.shared.raft, leadership.term.0);
+        // etcd's log texts.
+        match (leadership.leader, status.leader()) {
+            (Some(leader), _) => log::info!("elected leader {leader} at term {term}"),
+            (None, Some(leader)) => log::info!("lost leader {leader} at term {term}"),
+            (None, None) => {}
+        }
+        let previous = status.set_leader(leadership.term, leadership.leader);
+        if leadership.leader.is_some() {
+            if previous != leadership.leader {
+                metrics::LEADER_CHANGES.inc();
+            }
+            self.leaderless_since = None;
+            status.leader_loss().reset();
+            self.leader_since = Some(self.now());
+        }
+        if !core.is_leader() {
+            status.set_local_reads_linearizable(false);
+            self.shared.lessor().demote();
+        }
+    }
+
+    /// Establishes this leader once it has applied an entry of its own term.
+    pub fn on_applied(&mut self, applied: Term, core: &Core) {
+        if !core.is_leader() {
+            return;
+        }
+        let is_only_voter = core.conf().voters == [core.id()];
+        if applied == core.term() && !self.is_established(core) {
+            self.established = Some(applied);
+            // Extend all leases. Clients could not renew while there was no leader, or they renewed at
+            // the old one, which checks its quorum once per election timeout and may need two checks to
+            // step down. A single voter was the leader throughout, apart from its restart.
+            let extension = if is_only_voter { Duration::ZERO } else { self.election_timeout * 2 };
+            self.shared.lessor().promote(self.now(), extension);
+        }
+        if self.is_established(core) && is_only_voter {
+            // Not before the whole batch is applied: a member that it removes may already have
+            // acknowledged one of its entries to a client.
+            self.shared.raft.set_local_reads_linearizable(true);
+        }
+    }
+
+    /// Notifies the waiters for leader loss if there has been no leader for too long.
+    pub fn check_leader_loss(&mut self, now: Duration, core: &Core) {
+        if core.leader().is_none() {
+            let since = *self.leaderless_since.get_or_insert(now);
+            if now >= since + self.election_timeout * LEADER_LOSS_TIMEOUTS {
+                self.shared.raft.leader_loss().notify();
+            }
+        }
+    }
+
+    /// Queues a request until this member is an established leader, or is not the leader.
+    pub fn add_waiter(&mut self, responder: Responder<()>) {
+        self.waiters.push((self.now(), responder));
+    }
+
+    /// Responds to the waiters, unless this member is a leader that is not established yet.
+    pub fn notify_waiters(&mut self, core: &Core) {
+        if !self.waiters.is_empty() && (!core.is_leader() || self.is_established(core)) {
+            let result = if core.is_leader() { Ok(()) } else { Err(Error::NotLeader) };
+            self.waiters.drain(..).for_each(|(_, responder)| respond(responder, result.clone()));
+        }
+    }
+
+    /// Fails the waiters that are older than `timeout`. `cause` maps a start time to the error.
+    pub fn time_out(&mut self, now: Duration, timeout: Duration, cause: impl Fn(Duration) -> Error) {
+        let late = self.waiters.extract_if(.., |(at, _)| *at + timeout <= now);
+        late.for_each(|(at, responder)| respond(responder, Err(cause(at))));
+    }
+
+    /// Returns a function that maps the start time of a timed-out request to etcd's error for it.
+    pub fn timeout_cause(&self, core: &Core, contacts: &Contacts) -> impl Fn(Duration) -> Error + use<> {
+        let (leader_since, leader) = (self.leader_since, core.leader());
+        let is_connected = leader.is_none_or(|leader| leader == core.id() || contacts.is_active(leader));
+        move |at| match leader {
+            Some(_) if leader_since.is_some_and(|since| at < since) => Error::TimeoutLeaderFailed,
+            Some(_) if !is_connected => Error::TimeoutConnectionLost,
+            _ => Error::Timeout,
+        }
+    }
+
+    pub fn is_transferring(&self) -> bool {
+        self.transfer.is_some()
+    }
+
+    /// Starts a leadership transfer to the voter `to`. Without a target, picks the active voter with
+    /// the longest log, preferring those that accept peer requests.
+    pub fn transfer(
+        &mut self,
+        to: Option<MemberId>,
+        responder: Responder<()>,
+        core: &mut Core,
+        contacts: &Contacts,
+        peers: &dyn PeerIo,
+    ) -> Result<(), Fault> {
+        let conf = core.conf();
+        let best = || {
+            let others = core.matched().filter(|(member, _)| conf.is_voter(*member) && contacts.is_active(*member));
+            others.max_by_key(|(member, matched)| (peers.can_reach(*member), *matched)).map(|(member, _)| member)
+        };
+        let result = match to.or_else(best) {
+            _ if !core.is_leader() => Err(Error::NotLeader),
+            Some(to) if to == core.id() => Ok(()),
+            Some(to) if conf.is_voter(to) => {
+                log::info!(to:% = to; "starting leadership transfer");
+                let deadline = self.now() + self.election_timeout;
+                if let Some(earlier) = self.transfer.replace(Transfer { to, deadline, responder }) {
+                    respond(earlier.responder, Err(Error::TransferTimeout));
+                }
+                return core.step(Event::Transfer(to));
+            }
+            _ => Err(Error::BadLeaderTransferee),
+        };
+        respond(responder, result);
+        Ok(())
+    }
+
+    /// Finishes the transfer if its target has become the leader or its deadline has passed.
+    pub fn poll_transfer(&mut self, now: Duration, core: &Core) {
+        let finished = self.transfer.take_if(|transfer| core.leader() == Some(transfer.to) || now >= transfer.deadline);
+        let Some(Transfer { to, deadline, responder }) = finished else { return };
+        let succeeded = core.leader() == Some(to);
+        log::info!(to:% = to; "leadership transfer {}", if succeeded { "finished" } else { "timed out" });
+        respond(responder, if succeeded && now < deadline { Ok(()) } else { Err(Error::TransferTimeout) });
+    }
+
+    /// Cancels a transfer to a member whose process has exited. This member remains the leader.
+    pub fn abort_transfer_to(&mut self, member: MemberId, core: &mut Core) -> Result<(), Fault> {
+        let Some(transfer) = self.transfer.take_if(|transfer| transfer.to == member) else { return Ok(()) };
+        respond(transfer.responder, Err(Error::TransferTimeout));
+        core.step(Event::Transfer(core.id()))
+    }
+
+    fn now(&self) -> Duration {
+        self.shared.host.clock.now()
+    }
+}

@@ -1,0 +1,130 @@
+//! This member's own standing in the cluster: publishing its attributes, becoming ready, guarding
+//! against a lost disk, and exiting after its removal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::leadership::LeaderState;
+use super::settings::Settings;
+use crate::error::Fault;
+use crate::pb::etcdserverpb::{ClusterVersionSetRequest, MemberAttrSetRequest, MemberAttributes};
+use crate::raft::{Body, Core, MemberId};
+use crate::server::shared::Shared;
+use crate::server::state::command::Command;
+
+/// The etcd API version that a new cluster reports.
+const CLUSTER_VERSION: &str = "3.7.0";
+/// How long a removed member keeps running once others know of the removal, so that its clients and
+/// the remaining members learn of it too.
+const REMOVAL_GRACE: Duration = Duration::from_secs(1);
+/// The same, in election timeouts, if it may be the only member that knows. The others may need its
+/// vote before they can learn of the removal from each other.
+const REMOVAL_GRACE_TIMEOUTS: u32 = 4;
+/// Election timeouts after which every campaign that this member may have voted in is over. A campaign
+/// lasts at most two, on a clock that may be slow.
+const CAMPAIGN_TIMEOUTS: u32 = 3;
+
+pub(super) struct Presence {
+    shared: Arc<Shared>,
+    election_timeout: Duration,
+    /// When this member last proposed its attributes. It retries until they are applied.
+    published_at: Option<Duration>,
+    /// Called when the member becomes ready; `None` afterwards.
+    on_ready: Option<Box<dyn FnOnce() + Send>>,
+    /// When to exit, if this member has been removed.
+    exit_at: Option<Duration>,
+    /// Vote requests are ignored before this time.
+    votes_from: Duration,
+}
+
+impl Presence {
+    pub fn new(shared: Arc<Shared>, settings: &Settings, now: Duration, on_ready: Box<dyn FnOnce() + Send>) -> Presence {
+        let election_timeout = settings.election_timeout;
+        let pause = if settings.may_have_voted { election_timeout * CAMPAIGN_TIMEOUTS } else { Duration::ZERO };
+        Presence {
+            shared,
+            election_timeout,
+            published_at: None,
+            on_ready: Some(on_ready),
+            exit_at: None,
+            votes_from: now + pause,
+        }
+    }
+
+    /// Whether `body` is a vote request that must be ignored. A member that lost its disk may already
+    /// have voted in the same term, and a second vote could elect two leaders (Raft paper §5.2).
+    pub fn withholds_vote(&self, body: &Body) -> bool {
+        matches!(body, Body::PreVote { .. } | Body::Vote { .. }) && self.shared.host.clock.now() < self.votes_from
+    }
+
+    /// Checks the sender of a Raft message to a single-member cluster.
+    ///
+    /// Such a member predates all others and knows every one of them. A message from an unknown member
+    /// with the same cluster id therefore means that this member bootstrapped a second time.
+    pub fn check_sender_is_known(&self, from: MemberId) -> Result<(), Fault> {
+        let members = self.shared.state.members();
+        if members.get(from).is_some() || members.is_removed(from) {
+            return Ok(());
+        }
+        let own = self.shared.member_id();
+        Err(Fault::new(format!(
+            "received a message from {from}, which belongs to this cluster but is unknown here: this member has lost its disk \
+             or was restored from an older backup, and is running as a cluster of one. Remove {own} on the other members \
+             (etcdctl member remove), add it again, and start it with an empty data directory and \
+             --initial-cluster-state=existing. If the other members were abandoned, as with --force-new-cluster, stop them first"
+        )))
+    }
+
+    /// Proposes this member's name and client URLs, and a new cluster's version, until they are
+    /// applied. Then reports the member as ready.
+    pub fn publish(&mut self, now: Duration, core: &Core, leader: &LeaderState, settings: &Settings) {
+        if self.on_ready.is_none() || core.leader().is_none() {
+            return;
+        }
+        let members = self.shared.state.members();
+        let own = members.get(core.id());
+        let is_published = own.is_some_and(|own| own.name == settings.name && own.client_urls == settings.client_urls);
+        let (is_member, has_version) = (own.is_some(), members.cluster_version().is_some());
+        drop(members);
+        if is_published && has_version {
+            // A leader can serve only after it has applied its first entry.
+            let can_serve = !core.is_leader() || leader.is_established(core);
+            if can_serve && !self.shared.lifecycle.in_initial_check() {
+                self.on_ready.take().into_iter().for_each(|on_ready| on_ready());
+            }
+            return;
+        }
+        if !is_member || self.published_at.is_some_and(|at| now < at + settings.request_timeout) {
+            return;
+        }
+        self.published_at = Some(now);
+        if !is_published {
+            let attributes = MemberAttributes { name: settings.name.clone(), client_urls: settings.client_urls.clone() };
+            let request = MemberAttrSetRequest { member_id: core.id().0, member_attributes: Some(attributes) };
+            self.shared.propose_internal(Command::MemberAttributes(request));
+        }
+        if !has_version && core.is_leader() {
+            self.shared.propose_internal(Command::ClusterVersion(ClusterVersionSetRequest { ver: CLUSTER_VERSION.to_owned() }));
+        }
+    }
+
+    /// Schedules the exit of this removed member. It waits longer if the others may not know yet.
+    pub fn on_removed(&mut self, others_know: bool) {
+        if self.exit_at.is_none() {
+            log::error!("the member has been permanently removed from the cluster");
+            self.shared.lifecycle.mark_removed();
+        }
+        let grace = if others_know { REMOVAL_GRACE } else { self.election_timeout * REMOVAL_GRACE_TIMEOUTS };
+        let exit_at = self.shared.host.clock.now() + grace;
+        self.exit_at = Some(self.exit_at.map_or(exit_at, |earlier| earlier.min(exit_at)));
+    }
+
+    /// Whether this member was removed and its grace period is over. Logs the reason if so.
+    pub fn should_exit(&self, now: Duration) -> bool {
+        let is_over = self.exit_at.is_some_and(|at| now >= at);
+        if is_over {
+            log::error!("{}", self.shared.removal_message());
+        }
+        is_over
+    }
+}

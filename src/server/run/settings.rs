@@ -1,0 +1,56 @@
+//! The part of the configuration that the event loop uses.
+
+use std::time::Duration;
+
+use crate::server::storage::relaxed::RelaxedPolicy;
+
+pub(crate) struct Settings {
+    /// The Raft tick, which is also the heartbeat interval.
+    pub tick: Duration,
+    /// How long a proposal may take before its client gets a timeout, with the outcome unknown.
+    pub request_timeout: Duration,
+    pub thresholds: Thresholds,
+    /// Applying one batch of entries for longer than this logs a warning.
+    pub warning_apply: Duration,
+    pub election_timeout: Duration,
+    /// How long shutdown waits for the WAL and checkpoint threads.
+    pub shutdown_timeout: Duration,
+    /// Which writes may be acknowledged before they are synced, and the longest delay of that sync.
+    pub relaxed: Option<(RelaxedPolicy, Duration)>,
+    /// The name and client URLs that this member publishes to the cluster.
+    pub name: String,
+    pub client_urls: Vec<String>,
+    /// Applied entries that the Raft log keeps for lagging followers.
+    pub catchup_entries: u64,
+    /// Bytes of entries that the Raft log keeps while a follower receives a snapshot.
+    pub snapshot_catchup_bytes: usize,
+    pub strict_reconfig_check: bool,
+    pub max_learners: usize,
+    /// This member starts empty in a running cluster, and may have voted before it lost its disk.
+    pub may_have_voted: bool,
+    pub checks: Checks,
+}
+
+/// A checkpoint is written when any of these is reached since the previous one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Thresholds {
+    /// Bytes of rows that are only in memory.
+    pub recent_bytes: u64,
+    /// Bytes written to the WAL.
+    pub wal_bytes: u64,
+    /// Applied entries.
+    pub entries: u64,
+    /// Elapsed time, if there is anything to write.
+    pub interval: Duration,
+}
+
+/// When members compare their hashes to detect corruption.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Checks {
+    /// Before this member starts to serve.
+    pub at_start: bool,
+    /// Periodically. Zero disables it.
+    pub interval: Duration,
+    /// After a compaction, but at least this long after the previous check. Zero disables it.
+    pub after_compaction: Duration,
+}

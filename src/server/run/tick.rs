@@ -1,0 +1,147 @@
+//! The event loop's periodic work: Raft ticks, timeouts, lease expiry and auto-compaction.
+
+use std::time::Duration;
+
+use futures_channel::oneshot;
+
+use super::{EventLoop, Settings, leases};
+use crate::error::{Error, Fault};
+use crate::host;
+use crate::metrics;
+use crate::pb::etcdserverpb::{CompactionRequest, PeerQuestion};
+use crate::raft::Event;
+use crate::server::message::{Job, respond};
+use crate::server::peer::encode_request;
+use crate::server::state::command::Command;
+
+/// The loop is late after this many tick intervals without a tick (etcd's value).
+const LATE_TICKS: u32 = 3;
+/// A tick that is later than this means that the process was paused. Such a tick expires no leases, so
+/// that keepalives sent during the pause are handled first.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// Tracks when the loop last ticked, and whether it was late.
+pub(super) struct Ticker {
+    last: Duration,
+    /// After a late tick, another leader may have been elected unnoticed. Until this time the member
+    /// confirms its leadership before it acts on state that only the leader has.
+    stale_until: Duration,
+}
+
+impl Ticker {
+    pub fn new(now: Duration) -> Ticker {
+        Ticker { last: now, stale_until: Duration::ZERO }
+    }
+
+    pub fn next_due(&self, settings: &Settings) -> Duration {
+        self.last + settings.tick
+    }
+
+    /// Records a tick and returns the time since the previous one.
+    fn advance(&mut self, now: Duration, settings: &Settings, has_peers: bool) -> Duration {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.last, now));
+        if elapsed > settings.tick * LATE_TICKS && has_peers {
+            self.stale_until = now + settings.election_timeout * 2;
+        }
+        elapsed
+    }
+
+    fn is_stale(&self, now: Duration) -> bool {
+        now < self.stale_until
+    }
+}
+
+impl EventLoop {
+    pub(super) fn tick(&mut self, now: Duration) -> Result<(), Fault> {
+        let has_peers = !self.is_single_member();
+        let elapsed = self.ticker.advance(now, &self.settings, has_peers);
+        if self.core.is_leader() && elapsed > self.settings.tick * 2 {
+            metrics::LATE_HEARTBEATS.inc();
+        }
+        if !self.ticker.is_stale(now) && (!self.core.is_leader() || self.contacts.has_quorum(&self.core)) {
+            self.shared.raft.set_fresh_until(now + self.settings.tick * LATE_TICKS);
+        }
+        self.core.step(Event::Tick)?;
+        self.time_out_requests(now);
+        self.retry_membership_changes(now)?;
+        self.leader.poll_transfer(now, &self.core);
+        self.consistency.tick(now, &self.core, &mut self.forwarding, &mut self.io)?;
+        self.outgoing.report_finished(now, &mut self.core)?;
+        self.offer_snapshot()?;
+        self.check_disk_space(now)?;
+        self.sync_relaxed_writes();
+        if self.heap_trim.poll(now, self.applied.index.0, || host::own_memory().unwrap_or(0)) {
+            self.io.checkpointer.submit(Job::TrimHeap);
+        }
+        self.leader.check_leader_loss(now, &self.core);
+        // Followers sample revisions too, so that a new leader has its own history to compact by.
+        let compaction = self.compactor.due(now, self.shared.state.store.current());
+        if self.core.is_leader() && elapsed <= self.settings.tick + PAUSE {
+            for command in leases::due_commands(&self.shared, now) {
+                self.proposals.propose_as_leader(&mut self.core, self.applied.index, command);
+            }
+            if let Some(revision) = compaction {
+                log::info!(revision = revision; "starting auto-compaction");
+                let command = Command::Compaction(CompactionRequest { revision, physical: false });
+                self.proposals.propose_as_leader(&mut self.core, self.applied.index, command);
+            }
+        }
+        Ok(())
+    }
+
+    fn time_out_requests(&mut self, now: Duration) {
+        let timeout = self.settings.request_timeout;
+        let cause = self.leader.timeout_cause(&self.core, &self.contacts);
+        self.proposals.time_out(now, timeout, &cause);
+        self.forwarding.time_out(now, timeout, &cause);
+        self.leader.time_out(now, timeout, &cause);
+        self.reads.time_out(now, timeout);
+        self.revoke_waiters.poll(now, timeout, self.core.is_leader(), &self.shared);
+    }
+
+    /// Retries deferred membership changes. One that times out here was never proposed.
+    fn retry_membership_changes(&mut self, now: Duration) -> Result<(), Fault> {
+        for (at, change, responder) in self.reconfig.take_deferred() {
+            if at + self.settings.request_timeout <= now {
+                respond(responder, Err(Error::Timeout));
+            } else {
+                self.change_membership(change, at, responder)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Samples this member's disk. If it is full, a follower reports that to the leader, and a leader
+    /// transfers leadership.
+    fn check_disk_space(&mut self, now: Duration) -> Result<(), Fault> {
+        if !self.disk_space.start_check(now) {
+            return Ok(());
+        }
+        let has_peers = self.core.conf().members().any(|member| member != self.core.id());
+        if self.disk_space.set_full(has_peers && self.shared.admission.is_disk_full(), now) {
+            self.reclaim_wal();
+        }
+        let is_leader = self.core.is_leader() && has_peers;
+        self.shared.admission.set_quorum_full(is_leader && self.disk_space.blocks_quorum(&self.core, &self.contacts));
+        if !is_leader {
+            if self.disk_space.claim_report(now) {
+                let report = encode_request(&PeerQuestion { lacks_room: true, ..PeerQuestion::default() });
+                self.forwarding.queue_request(self.now(), report, oneshot::channel().0);
+            }
+            return Ok(());
+        }
+        let target = self.disk_space.pick_successor(now, self.leader.leader_age(), &self.core, &self.contacts, &*self.io.peers);
+        let Some(to) = target else { return Ok(()) };
+        log::warn!(to:% = to; "the disk is full: transferring leadership to a member with free space");
+        self.transfer_leadership(Some(to), oneshot::channel().0)
+    }
+
+    /// Requests a WAL sync if relaxed writes would exceed `--relaxed-interval` by the next tick.
+    fn sync_relaxed_writes(&self) {
+        let Some((_, interval)) = self.settings.relaxed else { return };
+        let waited = self.io.wal.unsynced_for();
+        if !waited.is_zero() && waited + self.settings.tick >= interval {
+            self.io.wal.sync();
+        }
+    }
+}

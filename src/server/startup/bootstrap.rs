@@ -1,0 +1,301 @@
+//! A member's first start: determines its identity and the initial members. Nothing is created
+//! before this succeeds, so a rejected start leaves no files behind.
+//!
+//! The members of a new cluster compute their ids from the same flags and start with the same log.
+//! A joining member starts with an empty log and asks the others for its id. In both cases an id
+//! may start only once. A member that lost its disk has forgotten its votes and acknowledgements,
+//! which Raft requires to be durable. It must be removed and added again under a new id.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+
+use crate::config::{Config, same_urls};
+use crate::error::Fault;
+use crate::pb::etcdserverpb::ClusterState;
+use crate::raft::MemberId;
+use crate::server::peer::voters_of;
+use crate::server::state::membership::{Member, Membership, cluster_id, member_id};
+use crate::wal::Identity;
+
+/// The network lookups that a member without state needs.
+#[derive(Clone, Copy)]
+pub struct Outside<'a> {
+    /// Fetches the cluster's state from the members at these peer URLs; `None` if none responds.
+    pub ask: &'a dyn Fn(&[String]) -> Option<ClusterState>,
+    /// Resolves a `host:port` to its sorted addresses.
+    pub resolve: &'a dyn Fn(&str) -> Result<Vec<String>, String>,
+}
+
+impl Outside<'_> {
+    /// No peer responds and no name resolves.
+    pub const EMPTY: Outside<'static> = Outside { ask: &|_| None, resolve: &|host| Err(format!("cannot resolve {host}")) };
+}
+
+/// Merges several members' views of their cluster into one that can be relied on. Returns `None` if
+/// there are no views.
+///
+/// # Errors
+/// The reason why the members have to be asked again.
+pub fn put_together(mut views: Vec<ClusterState>) -> Result<Option<ClusterState>, &'static str> {
+    if let Some(certain) = views.iter().position(|cluster| cluster.is_certain) {
+        return Ok(Some(views.swap_remove(certain)));
+    }
+    let has_responses = !views.is_empty();
+    views.retain(|cluster| !cluster.members.is_empty());
+    let Some(latest) = views.iter().max_by_key(|cluster| cluster.applied) else {
+        return if has_responses { Err("the responding members have only just joined") } else { Ok(None) };
+    };
+    let mut cluster = latest.clone();
+    let voters: Vec<u64> = voters_of(&cluster).collect();
+    // A member with several URLs responds once for each.
+    let responders: BTreeSet<u64> =
+        views.iter().map(|cluster| cluster.told_by).filter(|member| voters.contains(member)).collect();
+    if 2 * responders.len() > voters.len() {
+        return Err("a quorum is running but has no leader yet");
+    }
+    // No leader can be elected, possibly because the requesting member is the one missing.
+    cluster.started = views.iter().flat_map(|cluster| cluster.started.iter().copied()).collect();
+    cluster.removed = views.iter().flat_map(|cluster| cluster.removed.iter().copied()).collect();
+    Ok(Some(cluster))
+}
+
+/// Determines the member's [`Origin`] on demand, if this turns out to be its first start.
+pub(super) struct FirstStart<'a> {
+    config: &'a Config,
+    outside: Outside<'a>,
+    origin: OnceCell<Origin>,
+}
+
+/// The identity and initial configuration of a new member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub identity: Identity,
+    /// The initial members of a new cluster. Empty when joining an existing one.
+    pub members: Vec<Member>,
+    /// The cluster is already running, so this member may have voted before it lost its disk.
+    pub may_have_voted: bool,
+}
+
+/// With two voters, every election needs both, so withholding a vote would only block the cluster.
+fn may_have_voted(cluster: &ClusterState) -> bool {
+    voters_of(cluster).count() > 2
+}
+
+impl FirstStart<'_> {
+    pub fn new<'a>(config: &'a Config, outside: Outside<'a>) -> FirstStart<'a> {
+        FirstStart { config, outside, origin: OnceCell::new() }
+    }
+
+    /// Derives the origin from the flags and the other members' responses.
+    ///
+    /// # Errors
+    /// A fault that explains why the member cannot start.
+    pub fn origin(&self) -> Result<&Origin, Fault> {
+        if self.origin.get().is_none() {
+            let origin = if self.config.join_existing { self.join() } else { self.bootstrap() };
+            // The cell was empty above, and nothing else sets it.
+            let _ = self.origin.set(origin?);
+        }
+        Ok(self.origin.get().expect("just set"))
+    }
+
+    /// Whether this is a first start of a member that may have voted before.
+    pub fn may_have_voted(&self) -> bool {
+        self.origin.get().is_some_and(|origin| origin.may_have_voted)
+    }
+
+    fn own_urls(&self) -> Result<&[String], Fault> {
+        let own = self.config.initial_cluster.iter().find(|(name, _)| *name == self.config.name);
+        let (_, urls) =
+            own.ok_or_else(|| Fault::new(format!("--initial-cluster does not name this member, {}", self.config.name)))?;
+        Ok(urls)
+    }
+
+    fn ask_others(&self) -> Option<ClusterState> {
+        let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
+        let urls: Vec<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
+        if urls.is_empty() { None } else { (self.outside.ask)(&urls) }
+    }
+
+    /// Bootstraps a new cluster. Usually no other member is running yet.
+    fn bootstrap(&self) -> Result<Origin, Fault> {
+        let id = |urls: &[String]| member_id(urls, &self.config.initial_cluster_token);
+        let own = id(self.own_urls()?);
+        let members = self.config.initial_cluster.iter().map(|(_, urls)| Member::new(id(urls), urls.clone(), false));
+        let members = Membership::of(members, [], None).list();
+        if members.len() < self.config.initial_cluster.len() {
+            return Err(Fault::new("--initial-cluster gives two members the same URLs"));
+        }
+        let identity = Identity { cluster_id: cluster_id(members.iter().map(|member| member.id)), member_id: own.0 };
+        let cluster = self.ask_others();
+        if let Some(cluster) = &cluster {
+            if cluster.cluster_id != identity.cluster_id {
+                return Err(Fault::new(format!(
+                    "the other members belong to cluster {:x}, but the flags define cluster {:x}: --initial-cluster and \
+                     --initial-cluster-token must be the same on all members. To join an existing cluster, add this member \
+                     first and start it with --initial-cluster-state=existing",
+                    cluster.cluster_id, identity.cluster_id
+                )));
+            }
+            check_is_new(own, cluster)?;
+        }
+        Ok(Origin { identity, members, may_have_voted: cluster.as_ref().is_some_and(may_have_voted) })
+    }
+
+    /// Joins an existing cluster to which this member has been added.
+    fn join(&self) -> Result<Origin, Fault> {
+        let mut urls = self.own_urls()?.to_vec();
+        urls.sort_unstable();
+        let cluster = self.ask_others().ok_or_else(|| {
+            Fault::new(
+                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs. With \
+                 --initial-cluster-state=existing, --initial-cluster must name a running member",
+            )
+        })?;
+        let known_as = |member: &Member| {
+            let mut known = member.peer_urls.clone();
+            known.sort_unstable();
+            known
+        };
+        let members: Vec<Member> = cluster.members.iter().cloned().map(Member::from).collect();
+        // The member may have been added with an IP address where the flags have a host name.
+        let resolves_to_own = |member: &Member| same_urls(&urls, &known_as(member), self.outside.resolve).is_ok();
+        let own = members.iter().find(|member| known_as(member) == urls);
+        let Some(own) = own.or_else(|| members.iter().find(|member| resolves_to_own(member))) else {
+            let known: Vec<String> = members.iter().map(|member| member.peer_urls.join(",")).collect();
+            return Err(Fault::new(format!(
+                "the cluster has no member at {} (its members are at {}): add this member first (etcdctl member add), with \
+                 the same peer URLs",
+                urls.join(","),
+                known.join(" and ")
+            )));
+        };
+        check_is_new(own.id, &cluster)?;
+        let identity = Identity { cluster_id: cluster.cluster_id, member_id: own.id.0 };
+        Ok(Origin { identity, members: Vec::new(), may_have_voted: may_have_voted(&cluster) })
+    }
+}
+
+fn check_is_new(id: MemberId, cluster: &ClusterState) -> Result<(), Fault> {
+    if cluster.removed.contains(&id.0) {
+        return Err(Fault::new(format!(
+            "member {id} has been removed from the cluster: add it again (etcdctl member add) and use the flags that it prints"
+        )));
+    }
+    if cluster.started.contains(&id.0) {
+        return Err(Fault::new(format!(
+            "member {id} has already been bootstrapped, but its data directory is empty. Restore the directory, or remove the \
+             member (etcdctl member remove {id}), add it again and start it with --initial-cluster-state=existing"
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Command, Program, read};
+    use crate::pb::etcdserverpb as pb;
+
+    const THREE: &str = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
+
+    fn config(name: &str, cluster: &str, state: &str) -> Config {
+        let url = cluster.split(',').find_map(|pair| pair.strip_prefix(&format!("{name}="))).unwrap_or("http://10.0.0.9:2380");
+        let args = [
+            format!("--name={name}"),
+            format!("--initial-cluster={cluster}"),
+            format!("--initial-cluster-state={state}"),
+            format!("--initial-advertise-peer-urls={url}"),
+        ];
+        match read(Program::Bramble, &args, &[]) {
+            Ok(Command::Serve(config)) => *config,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn origin(name: &str, state: &str, others: Option<ClusterState>) -> Result<Origin, String> {
+        let config = config(name, THREE, state);
+        let ask = |urls: &[String]| {
+            assert_eq!(urls.len(), 2, "only the other members are asked");
+            others.clone()
+        };
+        let resolve = |host: &str| Ok(vec![host.replace("pi1", "10.0.0.1")]);
+        let found = FirstStart::new(&config, Outside { ask: &ask, resolve: &resolve }).origin().cloned();
+        found.map_err(|fault| fault.to_string())
+    }
+
+    #[test]
+    fn new_cluster_members_agree_on_ids() {
+        let [a, b, c] = ["a", "b", "c"].map(|name| origin(name, "new", None).unwrap());
+        assert_eq!((&a.members, &a.members), (&b.members, &c.members));
+        assert_eq!(a.members.len(), 3);
+        assert!(a.identity.cluster_id == b.identity.cluster_id && a.identity.member_id != b.identity.member_id);
+        assert!(a.members.iter().all(|member| !member.learner && !member.has_started()));
+    }
+
+    fn cluster(of: &Origin, started: &[u64], removed: &[u64]) -> ClusterState {
+        let members = of.members.iter().map(pb::Member::from).collect();
+        let (started, removed) = (started.to_vec(), removed.to_vec());
+        ClusterState { cluster_id: of.identity.cluster_id, members, started, removed, ..ClusterState::default() }
+    }
+
+    #[test]
+    fn leader_view_wins_and_leaderless_quorum_is_retried() {
+        let a = origin("a", "new", None).unwrap();
+        let [one, two, three] = [0, 1, 2].map(|at| a.members[at].id.0);
+        let views = |by, started: &[u64], removed: &[u64]| ClusterState { told_by: by, ..cluster(&a, started, removed) };
+        let certain = ClusterState { is_certain: true, ..views(one, &[one], &[]) };
+        assert_eq!(put_together(vec![views(two, &[one, two, three], &[]), certain.clone()]), Ok(Some(certain)));
+        assert_eq!(put_together(Vec::new()), Ok(None));
+        let new = ClusterState { members: Vec::new(), ..views(two, &[], &[]) };
+        assert_eq!(put_together(vec![new.clone()]), Err("the responding members have only just joined"));
+        assert_eq!(
+            put_together(vec![views(one, &[], &[]), views(two, &[], &[])]),
+            Err("a quorum is running but has no leader yet")
+        );
+        assert!(put_together(vec![views(one, &[], &[]), views(one, &[], &[])]).is_ok(), "it has two URLs");
+        // The other responders are not voters.
+        let few = put_together(vec![views(one, &[two], &[]), new, views(7, &[one], &[8])]).unwrap().unwrap();
+        assert_eq!((few.started, few.removed), (vec![two, one], vec![8]));
+        // A lagging member knows fewer voters and must not be taken for a quorum.
+        let latest = ClusterState { applied: 2, ..views(one, &[], &[]) };
+        let mut lags = ClusterState { applied: 1, ..views(7, &[], &[]) };
+        lags.members.retain(|member| member.id == one);
+        assert_eq!(put_together(vec![latest, lags]).unwrap().unwrap().members.len(), 3);
+    }
+
+    #[test]
+    fn an_id_starts_only_once() {
+        let a = origin("a", "new", None).unwrap();
+        let id = a.identity.member_id;
+        for state in ["new", "existing"] {
+            let started = origin("a", state, Some(cluster(&a, &[], &[]))).unwrap();
+            assert_eq!(started.identity, a.identity);
+            assert_eq!(started.members.is_empty(), state == "existing");
+            let lost = origin("a", state, Some(cluster(&a, &[id], &[]))).unwrap_err();
+            assert!(lost.contains("already been bootstrapped"), "{lost}");
+            let removed = origin("a", state, Some(cluster(&a, &[], &[id]))).unwrap_err();
+            assert!(removed.contains("has been removed"), "{removed}");
+        }
+    }
+
+    #[test]
+    fn joining_member_must_have_been_added() {
+        let alone = origin("a", "existing", None).unwrap_err();
+        assert!(alone.contains("could not retrieve cluster information"), "{alone}");
+        let mut others = cluster(&origin("a", "new", None).unwrap(), &[], &[]);
+        others.members.retain(|member| member.peer_ur_ls != ["http://10.0.0.1:2380"]);
+        let unknown = origin("a", "existing", Some(others.clone())).unwrap_err();
+        assert!(unknown.contains("no member at http://10.0.0.1:2380"), "{unknown}");
+        // The member was added by host name.
+        others.members.push(pb::Member { id: 7, peer_ur_ls: vec!["http://pi1:2380".into()], ..pb::Member::default() });
+        assert_eq!(origin("a", "existing", Some(others)).unwrap().identity.member_id, 7);
+    }
+
+    #[test]
+    fn different_cluster_id_is_rejected() {
+        let a = origin("a", "new", None).unwrap();
+        let other = ClusterState { cluster_id: 7, ..cluster(&a, &[], &[]) };
+        assert!(origin("a", "new", Some(other)).unwrap_err().contains("cluster 7"));
+    }
+}

@@ -1,0 +1,183 @@
+//! The layout and locking of the data directory.
+//!
+//! ```text
+//! <data-dir>/member/lock      locked while the process runs
+//! <data-dir>/member/snap/db   the checkpoint
+//! <data-dir>/member/wal/      the WAL (or --wal-dir, which is locked too)
+//! <data-dir>/restored         marks a directory restored from a file-level backup; startup removes it
+//! ```
+
+use std::fs;
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use rustix::fs::{FlockOperation, flock};
+
+use super::bootstrap::{FirstStart, Origin};
+use crate::config::Config;
+use crate::error::Fault;
+use crate::host::{Disk, Host};
+use crate::server::storage::{WAL_NUMBERS, wal_dir};
+use crate::wal::Wal;
+
+/// How long startup waits for an exiting process to release the data directory.
+const LOCK_WAIT: Duration = Duration::from_secs(10);
+
+/// The paths of one member.
+pub(super) struct Dirs {
+    data: PathBuf,
+    pub member: PathBuf,
+    pub snap: PathBuf,
+    pub db: PathBuf,
+    pub wal: PathBuf,
+    restored: PathBuf,
+}
+
+impl Dirs {
+    pub fn of(config: &Config) -> Dirs {
+        let data = config.data_dir.clone();
+        let member = data.join("member");
+        let snap = member.join("snap");
+        let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+        Dirs { db: snap.join("db"), restored: data.join("restored"), data, member, snap, wal }
+    }
+
+    /// Fails if a separate `--wal-dir` has outlived its data directory. Its entries would otherwise be
+    /// replayed as this member's.
+    pub fn check_wal_is_empty(&self, host: &Host) -> Result<(), Fault> {
+        for number in WAL_NUMBERS {
+            if Wal::exists(host, &wal_dir(&self.wal, number))? {
+                return Err(Fault::new(format!(
+                    "{} holds the WAL of another store, but {} is new: restore the data directory, or empty the WAL \
+                     directory too to start with an empty store",
+                    self.wal.display(),
+                    self.data.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the directory is marked as restored from a backup. Clients may then have seen
+    /// revisions that it lacks.
+    pub fn is_restored(&self) -> bool {
+        self.restored.exists()
+    }
+
+    /// The identity and initial members of an empty store. Fails if the directory is marked as
+    /// restored, because the operator then expects data.
+    pub fn origin<'f>(&self, first: &'f FirstStart<'_>) -> Result<&'f Origin, Fault> {
+        if self.is_restored() {
+            return Err(Fault::new(format!(
+                "{} is marked as restored but holds no data: copy the backup into it, or delete {} to start with an empty store",
+                self.data.display(),
+                self.restored.display()
+            )));
+        }
+        first.origin()
+    }
+
+    /// Syncs a restored directory. Its files may still be in the page cache, and the writes about to be
+    /// acknowledged depend on all of them.
+    pub fn sync_restored(&self) -> Result<(), Fault> {
+        for dir in [&self.data, &self.wal] {
+            let synced = fs::File::open(dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+            synced.map_err(|error| Fault::io("sync", dir, &error))?;
+        }
+        Ok(())
+    }
+
+    /// Removes the marker, once the WAL records the revision bump.
+    pub fn clear_restored_marker(&self, disk: &dyn Disk) -> Result<(), Fault> {
+        match fs::remove_file(&self.restored) {
+            // The marker must not reappear after a power failure.
+            Ok(()) => disk.sync_dir(&self.data).map_err(|error| Fault::io("sync", &self.data, &error)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(Fault::io("remove", &self.restored, &error)),
+        }
+    }
+
+    /// Locks the data directory, and the WAL directory if it is separate. The kernel releases the locks
+    /// when the process exits for any reason.
+    pub fn lock(&self, wal_is_separate: bool) -> Result<Vec<fs::File>, Fault> {
+        let path = self.member.join("lock");
+        let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
+        let file = lock(file.map_err(|e| Fault::io("open", &path, &e))?, &path, "data")?;
+        let pid = format!("{}\n", std::process::id());
+        // The pid is only for another process's error message. A full disk must not prevent
+        // startup, because only a running server can free space.
+        if let Err(error) = file.write_all_at(pid.as_bytes(), 0).and_then(|()| file.set_len(pid.len() as u64)) {
+            log::warn!(path:% = path.display(), error:% = error; "cannot write the process id to the lock file");
+        }
+        let mut locks = vec![file];
+        if wal_is_separate {
+            let dir = fs::File::open(&self.wal).map_err(|e| Fault::io("open", &self.wal, &e))?;
+            locks.push(lock(dir, &self.wal, "WAL")?);
+        }
+        Ok(locks)
+    }
+
+    /// Creates any missing directories.
+    pub fn create(&self, disk: &dyn Disk) -> Result<(), Fault> {
+        for dir in [&self.data, &self.snap] {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|e| Fault::io("create", dir, &e))?;
+        }
+        disk.create_dir(&self.wal).map_err(|e| Fault::io("create", &self.wal, &e))?;
+        let mode = fs::metadata(&self.data).map_err(|e| Fault::io("stat", &self.data, &e))?.permissions().mode();
+        if mode & 0o077 != 0 {
+            let (path, mode) = (self.data.display(), format!("{:o}", mode & 0o777));
+            log::warn!(path:% = path, mode:% = mode; "other users can access the data directory: it should be 0700");
+        }
+        Ok(())
+    }
+
+    /// Syncs every directory on the paths to the WAL and the checkpoint, which must be durable before
+    /// the first write is acknowledged. An interrupted start may have created any of them without a sync.
+    pub fn sync_ancestors(&self, disk: &dyn Disk) -> Result<(), Fault> {
+        let mut dirs: Vec<&Path> = [&self.snap, &self.wal].into_iter().flat_map(|dir| dir.ancestors()).collect();
+        dirs.sort_unstable();
+        dirs.dedup();
+        for dir in dirs.into_iter().rev() {
+            let named = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+            match disk.sync_dir(named) {
+                Ok(()) => {}
+                Err(error) if dir.starts_with(&self.data) || dir.starts_with(&self.wal) => {
+                    return Err(Fault::io("sync", named, &error));
+                }
+                // An ancestor may be searchable but not readable. This process then did not create it.
+                Err(error) => log::debug!(path:% = named.display(), error:% = error; "cannot sync directory"),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Takes an exclusive lock on `file`, which was opened from `path`, waiting up to [`LOCK_WAIT`].
+fn lock(mut file: fs::File, path: &Path, kind: &str) -> Result<fs::File, Fault> {
+    let step = Duration::from_millis(50);
+    let mut waited = Duration::ZERO;
+    while let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        if error != rustix::io::Errno::WOULDBLOCK {
+            return Err(Fault::io("lock", path, &error.into()));
+        }
+        if waited == Duration::ZERO {
+            log::warn!(path:% = path.display(); "waiting for another process to release the {kind} directory");
+        }
+        if waited >= LOCK_WAIT {
+            let mut pid = String::new();
+            // The pid is only for the message. Reading fails if `file` is a directory.
+            let _ = file.read_to_string(&mut pid);
+            let holder = if pid.trim().is_empty() { "another process".to_owned() } else { format!("process {}", pid.trim()) };
+            return Err(Fault::new(format!(
+                "the {kind} directory is in use by {holder}: {} is locked. Stop it first",
+                path.display()
+            )));
+        }
+        thread::sleep(step);
+        waited += step;
+    }
+    Ok(file)
+}

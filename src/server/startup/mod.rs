@@ -1,0 +1,193 @@
+//! Starts a member: bootstraps or recovers its data directory, and spawns its threads.
+
+mod bootstrap;
+mod data_dir;
+mod discovery;
+mod open;
+mod recovery;
+mod tuning;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use super::checkpointer::Checkpointer;
+use super::handle::Handle;
+use super::io::{Io, NoPeers, PeerIo};
+use super::links::PeerLinks;
+use super::message::Input;
+use super::run::{EventLoop, Parts};
+use super::shared::Shared;
+use crate::config::Config;
+use crate::error::{Error, Fault};
+use crate::host::Host;
+use crate::net::reach::addresses;
+use crate::transport::{Links, Surroundings};
+use crate::wal;
+use discovery::discover_cluster;
+
+pub use bootstrap::{Outside, put_together};
+pub(super) use open::{Opened, open};
+pub use tuning::Tuning;
+
+/// A running member. Dropping it without [`Server::stop`] leaves it running.
+pub struct Server {
+    handle: Handle,
+    shared: Arc<Shared>,
+    thread: JoinHandle<Result<(), Fault>>,
+    ended: smol::channel::Receiver<Infallible>,
+    stopping: smol::channel::Sender<Infallible>,
+}
+
+impl Server {
+    /// Starts a member that uses the peer transport. Returns when it can serve or, in a cluster of
+    /// several members, when no leader has appeared for a while.
+    ///
+    /// `on_links` is called before anything is sent, so that the caller can start to accept peer
+    /// connections.
+    ///
+    /// # Errors
+    /// A fault that names the problem with the data directory or the flags, and its remedy.
+    pub fn start_linked(
+        config: &Config,
+        host: Host,
+        observer: Arc<dyn wal::Observer>,
+        around: &Surroundings,
+        on_links: impl FnOnce(&Handle, &Links),
+    ) -> Result<Server, Fault> {
+        let connect = |own: &Handle| {
+            let linked = PeerLinks::new(own, around.clone());
+            on_links(own, linked.links());
+            Ok(Box::new(linked) as Box<dyn PeerIo>)
+        };
+        let ask = |urls: &[String]| discover_cluster(around, urls, !config.join_existing);
+        let outside = Outside { ask: &ask, resolve: &addresses };
+        Server::start_tuned(config, host, observer, Tuning::default(), outside, connect)
+    }
+
+    /// Starts a member without a peer transport.
+    ///
+    /// # Errors
+    /// As [`Server::start_linked`].
+    pub fn start(config: &Config, host: Host, observer: Arc<dyn wal::Observer>) -> Result<Server, Fault> {
+        // Other members are unreachable, so waiting for a leader is pointless.
+        let tuning = Tuning { ready_wait: Duration::from_millis(50), ..Tuning::default() };
+        Server::start_tuned(config, host, observer, tuning, Outside::EMPTY, |_| Ok(Box::new(NoPeers)))
+    }
+
+    /// Starts a member. `outside` is queried if it has no state yet, and `connect` creates its
+    /// transport.
+    pub(super) fn start_tuned(
+        config: &Config,
+        host: Host,
+        observer: Arc<dyn wal::Observer>,
+        tuning: Tuning,
+        outside: Outside<'_>,
+        connect: impl FnOnce(&Handle) -> Result<Box<dyn PeerIo>, Fault>,
+    ) -> Result<Server, Fault> {
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, &host, tuning, outside)?;
+        let handle = Handle::new(shared.clone());
+        let reports = shared.clone();
+        let wal = wal::Writer::start(wal, observer, Box::new(move |report| reports.inbox.push(Input::Wal(report))))?;
+        let (ready, is_ready) = sync_channel(1);
+        let parts = Parts {
+            settings,
+            core,
+            io: Io {
+                wal: Box::new(wal),
+                checkpointer: Box::new(Checkpointer::start(shared.clone())?),
+                peers: connect(&handle)?,
+                locks,
+            },
+            compactor,
+            applied,
+            // Startup may have stopped waiting.
+            ready: Box::new(move || {
+                let _ = ready.send(());
+            }),
+            shared: shared.clone(),
+        };
+        let (end, ended) = smol::channel::bounded(1);
+        let thread = thread::Builder::new()
+            .name("loop".into())
+            .spawn(move || {
+                let _end: smol::channel::Sender<Infallible> = end;
+                EventLoop::new(parts).run()
+            })
+            .map_err(|e| Fault::new(format!("cannot start the event loop thread: {e}")))?;
+        // Keep waiting for a single member, which becomes the leader as soon as its disk allows, unless it
+        // finds other members in its log. Also wait for the initial corruption check: unchecked data must
+        // not be served.
+        let waited = loop {
+            match is_ready.recv_timeout(tuning.ready_wait) {
+                Err(RecvTimeoutError::Timeout) if shared.is_single_member() || shared.lifecycle.in_initial_check() => {}
+                waited => break waited,
+            }
+        };
+        match waited {
+            Ok(()) => {}
+            // Requests that need no leader are served anyway.
+            Err(RecvTimeoutError::Timeout) => {
+                log::warn!("no leader yet: too few members are reachable, or they are still starting")
+            }
+            Err(RecvTimeoutError::Disconnected) => {
+                // The event loop exited before the member became ready.
+                let end = thread.join().expect("a panic aborts the process");
+                let why = if shared.lifecycle.is_removed() { shared.removal_message() } else { "stopped while starting".into() };
+                return Err(end.err().unwrap_or_else(|| Fault::new(why)));
+            }
+        }
+        Ok(Server { handle, shared, thread, ended, stopping })
+    }
+
+    /// The member's request API.
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
+    /// Gives tests access to internal state.
+    #[cfg(test)]
+    pub(super) fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
+    /// Resolves when the event loop has exited, for any reason.
+    pub fn ended(&self) -> impl Future<Output = ()> + use<> {
+        let ended = self.ended.clone();
+        async move {
+            // Nothing is ever sent: closing the channel is the signal.
+            let _ = ended.recv().await;
+        }
+    }
+
+    /// Transfers leadership before a shutdown, if this member is the leader and another voter is
+    /// active, so that clients need not wait for an election. Blocks for at most one election
+    /// timeout.
+    pub fn hand_over(&self) {
+        match smol::block_on(self.handle.move_leader(None)) {
+            // This member is not the leader, has no successor, or has already stopped.
+            Ok(()) | Err(Error::NotLeader | Error::BadLeaderTransferee | Error::Stopped) => {}
+            Err(error) => log::warn!(error:? = error; "leadership transfer before shutdown failed"),
+        }
+    }
+
+    /// Starts the shutdown by closing the clients' streams. Other requests are still served.
+    pub fn begin_stop(&self) {
+        self.stopping.close();
+    }
+
+    /// Asks the event loop to exit, without waiting. Requests in flight fail with `Stopped`.
+    pub fn stop(&self) {
+        self.shared.inbox.push(Input::Stop);
+    }
+
+    /// Waits for the event loop to exit.
+    ///
+    /// # Errors
+    /// The fault that stopped it.
+    pub fn wait(self) -> Result<(), Fault> {
+        self.thread.join().expect("a panic aborts the process")
+    }
+}

@@ -1,0 +1,222 @@
+//! Loads a member's state from its data directory and builds its components.
+
+use std::convert::Infallible;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::bootstrap::{FirstStart, Outside};
+use super::data_dir::Dirs;
+use super::recovery::{RecoveredWal, open_wal};
+use super::tuning::Tuning;
+use crate::backend::{self, Backend};
+use crate::config::Config;
+use crate::error::Fault;
+use crate::host::Host;
+use crate::lease;
+use crate::mvcc;
+use crate::mvcc::watch::{self, Hub};
+use crate::raft::{self, Core, LogId, MemberId, Restored};
+use crate::server::admission::{Admission, Limits};
+use crate::server::inbox::Inbox;
+use crate::server::run::{Checks, Compactor, Settings, Thresholds};
+use crate::server::shared::{RequestIds, Shared, removal_message};
+use crate::server::state::{LoadedState, ReplicatedState};
+use crate::server::status::{Lifecycle, RaftStatus};
+use crate::server::storage::checkpoint::Stored;
+use crate::server::storage::relaxed::{MAX_UNSYNCED, RelaxedPolicy};
+use crate::server::storage::{Paths, Storage, WAL_NUMBERS, wal_dir};
+use crate::wal::{self, Wal};
+
+/// A lease with a longer TTL than this has its remaining TTL logged this often (etcd's interval).
+const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+/// How soon the revocation of an expired lease is proposed again.
+const LEASE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Bytes of entries kept in memory while a follower receives a snapshot, if there is no memory limit. A
+/// transfer can take long, and is wasted if the entries after it have been compacted.
+const SNAPSHOT_CATCHUP_BYTES: usize = 128 << 20;
+/// Entries per checkpoint, as a multiple of `--snapshot-count`. In etcd that flag bounds the log in
+/// memory and rewrites no rows. Here a checkpoint causes flash wear and the log is already bounded in
+/// bytes, so a multiple is enough to bound recovery time.
+const ENTRIES_PER_SNAPSHOT_COUNT: u64 = 10;
+
+/// A member whose state is loaded and whose threads have not started.
+pub(crate) struct Opened {
+    pub wal: wal::Wal,
+    pub core: Core,
+    pub settings: Settings,
+    pub compactor: Compactor,
+    pub applied: LogId,
+    pub locks: Vec<fs::File>,
+    pub shared: Arc<Shared>,
+    /// Closing this signals the start of shutdown.
+    pub stopping: smol::channel::Sender<Infallible>,
+}
+
+/// Recovers from the data directory, or bootstraps a new one.
+pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outside<'_>) -> Result<Opened, Fault> {
+    let dirs = Dirs::of(config);
+    let first = FirstStart::new(config, outside);
+    if !dirs.member.exists() {
+        // Validate before creating anything, so that a rejected start leaves no files behind.
+        if config.wal_dir.is_some() {
+            dirs.check_wal_is_empty(host)?;
+        }
+        dirs.origin(&first)?;
+    }
+    dirs.create(&*host.disk)?;
+    let locks = dirs.lock(config.wal_dir.is_some())?;
+    if dirs.is_restored() && !config.unsafe_no_fsync {
+        dirs.sync_restored()?;
+    }
+    let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
+    let backend = Arc::new(open_backend(host, &dirs, options)?);
+    let stored = Stored::read(&backend)?;
+    let wal_options = wal::Options {
+        segment_bytes: tuning.wal_segment_bytes,
+        no_fsync: config.unsafe_no_fsync,
+        max_unsynced: if config.relaxed.is_some() { MAX_UNSYNCED } else { 0 },
+        ..wal::Options::default()
+    };
+    let mut log = open_wal(config, host, &dirs, &stored, &first, wal_options)?;
+    log.wal.retain_released();
+    dirs.clear_restored_marker(&*host.disk)?;
+    let own = MemberId(log.identity.member_id);
+    if stored.tables.membership.is_removed(own) {
+        return Err(Fault::new(removal_message(own, &config.data_dir)));
+    }
+    log::info!("starting member {own} of cluster {:x}", log.identity.cluster_id);
+
+    let conf = stored.tables.membership.conf_state();
+    let mut loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, lease_config(config))?.check_leases()?;
+    loaded.store.limit_answers(config.share_of_memory(mvcc::MOST_HELD));
+    let state = ReplicatedState::new(loaded);
+    let size = state.store.size()?;
+    let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
+    let paths = Paths { data_dir: config.data_dir.clone(), db: dirs.db.clone(), wal: dirs.wal.clone() };
+    let storage = Arc::new(Storage::new(host.clone(), log.identity, paths, options, wal_options, stored.log));
+    let limits = Limits { quota_bytes, memory_bytes: config.memory_limit, request_bytes: config.max_request_bytes };
+    let (lifecycle, stopping) = Lifecycle::new();
+    let applied = stored.applied.index;
+    let shared = Arc::new(Shared {
+        host: host.clone(),
+        hub: Hub::within(config.share_of_memory(watch::MOST_BYTES), state.store.clone(), state.store.current()),
+        admission: Admission::new(limits, host.clone(), storage.clone(), state.store.clone(), size.in_use),
+        storage,
+        state,
+        inbox: Inbox::default(),
+        raft: RaftStatus::new(log.hard_state.term, log.hard_state.commit.max(applied), applied),
+        lifecycle,
+        request_ids: RequestIds::new(host.random.next_u64()),
+    });
+    let mut core = Core::new(
+        raft_config(config, &log, host),
+        Restored { hard_state: log.hard_state, conf, base: stored.kept, entries: log.entries },
+    )?;
+    core.has_applied(stored.applied.index);
+    Ok(Opened {
+        wal: log.wal,
+        core,
+        settings: Settings { may_have_voted: first.may_have_voted(), ..settings(config, tuning) },
+        compactor: Compactor::new(config.auto_compaction, host.clock.now()),
+        applied: stored.applied,
+        locks,
+        shared,
+        stopping,
+    })
+}
+
+/// Opens the checkpoint. That creates a directory entry, which can fail on a full disk. A spare WAL
+/// segment is then deleted, because only a running server can free more space.
+fn open_backend(host: &Host, dirs: &Dirs, options: backend::Options) -> Result<Backend, Fault> {
+    let opened = Backend::open(&dirs.db, options);
+    let is_full = |stat: rustix::fs::StatVfs| stat.f_blocks > 0 && stat.f_bavail == 0 || stat.f_files > 0 && stat.f_favail == 0;
+    let device = |dir: &Path| fs::metadata(dir).map(|meta| meta.dev()).ok();
+    let same_device = device(&dirs.snap) == device(&dirs.wal);
+    if opened.is_ok() || !same_device || !rustix::fs::statvfs(&dirs.snap).is_ok_and(is_full) {
+        return opened;
+    }
+    for number in WAL_NUMBERS {
+        if Wal::give_up_spare(host, &wal_dir(&dirs.wal, number))? {
+            log::warn!("the disk is full: deleted a spare WAL segment in order to start");
+            return Backend::open(&dirs.db, options);
+        }
+    }
+    opened
+}
+
+/// The LMDB map size: the quota, plus space for the pages that copy-on-write needs while it frees others.
+fn map_bytes(quota: Option<u64>) -> u64 {
+    match quota {
+        Some(quota) => quota.saturating_add(quota / 2).max(256 << 20).saturating_add(1 << 20),
+        None => 64 << 30,
+    }
+}
+
+/// The quota, reduced to what the map can hold. A full map cannot even record deletions, so the
+/// quota must be reached first. A 32-bit system may have less address space than the configured
+/// quota.
+fn quota_bytes(configured: Option<u64>, map_bytes: u64) -> Option<u64> {
+    let usable = map_bytes / 3 * 2;
+    match configured {
+        Some(configured) if configured <= usable => Some(configured),
+        None if cfg!(target_pointer_width = "64") => None,
+        _ => {
+            log::warn!(quota_bytes = usable, map_bytes = map_bytes; "quota reduced to fit the address space");
+            Some(usable)
+        }
+    }
+}
+
+fn lease_config(config: &Config) -> lease::Config {
+    lease::Config {
+        min_ttl_secs: i64::try_from(config.min_lease_ttl.as_secs()).unwrap_or(i64::MAX).max(1),
+        retry_interval: LEASE_RETRY_INTERVAL,
+        checkpoint_interval: LEASE_CHECKPOINT_INTERVAL,
+    }
+}
+
+fn raft_config(config: &Config, log: &RecoveredWal, host: &Host) -> raft::Config {
+    let ticks = config.election_timeout.as_millis().div_ceil(config.heartbeat_interval.as_millis().max(1));
+    raft::Config {
+        id: MemberId(log.identity.member_id),
+        election_ticks: u32::try_from(ticks).unwrap_or(u32::MAX).max(2),
+        heartbeat_ticks: 1,
+        seed: host.random.next_u64(),
+        max_append_bytes: 1 << 20,
+        max_inflight_bytes: 8 << 20,
+        max_uncommitted_bytes: 64 << 20,
+    }
+}
+
+fn settings(config: &Config, tuning: Tuning) -> Settings {
+    Settings {
+        tick: config.heartbeat_interval,
+        // As in etcd: five seconds for a disk stall, plus two election timeouts.
+        request_timeout: config.request_timeout(),
+        thresholds: Thresholds {
+            recent_bytes: tuning.checkpoint_recent_bytes,
+            wal_bytes: tuning.checkpoint_wal_bytes,
+            entries: config.snapshot_count.max(1).saturating_mul(ENTRIES_PER_SNAPSHOT_COUNT),
+            interval: tuning.checkpoint_interval,
+        },
+        warning_apply: config.warning_apply_duration,
+        election_timeout: config.election_timeout,
+        shutdown_timeout: tuning.leave_wait,
+        relaxed: config.relaxed.as_ref().map(|relaxed| (RelaxedPolicy::new(relaxed), relaxed.interval)),
+        name: config.name.clone(),
+        client_urls: config.advertise_client_urls.clone(),
+        catchup_entries: config.snapshot_catchup_entries,
+        snapshot_catchup_bytes: config.share_of_memory(SNAPSHOT_CATCHUP_BYTES),
+        strict_reconfig_check: config.strict_reconfig_check,
+        max_learners: config.max_learners,
+        may_have_voted: false,
+        checks: Checks {
+            at_start: config.initial_corrupt_check,
+            interval: config.corrupt_check_time,
+            after_compaction: config.compact_hash_check_time,
+        },
+    }
+}

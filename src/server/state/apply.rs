@@ -1,0 +1,250 @@
+//! The state machine: applies committed entries to the keys, leases, alarms and membership, in log
+//! order.
+//!
+//! The outcome of an entry depends only on the log, never on a clock, randomness or local state.
+//! Lease deadlines use the clock, but are not replicated state. `Ok(Err(_))` is a client error that
+//! every member computes identically; `Err(_)` ends the process.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::ReplicatedState;
+use super::command::Command;
+use super::membership::Member;
+use crate::error::{Error, Fault};
+use crate::host::Clock;
+use crate::lease::LeaseId;
+use crate::metrics;
+use crate::mvcc::{Answer, Answered, Batch, Change, Event, Written};
+use crate::pb::etcdserverpb::{AlarmMember, AlarmType, DeleteRangeResponse, LeaseGrantRequest, PutResponse, TxnResponse};
+use crate::raft::{ConfState, MemberId};
+
+/// The result of applying a command.
+#[derive(Debug)]
+pub enum Response {
+    /// The result of a put.
+    Put(Answered<PutResponse>),
+    /// The result of a range deletion.
+    DeleteRange(Answered<DeleteRangeResponse>),
+    /// The result of a transaction.
+    Txn(Answered<TxnResponse>),
+    /// The store's revision, for commands that have no other result.
+    Done(i64),
+    /// The alarms that an alarm request listed, raised or cleared.
+    Alarm(Vec<AlarmMember>),
+    /// The member list after a membership change.
+    Members(Vec<Member>),
+}
+
+/// Applies entries, and tracks the changes that the event loop has to propagate.
+#[derive(Default)]
+pub(crate) struct Applier {
+    /// One of the [`Tables`](super::tables::Tables) changed since the last checkpoint.
+    tables_changed: bool,
+    /// The members or their peer URLs changed since the transport was last updated.
+    peers_changed: bool,
+}
+
+/// Applies several entries under one store lock. The lessor is locked only briefly, so that keepalives
+/// continue while a write waits for a row from a slow disk.
+pub(crate) struct ApplyBatch<'a> {
+    applier: &'a mut Applier,
+    state: &'a ReplicatedState,
+    clock: &'a dyn Clock,
+    batch: Batch<'a>,
+    events: Vec<Arc<Event>>,
+    prune: bool,
+    alarm_applied: bool,
+}
+
+/// The work that remains after an [`ApplyBatch`] has released the store.
+pub(crate) struct BatchOutcome {
+    /// The events to publish to the watch hub.
+    pub events: Vec<Arc<Event>>,
+    /// The store's revision.
+    pub revision: i64,
+    /// A compaction was applied, so the key index needs pruning.
+    pub prune: bool,
+    /// An alarm request was applied.
+    pub alarm_applied: bool,
+}
+
+impl Applier {
+    /// Returns and clears the flag that the next checkpoint must include the tables.
+    pub fn take_tables_changed(&mut self) -> bool {
+        std::mem::take(&mut self.tables_changed)
+    }
+
+    /// Makes the next checkpoint include the tables, after a checkpoint with them has failed.
+    pub fn mark_tables_changed(&mut self) {
+        self.tables_changed = true;
+    }
+
+    /// Returns and clears the flag that the transport needs the new members.
+    pub fn take_peers_changed(&mut self) -> bool {
+        std::mem::take(&mut self.peers_changed)
+    }
+
+    /// Locks the store for a batch of entries.
+    pub fn batch<'a>(&'a mut self, state: &'a ReplicatedState, clock: &'a dyn Clock) -> ApplyBatch<'a> {
+        ApplyBatch {
+            applier: self,
+            state,
+            clock,
+            batch: state.store.batch(),
+            events: Vec::new(),
+            prune: false,
+            alarm_applied: false,
+        }
+    }
+
+    /// Applies a membership change. Returns Raft's new configuration and the client's result.
+    pub fn conf_change(&mut self, state: &ReplicatedState, data: Bytes) -> Result<(ConfState, Result<Response, Error>), Fault> {
+        let change = super::membership::Change::decode(data)?;
+        let mut members = state.members();
+        let changed = members.change(change.clone());
+        match &changed {
+            Ok(()) => log::info!(change:% = change; "membership change applied"),
+            Err(error) => log::warn!(change:% = change, error:? = error; "membership change rejected"),
+        }
+        self.tables_changed = true;
+        self.peers_changed = true;
+        Ok((members.conf_state(), changed.map(|()| Response::Members(members.list()))))
+    }
+}
+
+impl ApplyBatch<'_> {
+    /// Applies one command. `has_waiter` is set if a client of this member needs the response.
+    pub fn apply(&mut self, command: Command, has_waiter: bool) -> Answer<Response> {
+        self.batch.is_heard = has_waiter;
+        if let Err(error) = self.check_alarms(&command) {
+            return Ok(Err(error));
+        }
+        match command {
+            Command::Put(request) => {
+                let written = self.batch.put(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
+                Ok(self.finish_write(written, Response::Put))
+            }
+            Command::DeleteRange(request) => {
+                let written = self.batch.delete_range(&request)?;
+                Ok(self.finish_write(written, Response::DeleteRange))
+            }
+            Command::Txn(request) => {
+                let written = self.batch.txn(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
+                Ok(self.finish_write(written, Response::Txn))
+            }
+            Command::Compaction(request) => Ok(self.batch.compact(request.revision).map(|()| {
+                self.prune = true;
+                metrics::COMPACTION_LAST.set(self.clock.unix_time().as_secs());
+                self.done()
+            })),
+            Command::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
+                let now = self.clock.now();
+                let granted = self.state.lessor().grant(LeaseId(id), ttl, now);
+                Ok(granted.map(|()| {
+                    metrics::LEASES_GRANTED.inc();
+                    metrics::LEASE_TTL.observe_units(ttl.unsigned_abs());
+                    self.done()
+                }))
+            }
+            Command::LeaseRevoke(request) => {
+                let mut lessor = self.state.lessor();
+                // Keep the lessor locked, so that no client sees the lease gone at a revision that
+                // still has its keys.
+                let deleted = lessor.revoke(LeaseId(request.id)).map(|keys| self.batch.delete_keys(&keys));
+                drop(lessor);
+                Ok(deleted.map(|changes| {
+                    metrics::LEASES_REVOKED.inc();
+                    self.collect_events(&changes);
+                    self.done()
+                }))
+            }
+            Command::LeaseCheckpoint(request) => {
+                let mut lessor = self.state.lessor();
+                for checkpoint in request.checkpoints {
+                    lessor.apply_checkpoint(LeaseId(checkpoint.id), checkpoint.remaining_ttl);
+                }
+                Ok(Ok(self.done()))
+            }
+            Command::Alarm(request) => {
+                let alarms = self.state.alarms().apply(&request);
+                self.applier.tables_changed = true;
+                self.alarm_applied = true;
+                Ok(Ok(Response::Alarm(alarms)))
+            }
+            Command::ClusterVersion(request) => {
+                self.state.members().set_cluster_version(request.ver);
+                self.applier.tables_changed = true;
+                Ok(Ok(self.done()))
+            }
+            Command::MemberAttributes(request) => {
+                let attributes = request.member_attributes.unwrap_or_default();
+                let id = MemberId(request.member_id);
+                self.state.members().set_attributes(id, attributes.name, attributes.client_urls);
+                self.applier.tables_changed = true;
+                Ok(Ok(self.done()))
+            }
+            Command::MemberUpdate(id, urls) => {
+                self.applier.tables_changed = true;
+                self.applier.peers_changed = true;
+                let mut members = self.state.members();
+                Ok(members.update(id, urls).map(|()| Response::Members(members.list())))
+            }
+            Command::SkipRevisions(request) => {
+                self.batch.skip(request.count, request.at_least);
+                if request.compact {
+                    self.prune |= self.batch.compact(self.batch.current()).is_ok();
+                }
+                Ok(Ok(self.done()))
+            }
+        }
+    }
+
+    /// Releases the store to readers.
+    pub fn finish(self) -> BatchOutcome {
+        BatchOutcome { revision: self.batch.current(), events: self.events, prune: self.prune, alarm_applied: self.alarm_applied }
+    }
+
+    fn check_alarms(&self, command: &Command) -> Result<(), Error> {
+        let alarms = self.state.alarms();
+        if command.touches_data() && alarms.is_active(AlarmType::Corrupt) {
+            Err(Error::Corrupt)
+        } else if command.grows() && alarms.is_active(AlarmType::Nospace) {
+            Err(Error::NoSpace)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn done(&self) -> Response {
+        Response::Done(self.batch.current())
+    }
+
+    /// Updates the leases' keys and collects the events for a write, then wraps its response.
+    fn finish_write<R>(
+        &mut self,
+        written: Result<Written<R>, Error>,
+        response: fn(Answered<R>) -> Response,
+    ) -> Result<Response, Error> {
+        let written = written?;
+        let mut lessor = self.state.lessor();
+        for change in &written.changes {
+            if change.deleted || change.lease == 0 {
+                lessor.detach(&change.key);
+            } else {
+                let key = Bytes::copy_from_slice(&change.key);
+                // Only the state machine removes leases, so the write's lease check still holds.
+                lessor.attach(key, LeaseId(change.lease)).expect("the write checked that the lease exists");
+            }
+        }
+        drop(lessor);
+        self.collect_events(&written.changes);
+        let held = written.held;
+        written.response.map(|body| response(Answered { response: body, held }))
+    }
+
+    fn collect_events(&mut self, changes: &[Change]) {
+        self.events.extend(changes.iter().map(|change| self.batch.event(change)));
+    }
+}

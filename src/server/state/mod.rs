@@ -1,0 +1,120 @@
+//! The replicated state: everything that applying the log produces.
+//!
+//! [`ReplicatedState`] is the live form. [`StateView`] is a point-in-time view of it, the only source of Raft snapshots and
+//! backups. Checkpoints store the same three parts: the key space, the leases and the [`Tables`].
+
+pub(super) mod alarm;
+pub(super) mod apply;
+pub(super) mod command;
+pub(super) mod membership;
+pub(super) mod tables;
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+
+use crate::backend::Backend;
+use crate::error::Fault;
+use crate::lease::{self, LeaseId, LeaseRecord, Lessor};
+use crate::mvcc::{Store, StoreCopy};
+use alarm::Alarms;
+use membership::Membership;
+use tables::Tables;
+
+/// The live state. One thread applies entries to it; any thread reads it.
+pub(crate) struct ReplicatedState {
+    pub store: Arc<Store>,
+    pub lessor: Mutex<Lessor>,
+    alarms: Mutex<Alarms>,
+    members: Mutex<Membership>,
+}
+
+/// The state at one applied index. Index pruning is suspended while a view exists, so its lifetime must be bounded.
+pub(crate) struct StateView {
+    pub keyspace: StoreCopy,
+    pub leases: Vec<LeaseRecord>,
+    pub tables: Tables,
+}
+
+/// A state that was read from a checkpoint file and is not shared yet.
+pub(crate) struct LoadedState {
+    pub store: Store,
+    pub lessor: Lessor,
+    pub tables: Tables,
+    /// The lease of each live key that refers to a lease the checkpoint lacks.
+    pub missing_leases: Vec<LeaseId>,
+}
+
+impl LoadedState {
+    /// Verifies every row, builds the key index and attaches keys to their leases.
+    pub fn load(
+        backend: Arc<Backend>,
+        leases: Vec<LeaseRecord>,
+        tables: Tables,
+        config: lease::Config,
+    ) -> Result<LoadedState, Fault> {
+        let mut lessor = Lessor::new(config, leases);
+        let mut missing_leases = Vec::new();
+        let store = Store::open(backend, |key, lease| {
+            if lessor.attach(Bytes::copy_from_slice(key), LeaseId(lease)).is_err() {
+                missing_leases.push(LeaseId(lease));
+            }
+        })?;
+        Ok(LoadedState { store, lessor, tables, missing_leases })
+    }
+
+    /// Fails if a key refers to a lease that does not exist.
+    pub fn check_leases(self) -> Result<LoadedState, Fault> {
+        let orphans = self.missing_leases.len();
+        if orphans > 0 {
+            return Err(Fault::corrupt(format!("the checkpoint is corrupt: {orphans} keys refer to missing leases")));
+        }
+        Ok(self)
+    }
+}
+
+impl ReplicatedState {
+    pub fn new(loaded: LoadedState) -> ReplicatedState {
+        let LoadedState { store, lessor, tables: Tables { alarms, membership }, missing_leases: _ } = loaded;
+        ReplicatedState { store: Arc::new(store), lessor: lessor.into(), alarms: alarms.into(), members: membership.into() }
+    }
+
+    /// Replaces the whole state with a Raft snapshot.
+    pub fn install(&self, loaded: LoadedState) {
+        let LoadedState { store, lessor, tables: Tables { alarms, membership }, missing_leases: _ } = loaded;
+        self.store.replace(store);
+        *self.lessor() = lessor;
+        *self.alarms() = alarms;
+        *self.members() = membership;
+    }
+
+    /// Takes a point-in-time view. Only the applying thread may call this, between two entries.
+    pub fn view(&self) -> StateView {
+        let leases = self.lessor().records().collect();
+        StateView { keyspace: self.store.copy(), leases, tables: self.tables() }
+    }
+
+    /// Copies the small tables.
+    pub fn tables(&self) -> Tables {
+        // Exhaustive, so that a field added to the live state has to be added to `Tables` too.
+        let ReplicatedState { store: _, lessor: _, alarms, members } = self;
+        let alarms = lock(alarms).clone();
+        Tables { alarms, membership: lock(members).clone() }
+    }
+
+    pub fn lessor(&self) -> MutexGuard<'_, Lessor> {
+        lock(&self.lessor)
+    }
+
+    pub fn alarms(&self) -> MutexGuard<'_, Alarms> {
+        lock(&self.alarms)
+    }
+
+    pub fn members(&self) -> MutexGuard<'_, Membership> {
+        lock(&self.members)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("a panic aborts the process")
+}

@@ -1,0 +1,170 @@
+//! Status that the event loop publishes for request handlers on other threads.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use smol::channel::{self, Receiver, Sender};
+
+use crate::raft::{Index, MemberId, Term};
+
+/// This member's view of Raft. Only the event loop writes it.
+#[derive(Default)]
+pub(super) struct RaftStatus {
+    term: AtomicU64,
+    committed: AtomicU64,
+    applied: AtomicU64,
+    /// 0 if no leader is known.
+    leader: AtomicU64,
+    is_learner: AtomicBool,
+    local_reads: AtomicBool,
+    /// Monotonic time in milliseconds; see [`RaftStatus::is_fresh`].
+    fresh_until: AtomicU64,
+    leader_loss: LeaderLoss,
+}
+
+impl RaftStatus {
+    pub fn new(term: Term, committed: Index, applied: Index) -> RaftStatus {
+        RaftStatus { term: term.0.into(), committed: committed.0.into(), applied: applied.0.into(), ..RaftStatus::default() }
+    }
+
+    pub fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Relaxed))
+    }
+
+    pub fn leader(&self) -> Option<MemberId> {
+        Some(self.leader.load(Ordering::Relaxed)).filter(|id| *id != 0).map(MemberId)
+    }
+
+    /// Publishes the term and its leader. Returns the previous leader.
+    pub fn set_leader(&self, term: Term, leader: Option<MemberId>) -> Option<MemberId> {
+        self.term.store(term.0, Ordering::Relaxed);
+        Some(self.leader.swap(leader.map_or(0, |id| id.0), Ordering::Relaxed)).filter(|id| *id != 0).map(MemberId)
+    }
+
+    pub fn committed(&self) -> Index {
+        Index(self.committed.load(Ordering::Relaxed))
+    }
+
+    pub fn set_committed(&self, index: Index) {
+        self.committed.store(index.0, Ordering::Relaxed);
+    }
+
+    pub fn applied(&self) -> Index {
+        Index(self.applied.load(Ordering::Acquire))
+    }
+
+    pub fn set_applied(&self, index: Index) {
+        self.applied.store(index.0, Ordering::Relaxed);
+    }
+
+    pub fn is_learner(&self) -> bool {
+        self.is_learner.load(Ordering::Relaxed)
+    }
+
+    pub fn set_learner(&self, is_learner: bool) {
+        self.is_learner.store(is_learner, Ordering::Relaxed);
+    }
+
+    /// Whether reads are linearizable without a ReadIndex round: this member is the only voter, is
+    /// the leader, and has applied an entry of its own term.
+    pub fn local_reads_are_linearizable(&self) -> bool {
+        self.local_reads.load(Ordering::Acquire)
+    }
+
+    pub fn set_local_reads_linearizable(&self, linearizable: bool) {
+        self.local_reads.store(linearizable, Ordering::Release);
+    }
+
+    /// Whether the event loop has ticked recently. If not, another leader may have been elected
+    /// without this member knowing.
+    pub fn is_fresh(&self, now: Duration) -> bool {
+        now.as_millis() <= u128::from(self.fresh_until.load(Ordering::Relaxed))
+    }
+
+    pub fn set_fresh_until(&self, deadline: Duration) {
+        self.fresh_until.store(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub fn leader_loss(&self) -> &LeaderLoss {
+        &self.leader_loss
+    }
+}
+
+/// Notifies waiters when the member has had no leader for too long. Costs nothing while it has one.
+pub(super) struct LeaderLoss {
+    /// Closing the channel is the notification. A new channel is created when a leader is found.
+    channel: Mutex<(Option<Sender<Infallible>>, Receiver<Infallible>)>,
+}
+
+impl Default for LeaderLoss {
+    fn default() -> LeaderLoss {
+        let (sender, receiver) = channel::bounded(1);
+        LeaderLoss { channel: Mutex::new((Some(sender), receiver)) }
+    }
+}
+
+impl LeaderLoss {
+    /// Wakes all current waiters, and future ones until [`LeaderLoss::reset`].
+    pub fn notify(&self) {
+        self.lock().0 = None;
+    }
+
+    /// Records that there is a leader again.
+    pub fn reset(&self) {
+        let mut channel = self.lock();
+        if channel.0.is_none() {
+            let (sender, receiver) = channel::bounded(1);
+            *channel = (Some(sender), receiver);
+        }
+    }
+
+    /// A channel that is closed by [`LeaderLoss::notify`].
+    pub fn waiter(&self) -> Receiver<Infallible> {
+        self.lock().1.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Option<Sender<Infallible>>, Receiver<Infallible>)> {
+        self.channel.lock().expect("a panic aborts the process")
+    }
+}
+
+/// Whether the member is still starting, has been removed, or is shutting down.
+pub(super) struct Lifecycle {
+    in_initial_check: AtomicBool,
+    is_removed: AtomicBool,
+    stopping: Receiver<Infallible>,
+}
+
+impl Lifecycle {
+    /// Closing or dropping the returned sender signals the start of shutdown.
+    pub fn new() -> (Lifecycle, Sender<Infallible>) {
+        let (sender, stopping) = channel::bounded(1);
+        (Lifecycle { in_initial_check: false.into(), is_removed: false.into(), stopping }, sender)
+    }
+
+    /// Whether the initial corruption check is running. The member does not serve until it passes.
+    pub fn in_initial_check(&self) -> bool {
+        self.in_initial_check.load(Ordering::Relaxed)
+    }
+
+    pub fn set_in_initial_check(&self, running: bool) {
+        self.in_initial_check.store(running, Ordering::Relaxed);
+    }
+
+    /// Whether the member has been removed from the cluster and is about to exit.
+    pub fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
+    }
+
+    pub fn mark_removed(&self) {
+        self.is_removed.store(true, Ordering::Relaxed);
+    }
+
+    /// Resolves when shutdown starts.
+    pub async fn stopping(&self) {
+        // Nothing is ever sent: closing the channel is the signal.
+        let _ = self.stopping.recv().await;
+    }
+}

@@ -1,0 +1,150 @@
+//! The checkpoint's format: the batch that the event loop writes, and the metadata that recovery
+//! reads.
+//!
+//! The rows, applied index, leases, alarms and membership of one applied index are always written
+//! in one LMDB transaction.
+
+use std::collections::BTreeMap;
+
+use crate::backend::{Backend, Reader, Table, WriteError, Writer};
+use crate::error::Fault;
+use crate::lease::{LeaseId, LeaseRecord};
+use crate::mvcc;
+use crate::raft::{Index, LogId, Term};
+use crate::server::state::tables::{Put, Tables, read_leases, write_lease};
+use crate::wal;
+
+/// The version of the checkpoint's tables.
+const FORMAT: u64 = 1;
+const META_FORMAT: &[u8] = b"format";
+const META_CLUSTER: &[u8] = b"cluster_id";
+const META_MEMBER: &[u8] = b"member_id";
+const META_APPLIED_INDEX: &[u8] = b"applied_index";
+const META_APPLIED_TERM: &[u8] = b"applied_term";
+/// Index and term of the entry after which the WAL is retained for lagging followers. If absent,
+/// the applied entry.
+const META_KEPT: &[u8] = b"kept";
+/// The number of the WAL that continues this checkpoint; see [`wal_dir`](super::wal_dir). If
+/// absent, 0.
+const META_LOG: &[u8] = b"log";
+
+/// The leases changed since the last checkpoint. `None` deletes a lease.
+pub(crate) type LeaseChanges = BTreeMap<LeaseId, Option<LeaseRecord>>;
+
+/// The member that a checkpoint belongs to, and its position in that member's WAL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    pub identity: wal::Identity,
+    pub applied: LogId,
+    /// The number of the WAL that continues the checkpoint.
+    pub log: u64,
+    /// The WAL has every entry after this one.
+    pub kept: LogId,
+}
+
+/// The changes that one incremental checkpoint writes.
+pub(crate) struct CheckpointBatch {
+    pub position: Position,
+    /// Whether `position` differs from the previous checkpoint's.
+    pub has_moved: bool,
+    pub rows: mvcc::Checkpoint,
+    pub leases: LeaseChanges,
+    /// `None` if unchanged since the last checkpoint.
+    pub tables: Option<Tables>,
+}
+
+/// The contents of a checkpoint, other than its rows.
+#[derive(Default)]
+pub(crate) struct Stored {
+    pub identity: Option<wal::Identity>,
+    pub applied: LogId,
+    pub log: u64,
+    pub kept: LogId,
+    pub leases: Vec<LeaseRecord>,
+    pub tables: Tables,
+}
+
+impl CheckpointBatch {
+    /// Whether there is anything to write. Retries for compacted rows that a reader still needs produce
+    /// empty batches.
+    pub fn has_changes(&self) -> bool {
+        let has_changed = !self.leases.is_empty() || self.tables.is_some();
+        self.has_moved || has_changed || !self.rows.is_empty()
+    }
+
+    pub fn write(&self, writer: &mut Writer<'_>) -> Result<(), WriteError> {
+        if self.position.kept == self.position.applied {
+            writer.delete(Table::Meta, META_KEPT)?;
+        }
+        self.position.write(&mut |table, key, value| writer.put(table, key, value))?;
+        for (id, record) in &self.leases {
+            match record {
+                Some(record) => write_lease(record, &mut |table, key, value| writer.put(table, key, value))?,
+                None => writer.delete(Table::Lease, &id.0.to_be_bytes())?,
+            }
+        }
+        if let Some(tables) = &self.tables {
+            tables.overwrite(writer)?;
+        }
+        self.rows.write(writer)
+    }
+}
+
+impl Position {
+    pub fn write(&self, put: Put<'_>) -> Result<(), WriteError> {
+        let mut number = |name: &[u8], value: u64| put(Table::Meta, name, &value.to_be_bytes());
+        number(META_FORMAT, FORMAT)?;
+        number(META_CLUSTER, self.identity.cluster_id)?;
+        number(META_MEMBER, self.identity.member_id)?;
+        number(META_APPLIED_INDEX, self.applied.index.0)?;
+        number(META_APPLIED_TERM, self.applied.term.0)?;
+        if self.log != 0 {
+            number(META_LOG, self.log)?;
+        }
+        if self.kept == self.applied {
+            return Ok(());
+        }
+        let (index, term) = (self.kept.index.0.to_be_bytes(), self.kept.term.0.to_be_bytes());
+        put(Table::Meta, META_KEPT, &[index, term].concat())
+    }
+}
+
+impl Stored {
+    /// Reads everything except the rows. An empty file yields the default.
+    pub fn read(backend: &Backend) -> Result<Stored, Fault> {
+        let mut reader = backend.reader()?;
+        let Some(format) = number(&mut reader, META_FORMAT)? else { return Ok(Stored::default()) };
+        if format != FORMAT {
+            return Err(Fault::new(format!(
+                "the checkpoint has format {format}, but this bramble supports format {FORMAT}: use the version that wrote it"
+            )));
+        }
+        let mut required = |name: &[u8]| {
+            let missing = || Fault::corrupt(format!("the checkpoint is corrupt: {} is missing", String::from_utf8_lossy(name)));
+            number(&mut reader, name)?.ok_or_else(missing)
+        };
+        let identity = wal::Identity { cluster_id: required(META_CLUSTER)?, member_id: required(META_MEMBER)? };
+        let applied = LogId { index: Index(required(META_APPLIED_INDEX)?), term: Term(required(META_APPLIED_TERM)?) };
+        let log = number(&mut reader, META_LOG)?.unwrap_or(0);
+        let kept = match reader.get(Table::Meta, META_KEPT)? {
+            None => applied,
+            Some(kept) => decode_kept(kept)
+                .filter(|kept| *kept < applied)
+                .ok_or_else(|| Fault::corrupt("the checkpoint is corrupt: its WAL retention point is invalid"))?,
+        };
+        let (leases, tables) = (read_leases(&reader)?, Tables::read(&mut reader)?);
+        Ok(Stored { identity: Some(identity), applied, log, kept, leases, tables })
+    }
+}
+
+fn number(reader: &mut Reader, name: &[u8]) -> Result<Option<u64>, Fault> {
+    let Some(bytes) = reader.get(Table::Meta, name)? else { return Ok(None) };
+    let wrong = |_| Fault::corrupt(format!("the checkpoint is corrupt: {} is not a number", String::from_utf8_lossy(name)));
+    bytes.try_into().map(u64::from_be_bytes).map(Some).map_err(wrong)
+}
+
+fn decode_kept(value: &[u8]) -> Option<LogId> {
+    let (index, term) = value.split_first_chunk::<8>()?;
+    let term = Term(u64::from_be_bytes(term.try_into().ok()?));
+    Some(LogId { term, index: Index(u64::from_be_bytes(*index)) })
+}

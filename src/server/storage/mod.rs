@@ -1,0 +1,148 @@
+//! A member's files: the checkpoint, Raft snapshots, and the policy for relaxed WAL writes.
+
+pub(super) mod checkpoint;
+pub(super) mod relaxed;
+pub(super) mod snapshot;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::backend;
+use crate::error::Fault;
+use crate::host::Host;
+use crate::raft::Term;
+use crate::wal::{self, Identity};
+
+/// The term of a new cluster's first entries, which precede any election.
+pub(super) const FIRST_TERM: Term = Term(1);
+
+/// The numbers that a checkpoint can give its WAL. A member starts with 0, and each installed snapshot
+/// switches between 1 and 2, so that old directories do not accumulate.
+pub(super) const WAL_NUMBERS: [u64; 3] = [0, 1, 2];
+
+/// Disk space that a snapshot must leave for its WAL, the current state and other processes.
+const SNAPSHOT_RESERVE_BYTES: u64 = 8 << 20;
+/// How long snapshots are rejected after one did not fit, unless space is freed. Repeated attempts wear
+/// out the disk, but the leader's state may have shrunk.
+const SNAPSHOT_NEEDS_TTL: Duration = Duration::from_secs(600);
+
+/// The directory of the WAL with this number, under the WAL root.
+pub(super) fn wal_dir(root: &Path, number: u64) -> PathBuf {
+    if number == 0 { root.to_owned() } else { root.join(number.to_string()) }
+}
+
+fn next_wal_number(number: u64) -> u64 {
+    if number == 1 { 2 } else { 1 }
+}
+
+/// Where a member's files are.
+pub(crate) struct Paths {
+    pub data_dir: PathBuf,
+    /// The checkpoint file.
+    pub db: PathBuf,
+    /// The WAL root; see [`wal_dir`].
+    pub wal: PathBuf,
+}
+
+/// The location and ownership of a running member's files.
+pub(crate) struct Storage {
+    host: Host,
+    identity: Identity,
+    paths: Paths,
+    db_options: backend::Options,
+    wal_options: wal::Options,
+    /// The number of the WAL that the checkpoint on disk names.
+    wal_number: AtomicU64,
+    /// Whether a [`ReceivePermit`] exists.
+    receiving: AtomicBool,
+    /// If the last snapshot did not fit: the bytes that it needs at least, and when it failed.
+    snapshot_needs: Mutex<Option<(u64, Duration)>>,
+}
+
+/// The right to receive a snapshot, held until it is committed or dropped. There is at most one.
+struct ReceivePermit(Arc<Storage>);
+
+impl Drop for ReceivePermit {
+    fn drop(&mut self) {
+        self.0.receiving.store(false, Ordering::Release);
+    }
+}
+
+impl Storage {
+    pub fn new(
+        host: Host,
+        identity: Identity,
+        paths: Paths,
+        db_options: backend::Options,
+        wal_options: wal::Options,
+        wal_number: u64,
+    ) -> Storage {
+        Storage {
+            host,
+            identity,
+            paths,
+            db_options,
+            wal_options,
+            wal_number: wal_number.into(),
+            receiving: false.into(),
+            snapshot_needs: Mutex::default(),
+        }
+    }
+
+    /// The cluster and member that the files belong to.
+    pub fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        &self.paths.data_dir
+    }
+
+    pub fn db_path(&self) -> &Path {
+        &self.paths.db
+    }
+
+    pub fn wal_root(&self) -> &Path {
+        &self.paths.wal
+    }
+
+    pub fn wal_number(&self) -> u64 {
+        self.wal_number.load(Ordering::Acquire)
+    }
+
+    pub fn current_wal_dir(&self) -> PathBuf {
+        wal_dir(&self.paths.wal, self.wal_number())
+    }
+
+    fn set_wal_number(&self, number: u64) {
+        self.wal_number.store(number, Ordering::Release);
+    }
+
+    /// Fails if another snapshot is in progress or this one is known not to fit.
+    fn start_receiving(self: &Arc<Self>) -> Result<ReceivePermit, Fault> {
+        if self.receiving.swap(true, Ordering::Acquire) {
+            return Err(Fault::new("another snapshot is being received"));
+        }
+        let permit = ReceivePermit(self.clone());
+        let needs = *self.snapshot_needs.lock().expect("a panic aborts the process");
+        if needs.is_some_and(|(bytes, at)| self.space_for_snapshot() < bytes && self.host.clock.now() < at + SNAPSHOT_NEEDS_TTL) {
+            return Err(Fault::new("still not enough disk space for the snapshot"));
+        }
+        // Check this first. The WAL is created last, after the whole snapshot has been written.
+        if self.host.disk.free_bytes(&self.paths.wal).is_ok_and(|free| free < self.wal_options.segment_bytes) {
+            return Err(Fault::new(format!("not enough disk space in {} for the snapshot's WAL", self.paths.wal.display())));
+        }
+        Ok(permit)
+    }
+
+    /// Bytes that a snapshot may still use.
+    fn space_for_snapshot(&self) -> u64 {
+        self.host.disk.free_bytes(&self.paths.data_dir).map_or(u64::MAX, |free| free.saturating_sub(SNAPSHOT_RESERVE_BYTES))
+    }
+
+    fn set_snapshot_needs(&self, bytes: Option<u64>) {
+        *self.snapshot_needs.lock().expect("a panic aborts the process") = bytes.map(|bytes| (bytes, self.host.clock.now()));
+    }
+}

@@ -1,0 +1,94 @@
+//! Encodes a snapshot.
+
+use std::io::{self, Read};
+
+use crc32c::crc32c_append;
+
+use super::MAGIC;
+use crate::backend::Table;
+use crate::error::Fault;
+use crate::mvcc::StoreCopy;
+use crate::server::state::StateView;
+use crate::server::state::tables::write_lease;
+
+/// Bytes of rows read from the store at a time.
+const PAGE_BYTES: usize = 128 << 10;
+
+/// Reads a point-in-time view of the state as a snapshot stream. Reading blocks on the disk.
+pub struct Outgoing {
+    store: StoreCopy,
+    page: Vec<u8>,
+    read: usize,
+    crc: u32,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Rows,
+    Metadata,
+    Done,
+}
+
+impl Outgoing {
+    pub(crate) fn new(view: StateView) -> Outgoing {
+        let StateView { keyspace, leases, tables } = view;
+        let mut page = MAGIC.to_vec();
+        let mut put = |table: Table, key: &[u8], value: &[u8]| {
+            add_row(&mut page, table, key, value);
+            Ok(())
+        };
+        let written = leases.iter().try_for_each(|lease| write_lease(lease, &mut put));
+        written.and_then(|()| tables.write(&mut put)).expect("writing to memory cannot fail");
+        Outgoing { store: keyspace, page, read: 0, crc: 0, stage: Stage::Rows }
+    }
+
+    /// Encodes the next page. An empty page marks the end of the stream.
+    fn next_page(&mut self) -> Result<(), Fault> {
+        self.crc = crc32c_append(self.crc, &self.page);
+        self.page.clear();
+        self.read = 0;
+        match self.stage {
+            Stage::Rows => {
+                let page = &mut self.page;
+                let more = self.store.page(PAGE_BYTES, |revision, row| add_row(page, Table::Row, &revision.to_key(), row))?;
+                if !more {
+                    self.stage = Stage::Metadata;
+                }
+                // A store without rows yields an empty page, which must not end the stream.
+                if self.page.is_empty() { self.next_page() } else { Ok(()) }
+            }
+            Stage::Metadata => {
+                for (name, number) in self.store.numbers() {
+                    add_row(&mut self.page, Table::Meta, name, &number.to_be_bytes());
+                }
+                self.page.push(0);
+                let crc = crc32c_append(self.crc, &self.page);
+                self.page.extend_from_slice(&crc.to_le_bytes());
+                self.stage = Stage::Done;
+                Ok(())
+            }
+            Stage::Done => Ok(()),
+        }
+    }
+}
+
+fn add_row(page: &mut Vec<u8>, table: Table, key: &[u8], value: &[u8]) {
+    page.push(table as u8);
+    page.extend_from_slice(&u16::try_from(key.len()).expect("checkpoint keys are short").to_le_bytes());
+    page.extend_from_slice(&u32::try_from(value.len()).expect("a row is no larger than a request").to_le_bytes());
+    page.extend_from_slice(key);
+    page.extend_from_slice(value);
+}
+
+impl Read for Outgoing {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.read == self.page.len() {
+            self.next_page().map_err(|fault| io::Error::other(fault.to_string()))?;
+        }
+        let now = into.len().min(self.page.len() - self.read);
+        into[..now].copy_from_slice(&self.page[self.read..self.read + now]);
+        self.read += now;
+        Ok(now)
+    }
+}
