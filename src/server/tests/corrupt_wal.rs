@@ -86,7 +86,7 @@ impl Sample {
     fn refused(&self, wal: &Files, what: &str) -> String {
         let fault = self.start(wal).err().unwrap_or_else(|| panic!("{what}: the start succeeded")).to_string();
         assert!(fault.contains("/member/wal/") && fault.contains("Restore a backup"), "{what}: {fault}");
-        assert!(fault.contains(" is damaged at byte ") || fault.contains(".wal is missing"), "{what}: {fault}");
+        assert!(fault.contains(" is corrupt at byte ") || fault.contains(".wal is missing"), "{what}: {fault}");
         fault
     }
 }
@@ -110,7 +110,7 @@ fn corrupt_every(step: usize) {
                 }
                 Err(fault) => {
                     let fault = fault.to_string();
-                    assert!(fault.contains(" is damaged at byte ") && fault.contains("Restore a backup"), "{fault}");
+                    assert!(fault.contains(" is corrupt at byte ") && fault.contains("Restore a backup"), "{fault}");
                     assert!(fault.contains(".wal"), "{fault}");
                     refused += 1;
                 }
