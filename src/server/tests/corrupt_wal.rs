@@ -224,7 +224,8 @@ fn checkpoint_newer_than_the_wal_is_rejected() {
 fn checkpoint_older_than_the_wal_is_rejected() {
     let sample = sample(7, &[]);
     let server = sample.rig.start().unwrap();
-    for n in 40..80 {
+    // The WAL retains eight released segments, so write many more than that.
+    for n in 40..240 {
         put(&server.handle(), &format!("key{n}"), &"v".repeat(900)).unwrap();
         if n % 10 == 0 {
             sample.rig.wait_for(server.handle().defragment()).unwrap();
