@@ -104,7 +104,7 @@ impl Fault {
     }
 
     /// A fault for corruption at byte `offset` of the file at `path`. `what` describes the defect.
-    pub fn damaged(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
+    pub fn corrupt_at(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
         Fault { message: format!("{} is corrupt at byte {offset}: {what}", path.display()), remedy: Some(remedy.into()) }
     }
 

@@ -57,7 +57,7 @@ impl<H> Outgoing<H> {
     }
 
     /// The total bytes written and the total bytes queued since creation.
-    pub fn passed(&self) -> (u64, u64) {
+    pub fn byte_totals(&self) -> (u64, u64) {
         (self.written, self.queued)
     }
 
@@ -68,7 +68,7 @@ impl<H> Outgoing<H> {
 
     /// The number of unwritten bytes queued with [`Outgoing::put`]. May include some written bytes
     /// while the queue is not empty.
-    pub fn words(&self) -> usize {
+    pub fn control_bytes(&self) -> usize {
         let [before, since] = self.control_buckets;
         if self.written < self.bucket_boundary { before + since } else { since }
     }
@@ -124,7 +124,7 @@ impl<H> Outgoing<H> {
     }
 
     /// Records that `count` bytes were written, and drops the guards that they release.
-    pub fn sent(&mut self, mut count: usize) {
+    pub fn mark_sent(&mut self, mut count: usize) {
         self.written += count as u64;
         while let Some((offset, bytes)) = self.large_bodies.front_mut() {
             let before = (*offset - self.flushed).min(count);
@@ -189,7 +189,7 @@ mod tests {
             let capacity = limit - (seen.len() - before);
             seen.extend_from_slice(&slice[..slice.len().min(capacity)]);
         }
-        outgoing.sent(seen.len() - before);
+        outgoing.mark_sent(seen.len() - before);
     }
 
     #[test]
@@ -199,18 +199,18 @@ mod tests {
         for round in 0..10 {
             outgoing.put(&[0; 10]);
             outgoing.put_body(vec![0; [100, ZERO_COPY_THRESHOLD][round % 2]].into());
-            counts.push(outgoing.words());
+            counts.push(outgoing.control_bytes());
         }
         assert_eq!(counts, (1..=10).map(|round| 10 * round).collect::<Vec<_>>(), "nothing has been written");
         // Written bytes must drop out of the count even if the queue never becomes empty.
         for _ in 0..100 {
-            outgoing.sent(outgoing.len() - 1);
+            outgoing.mark_sent(outgoing.len() - 1);
             outgoing.put(&[0; 10]);
-            assert!((10..=100 + 20).contains(&outgoing.words()), "{}", outgoing.words());
+            assert!((10..=100 + 20).contains(&outgoing.control_bytes()), "{}", outgoing.control_bytes());
         }
-        assert!(outgoing.words() <= 30);
-        outgoing.sent(outgoing.len());
-        assert_eq!(outgoing.words(), 0);
+        assert!(outgoing.control_bytes() <= 30);
+        outgoing.mark_sent(outgoing.len());
+        assert_eq!(outgoing.control_bytes(), 0);
     }
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
         outgoing.put_body(vec![0; ZERO_COPY_THRESHOLD].into());
         outgoing.hold(held.clone());
         for (count, still) in [(3, 3), (1, 2), (ZERO_COPY_THRESHOLD - 1, 2), (1, 1)] {
-            outgoing.sent(count);
+            outgoing.mark_sent(count);
             assert_eq!(std::rc::Rc::strong_count(&held), still);
         }
     }

@@ -40,13 +40,13 @@ pub mod frame {
 
     use crate::grpc::Status;
     pub use crate::grpc::frame::{Encoding, PREFIX, Reader};
-    use crate::http2::Head;
+    use crate::http2::RequestHeaders;
     use crate::rpc::budget::Budget;
     pub use crate::rpc::stream::Segment;
 
     #[doc(hidden)]
     impl Encoding {
-        pub fn of(head: &Head) -> Result<Encoding, Status> {
+        pub fn of(head: &RequestHeaders) -> Result<Encoding, Status> {
             Encoding::parse(head.get("grpc-encoding"))
         }
     }

@@ -317,12 +317,12 @@ impl<'p> Walk<'p> {
 
     fn read_at(&self, at: u64, bytes: &mut [u8]) -> Result<(), Fault> {
         self.file.read_exact_at(bytes, at).map_err(|e| match e.kind() {
-            io::ErrorKind::UnexpectedEof => Fault::damaged(self.path.to_owned(), at, "the file ends here", REMEDY),
+            io::ErrorKind::UnexpectedEof => Fault::corrupt_at(self.path.to_owned(), at, "the file ends here", REMEDY),
             _ => Fault::corrupt(format!("cannot read {} at byte {at}: {e}", self.path.display())),
         })
     }
 
     fn corrupt(&self, page: u64, what: &str) -> Fault {
-        Fault::damaged(self.path.to_owned(), page.saturating_mul(self.meta.page_bytes), what, REMEDY)
+        Fault::corrupt_at(self.path.to_owned(), page.saturating_mul(self.meta.page_bytes), what, REMEDY)
     }
 }

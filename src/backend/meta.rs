@@ -109,7 +109,7 @@ impl Meta {
     }
 
     fn read(path: &Path, file: &File, page: u64, page_bytes: u64) -> Result<Meta, Fault> {
-        let corrupt = |at: u64, what: &str| Fault::damaged(path.to_owned(), at, what, REMEDY);
+        let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.to_owned(), at, what, REMEDY);
         let mut bytes = [0; END];
         match file.read_exact_at(&mut bytes, page * page_bytes) {
             Ok(()) => {}
@@ -171,7 +171,7 @@ impl Meta {
     }
 
     fn corrupt(&self, path: &Path, what: &str) -> Fault {
-        Fault::damaged(path.to_owned(), self.page * self.page_bytes, what, REMEDY)
+        Fault::corrupt_at(path.to_owned(), self.page * self.page_bytes, what, REMEDY)
     }
 }
 

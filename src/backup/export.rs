@@ -11,7 +11,7 @@ use super::output::PendingFile;
 use super::schema::{self, RevisionKey};
 use crate::bbolt::{Builder, Layout};
 use crate::error::Fault;
-use crate::mvcc::{RowHead, StoreCopy};
+use crate::mvcc::{RowFields, StoreSnapshot};
 use crate::server::{StateView, Tables};
 
 /// etcd keeps the page size of a restored file, and small pages cost it the fewest writes.
@@ -99,7 +99,7 @@ fn write_buckets(
 }
 
 fn write_rows(
-    keyspace: &mut StoreCopy,
+    keyspace: &mut StoreSnapshot,
     builder: &mut Builder<'_>,
     pause: &mut dyn FnMut() -> Result<(), Fault>,
 ) -> Result<(), Fault> {
@@ -114,7 +114,7 @@ fn write_rows(
         })?;
         for (revision, range) in rows.drain(..) {
             let row = &bytes[range];
-            let is_tombstone = RowHead::parse(row).expect("the store validates its rows").is_tombstone();
+            let is_tombstone = RowFields::parse(row).expect("the store validates its rows").is_tombstone();
             builder.put(RevisionKey { revision, is_tombstone }.encode(&mut [0; 18]), row)?;
             last_main = revision.main;
         }

@@ -9,7 +9,7 @@ use super::schema::{self, RevisionKey, corrupt};
 use crate::bbolt::Database;
 use crate::error::Fault;
 use crate::lease::{LeaseId, LeaseRecord, MAX_TTL_SECS};
-use crate::mvcc::{Revision, RowHead, encode_row};
+use crate::mvcc::{Revision, RowFields, encode_row};
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::server::offline::{CheckpointBuilder, InitialState};
 use crate::server::{Alarms, Member, Membership, Tables};
@@ -126,7 +126,7 @@ fn copy_rows(
             // An empty row only carries the store's revision.
             return Ok(());
         }
-        if !is_in_order || !row.is_sound(revision.main) || row.is_tombstone() != is_tombstone {
+        if !is_in_order || !row.is_valid(revision.main) || row.is_tombstone() != is_tombstone {
             return Err(corrupt(&format!("the key-value at revision {} is inconsistent", revision.main)));
         }
         if row.lease != 0 && !leases.contains(&row.lease) {
@@ -139,7 +139,7 @@ fn copy_rows(
     })?;
     // etcd keeps such keys forever. The store requires every lease to exist, so it keeps them without one.
     for revision in orphans.values() {
-        checkpoint.rewrite_row(*revision, |row| encode_row(&RowHead { lease: 0, ..row }))?;
+        checkpoint.rewrite_row(*revision, |row| encode_row(&RowFields { lease: 0, ..row }))?;
     }
     Ok(CopiedRows { last_main: last.main, detached: orphans.len() })
 }

@@ -4,7 +4,7 @@ use bytes::Buf;
 
 use crate::bbolt::Database;
 use crate::error::Fault;
-use crate::mvcc::{Revision, RowHead};
+use crate::mvcc::{Revision, RowFields};
 
 /// An encoded `AlarmMember` to an empty value.
 pub const ALARM: &[u8] = b"alarm";
@@ -64,10 +64,10 @@ impl RevisionKey {
 }
 
 /// Decodes an entry of [`KEY`].
-pub fn decode_row<'a>(key: &[u8], value: &'a [u8]) -> Result<(RevisionKey, RowHead<'a>), Fault> {
+pub fn decode_row<'a>(key: &[u8], value: &'a [u8]) -> Result<(RevisionKey, RowFields<'a>), Fault> {
     let key = RevisionKey::decode(key)?;
     let malformed = || corrupt(&format!("the key-value at revision {} cannot be decoded", key.revision.main));
-    Ok((key, RowHead::parse(value).ok_or_else(malformed)?))
+    Ok((key, RowFields::parse(value).ok_or_else(malformed)?))
 }
 
 /// The storage version, as major, minor and patch. etcd records it from 3.6 on.

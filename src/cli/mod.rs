@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use crate::config::{self, Cause, Command, Config, ETCD_VERSION, Notice, Program, Refusal};
+use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, Notice, Program};
 use crate::error::Fault;
 use crate::{ctl, host, logging};
 
@@ -88,8 +88,8 @@ fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> Exi
     ExitCode::from(if result.is_ok() { 0 } else { FAILURE })
 }
 
-fn report_config_error(name: &str, refusal: &Refusal) -> ExitCode {
-    if let Cause::Usage(text) = &refusal.cause {
+fn report_config_error(name: &str, refusal: &ConfigError) -> ExitCode {
+    if let ConfigErrorKind::Usage(text) = &refusal.cause {
         return usage_error(name, text);
     }
     if let Err(fault) = logging::install(&refusal.log) {
@@ -97,8 +97,10 @@ fn report_config_error(name: &str, refusal: &Refusal) -> ExitCode {
     }
     log_notices(&refusal.notices);
     match &refusal.cause {
-        Cause::Usage(text) | Cause::Flags(text) => log::error!(error = text.as_str(); "failed to verify flags"),
-        Cause::Conflict(variable) => log::error!(
+        ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) => {
+            log::error!(error = text.as_str(); "failed to verify flags")
+        }
+        ConfigErrorKind::Conflict(variable) => log::error!(
             target: logging::FATAL,
             "environment-variable" = variable.as_str();
             "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))"

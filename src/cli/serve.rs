@@ -12,6 +12,8 @@ use futures_lite::{StreamExt, future};
 use smol::{Executor, channel};
 
 use super::systemd;
+use crate::api::http::{HttpEndpoints, PeerEndpoints};
+use crate::api::v3::{Api, Limits};
 use crate::backup;
 use crate::config::{Config, ListenAddr, ListenUrl, Tls};
 use crate::error::Fault;
@@ -22,13 +24,10 @@ use crate::net::poller::Poller;
 use crate::net::reach;
 use crate::net::timers::{SystemTimers, Timers};
 use crate::net::tls::{TlsAcceptor, with_auto_certificate};
-use crate::rpc::endpoints::{Peers, Served};
-use crate::rpc::front::{Besides, Front, Introduction, Offer, Settings};
-use crate::rpc::http::Endpoints;
-use crate::rpc::listen::{Listener, raise_file_limit};
-use crate::rpc::services::{Api, Limits};
-use crate::server::{Handle, LONGEST_ANSWER, Server};
-use crate::transport::{Links, Network, PREFACE, Surroundings, put_off};
+use crate::rpc::conn::{ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, Settings, raise_file_limit};
+use crate::rpc::service::Endpoints;
+use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server};
+use crate::transport::{Links, Network, PREFACE, TransportContext, refuse_while_starting};
 use crate::wal::Metered;
 
 /// How long in-flight requests may run after shutdown begins.
@@ -69,15 +68,15 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     }
     let timers: Arc<dyn Timers> = Arc::new(SystemTimers::new(host.clock.clone()));
     let executor = start_executor("peers")?;
-    let members = Front::new(Settings::of_members(&config), vec![executor.clone()], timers.clone());
+    let members = ConnectionServer::new(Settings::for_peers(&config), vec![executor.clone()], timers.clone());
     let acceptor = PeerAcceptor::new(sockets.peers, &members, executor.clone(), timers.clone());
     let Some(server) = start(&config, &host, &mut signals, acceptor)? else { return Ok(()) };
-    metrics::DAY.begin();
+    metrics::DAILY_WRITES.start();
     let executors = start_executors()?;
-    let front = Front::new(Settings::of(&config), executors.clone(), timers.clone());
+    let front = ConnectionServer::new(Settings::of(&config), executors.clone(), timers.clone());
     let monitors = front.for_monitors();
-    let clients = Served::clients(&config, server.handle(), timers.clone());
-    let metrics = Served::metrics(&config, server.handle(), timers.clone());
+    let clients = HttpEndpoints::clients(&config, server.handle(), timers.clone());
+    let metrics = HttpEndpoints::metrics(&config, server.handle(), timers.clone());
     let api = Api::new(server.handle(), Limits::of(&config), timers, &host);
     for (listener, kind) in sockets.clients {
         let services = matches!(kind, ListenerKind::Both | ListenerKind::GrpcOnly).then(|| api.clone() as _);
@@ -86,7 +85,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
             ListenerKind::Metrics => Some(metrics.clone()),
             ListenerKind::GrpcOnly => None,
         };
-        let offer = Offer { services, endpoints, besides: None };
+        let offer = ListenerServices { services, endpoints, besides: None };
         let front = if matches!(kind, ListenerKind::Metrics) { &monitors } else { &front };
         executors[0].spawn(front.clone().accept(listener, offer)).detach();
     }
@@ -104,7 +103,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
         None
     }));
     systemd::stopping();
-    server.hand_over();
+    server.transfer_leadership();
     server.begin_stop();
     future::block_on(future::zip(front.shutdown(DRAIN_TIMEOUT), monitors.shutdown(DRAIN_TIMEOUT)));
     server.stop();
@@ -123,11 +122,11 @@ pub fn serve(config: Config) -> Result<(), Fault> {
 fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcceptor) -> Result<Option<Server>, Fault> {
     let (result_sender, result) = channel::bounded(1);
     let (owned_config, host) = (config.clone(), host.clone());
-    let around = Surroundings {
+    let around = TransportContext {
         executor: acceptor.executor.clone(),
         timers: acceptor.timers.clone(),
         dial: Network::new(&peer_tls(config)?)?,
-        frame_limit: config.max_request_bytes.saturating_add(LONGEST_ANSWER),
+        frame_limit: config.max_request_bytes.saturating_add(MAX_PEER_RESPONSE_BYTES),
         is_new: acceptor.is_new.clone(),
     };
     let work = move || {
@@ -210,7 +209,7 @@ struct Sockets {
 struct PeerAcceptor {
     executor: Arc<Executor<'static>>,
     timers: Arc<dyn Timers>,
-    endpoints: Arc<Peers>,
+    endpoints: Arc<PeerEndpoints>,
     links: Arc<OnceLock<Links>>,
     is_new: Arc<AtomicBool>,
 }
@@ -218,24 +217,24 @@ struct PeerAcceptor {
 impl PeerAcceptor {
     fn new(
         listeners: Vec<Listener>,
-        front: &Arc<Front>,
+        front: &Arc<ConnectionServer>,
         executor: Arc<Executor<'static>>,
         timers: Arc<dyn Timers>,
     ) -> PeerAcceptor {
-        let (endpoints, links) = (Arc::<Peers>::default(), Arc::<OnceLock<Links>>::default());
+        let (endpoints, links) = (Arc::<PeerEndpoints>::default(), Arc::<OnceLock<Links>>::default());
         let is_new = Arc::<AtomicBool>::default();
         let serve = {
             let (links, timers, is_new) = (links.clone(), timers.clone(), is_new.clone());
-            move |stream, from, is_known: Introduction| -> BoxFuture<()> {
+            move |stream, from, is_known: MarkIdentified| -> BoxFuture<()> {
                 match links.get() {
-                    Some(links) => links.welcome(stream, from, is_known),
-                    None => Box::pin(put_off(stream, timers.clone(), is_new.load(Ordering::Relaxed))),
+                    Some(links) => links.serve_connection(stream, from, is_known),
+                    None => Box::pin(refuse_while_starting(stream, timers.clone(), is_new.load(Ordering::Relaxed))),
                 }
             }
         };
-        let besides = Besides { preface: PREFACE, serve: Arc::new(serve) };
+        let besides = ExtraProtocol { preface: PREFACE, serve: Arc::new(serve) };
         for listener in listeners {
-            let offer = Offer { services: None, endpoints: Some(endpoints.clone()), besides: Some(besides.clone()) };
+            let offer = ListenerServices { services: None, endpoints: Some(endpoints.clone()), besides: Some(besides.clone()) };
             executor.spawn(front.clone().accept(listener, offer)).detach();
         }
         PeerAcceptor { executor, timers, endpoints, links, is_new }
@@ -268,7 +267,7 @@ impl Sockets {
             sockets.extend(listeners.into_iter().map(|listener| (listener, kind)));
         }
         let tls = match config.listen_peer_urls.iter().any(|url| url.tls) {
-            true => Some(TlsAcceptor::for_members(&peer_tls(config)?)?),
+            true => Some(TlsAcceptor::for_peers(&peer_tls(config)?)?),
             false => None,
         };
         let peers = Listener::bind_all(&config.listen_peer_urls, tls.as_ref(), config.socket_reuse_port)?;

@@ -71,7 +71,7 @@ pub(super) fn start_watchdog(handle: Handle, executors: Vec<Arc<Executor<'static
 /// Describes the first thread that does not respond within `timeout`, if any.
 fn find_stalled_thread(handle: &Handle, executors: &[Arc<Executor<'static>>], timeout: Duration) -> Option<&'static str> {
     future::block_on(async {
-        if !completes_within(timeout, handle.loop_answers()).await {
+        if !completes_within(timeout, handle.ping()).await {
             return Some("the event loop");
         }
         for executor in executors {

@@ -18,7 +18,7 @@ use prost::Message;
 use rustls::pki_types::ServerName;
 
 use super::endpoint::{Address, Endpoint, Tls};
-use super::{Failure, Options, Unary, within};
+use super::{Failure, Options, Unary, timeout_after};
 use crate::grpc::Code;
 use crate::grpc::frame::PREFIX;
 use crate::http2::{self, Event, Field, Reason};
@@ -126,8 +126,8 @@ impl Connection {
     }
 
     /// Whether the server has sent GOAWAY and accepts no new calls.
-    pub fn is_leaving(&self) -> bool {
-        self.http2.farewell().is_some()
+    pub fn is_draining(&self) -> bool {
+        self.http2.go_away_message().is_some()
     }
 
     /// Sends a unary request and waits for the response. `limit` is sent as `grpc-timeout`.
@@ -137,7 +137,7 @@ impl Connection {
 
     /// The non-generic part of [`Connection::call`], so that the binary contains it once.
     pub(super) async fn exchange(&mut self, path: &str, request: Bytes, limit: Option<Duration>) -> Result<Bytes, Failure> {
-        let call = self.begin(path, limit, None);
+        let call = self.start_call(path, limit, None);
         self.send_frame(call, request, true)?;
         let none = || Failure::Status { code: Code::Internal, message: "the server sent no response message".into() };
         let response = self.next_message(call).await?.ok_or_else(none)?;
@@ -150,11 +150,11 @@ impl Connection {
     pub async fn get(&mut self, path: &str, accept: &str) -> Result<(u16, Bytes), Failure> {
         let headers =
             [(":method", "GET"), (":scheme", self.scheme), (":path", path), (":authority", &self.authority), ("accept", accept)];
-        let stream = self.http2.begin(headers);
+        let stream = self.http2.open_stream(headers);
         self.http2.send(stream, Bytes::new(), true);
         self.calls.insert(stream, CallState { is_plain_http: true, ..CallState::default() });
         while self.calls[&stream].end.is_none() {
-            self.turn().await?;
+            self.drive().await?;
         }
         let state = self.calls.remove(&stream).expect("inserted above");
         state.end.unwrap_or(Ok(()))?;
@@ -162,7 +162,7 @@ impl Connection {
     }
 
     /// Starts a call to the method at `path`. `limit` is sent as `grpc-timeout`.
-    pub fn begin(&mut self, path: &str, limit: Option<Duration>, metadata: Option<(&str, &str)>) -> CallId {
+    pub fn start_call(&mut self, path: &str, limit: Option<Duration>, metadata: Option<(&str, &str)>) -> CallId {
         let timeout = limit.map(|limit| format!("{}m", limit.as_millis().clamp(1, 99_999_999)));
         let optional = |name, value: Option<&'_ str>| value.map(|value| (name, value.to_owned()));
         let more = [optional("grpc-timeout", timeout.as_deref()), optional("token", self.token.as_deref())];
@@ -176,7 +176,7 @@ impl Connection {
             ("user-agent", concat!("bramble/", env!("CARGO_PKG_VERSION"))),
         ];
         let more = more.iter().flatten().map(|(name, value)| (*name, value.as_str()));
-        let stream = self.http2.begin(headers.into_iter().chain(metadata).chain(more));
+        let stream = self.http2.open_stream(headers.into_iter().chain(metadata).chain(more));
         self.calls.insert(stream, CallState::default());
         CallId(stream)
     }
@@ -212,7 +212,7 @@ impl Connection {
                 self.calls.remove(&call.0);
                 return end.map(|()| None);
             }
-            self.turn().await?;
+            self.drive().await?;
         }
     }
 
@@ -224,9 +224,9 @@ impl Connection {
 
     /// Writes pending output and waits for one read. Sends a PING if the server has been idle for
     /// the keepalive time, and fails with [`Failure::Lost`] if that PING times out.
-    pub async fn turn(&mut self) -> Result<(), Failure> {
+    pub async fn drive(&mut self) -> Result<(), Failure> {
         let timeout = if self.ping_pending { self.keepalive_timeout } else { self.keepalive_time };
-        match within(Some(timeout), poll_fn(|cx| self.poll_io(cx))).await {
+        match timeout_after(Some(timeout), poll_fn(|cx| self.poll_io(cx))).await {
             Some(Ok(())) => {
                 self.ping_pending = false;
                 Ok(())
@@ -249,7 +249,7 @@ impl Connection {
             let mut slices = [IoSlice::new(&[]); 8];
             let filled = self.http2.slices(&mut slices);
             match Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..filled]) {
-                Poll::Ready(count) => self.http2.sent(count.map_err(failed)?),
+                Poll::Ready(count) => self.http2.mark_sent(count.map_err(failed)?),
                 Poll::Pending => break,
             }
         }
@@ -260,7 +260,7 @@ impl Connection {
         let Poll::Ready(count) = Pin::new(&mut self.io).poll_read(cx, &mut self.buffer) else { return Poll::Pending };
         let count = count.map_err(failed)?;
         if count == 0 {
-            let why = self.http2.farewell().unwrap_or("the server closed the connection");
+            let why = self.http2.go_away_message().unwrap_or("the server closed the connection");
             return Poll::Ready(Err(why.to_owned()));
         }
         let calls = &mut self.calls;

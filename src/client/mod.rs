@@ -28,6 +28,10 @@ pub use methods::{Method, RANGE_STREAM, Unary};
 use crate::config::Tls;
 use crate::grpc::Code;
 
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{block_on as wait, timeout_after as within};
+
 /// The delay before the endpoint list is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -147,14 +151,14 @@ impl Client {
         loop {
             let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let connection = self.connection(deadline).await?;
-            let failure = match within(remaining, connection.exchange(path, request.clone(), remaining)).await {
+            let failure = match timeout_after(remaining, connection.exchange(path, request.clone(), remaining)).await {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(failure)) => failure,
                 None => Failure::TimedOut { because: None },
             };
             match failure {
                 // A read is safe to retry on another member.
-                Failure::Lost(why) if read_only => self.lose(why),
+                Failure::Lost(why) if read_only => self.disconnect(why),
                 Failure::Lost(_) | Failure::TimedOut { .. } => {
                     self.connection = None;
                     return Err(failure);
@@ -168,7 +172,7 @@ impl Client {
     /// with [`Failure::TimedOut`] at `deadline`, and at once if the options or credentials are
     /// rejected.
     pub async fn connection(&mut self, deadline: Option<Instant>) -> Result<&mut Connection, Failure> {
-        if self.connection.as_ref().is_some_and(Connection::is_leaving) {
+        if self.connection.as_ref().is_some_and(Connection::is_draining) {
             self.connection = None;
         }
         if self.connection.is_none() {
@@ -177,10 +181,13 @@ impl Client {
             self.connection = Some(loop {
                 // Also back off if the last connection failed only on first use, as it does when
                 // the server requires a client certificate.
-                if because.is_some() && self.next == 0 && within(remaining(), smol::Timer::after(RETRY_DELAY)).await.is_none() {
+                if because.is_some()
+                    && self.next == 0
+                    && timeout_after(remaining(), smol::Timer::after(RETRY_DELAY)).await.is_none()
+                {
                     return Err(Failure::TimedOut { because });
                 }
-                match within(remaining(), self.connect()).await {
+                match timeout_after(remaining(), self.connect()).await {
                     None => return Err(Failure::TimedOut { because }),
                     Some(Ok(connection)) => break connection,
                     Some(Err(Failure::Lost(why))) => because = Some(why),
@@ -205,7 +212,7 @@ impl Client {
         // An endpoint that drops packets would otherwise delay the others by minutes.
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero() && self.options.endpoints.len() > 1);
         let timed_out = || Err(Failure::Lost(format!("cannot reach {}: connection timed out", endpoint.text)));
-        let mut connection = within(limit, Connection::open(endpoint, &self.options)).await.unwrap_or_else(timed_out)?;
+        let mut connection = timeout_after(limit, Connection::open(endpoint, &self.options)).await.unwrap_or_else(timed_out)?;
         if let Credentials::User(name, password) = &self.options.credentials
             && self.token.is_none()
         {
@@ -218,7 +225,7 @@ impl Client {
     }
 
     /// Drops the connection. `why` is reported if reconnecting times out.
-    pub fn lose(&mut self, why: String) {
+    pub fn disconnect(&mut self, why: String) {
         self.connection = None;
         self.last_error = Some(why);
     }
@@ -226,14 +233,14 @@ impl Client {
 
 /// Runs a future to completion on this thread. The future is type-erased so that the binary
 /// contains one instance of `block_on`.
-pub fn wait<T>(future: impl Future<Output = T>) -> T {
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut outcome = None;
     smol::block_on(pin!(async { outcome = Some(future.await) }) as Pin<&mut dyn Future<Output = ()>>);
     outcome.expect("the future has completed")
 }
 
 /// Awaits `future` for at most `limit` (`None`: indefinitely). Returns `None` on timeout.
-pub async fn within<T>(limit: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
+pub async fn timeout_after<T>(limit: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
     let Some(limit) = limit else { return Some(future.await) };
     let timed_out = async {
         smol::Timer::after(limit).await;
@@ -249,15 +256,15 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::net::testing::Hole;
+    use crate::net::testing::Blackhole;
     use crate::pb::etcdserverpb::RangeRequest;
 
     #[test]
     fn unresponsive_endpoint_fails_over() {
-        let (hole, live) = (Hole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (hole, live) = (Blackhole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
         let endpoints = [hole.addr, live.local_addr().unwrap()].map(|addr| Endpoint::parse(&addr.to_string())).into();
         let mut client = Client::new(Options { endpoints, dial_timeout: Duration::from_millis(50), ..Options::default() });
-        assert!(wait(client.connection(Some(Instant::now() + Duration::from_secs(20)))).is_ok());
+        assert!(block_on(client.connection(Some(Instant::now() + Duration::from_secs(20)))).is_ok());
     }
 
     #[test]
@@ -272,7 +279,7 @@ mod tests {
             })
         });
         let mut client = Client::new(Options { endpoints, max_answer_bytes: 1000, ..Options::default() });
-        let failure = wait(client.call(&RangeRequest::default(), Some(RETRY_DELAY * 5))).unwrap_err();
+        let failure = block_on(client.call(&RangeRequest::default(), Some(RETRY_DELAY * 5))).unwrap_err();
         assert!(matches!(&failure, Failure::TimedOut { because: Some(_) }), "{failure:?}");
         // One initial attempt, and one after each delay.
         assert!(calls.load(Ordering::Relaxed) <= 6, "{calls:?}");

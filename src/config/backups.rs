@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Notice;
 use super::check::path;
 use super::table::RawArgs;
-use super::value::{Nanos, show_duration};
+use super::value::{Nanos, format_duration};
 
 // The defaults are those of k3s's scheduled snapshots.
 const DEFAULT_INTERVAL: Nanos = Nanos(12 * 3600 * 1_000_000_000);
@@ -28,8 +28,8 @@ impl Backups {
     /// Validates the flags without touching the directory, whose mount may hang.
     pub(super) fn from_flags(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Backups>, String> {
         let interval = raw.backup_interval.unwrap_or(DEFAULT_INTERVAL);
-        if interval.span() < Duration::from_secs(1) {
-            return Err(format!("--backup-interval must be at least 1s (set to {})", show_duration(interval)));
+        if interval.to_duration() < Duration::from_secs(1) {
+            return Err(format!("--backup-interval must be at least 1s (set to {})", format_duration(interval)));
         }
         let retention = raw.backup_retention.unwrap_or(DEFAULT_RETENTION);
         if retention == 0 {
@@ -39,6 +39,10 @@ impl Backups {
         if dir.is_none() && (interval != DEFAULT_INTERVAL || retention != DEFAULT_RETENTION) {
             notices.push(Notice::warn("no backups are taken: --backup-interval and --backup-retention need --backup-dir"));
         }
-        Ok(dir.map(|dir| Backups { dir, interval: interval.span(), retention: usize::try_from(retention).unwrap_or(usize::MAX) }))
+        Ok(dir.map(|dir| Backups {
+            dir,
+            interval: interval.to_duration(),
+            retention: usize::try_from(retention).unwrap_or(usize::MAX),
+        }))
     }
 }

@@ -11,7 +11,7 @@ use log::LevelFilter;
 
 use super::table::RawArgs;
 use super::url::{Origins, Url, Urls};
-use super::value::{ClusterState, FallbackProxy, Gates, List, Nanos, Set, duration, quote, show_duration};
+use super::value::{ClusterState, FallbackProxy, Gates, List, Nanos, Set, duration, format_duration, quote};
 use super::{AutoCompaction, Config, ListenUrl, Log, Notice, Program, Relaxed, bootstrap, memory, tls};
 
 /// Inputs of the validation besides the flag values.
@@ -107,7 +107,7 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
     let gates = raw.feature_gates.clone().unwrap_or_default();
     check_gates(&gates, notices)?;
     if let Some(time) = raw.compact_hash_check_time.filter(|time| time.0 <= 0) {
-        return Err(format!("--compact-hash-check-time must be >0 (set to {})", show_duration(time)));
+        return Err(format!("--compact-hash-check-time must be >0 (set to {})", format_duration(time)));
     }
     let name = raw.name.clone().unwrap_or_else(|| DEFAULT_NAME.into());
     if name == DEFAULT_NAME {
@@ -395,7 +395,7 @@ fn auto_compaction(raw: &RawArgs, mode: CompactionMode, notices: &mut Vec<Notice
     match (amount, mode) {
         (0, _) => Ok(AutoCompaction::Off),
         (..0, _) => Err(format!("error parsing CompactionRetention: {} is negative", quote(text))),
-        (_, CompactionMode::Periodic) => Ok(AutoCompaction::Periodic(Nanos(amount).span())),
+        (_, CompactionMode::Periodic) => Ok(AutoCompaction::Periodic(Nanos(amount).to_duration())),
         (_, CompactionMode::Revision) => Ok(AutoCompaction::Revision(amount)),
     }
 }
@@ -433,7 +433,7 @@ fn warn_unsafe_flags(raw: &RawArgs, notices: &mut Vec<Notice>) {
 fn relaxed(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Relaxed>, String> {
     let interval = raw.relaxed_interval.unwrap_or(DEFAULT_RELAXED_INTERVAL);
     if interval.0 <= 0 {
-        return Err(format!("--relaxed-interval must be >0 (set to {})", show_duration(interval)));
+        return Err(format!("--relaxed-interval must be >0 (set to {})", format_duration(interval)));
     }
     let prefixes = raw.relaxed_prefixes.clone().map_or_else(Vec::new, |List(prefixes)| prefixes);
     let leases = raw.relaxed_leases.unwrap_or(false);
@@ -447,8 +447,8 @@ fn relaxed(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Relaxed>, 
         "writes under these prefixes are acknowledged before they are synced; a power cut may lose the most recent ones",
     );
     let notice = notice.with("relaxed-prefixes", &prefixes.join(",")).with("relaxed-leases", &leases.to_string());
-    notices.push(notice.with("relaxed-interval", &show_duration(interval)));
-    Ok(Some(Relaxed { prefixes, leases, interval: interval.span() }))
+    notices.push(notice.with("relaxed-interval", &format_duration(interval)));
+    Ok(Some(Relaxed { prefixes, leases, interval: interval.to_duration() }))
 }
 
 fn memory_limit(bytes: i64, available: fn() -> Option<u64>) -> Result<Option<u64>, String> {
@@ -504,7 +504,7 @@ fn progress_interval(raw: &RawArgs, notices: &mut Vec<Notice>) -> Duration {
 }
 
 fn span(given: Option<Nanos>, default: Duration) -> Duration {
-    given.map_or(default, Nanos::span)
+    given.map_or(default, Nanos::to_duration)
 }
 
 /// Returns `default` if the duration is unset, zero or negative.

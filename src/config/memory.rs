@@ -19,7 +19,7 @@ pub const MIN_LIMIT: u64 = FIXED_BUDGETS + MIN_SCALED_BUDGETS;
 impl Config {
     /// Scales a memory budget of `max` bytes down, so that all budgets together fit in
     /// `--memory-limit`.
-    pub fn share_of_memory(&self, max: usize) -> usize {
+    pub fn scaled_budget(&self, max: usize) -> usize {
         let Some(limit) = self.memory_limit else { return max };
         let scaled = limit.saturating_sub(FIXED_BUDGETS).clamp(MIN_SCALED_BUDGETS, SCALED_BUDGETS);
         // The result is at most `max`, so the cast is lossless.

@@ -34,6 +34,10 @@ pub use env::Env;
 pub use help::{help, usage};
 pub use url::{Scheme, Url};
 
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{ConfigError as Refusal, ConfigErrorKind as Cause};
+
 /// The etcd version whose API and flags Bramble implements. Clients such as kube-apiserver choose
 /// features by it.
 pub const ETCD_VERSION: &str = "3.7.3";
@@ -75,9 +79,9 @@ pub enum Command {
 
 /// A configuration error that prevents startup.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct ConfigError {
     /// The reason.
-    pub cause: Cause,
+    pub cause: ConfigErrorKind,
     /// The log settings for reporting it: the configured ones if they were parsed, else the
     /// defaults.
     pub log: Log,
@@ -87,7 +91,7 @@ pub struct Refusal {
 
 /// The kind of a configuration error, which determines the exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum ConfigErrorKind {
     /// The command line cannot be parsed. Print this text (Go's) and the usage, and exit with 2.
     Usage(String),
     /// A value or a combination of values cannot be used. Exit with 1.
@@ -123,7 +127,7 @@ impl Notice {
 }
 
 /// Parses and validates the arguments (without the program name) and the environment.
-pub fn read(program: Program, args: &[String], env: &Env) -> Result<Command, Box<Refusal>> {
+pub fn read(program: Program, args: &[String], env: &Env) -> Result<Command, Box<ConfigError>> {
     Reader { program, default_host, memory: memory::available }.read(args, env)
 }
 
@@ -144,21 +148,22 @@ struct Reader {
 }
 
 impl Reader {
-    fn read(&self, args: &[String], env: &Env) -> Result<Command, Box<Refusal>> {
+    fn read(&self, args: &[String], env: &Env) -> Result<Command, Box<ConfigError>> {
         let default_log = self.program.default_log();
         let refuse =
-            |cause, log: &Log, notices: &[Notice]| Box::new(Refusal { cause, log: log.clone(), notices: notices.to_vec() });
-        let command_line = flags::read(args).map_err(|text| refuse(Cause::Usage(text), &default_log, &[]))?;
+            |cause, log: &Log, notices: &[Notice]| Box::new(ConfigError { cause, log: log.clone(), notices: notices.to_vec() });
+        let command_line = flags::read(args).map_err(|text| refuse(ConfigErrorKind::Usage(text), &default_log, &[]))?;
         let (mut settings, mut notices) = match command_line {
             flags::CommandLine::Help => return Ok(Command::Help),
             flags::CommandLine::Flags { positional: Some(positional), .. } => {
                 let text = format!("{} is not a valid flag", value::quote(&positional));
-                return Err(refuse(Cause::Flags(text), &default_log, &[]));
+                return Err(refuse(ConfigErrorKind::Flags(text), &default_log, &[]));
             }
             flags::CommandLine::Flags { settings, notices, positional: None } => (settings, notices),
         };
-        let raw =
-            |settings: &[flags::Setting]| flags::raw_args(settings).map_err(|text| refuse(Cause::Flags(text), &default_log, &[]));
+        let raw = |settings: &[flags::Setting]| {
+            flags::raw_args(settings).map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &[]))
+        };
         let typed = raw(&settings)?;
         if typed.version == Some(true) {
             return Ok(Command::Version);
@@ -168,29 +173,29 @@ impl Reader {
         if let Some(path) = &file {
             notices.clear();
             let read = file::read(path, &mut notices);
-            settings = read.map_err(|text| refuse(Cause::Flags(text), &default_log, &notices))?;
+            settings = read.map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
             let loaded = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
             notices.insert(0, Notice::info(loaded).with("path", path));
         } else {
             env::read(env, &mut settings, &mut notices).map_err(|error| {
                 let cause = match error {
-                    env::EnvError::Conflict(variable) => Cause::Conflict(variable),
-                    env::EnvError::Value(text) => Cause::Flags(text),
+                    env::EnvError::Conflict(variable) => ConfigErrorKind::Conflict(variable),
+                    env::EnvError::Value(text) => ConfigErrorKind::Flags(text),
                 };
                 refuse(cause, &default_log, &notices)
             })?;
         }
         notices.extend(flags::no_effect(&settings));
         let raw = raw(&settings)?;
-        let log =
-            check::log(&raw, self.program, &mut notices).map_err(|text| refuse(Cause::Flags(text), &default_log, &notices))?;
+        let log = check::log(&raw, self.program, &mut notices)
+            .map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
         let context = check::Context { from_file: file.is_some(), default_host: self.default_host, memory: self.memory };
         match check::config(raw, log.clone(), &context, &mut notices) {
             Ok(mut config) => {
                 config.notices = notices;
                 Ok(Command::Serve(Box::new(config)))
             }
-            Err(text) => Err(refuse(Cause::Flags(text), &log, &notices)),
+            Err(text) => Err(refuse(ConfigErrorKind::Flags(text), &log, &notices)),
         }
     }
 }

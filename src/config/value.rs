@@ -5,6 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{format_bytes as show_bytes, format_duration as show_duration};
+
 /// The YAML type of a flag's value in a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -224,7 +228,7 @@ pub struct Nanos(pub i64);
 impl Nanos {
     /// Converts to a [`Duration`]. A negative value becomes zero, because etcd treats it as
     /// "disabled" wherever it accepts one.
-    pub fn span(self) -> Duration {
+    pub fn to_duration(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }
 }
@@ -295,7 +299,7 @@ fn leading_digits(text: &str) -> &str {
 }
 
 /// A duration as Go prints it: `1h0m0s`, `1.5s`, `100ms`, `0s`.
-pub fn show_duration(nanos: Nanos) -> String {
+pub fn format_duration(nanos: Nanos) -> String {
     let sign = if nanos.0 < 0 { "-" } else { "" };
     let n = nanos.0.unsigned_abs();
     let (hours, minutes, seconds) = (n / 3_600_000_000_000, n / 60_000_000_000 % 60, n % 60_000_000_000);
@@ -317,7 +321,7 @@ pub fn show_duration(nanos: Nanos) -> String {
 }
 
 /// Formats a size as etcdctl's tables do: `16 kB`, `2.1 GB`.
-pub fn show_bytes(bytes: u64) -> String {
+pub fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let bytes = bytes as f64;
     let power = if bytes < 10.0 { 0 } else { (bytes.ln() / 1000f64.ln()).floor() as usize };
@@ -465,7 +469,7 @@ mod tests {
             (i64::MIN, "-2562047h47m16.854775808s"),
         ];
         for (nanos, text) in cases {
-            assert_eq!(show_duration(Nanos(nanos)), text);
+            assert_eq!(format_duration(Nanos(nanos)), text);
         }
     }
 
@@ -530,7 +534,7 @@ mod tests {
             (1_000, "1.0 kB"),
         ];
         for (bytes, text) in cases {
-            assert_eq!(show_bytes(bytes), text);
+            assert_eq!(format_bytes(bytes), text);
         }
     }
 }

@@ -9,8 +9,8 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::format::{HashReport, Health, HealthReport, StatusReport};
 use super::session::Session;
-use crate::client::{Client, Failure, Unary, wait};
-use crate::config::value::{Form, Nanos, show_duration};
+use crate::client::{Client, Failure, Unary, block_on};
+use crate::config::value::{Form, Nanos, format_duration};
 use crate::grpc::Code;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest};
 
@@ -31,7 +31,7 @@ pub fn endpoints(line: &CommandLine, session: &mut Session) -> Result<Vec<String
 
 /// The time elapsed since `start`, formatted like a Go duration.
 pub fn took(start: Instant) -> String {
-    show_duration(Nanos(i64::try_from(start.elapsed().as_nanos()).unwrap_or(i64::MAX)))
+    format_duration(Nanos(i64::try_from(start.elapsed().as_nanos()).unwrap_or(i64::MAX)))
 }
 
 /// `endpoint health`: checks all endpoints concurrently and reports them in completion order.
@@ -57,7 +57,7 @@ pub fn health(line: &CommandLine) -> Result<(), Exit> {
             }
         })
         .collect();
-    let report = HealthReport(wait(checks.collect()));
+    let report = HealthReport(block_on(checks.collect()));
     session.show(&report)?;
     if report.0.iter().any(|health| !health.is_healthy) {
         return Err(Exit::error("unhealthy cluster"));

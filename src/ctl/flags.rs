@@ -200,7 +200,7 @@ impl CommandLine {
 
     /// The value of a duration flag.
     pub fn duration(&self, name: &str) -> Duration {
-        duration(self.text(name)).expect("validated when parsed").span()
+        duration(self.text(name)).expect("validated when parsed").to_duration()
     }
 
     /// The positional argument at `index`, or else all of stdin. `None` if stdin is empty too.

@@ -7,7 +7,7 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, flag, lease_id, switch};
 use super::output::Format;
 use super::session::Session;
-use crate::client::{Failure, RANGE_STREAM, wait, within};
+use crate::client::{Failure, RANGE_STREAM, block_on, timeout_after};
 use crate::config::value::{Form, quote};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse};
@@ -165,7 +165,7 @@ fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeRe
     let limit = session.timeout;
     let receive = async {
         let connection = session.client.connection(None).await?;
-        let call = connection.begin(RANGE_STREAM, Some(limit), None);
+        let call = connection.start_call(RANGE_STREAM, Some(limit), None);
         connection.send(call, request, true)?;
         let mut merged = RangeResponse::default();
         while let Some(chunk) = connection.next::<RangeStreamResponse>(call).await? {
@@ -178,7 +178,7 @@ fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeRe
         Ok(merged)
     };
     let timed_out = Err(Failure::TimedOut { because: None });
-    Ok(wait(within(Some(limit), receive)).unwrap_or(timed_out)?)
+    Ok(block_on(timeout_after(Some(limit), receive)).unwrap_or(timed_out)?)
 }
 
 /// Builds the request of `put`. Reads the value from stdin if it is not an argument.

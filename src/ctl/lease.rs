@@ -10,7 +10,7 @@ use super::flags::{CommandLine, Flag, integer, lease_id, switch};
 use super::format::{self, Revoked, TimeToLive};
 use super::output::Format;
 use super::session::Session;
-use crate::client::{Client, Connection, Failure, Method, wait, within};
+use crate::client::{Client, Connection, Failure, Method, block_on, timeout_after};
 use crate::grpc::Code;
 use crate::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
@@ -69,7 +69,7 @@ pub fn keep_alive(line: &CommandLine) -> Result<(), Exit> {
     let id = lease_id(id, " arg")?;
     let mut session = Session::open(line)?;
     if line.is_on("once") {
-        let response = wait(renew(&mut session.client, id, None)).map_err(|failure| as_connection_error(failure.into()))?;
+        let response = block_on(renew(&mut session.client, id, None)).map_err(|failure| as_connection_error(failure.into()))?;
         if response.ttl <= 0 {
             return Err(Exit::bad_connection("etcdserver: requested lease not found"));
         }
@@ -77,7 +77,7 @@ pub fn keep_alive(line: &CommandLine) -> Result<(), Exit> {
     }
     let mut keep_alive = KeepAlive { id, ttl: Duration::ZERO, expiry: None };
     while let Some(response) =
-        wait(keep_alive.renew_when_due(&mut session.client)).map_err(|failure| as_connection_error(failure.into()))?
+        block_on(keep_alive.renew_when_due(&mut session.client)).map_err(|failure| as_connection_error(failure.into()))?
     {
         session.show(&response)?;
     }
@@ -111,7 +111,7 @@ impl KeepAlive {
         let remaining = self.expiry.map(|expiry| expiry.saturating_duration_since(started));
         // Leave time to try other members before the lease expires.
         let attempt_timeout = Some(self.ttl / 6).filter(|attempt_timeout| !attempt_timeout.is_zero());
-        let Some(response) = within(remaining, renew(client, self.id, attempt_timeout)).await.transpose()? else {
+        let Some(response) = timeout_after(remaining, renew(client, self.id, attempt_timeout)).await.transpose()? else {
             return Ok(None);
         };
         self.ttl = Duration::from_secs(response.ttl.max(0).unsigned_abs());
@@ -126,16 +126,16 @@ impl KeepAlive {
 async fn renew(client: &mut Client, id: i64, attempt_timeout: Option<Duration>) -> Result<LeaseKeepAliveResponse, Failure> {
     loop {
         let connection = client.connection(None).await?;
-        let result = within(attempt_timeout, renew_on(connection, id)).await;
+        let result = timeout_after(attempt_timeout, renew_on(connection, id)).await;
         match result.unwrap_or_else(|| Err(Failure::Lost("the keep-alive request timed out".into()))) {
-            Err(Failure::Lost(why) | Failure::Status { code: Code::Unavailable, message: why }) => client.lose(why),
+            Err(Failure::Lost(why) | Failure::Status { code: Code::Unavailable, message: why }) => client.disconnect(why),
             outcome => return outcome,
         }
     }
 }
 
 async fn renew_on(connection: &mut Connection, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
-    let call = connection.begin(LeaseKeepAliveRequest::PATH, None, None);
+    let call = connection.start_call(LeaseKeepAliveRequest::PATH, None, None);
     connection.send(call, &LeaseKeepAliveRequest { id }, false)?;
     let response = connection.next(call).await?;
     connection.cancel(call);
@@ -146,7 +146,7 @@ async fn renew_on(connection: &mut Connection, id: i64) -> Result<LeaseKeepAlive
 async fn sleep(client: &mut Client, time: Duration) {
     let listen = async {
         if let Ok(connection) = client.connection(Some(Instant::now())).await {
-            while connection.turn().await.is_ok() {}
+            while connection.drive().await.is_ok() {}
         }
         future::pending().await
     };

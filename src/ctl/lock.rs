@@ -18,7 +18,7 @@ use super::lease::KeepAlive;
 use super::session::Session;
 use super::watch::ended;
 use super::watch_stream::{WatchStream, reason};
-use crate::client::{Client, wait};
+use crate::client::{Client, block_on};
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{
@@ -64,7 +64,7 @@ fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
             signals.next().await;
             Ok(None)
         };
-        let Some(response) = wait(future::or(next, interrupted))? else { return Ok(()) };
+        let Some(response) = block_on(future::or(next, interrupted))? else { return Ok(()) };
         shown = response.kvs[0].mod_revision;
         queue.session.show(&response)?;
     }
@@ -81,9 +81,9 @@ fn campaign(line: &CommandLine, name: &str, value: &str, ttl: i64, command: &[St
     // The lease is renewed on a second connection, because the first is busy waiting.
     let mut lease_client = queue.session.client_for(&line.list("endpoints"));
     let limit = Some(queue.session.timeout);
-    let lease = wait(lease_client.call(&LeaseGrantRequest { ttl, id: 0 }, limit))?;
+    let lease = block_on(lease_client.call(&LeaseGrantRequest { ttl, id: 0 }, limit))?;
     let outcome = queue.acquire_and_hold(value, &lease, &mut lease_client, command);
-    let revoked = wait(lease_client.call(&LeaseRevokeRequest { id: lease.id }, limit));
+    let revoked = block_on(lease_client.call(&LeaseRevokeRequest { id: lease.id }, limit));
     outcome?;
     revoked?;
     Ok(())
@@ -160,7 +160,7 @@ impl Queue {
             signals.next().await;
             Err(Exit::error("context canceled"))
         };
-        let response = wait(future::or(acquired, future::or(interrupted, async { Err(expired.as_mut().await) })))?;
+        let response = block_on(future::or(acquired, future::or(interrupted, async { Err(expired.as_mut().await) })))?;
         if response.kvs.first().is_none_or(|kv| kv.key != own_key) {
             return Err(Exit::error(format!("key {key} was deleted while waiting for the lock or election")));
         }
@@ -171,7 +171,7 @@ impl Queue {
                 signals.next().await;
                 Ok(())
             };
-            return wait(future::or(interrupted, async { Err(expired.as_mut().await) }));
+            return block_on(future::or(interrupted, async { Err(expired.as_mut().await) }));
         };
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::null());
@@ -182,7 +182,7 @@ impl Queue {
             expired.as_mut().await;
             future::pending().await
         };
-        match wait(future::or(done, lost)) {
+        match block_on(future::or(done, lost)) {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => {
                 let code = status.code().and_then(|code| u8::try_from(code).ok());

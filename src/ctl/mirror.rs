@@ -12,7 +12,7 @@ use super::flags::{CommandLine, Flag, flag, switch};
 use super::kv::prefix_end;
 use super::session::{Session, TlsFlags, credentials, tls};
 use super::watch_stream::{WatchStream, reason};
-use crate::client::{Client, Endpoint, Failure, Options, wait};
+use crate::client::{Client, Endpoint, Failure, Options, block_on};
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
@@ -120,7 +120,7 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
         reported: Instant::now(),
     };
     let since = line.number("rev");
-    wait(async {
+    block_on(async {
         let revision = if since > 0 { since - 1 } else { copy_existing(&mut session.client, &mut mirror).await? };
         if line.is_on("once") {
             println_lossy!("{}", mirror.count);

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{IsTerminal, Write, stderr};
 
 use crate::backup::Progress;
-use crate::config::value::show_bytes;
+use crate::config::value::format_bytes;
 
 /// Returns to the start of the line and erases it.
 const ERASE_LINE: &str = "\r\x1b[K";
@@ -18,7 +18,7 @@ pub fn with_progress<T>(work: impl FnOnce(Progress<'_>) -> T) -> T {
     let result = work(&|step, done, total| {
         let percent = (done.saturating_mul(100) / total.max(1)).min(100);
         if shown.replace(Some((step, percent))) != Some((step, percent)) {
-            _ = write!(stderr(), "{ERASE_LINE}{step} {}: {percent}%", show_bytes(total));
+            _ = write!(stderr(), "{ERASE_LINE}{step} {}: {percent}%", format_bytes(total));
         }
     });
     _ = write!(stderr(), "{ERASE_LINE}");

@@ -7,7 +7,7 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::format::Printable;
 use super::output::{Format, Output};
-use crate::client::{Client, Credentials, Endpoint, Options, Unary, wait};
+use crate::client::{Client, Credentials, Endpoint, Options, Unary, block_on};
 use crate::config::value::Form;
 use crate::config::{Tls, TlsVersion};
 
@@ -80,12 +80,12 @@ impl Session {
 
     /// Sends a request and waits up to `--command-timeout` for the response.
     pub fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
-        Ok(wait(self.client.call(request, Some(self.timeout)))?)
+        Ok(block_on(self.client.call(request, Some(self.timeout)))?)
     }
 
     /// Sends a request and waits indefinitely for the response.
     pub fn call_without_timeout<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
-        Ok(wait(self.client.call(request, None))?)
+        Ok(block_on(self.client.call(request, None))?)
     }
 
     /// Prints a response in the session's format and flushes it.

@@ -11,9 +11,9 @@ use super::progress::with_progress;
 use super::session::{Session, show};
 use super::verify::open_member;
 use crate::backup::{self, PendingFile, Progress, RestoreOptions, SnapshotStatus, Verifier};
-use crate::client::{Failure, Method, wait, within};
+use crate::client::{Failure, Method, block_on, timeout_after};
 use crate::config::value::Form;
-use crate::config::{self, Cause, Command, Config, Program};
+use crate::config::{self, Command, Config, ConfigErrorKind, Program};
 use crate::error::Fault;
 use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
@@ -78,7 +78,7 @@ fn save_running(line: &CommandLine, session: &mut Session, path: &Path) -> Resul
     let mut file = PendingFile::create(path)?;
     // As in etcdctl, the transfer has no time limit by default.
     let limit = line.is_given("command-timeout").then_some(session.timeout);
-    let downloaded = with_progress(|progress| wait(within(limit, download(session, &mut file, progress))));
+    let downloaded = with_progress(|progress| block_on(timeout_after(limit, download(session, &mut file, progress))));
     let version = downloaded.ok_or(Failure::TimedOut { because: None })??;
     file.commit()?;
     Ok(version)
@@ -86,7 +86,7 @@ fn save_running(line: &CommandLine, session: &mut Session, path: &Path) -> Resul
 
 async fn download(session: &mut Session, file: &mut PendingFile, progress: Progress<'_>) -> Result<String, Exit> {
     let connection = session.client.connection(Some(Instant::now() + session.timeout)).await?;
-    let call = connection.begin(SnapshotRequest::PATH, None, None);
+    let call = connection.start_call(SnapshotRequest::PATH, None, None);
     connection.send(call, &SnapshotRequest {}, true)?;
     let (mut verifier, mut version, mut done) = (Verifier::new(), String::new(), 0);
     while let Some(response) = connection.next::<SnapshotResponse>(call).await? {
@@ -137,7 +137,7 @@ fn member_config(line: &CommandLine) -> Result<Box<Config>, Exit> {
         Ok(Command::Serve(config)) => Ok(config),
         Ok(Command::Help | Command::Version) => unreachable!("neither flag was passed"),
         Err(refusal) => {
-            let (Cause::Usage(text) | Cause::Flags(text) | Cause::Conflict(text)) = refusal.cause;
+            let (ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) | ConfigErrorKind::Conflict(text)) = refusal.cause;
             Err(Exit::error(text))
         }
     }

@@ -7,7 +7,7 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::session::Session;
-use crate::client::{Failure, wait, within};
+use crate::client::{Failure, block_on, timeout_after};
 
 /// Show a summary of a Bramble member's health, cluster and storage.
 #[derive(ArgsInfo, FromArgs)]
@@ -37,7 +37,7 @@ fn status(line: &CommandLine) -> Result<(), Exit> {
         let request =
             async { client.connection(Some(std::time::Instant::now() + session.timeout)).await?.get("/status", accept).await };
         let timed_out = Err(Failure::TimedOut { because: None });
-        let (code, body) = match wait(within(Some(session.timeout), request)).unwrap_or(timed_out) {
+        let (code, body) = match block_on(timeout_after(Some(session.timeout), request)).unwrap_or(timed_out) {
             Ok(response) => response,
             Err(failure) => {
                 eprintln_lossy!("cannot get the status of {endpoint}: {failure}");

@@ -14,7 +14,7 @@ use super::kv::prefix_end;
 use super::session::Session;
 use super::tokenize::split;
 use super::watch_stream::{Notification, WatchStream, reason};
-use crate::client::wait;
+use crate::client::block_on;
 use crate::config::value::{Form, quote, quote_bytes};
 use crate::pb::etcdserverpb::WatchCreateRequest;
 use crate::pb::mvccpb::event::EventType;
@@ -56,7 +56,7 @@ pub fn watch(line: &CommandLine) -> Result<(), Exit> {
     let mut watches = Watches::open(line)?;
     watches.add(request)?;
     while !watches.events.is_empty() {
-        let notification = wait(watches.events.next(&mut watches.session.client))?;
+        let notification = block_on(watches.events.next(&mut watches.session.client))?;
         watches.show(&notification)?;
     }
     Err(Exit::interrupted("watch is canceled by the server"))
@@ -114,7 +114,7 @@ fn interactive(line: &CommandLine) -> Result<(), Exit> {
                 false => watches.events.next(&mut watches.session.client).await.map(Next::Notification),
             }
         };
-        match wait(future::or(typed, notification))? {
+        match block_on(future::or(typed, notification))? {
             Next::Notification(notification) => watches.show(&notification)?,
             Next::Typed(Some(text)) => watches.execute(&text, line)?,
             Next::Typed(None) => return Err(Exit::invalid_input("error reading watch request line: EOF")),

@@ -85,7 +85,7 @@ impl WatchStream {
             let call = match self.call {
                 Some(call) => call,
                 None => {
-                    let call = connection.begin(WatchRequest::PATH, None, Some(REQUIRE_LEADER));
+                    let call = connection.start_call(WatchRequest::PATH, None, Some(REQUIRE_LEADER));
                     for watch in &mut self.open {
                         watch.id = None;
                         connection.send(call, &request(RequestUnion::CreateRequest(watch.create.clone())), false)?;
@@ -109,7 +109,7 @@ impl WatchStream {
                     }
                 }
                 Ok(None) | Err(Failure::Lost(_) | Failure::Status { code: Code::Unavailable, .. }) => {
-                    client.lose("the server closed the watch stream".into());
+                    client.disconnect("the server closed the watch stream".into());
                     self.call = None;
                 }
                 Err(failure) => return Err(failure),

@@ -22,7 +22,7 @@ pub fn share_one_heap() {}
 ///
 /// Allocations block meanwhile, for a few milliseconds after a large burst.
 #[cfg(target_env = "gnu")]
-pub fn give_back_memory() {
+pub fn trim_heap() {
     // SAFETY: malloc_trim takes a number, and glibc allows the call at any time, concurrently with
     // other heap use.
     unsafe { libc::malloc_trim(0) };
@@ -30,7 +30,7 @@ pub fn give_back_memory() {
 
 /// Returns all free heap pages to the kernel. Allocations block meanwhile.
 #[cfg(not(target_env = "gnu"))]
-pub fn give_back_memory() {
+pub fn trim_heap() {
     HEAP.trim();
 }
 
@@ -40,7 +40,7 @@ static HEAP: super::heap::Heap = super::heap::Heap::new();
 
 /// The process's anonymous memory in bytes, resident or swapped. Returns `None` if `/proc` does not
 /// report it.
-pub fn own_memory() -> Option<u64> {
+pub fn anonymous_memory() -> Option<u64> {
     parse_anonymous(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
@@ -64,10 +64,10 @@ mod tests {
 
     #[test]
     fn allocation_is_counted() {
-        let before = own_memory().unwrap();
+        let before = anonymous_memory().unwrap();
         let buffer = vec![1_u8; 64 << 20];
-        assert!(own_memory().unwrap() > before + (32 << 20), "{before}");
+        assert!(anonymous_memory().unwrap() > before + (32 << 20), "{before}");
         drop(buffer);
-        give_back_memory();
+        trim_heap();
     }
 }

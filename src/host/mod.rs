@@ -13,7 +13,7 @@ mod memory;
 mod real;
 pub mod sim;
 
-pub use memory::{give_back_memory, own_memory, share_one_heap};
+pub use memory::{anonymous_memory, share_one_heap, trim_heap};
 pub(crate) use real::ReadOnlyDisk;
 pub use real::{BootClock, OsDisk, OsRandom, free_bytes};
 
@@ -21,6 +21,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{MIN_VALID_UNIX_TIME as CERTAINLY_PAST, anonymous_memory as own_memory, trim_heap as give_back_memory};
 
 /// The I/O implementations that a server uses. Cheap to clone.
 #[derive(Clone)]
@@ -99,7 +103,7 @@ pub trait File: Send {
 
 /// 2026-05-01 as Unix time: a date that is certainly in the past. A wall clock that reads less has
 /// never been set; boards without a clock battery boot in 1970, or at their system's build date.
-pub const CERTAINLY_PAST: Duration = Duration::from_secs(1_777_593_600);
+pub const MIN_VALID_UNIX_TIME: Duration = Duration::from_secs(1_777_593_600);
 
 /// A source of time. Leases and timeouts use only [`Clock::now`]; the wall clock is for logs and
 /// reports.

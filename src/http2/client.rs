@@ -11,7 +11,7 @@ use std::io::IoSlice;
 use bytes::Bytes;
 
 use super::PREFACE;
-use super::connection::Broken;
+use super::connection::ConnectionError;
 use super::connection::receiving::{parse_frame_header, unpadded};
 use super::frame::{self, FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind, setting, u32_at};
 use super::hpack::{Decoder, Encoder, Field};
@@ -85,10 +85,10 @@ struct Stream {
     consumed: u32,
 }
 
-type Outcome = Result<(), Broken>;
+type Outcome = Result<(), ConnectionError>;
 
 fn connection_error(reason: Reason, why: &'static str) -> Outcome {
-    Err(Broken { reason, why })
+    Err(ConnectionError { reason, why })
 }
 
 impl Client {
@@ -122,7 +122,7 @@ impl Client {
 
     /// Opens a stream with these header fields, pseudo-headers first, and returns its identifier.
     /// The caller must follow with [`Client::send`], even for an empty body.
-    pub fn begin<'a>(&mut self, fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> u32 {
+    pub fn open_stream<'a>(&mut self, fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> u32 {
         let number = if self.last_stream_id == 0 { 1 } else { self.last_stream_id + 2 };
         self.last_stream_id = number;
         let mut block = Vec::new();
@@ -177,7 +177,7 @@ impl Client {
     }
 
     /// A description of the server's GOAWAY, if it has sent one. It then serves no new streams.
-    pub fn farewell(&self) -> Option<&str> {
+    pub fn go_away_message(&self) -> Option<&str> {
         self.goaway.as_deref()
     }
 
@@ -192,8 +192,8 @@ impl Client {
     }
 
     /// Records that `count` bytes were written to the socket.
-    pub fn sent(&mut self, count: usize) {
-        self.outgoing.sent(count);
+    pub fn mark_sent(&mut self, count: usize) {
+        self.outgoing.mark_sent(count);
     }
 
     /// Processes bytes from the server, which may be split anywhere, and calls `each` with every
@@ -228,9 +228,10 @@ impl Client {
             kind::HEADERS => {
                 let mut bytes = unpadded(header, payload)?;
                 if header.has(flag::PRIORITY) {
-                    bytes = bytes
-                        .get(5..)
-                        .ok_or(Broken { reason: Reason::FRAME_SIZE_ERROR, why: "HEADERS frame too short for its priority" })?;
+                    bytes = bytes.get(5..).ok_or(ConnectionError {
+                        reason: Reason::FRAME_SIZE_ERROR,
+                        why: "HEADERS frame too short for its priority",
+                    })?;
                 }
                 self.handle_header_block(header, header.has(flag::END_STREAM), bytes.to_vec(), each)
             }
@@ -305,7 +306,7 @@ impl Client {
         }
         let mut fields = Vec::new();
         let read = self.decoder.decode(&bytes, |field| fields.push(field));
-        read.map_err(|_| Broken { reason: Reason::COMPRESSION_ERROR, why: "HPACK decoding failed" })?;
+        read.map_err(|_| ConnectionError { reason: Reason::COMPRESSION_ERROR, why: "HPACK decoding failed" })?;
         if self.streams.contains_key(&header.stream) {
             self.close_if_ended(header.stream, ends);
             each(Event::Fields { stream: header.stream, fields, ends });
@@ -434,10 +435,10 @@ mod tests {
         fn exchange(&mut self) {
             while self.client.outgoing() + self.server.outgoing() > 0 {
                 let bytes = first(self.step, |slices| self.client.slices(slices));
-                self.client.sent(bytes.len());
+                self.client.mark_sent(bytes.len());
                 self.server.receive(&bytes).unwrap();
                 let bytes = first(self.step, |slices| self.server.slices(slices));
-                self.server.sent(bytes.len());
+                self.server.mark_sent(bytes.len());
                 let events = &mut self.events;
                 self.client.receive(&bytes, &mut |event| events.push(event)).unwrap();
             }
@@ -459,7 +460,7 @@ mod tests {
             // The window is smaller than the body, so the client has to wait for updates.
             let mut pair = Pair::new(step, 1000);
             pair.exchange();
-            let stream = pair.client.begin(REQUEST);
+            let stream = pair.client.open_stream(REQUEST);
             let body: Bytes = (0..40_000u32).map(|at| at as u8).collect::<Vec<u8>>().into();
             pair.client.send(stream, body.clone(), true);
             pair.exchange();
@@ -475,7 +476,7 @@ mod tests {
                 pair.exchange();
             }
             assert!(received == body, "in steps of {step}");
-            pair.server.send_head(request.id, 200, [], false);
+            pair.server.send_headers(request.id, 200, [], false);
             pair.server.send_data(request.id, b"", Bytes::from_static(b"response"), None, false);
             pair.server.send_trailers(request.id, [(&b"grpc-status"[..], &b"0"[..], true)]);
             pair.exchange();
@@ -496,14 +497,16 @@ mod tests {
     fn receive_window_is_replenished() {
         let cx = Context::from_waker(Waker::noop());
         let mut pair = Pair::new(100_000, 65_535);
-        let stream = pair.client.begin(REQUEST);
+        let stream = pair.client.open_stream(REQUEST);
         pair.client.send(stream, Bytes::new(), true);
         pair.exchange();
         let id = pair.server.accept().expect("a request").id;
-        pair.server.send_head(id, 200, [], false);
+        pair.server.send_headers(id, 200, [], false);
         let mut left = 5 * RECEIVE_WINDOW as usize;
         while left > 0 {
-            let Poll::Ready(Ok(capacity)) = pair.server.poll_room(id, left, &cx) else { panic!("no window for {left} bytes") };
+            let Poll::Ready(Ok(capacity)) = pair.server.poll_capacity(id, left, &cx) else {
+                panic!("no window for {left} bytes")
+            };
             pair.server.send_data(id, b"", vec![7; capacity].into(), None, capacity == left);
             left -= capacity;
             pair.exchange();
@@ -516,16 +519,16 @@ mod tests {
     #[test]
     fn goaway_refuses_later_streams() {
         let mut pair = Pair::new(100_000, 65_535);
-        let first = pair.client.begin(REQUEST);
+        let first = pair.client.open_stream(REQUEST);
         pair.exchange();
         pair.server.go_away(Reason::ENHANCE_YOUR_CALM, b"too_many_pings");
-        let second = pair.client.begin(REQUEST);
+        let second = pair.client.open_stream(REQUEST);
         pair.events.clear();
         let bytes = super::tests::first(100_000, |slices| pair.server.slices(slices));
         let events = &mut pair.events;
         pair.client.receive(&bytes, &mut |event| events.push(event)).unwrap();
         assert_eq!(pair.events, [Event::Reset { stream: second, reason: Reason::REFUSED_STREAM }]);
-        assert!(pair.client.farewell().unwrap().contains("too_many_pings"));
+        assert!(pair.client.go_away_message().unwrap().contains("too_many_pings"));
         assert!(pair.client.streams.contains_key(&first));
     }
 

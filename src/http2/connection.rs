@@ -14,10 +14,10 @@ use slab::Slab;
 
 use super::PREFACE;
 use super::frame::{FrameHeader, Reason, kind, setting};
-use super::headers::Head;
+use super::headers::RequestHeaders;
 use super::hpack::{Decoder, Encoder};
 use super::open_streams::OpenStreams;
-use super::stream::{Id, Stream, register_waker};
+use super::stream::{Stream, StreamId, register_waker};
 use crate::outgoing::Outgoing;
 
 /// The initial flow-control window in both directions, in bytes (RFC 9113 §6.9.2).
@@ -48,21 +48,21 @@ pub struct Settings {
 pub struct Request {
     /// The request's stream. It has two holders, the body reader and the response writer, and each
     /// must call [`Connection::release`].
-    pub id: Id,
+    pub id: StreamId,
     /// The request headers. Requests with identical header blocks may share one allocation.
-    pub head: Arc<Head>,
+    pub head: Arc<RequestHeaders>,
 }
 
 /// A connection error (RFC 9113 §5.4.1). The connection cannot be used afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct ConnectionError {
     /// The error code.
     pub reason: Reason,
     /// A description for logs. The server also sends it as GOAWAY debug data.
     pub why: &'static str,
 }
 
-impl std::fmt::Display for Broken {
+impl std::fmt::Display for ConnectionError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} (HTTP/2 error {})", self.why, self.reason.0)
     }
@@ -70,7 +70,7 @@ impl std::fmt::Display for Broken {
 
 /// Connection activity since the caller last took it. Used to enforce the keepalive policy.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Signs {
+pub struct Activity {
     /// PINGs received from the client, excluding ACKs.
     pub pings: u32,
     /// Whether the server sent headers or data.
@@ -108,7 +108,7 @@ pub struct Connection<H> {
     decoder: Decoder,
     /// Recent header blocks with their decoded headers. Cleared when the HPACK dynamic table
     /// changes.
-    header_cache: VecDeque<(Box<[u8]>, Arc<Head>)>,
+    header_cache: VecDeque<(Box<[u8]>, Arc<RequestHeaders>)>,
     requests: VecDeque<Request>,
     streams: Slab<Stream>,
     open_streams: OpenStreams,
@@ -120,7 +120,7 @@ pub struct Connection<H> {
     stream_errors: u32,
     empty_frames: u32,
     window_changes: u32,
-    activity: Signs,
+    activity: Activity,
     phase: Phase,
     /// The client has sent GOAWAY.
     received_goaway: bool,
@@ -138,10 +138,10 @@ pub struct Connection<H> {
     turn: Option<usize>,
 }
 
-type Outcome = Result<(), Broken>;
+type Outcome = Result<(), ConnectionError>;
 
 fn connection_error(reason: Reason, why: &'static str) -> Outcome {
-    Err(Broken { reason, why })
+    Err(ConnectionError { reason, why })
 }
 
 impl<H> Connection<H> {
@@ -178,7 +178,7 @@ impl<H> Connection<H> {
             stream_errors: 0,
             empty_frames: 0,
             window_changes: 0,
-            activity: Signs::default(),
+            activity: Activity::default(),
             phase: Phase::Open,
             received_goaway: false,
             outgoing,
@@ -199,15 +199,15 @@ impl<H> Connection<H> {
     /// the caller must not pass in more bytes.
     pub fn receive(&mut self, bytes: &[u8]) -> Outcome {
         let outcome = self.process(bytes);
-        if let Err(Broken { reason, why }) = outcome {
+        if let Err(ConnectionError { reason, why }) = outcome {
             self.go_away(reason, why.as_bytes());
-            self.end();
+            self.close();
         }
         outcome
     }
 
     /// Cancels all open streams and wakes their tasks. Call this when the socket closes.
-    pub fn end(&mut self) {
+    pub fn close(&mut self) {
         for (_, stream) in &mut self.streams {
             if !stream.is_closed() {
                 stream.reset = Some(Reason::CANCEL);
@@ -286,7 +286,7 @@ impl<H> Connection<H> {
 
     /// Takes the request data received so far. Yields `None` at the end of the body, or the error
     /// code if the stream was reset.
-    pub fn poll_body(&mut self, id: Id, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Reason>>> {
+    pub fn poll_body(&mut self, id: StreamId, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Reason>>> {
         let stream = &mut self.streams[id.slot];
         if let Some(reason) = stream.reset {
             return Poll::Ready(Some(Err(reason)));
@@ -304,7 +304,7 @@ impl<H> Connection<H> {
     }
 
     /// Resolves when the stream is reset or the connection closes.
-    pub fn poll_reset(&mut self, id: Id, cx: &Context<'_>) -> Poll<Reason> {
+    pub fn poll_reset(&mut self, id: StreamId, cx: &Context<'_>) -> Poll<Reason> {
         let stream = &mut self.streams[id.slot];
         match stream.reset {
             Some(reason) => Poll::Ready(reason),
@@ -316,13 +316,13 @@ impl<H> Connection<H> {
     }
 
     /// Resets a stream with the given error code.
-    pub fn reset(&mut self, id: Id, reason: Reason) {
+    pub fn reset(&mut self, id: StreamId, reason: Reason) {
         self.reset_stream(id.slot, reason);
     }
 
     /// Releases one holder's reference to a stream. The last release resets the stream if it is
     /// still open.
-    pub fn release(&mut self, id: Id) {
+    pub fn release(&mut self, id: StreamId) {
         let stream = &mut self.streams[id.slot];
         stream.holders -= 1;
         if stream.holders > 0 {
@@ -345,7 +345,7 @@ impl<H> Connection<H> {
 
     /// Starts a graceful shutdown (RFC 9113 §6.8). Sends a GOAWAY and a PING; the PING's ACK fixes
     /// the last stream identifier for a second GOAWAY. Streams up to that one are still served.
-    pub fn leave(&mut self) {
+    pub fn start_graceful_shutdown(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::GoAwaySent;
             self.put_go_away(u32::MAX >> 1, Reason::NO_ERROR, b"");
@@ -360,24 +360,24 @@ impl<H> Connection<H> {
 
     /// Whether the socket can be closed: either side has completed its GOAWAY and no stream
     /// remains.
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         (matches!(self.phase, Phase::Draining(_)) || self.received_goaway) && self.streams.is_empty()
     }
 
     /// Bytes received but not yet consumed: request data and any incomplete header block.
-    pub fn untaken(&self) -> usize {
+    pub fn unconsumed_bytes(&self) -> usize {
         let missing = i64::from(self.settings.connection_window) - self.receive_window - i64::from(self.consumed);
         usize::try_from(missing).unwrap_or(0) + self.block.as_ref().map_or(0, |block| block.bytes.len())
     }
 
     /// Returns the activity since the previous call.
-    pub fn take_signs(&mut self) -> Signs {
+    pub fn take_activity(&mut self) -> Activity {
         std::mem::take(&mut self.activity)
     }
 
     /// The total bytes written and the total bytes queued since the connection opened.
-    pub fn passed(&self) -> (u64, u64) {
-        self.outgoing.passed()
+    pub fn byte_totals(&self) -> (u64, u64) {
+        self.outgoing.byte_totals()
     }
 
     /// The number of bytes waiting to be written to the socket.
@@ -387,8 +387,8 @@ impl<H> Connection<H> {
 
     /// The pending bytes that are not response data: frame headers, header blocks and control
     /// frames. May overestimate.
-    pub fn words(&self) -> usize {
-        self.outgoing.words()
+    pub fn control_bytes(&self) -> usize {
+        self.outgoing.control_bytes()
     }
 
     /// Fills `slices` with the next bytes to write, and returns the number of slices filled.
@@ -397,7 +397,7 @@ impl<H> Connection<H> {
     }
 
     /// Records that `count` bytes were written to the socket.
-    pub fn sent(&mut self, count: usize) {
-        self.outgoing.sent(count);
+    pub fn mark_sent(&mut self, count: usize) {
+        self.outgoing.mark_sent(count);
     }
 }

@@ -10,7 +10,7 @@ const MAX_FIELDS: usize = 1000;
 
 /// The header fields of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Head {
+pub struct RequestHeaders {
     /// `:method`
     pub method: Bytes,
     /// `:scheme`
@@ -27,7 +27,7 @@ pub struct Head {
     pub content_length: Option<u64>,
 }
 
-impl Head {
+impl RequestHeaders {
     /// The first value of a field.
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.fields.iter().find(|field| field.name == name.as_bytes()).map(|field| &*field.value)
@@ -37,7 +37,7 @@ impl Head {
 /// The result of validating a request's header block.
 #[derive(Debug, PartialEq, Eq)]
 pub enum HeadersResult {
-    Valid(Head),
+    Valid(RequestHeaders),
     /// The header list exceeds the size limit or [`MAX_FIELDS`].
     TooLarge,
     /// The request is malformed (RFC 9113 §8.1.1).
@@ -47,7 +47,7 @@ pub enum HeadersResult {
 /// Validates fields as they are decoded. Stores no more once the request is too large or malformed.
 #[derive(Default)]
 pub struct HeadersBuilder {
-    headers: Head,
+    headers: RequestHeaders,
     /// Whether `:method`, `:scheme`, `:authority` and `:path` have been seen.
     seen: [bool; 4],
     limit: usize,

@@ -31,11 +31,15 @@ mod stream;
 mod tests;
 
 pub use client::{Client, Event};
-pub use connection::{Broken, Connection, Request, Settings, Signs};
+pub use connection::{Activity, Connection, ConnectionError, Request, Settings};
 pub use frame::Reason;
-pub use headers::Head;
+pub use headers::RequestHeaders;
 pub use hpack::Field;
-pub use stream::Id;
+pub use stream::StreamId;
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{Activity as Signs, ConnectionError as Broken, RequestHeaders as Head, StreamId as Id};
 
 /// The client connection preface (RFC 9113 §3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -6,14 +6,14 @@ use super::frame::Reason;
 
 /// A handle to a stream of a [`super::Connection`]. Valid until its holders have released it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Id {
+pub struct StreamId {
     /// The index in the connection's stream table.
     pub(super) slot: usize,
     /// The stream identifier.
     pub(super) number: u32,
 }
 
-impl Id {
+impl StreamId {
     /// The stream identifier (RFC 9113 §5.1.1).
     pub fn number(self) -> u32 {
         self.number

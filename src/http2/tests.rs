@@ -19,7 +19,7 @@ struct Pair {
     encoder: Encoder,
 }
 
-type Outcome = Result<(), Broken>;
+type Outcome = Result<(), ConnectionError>;
 
 fn cx() -> Context<'static> {
     Context::from_waker(Waker::noop())
@@ -59,7 +59,7 @@ impl Pair {
     }
 
     /// Sends request headers without END_STREAM, and accepts the request.
-    fn open(&mut self, stream: u32) -> Id {
+    fn open(&mut self, stream: u32) -> StreamId {
         self.request(stream, 0).unwrap();
         self.server.accept().expect("a request").id
     }
@@ -73,7 +73,7 @@ impl Pair {
             let count = slices[..filled].iter().map(|slice| bytes.extend_from_slice(slice)).count();
             assert_eq!(count, filled);
             let length = slices[..filled].iter().map(|slice| slice.len()).sum();
-            self.server.sent(length);
+            self.server.mark_sent(length);
         }
         let mut frames = Vec::new();
         let mut rest = &bytes[..];
@@ -92,12 +92,12 @@ impl Pair {
         frames.map(|(_, _, stream, payload)| (stream, Reason(frame::u32_at(&payload, 0)))).collect()
     }
 
-    fn body(&mut self, id: Id) -> Poll<Option<Result<Bytes, Reason>>> {
+    fn body(&mut self, id: StreamId) -> Poll<Option<Result<Bytes, Reason>>> {
         self.server.poll_body(id, &cx())
     }
 
-    fn capacity(&mut self, id: Id, wanted: usize) -> Poll<Result<usize, Reason>> {
-        self.server.poll_room(id, wanted, &cx())
+    fn capacity(&mut self, id: StreamId, wanted: usize) -> Poll<Result<usize, Reason>> {
+        self.server.poll_capacity(id, wanted, &cx())
     }
 }
 
@@ -281,7 +281,7 @@ fn stream_errors_send_rst_stream() {
 #[test]
 fn streams_beyond_the_limit_are_refused() {
     let mut pair = Pair::established();
-    let open: Vec<Id> = [1, 3, 5, 7].map(|stream| pair.open(stream)).into();
+    let open: Vec<StreamId> = [1, 3, 5, 7].map(|stream| pair.open(stream)).into();
     pair.request(9, 0).unwrap();
     assert_eq!(pair.resets(), [(9, Reason::REFUSED_STREAM)]);
     pair.send(kind::RST_STREAM, 0, 3, &[0, 0, 0, 8]).unwrap();
@@ -395,7 +395,7 @@ fn connection_window_is_granted_in_order() {
     let woken: Vec<Arc<Count>> = ids[1..].iter().map(|_| Arc::default()).collect();
     let poll = |pair: &mut Pair, at: usize| {
         let waker = Waker::from(woken[at - 1].clone());
-        pair.server.poll_room(ids[at], 10, &Context::from_waker(&waker))
+        pair.server.poll_capacity(ids[at], 10, &Context::from_waker(&waker))
     };
     for at in 1..4 {
         assert_eq!(poll(&mut pair, at), Poll::Pending);
@@ -438,7 +438,7 @@ fn stream_is_freed_when_closed_and_released() {
     let mut pair = Pair::established();
     pair.request(1, flag::END_STREAM).unwrap();
     let id = pair.server.accept().unwrap().id;
-    pair.server.send_head(id, 200, [], false);
+    pair.server.send_headers(id, 200, [], false);
     pair.server.send_trailers(id, [(&b"grpc-status"[..], &b"0"[..], true)]);
     pair.server.release(id);
     assert_eq!(pair.server.streams(), 1);
@@ -450,7 +450,7 @@ fn stream_is_freed_when_closed_and_released() {
         let mut pair = Pair::established();
         let id = pair.open(1);
         if responded {
-            pair.server.send_head(id, 200, [], true);
+            pair.server.send_headers(id, 200, [], true);
         }
         pair.server.release(id);
         pair.server.release(id);
@@ -468,20 +468,20 @@ fn stream_is_freed_when_closed_and_released() {
 fn graceful_shutdown_serves_open_streams() {
     let mut pair = Pair::established();
     let first = pair.open(1);
-    pair.server.leave();
+    pair.server.start_graceful_shutdown();
     let frames = pair.frames_sent();
     assert_eq!((frames[0].0, frame::u32_at(&frames[0].3, 0)), (kind::GOAWAY, u32::MAX >> 1));
     let second = pair.open(3);
     pair.send(kind::PING, flag::ACK, 0, &frames[1].3).unwrap();
     assert_eq!(frame::u32_at(&pair.frames_sent()[0].3, 0), 3, "stream 3 was in flight and is served");
     pair.request(5, 0).unwrap();
-    assert!(pair.server.accept().is_none() && !pair.server.is_over());
+    assert!(pair.server.accept().is_none() && !pair.server.is_finished());
     for id in [first, second] {
-        pair.server.send_head(id, 200, [], true);
+        pair.server.send_headers(id, 200, [], true);
         pair.server.release(id);
         pair.server.release(id);
     }
-    assert!(pair.server.is_over());
+    assert!(pair.server.is_finished());
 }
 
 #[test]
@@ -490,7 +490,7 @@ fn pings_are_acknowledged_and_counted() {
     pair.send(kind::PING, 0, 0, b"12345678").unwrap();
     pair.send(kind::PING, flag::ACK, 0, b"an answer"[..8].try_into().unwrap()).unwrap();
     assert_eq!(pair.frames_sent(), [(kind::PING, flag::ACK, 0, b"12345678".to_vec())]);
-    assert_eq!(pair.server.take_signs().pings, 1);
+    assert_eq!(pair.server.take_activity().pings, 1);
 }
 
 #[test]
@@ -511,7 +511,7 @@ fn large_header_block_uses_continuation_frames() {
     pair.request(1, flag::END_STREAM).unwrap();
     let id = pair.server.accept().unwrap().id;
     let message = vec![b'm'; 40_000];
-    pair.server.send_head(id, 200, [(&b"grpc-message"[..], &message[..], false)], true);
+    pair.server.send_headers(id, 200, [(&b"grpc-message"[..], &message[..], false)], true);
     let frames: Vec<(u8, u8, usize)> =
         pair.frames_sent().iter().map(|(kind, flags, _, block)| (*kind, *flags, block.len())).collect();
     assert_eq!(frames[0], (kind::HEADERS, flag::END_STREAM, 16_384));

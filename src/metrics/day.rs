@@ -18,7 +18,7 @@ const MAX_PREFIXES: usize = 64;
 const OTHERS: &[u8] = b"";
 
 /// A sliding 24-hour window of write statistics.
-pub struct Day(Mutex<Option<Hours>>);
+pub struct DailyWrites(Mutex<Option<Hours>>);
 
 #[derive(Clone)]
 struct Hours {
@@ -34,7 +34,7 @@ struct Hours {
 
 /// The write statistics of the last 24 hours, or of the time since startup if that is shorter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteStats {
     /// The period covered, at most 24 hours.
     pub time: Duration,
     /// Bytes that the process wrote to disk in each hour. The current hour is last.
@@ -43,14 +43,14 @@ pub struct Written {
     pub writes: Vec<(String, u64)>,
 }
 
-impl Day {
+impl DailyWrites {
     /// Creates a window that starts at its first use.
-    pub const fn new() -> Day {
-        Day(Mutex::new(None))
+    pub const fn new() -> DailyWrites {
+        DailyWrites(Mutex::new(None))
     }
 
     /// Starts the window now, unless it has started already.
-    pub fn begin(&self) {
+    pub fn start(&self) {
         self.with(Instant::now(), |_| ());
     }
 
@@ -63,7 +63,7 @@ impl Day {
     }
 
     /// Returns the statistics, including the `waiting` keys, which are not recorded yet.
-    pub fn written<'k>(&self, waiting: impl Iterator<Item = &'k [u8]>) -> Written {
+    pub fn written<'k>(&self, waiting: impl Iterator<Item = &'k [u8]>) -> WriteStats {
         let now = Instant::now();
         self.with(now, |hours| {
             hours.record_total(process::written_bytes().unwrap_or(0));
@@ -81,9 +81,9 @@ impl Day {
     }
 }
 
-impl Default for Day {
-    fn default() -> Day {
-        Day::new()
+impl Default for DailyWrites {
+    fn default() -> DailyWrites {
+        DailyWrites::new()
     }
 }
 
@@ -134,7 +134,7 @@ impl Hours {
         counts[self.hour % HOURS] = counts[self.hour % HOURS].saturating_add(count);
     }
 
-    fn written(&self, now: Instant) -> Written {
+    fn written(&self, now: Instant) -> WriteStats {
         let since = now.saturating_duration_since(self.started);
         let of_hour = since.saturating_sub(HOUR * self.hour as u32);
         let hours = self.hour.min(HOURS - 1);
@@ -146,7 +146,7 @@ impl Hours {
             })
             .collect();
         writes.sort_by(|(a, more), (b, less)| less.cmp(more).then_with(|| a.cmp(b)));
-        Written {
+        WriteStats {
             time: HOUR * hours as u32 + of_hour,
             bytes: (self.hour - hours..=self.hour).map(|hour| self.bytes[hour % HOURS]).collect(),
             writes,

@@ -37,7 +37,7 @@ pub struct Gauge(AtomicU64);
 
 /// Decrements a gauge when dropped.
 #[derive(Debug)]
-pub struct Held(&'static Gauge);
+pub struct GaugeGuard(&'static Gauge);
 
 impl Gauge {
     /// Creates a gauge at zero.
@@ -51,9 +51,9 @@ impl Gauge {
     }
 
     /// Increments the gauge until the returned guard is dropped.
-    pub fn hold(&'static self) -> Held {
+    pub fn hold(&'static self) -> GaugeGuard {
         self.0.fetch_add(1, Relaxed);
-        Held(self)
+        GaugeGuard(self)
     }
 
     /// The current value.
@@ -62,7 +62,7 @@ impl Gauge {
     }
 }
 
-impl Drop for Held {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Relaxed);
     }
@@ -165,14 +165,14 @@ pub struct Histogram {
 
 /// A histogram's values at one moment, in the form in which they are exported.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Summed {
+pub struct HistogramValues {
     /// Each upper bound as an `le` label, `+Inf` last, with its cumulative count.
     pub buckets: Vec<(String, u64)>,
     /// The sum of all values.
     pub sum: f64,
 }
 
-impl Summed {
+impl HistogramValues {
     /// The number of observations.
     pub fn count(&self) -> u64 {
         self.buckets.last().map_or(0, |(_, count)| *count)
@@ -214,7 +214,7 @@ impl Histogram {
 
     /// Reads the current values. The total count is derived from the buckets, so the two always
     /// agree.
-    pub fn summed(&self) -> Summed {
+    pub fn values(&self) -> HistogramValues {
         let mut count = 0;
         let mut buckets = Vec::with_capacity(self.scale.len() + 1);
         for index in 0..=self.scale.len() {
@@ -226,7 +226,7 @@ impl Histogram {
             };
             buckets.push((bound, count));
         }
-        Summed { buckets, sum: self.sum.load(Relaxed) as f64 / self.scale.units }
+        HistogramValues { buckets, sum: self.sum.load(Relaxed) as f64 / self.scale.units }
     }
 }
 
@@ -236,7 +236,7 @@ mod tests {
 
     fn counts(histogram: &Histogram) -> Vec<u64> {
         let mut before = 0;
-        histogram.summed().buckets.iter().map(|(_, count)| count - std::mem::replace(&mut before, *count)).collect()
+        histogram.values().buckets.iter().map(|(_, count)| count - std::mem::replace(&mut before, *count)).collect()
     }
 
     #[test]
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn bound_labels_match_etcd() {
         let bounds =
-            |scale| Histogram::new(scale).summed().buckets.into_iter().map(|(bound, _)| bound).collect::<Vec<_>>().join(" ");
+            |scale| Histogram::new(scale).values().buckets.into_iter().map(|(bound, _)| bound).collect::<Vec<_>>().join(" ");
         assert_eq!(
             bounds(Scale::seconds(1000, 14)),
             "0.001 0.002 0.004 0.008 0.016 0.032 0.064 0.128 0.256 0.512 1.024 2.048 4.096 8.192 +Inf"
@@ -295,7 +295,7 @@ mod tests {
         histogram.observe(Duration::from_micros(1500));
         histogram.observe(Duration::from_micros(500));
         assert!(!histogram.is_empty());
-        assert_eq!((histogram.summed().count(), histogram.summed().sum), (2, 2.0));
+        assert_eq!((histogram.values().count(), histogram.values().sum), (2, 2.0));
     }
 
     #[test]

@@ -28,7 +28,14 @@ pub mod text;
 
 pub(crate) use backups::BACKUPS;
 pub use backups::BackupStatus;
-pub use day::{Day, Written};
-pub use kinds::{Counter, Gauge, Held, Histogram, Scale, Summed};
+pub use day::{DailyWrites, WriteStats};
+pub use kinds::{Counter, Gauge, GaugeGuard, Histogram, HistogramValues, Scale};
 pub use names::*;
-pub use peers::{CopyCounts, PeerCounts, peer};
+pub use peers::{PeerCounts, SnapshotCounts, peer};
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{
+    DAILY_WRITES as DAY, DailyWrites as Day, GaugeGuard as Held, HistogramValues as Summed,
+    SNAPSHOTS_INSTALLING as COPIES_INSTALLING, SnapshotCounts as CopyCounts, WriteStats as Written,
+};

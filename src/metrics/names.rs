@@ -1,6 +1,6 @@
 //! The process-wide metrics, with etcd's buckets. `families` exports them.
 
-use super::day::Day;
+use super::day::DailyWrites;
 use super::kinds::{Counter, Gauge, Histogram, Scale};
 use super::peers;
 use super::text::{Label, Text};
@@ -17,7 +17,7 @@ pub static WAL_BYTES: Counter = Counter::new();
 /// Latency of checkpoint commits to LMDB.
 pub static BACKEND_COMMIT: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Write statistics for the last 24 hours.
-pub static DAY: Day = Day::new();
+pub static DAILY_WRITES: DailyWrites = DailyWrites::new();
 /// Duration of defragmentations.
 pub static DEFRAG: Histogram = Histogram::new(Scale::seconds(100_000, 13));
 /// Exports of a snapshot, for a client or a scheduled backup.
@@ -36,7 +36,7 @@ pub static LATE_HEARTBEATS: Counter = Counter::new();
 /// Learners promoted to voter while this member was leader.
 pub static LEARNERS_PROMOTED: Counter = Counter::new();
 /// 1 while a snapshot is being installed.
-pub static COPIES_INSTALLING: Gauge = Gauge::new();
+pub static SNAPSHOTS_INSTALLING: Gauge = Gauge::new();
 /// Client proposals that await their result.
 pub static PROPOSALS_PENDING: Gauge = Gauge::new();
 /// Proposals that Raft dropped, or whose outcome is unknown.
@@ -200,7 +200,7 @@ fn server(text: &mut Text) {
     text.gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while a snapshot is being installed, else 0.",
-        &COPIES_INSTALLING,
+        &SNAPSHOTS_INSTALLING,
     );
     text.gauge("etcd_server_proposals_pending", "Proposals waiting to be committed and applied.", &PROPOSALS_PENDING);
     text.counter("etcd_server_proposals_failed_total", "Proposals that failed.", &PROPOSALS_FAILED);

@@ -28,14 +28,14 @@ pub struct PeerCounts {
     /// How often the connection to the peer was lost.
     pub disconnected: Counter,
     /// Snapshots sent to the peer.
-    pub copies_sent: CopyCounts,
+    pub copies_sent: SnapshotCounts,
     /// Snapshots received from the peer.
-    pub copies_received: CopyCounts,
+    pub copies_received: SnapshotCounts,
 }
 
 /// Snapshot transfers in one direction.
 #[derive(Debug)]
-pub struct CopyCounts {
+pub struct SnapshotCounts {
     /// Transfers started.
     pub begun: Counter,
     /// Transfers that failed.
@@ -61,20 +61,20 @@ impl PeerCounts {
             round_trip: Histogram::new(Scale::seconds(100, 16)),
             active: Gauge::new(),
             disconnected: Counter::new(),
-            copies_sent: CopyCounts::new(),
-            copies_received: CopyCounts::new(),
+            copies_sent: SnapshotCounts::new(),
+            copies_received: SnapshotCounts::new(),
         }
     }
 }
 
-impl CopyCounts {
+impl SnapshotCounts {
     /// The number of transfers in progress.
     fn inflight(&self) -> u64 {
-        self.begun.get().saturating_sub(self.failures.get() + self.took.summed().count())
+        self.begun.get().saturating_sub(self.failures.get() + self.took.values().count())
     }
 
-    fn new() -> CopyCounts {
-        CopyCounts { begun: Counter::new(), failures: Counter::new(), took: Histogram::new(Scale::seconds(100_000, 10)) }
+    fn new() -> SnapshotCounts {
+        SnapshotCounts { begun: Counter::new(), failures: Counter::new(), took: Histogram::new(Scale::seconds(100_000, 10)) }
     }
 }
 
@@ -121,7 +121,7 @@ pub fn families(text: &mut Text) {
     let round_trips = tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.round_trip));
     text.histograms("etcd_network_peer_round_trip_time_seconds", "Round-trip time to the peer.", round_trips);
 
-    let sent = to(|peer| peer.copies_sent.took.summed().count());
+    let sent = to(|peer| peer.copies_sent.took.values().count());
     text.counters("etcd_network_snapshot_send_success", "Snapshots sent to the peer.", sent);
     let failed = to(|peer| peer.copies_sent.failures.get());
     text.counters("etcd_network_snapshot_send_failures", "Snapshots that could not be sent to the peer.", failed);
@@ -129,7 +129,7 @@ pub fn families(text: &mut Text) {
     text.values("etcd_network_snapshot_send_inflights_total", "Snapshots being sent to the peer.", inflight);
     let took = tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.copies_sent.took));
     text.histograms("etcd_network_snapshot_send_total_duration_seconds", "Time taken to send a snapshot.", took);
-    let received = from(|peer| peer.copies_received.took.summed().count());
+    let received = from(|peer| peer.copies_received.took.values().count());
     text.counters("etcd_network_snapshot_receive_success", "Snapshots received from the peer.", received);
     let failed = from(|peer| peer.copies_received.failures.get());
     text.counters("etcd_network_snapshot_receive_failures", "Snapshots that could not be received from the peer.", failed);

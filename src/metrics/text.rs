@@ -86,7 +86,7 @@ impl Text {
             if !std::mem::replace(&mut header_is_written, true) {
                 self.header(name, help, Kind::Histogram);
             }
-            let summed = histogram.summed();
+            let summed = histogram.values();
             for (bound, count) in &summed.buckets {
                 self.sample(name, "_bucket", labels, Some(("le", bound)), *count as f64);
             }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::error::Error;
 
 /// The default limit, in bytes, on all of a store's buffered write and transaction responses.
-pub const MOST_HELD: usize = 128 << 20;
+pub const DEFAULT_RESPONSE_BUDGET: usize = 128 << 20;
 /// Bytes that a decoded row occupies beyond its encoded length.
 pub(super) const DECODED_ROW_OVERHEAD: usize = 160;
 /// Bytes that each response may use without a reservation. Most responses are smaller and never
@@ -34,9 +34,9 @@ impl ResponseBudget {
 
 /// A response's share of the store's response budget. Released on drop.
 #[derive(Debug, Default)]
-pub struct Held(Option<(Arc<ResponseBudget>, usize)>);
+pub struct ResponseReservation(Option<(Arc<ResponseBudget>, usize)>);
 
-impl Held {
+impl ResponseReservation {
     fn grow(&mut self, budget: &Arc<ResponseBudget>, bytes: usize) -> bool {
         if budget.reserved.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) > budget.limit {
             budget.reserved.fetch_sub(bytes, Ordering::Relaxed);
@@ -47,7 +47,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for ResponseReservation {
     fn drop(&mut self) {
         if let Some((budget, bytes)) = &self.0 {
             budget.reserved.fetch_sub(*bytes, Ordering::Relaxed);
@@ -57,14 +57,14 @@ impl Drop for Held {
 
 /// A response together with its share of the response budget.
 #[derive(Debug)]
-pub struct Answered<R> {
+pub struct BudgetedResponse<R> {
     /// The response for the client.
     pub response: R,
     /// The reservation. Keep it until the response has been sent.
-    pub held: Held,
+    pub held: ResponseReservation,
 }
 
-impl<R> Deref for Answered<R> {
+impl<R> Deref for BudgetedResponse<R> {
     type Target = R;
 
     fn deref(&self) -> &R {
@@ -75,7 +75,7 @@ impl<R> Deref for Answered<R> {
 /// Charges one response to the budget while it is built.
 pub(super) struct ResponseMeter<'a> {
     budget: &'a Arc<ResponseBudget>,
-    held: Held,
+    held: ResponseReservation,
     /// Bytes that can be charged before the reservation has to grow.
     available: usize,
     is_exceeded: bool,
@@ -84,7 +84,7 @@ pub(super) struct ResponseMeter<'a> {
 impl<'a> ResponseMeter<'a> {
     /// Starts metering a new response.
     pub fn new(budget: &'a Arc<ResponseBudget>) -> ResponseMeter<'a> {
-        ResponseMeter { budget, held: Held::default(), available: UNMETERED_BYTES, is_exceeded: false }
+        ResponseMeter { budget, held: ResponseReservation::default(), available: UNMETERED_BYTES, is_exceeded: false }
     }
 
     /// The size of the whole budget in bytes.
@@ -111,7 +111,7 @@ impl<'a> ResponseMeter<'a> {
 
     /// Marks the response as too large and releases its reservation.
     pub fn mark_exceeded(&mut self) {
-        (self.held, self.is_exceeded) = (Held::default(), true);
+        (self.held, self.is_exceeded) = (ResponseReservation::default(), true);
     }
 
     /// Checks that the whole response fitted in the budget.
@@ -123,7 +123,7 @@ impl<'a> ResponseMeter<'a> {
     }
 
     /// Finishes metering and returns the reservation.
-    pub fn into_reservation(self) -> Held {
+    pub fn into_reservation(self) -> ResponseReservation {
         self.held
     }
 }

@@ -17,7 +17,7 @@ use crc32c::crc32c_append;
 
 use super::Revision;
 use super::key_index::KeyIndex;
-use super::read::{Answer, parse_row};
+use super::read::{StoreResult, parse_row};
 use super::state::State;
 use super::store::{STEP_ROWS, Store, StoredRows};
 use crate::error::Error;
@@ -45,7 +45,7 @@ impl Store {
     /// # Errors
     /// `Compacted` (also if a compaction overtakes the hash) or `FutureRevision` for the client; a
     /// fault if the checkpoint cannot be read.
-    pub fn hash_kv(&self, revision: i64) -> Answer<HashKv> {
+    pub fn hash_kv(&self, revision: i64) -> StoreResult<HashKv> {
         let state = self.state();
         let (compacted, current, snapshots_installed) = (state.compacted, state.current, state.snapshots_installed);
         if revision > 0 && revision < compacted {

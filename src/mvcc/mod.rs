@@ -31,18 +31,25 @@ mod txn;
 pub mod watch;
 mod write;
 
-pub use budget::{Answered, Held, MOST_HELD};
+pub use budget::{BudgetedResponse, DEFAULT_RESPONSE_BUDGET, ResponseReservation};
 pub use event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
 pub use hash::HashKv;
 pub use key_range::KeyRange;
-pub use read::{Answer, RangeAnswer, Rows};
+pub use read::{RangeResult, Rows, StoreResult};
 pub use revision::Revision;
-pub use row::{RowHead, encode_delete, encode_row};
-pub use snapshot::StoreCopy;
+pub use row::{RowFields, encode_delete, encode_row};
+pub use snapshot::StoreSnapshot;
 pub use state::Change;
 pub(crate) use store::{COMPACTED as META_COMPACTED, REVISION as META_REVISION};
 pub use store::{Checkpoint, Stats, Store};
-pub use write::{Batch, LeaseExists, Written};
+pub use write::{Batch, LeaseExists, WriteResult};
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{
+    BudgetedResponse as Answered, DEFAULT_RESPONSE_BUDGET as MOST_HELD, RangeResult as RangeAnswer, ResponseReservation as Held,
+    RowFields as RowHead, StoreResult as Answer, StoreSnapshot as StoreCopy, WriteResult as Written,
+};
 
 #[cfg(test)]
 mod tests;

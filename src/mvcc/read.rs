@@ -11,7 +11,7 @@ use super::Revision;
 use super::budget::{DECODED_ROW_OVERHEAD, ResponseMeter};
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
-use super::row::{RowHead, encode_row};
+use super::row::{RowFields, encode_row};
 use super::state::State;
 use super::store::{Pin, STEP_ROWS, Store};
 use crate::backend::{Backend, Reader, Table};
@@ -22,7 +22,7 @@ use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::pb::mvccpb::KeyValue;
 
 /// The result of a range request. The caller consumes its rows incrementally.
-pub struct RangeAnswer {
+pub struct RangeResult {
     /// The store's current main revision, regardless of the revision requested.
     pub revision: i64,
     /// The number of keys in the range, before the limit and filters are applied.
@@ -75,8 +75,8 @@ impl Projection {
     fn project(self, row: &[u8]) -> Option<Bytes> {
         match self {
             Projection::Whole => None,
-            Projection::KeysOnly => Some(encode_row(&RowHead { value: b"", lease: 0, ..parse_row(row) })),
-            Projection::KeysOnlyWithLease => Some(encode_row(&RowHead { value: b"", ..parse_row(row) })),
+            Projection::KeysOnly => Some(encode_row(&RowFields { value: b"", lease: 0, ..parse_row(row) })),
+            Projection::KeysOnlyWithLease => Some(encode_row(&RowFields { value: b"", ..parse_row(row) })),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Rows {
 
     /// Bytes of memory that the remaining rows retain: the list itself and the rows that are not
     /// read from the checkpoint.
-    pub fn listed_bytes(&self) -> usize {
+    pub fn retained_bytes(&self) -> usize {
         let in_memory = |selected: &SelectedRow| if let SelectedRow::InMemory(row) = selected { row.len() } else { 0 };
         self.first.iter().chain(self.rest.as_slice()).map(|selected| size_of::<SelectedRow>() + in_memory(selected)).sum()
     }
@@ -155,7 +155,7 @@ impl Rows {
 
     /// Closes the LMDB read transaction. Call this before waiting for a client, so that a slow
     /// client cannot block defragmentation.
-    pub fn park(&mut self) {
+    pub fn release_reader(&mut self) {
         self.reader = None;
     }
 
@@ -211,7 +211,7 @@ fn missing(revision: Revision) -> Fault {
 
 /// The result of a store operation. The outer [`Fault`] is fatal; the inner [`Error`] goes to the
 /// client.
-pub type Answer<T> = Result<Result<T, Error>, Fault>;
+pub type StoreResult<T> = Result<Result<T, Error>, Fault>;
 
 impl Store {
     /// Serves a range request at the requested revision, or at the current one if none is given.
@@ -219,7 +219,7 @@ impl Store {
     /// # Errors
     /// For the client: `Compacted`, `FutureRevision`, `InvalidSortOption`, or `AnswerTooLarge` if
     /// sorting the rows would exceed the response budget. A fault if the checkpoint cannot be read.
-    pub fn range(&self, request: &RangeRequest) -> Answer<RangeAnswer> {
+    pub fn range(&self, request: &RangeRequest) -> StoreResult<RangeResult> {
         metrics::MVCC_RANGES.inc();
         let state = self.state();
         let mut selection = match select_rows(&state, request, state.current) {
@@ -235,7 +235,7 @@ impl Store {
         }
         let Selection { first, rest, projection, count, more, .. } = selection;
         let rows = Rows { first, rest: rest.into_iter(), projection, backend, reader: None, _pin: pin };
-        Ok(Ok(RangeAnswer { revision, count: as_count(count), more, rows }))
+        Ok(Ok(RangeResult { revision, count: as_count(count), more, rows }))
     }
 }
 
@@ -481,12 +481,12 @@ fn select_row(state: &State, projection: Projection, found: &Found<'_>) -> Selec
     if projection == Projection::KeysOnly
         && let Some(metadata) = found.described()
     {
-        return SelectedRow::InMemory(encode_row(&RowHead {
+        return SelectedRow::InMemory(encode_row(&RowFields {
             key: found.key,
             create_revision: metadata.create_revision,
             mod_revision: found.revision.main,
             version: metadata.version,
-            ..RowHead::default()
+            ..RowFields::default()
         }));
     }
     match state.recent.get(found.revision) {
@@ -496,8 +496,8 @@ fn select_row(state: &State, projection: Projection, found: &Found<'_>) -> Selec
 }
 
 /// Parses a row that is known to be valid.
-pub(super) fn parse_row(row: &[u8]) -> RowHead<'_> {
-    RowHead::parse(row).expect("rows are validated when written and when loaded")
+pub(super) fn parse_row(row: &[u8]) -> RowFields<'_> {
+    RowFields::parse(row).expect("rows are validated when written and when loaded")
 }
 
 /// The request's bounds on `mod_revision` and `create_revision`; 0 means unbounded.

@@ -16,7 +16,7 @@ const LEASE: u32 = 6;
 
 /// The fields of a row, borrowed from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RowHead<'a> {
+pub struct RowFields<'a> {
     /// The key.
     pub key: &'a [u8],
     /// Main revision of the put that created this generation; 0 in a tombstone.
@@ -31,10 +31,10 @@ pub struct RowHead<'a> {
     pub lease: i64,
 }
 
-impl<'a> RowHead<'a> {
+impl<'a> RowFields<'a> {
     /// Parses a row. Returns `None` if the bytes are not an encoded `KeyValue`.
-    pub fn parse(row: &'a [u8]) -> Option<RowHead<'a>> {
-        let mut fields = RowHead::default();
+    pub fn parse(row: &'a [u8]) -> Option<RowFields<'a>> {
+        let mut fields = RowFields::default();
         let mut rest = row;
         while !rest.is_empty() {
             let (tag, wire) = decode_key(&mut rest).ok()?;
@@ -67,10 +67,10 @@ impl<'a> RowHead<'a> {
 
     /// Whether these fields are a valid put or tombstone for main revision `main`. Used on rows
     /// read from disk.
-    pub fn is_sound(&self, main: i64) -> bool {
+    pub fn is_valid(&self, main: i64) -> bool {
         let is_put =
             self.mod_revision == main && (1..=main).contains(&self.create_revision) && (1..=main).contains(&self.version);
-        let is_tombstone = *self == RowHead { key: self.key, ..RowHead::default() };
+        let is_tombstone = *self == RowFields { key: self.key, ..RowFields::default() };
         !self.key.is_empty() && (is_put || is_tombstone)
     }
 
@@ -82,7 +82,7 @@ impl<'a> RowHead<'a> {
 
 /// Encodes a row (or, with the zeros of a tombstone, the key alone). Field order and omitted zeros are those of etcd's encoder, so
 /// that equal stores have equal hashes.
-pub fn encode_row(fields: &RowHead<'_>) -> Bytes {
+pub fn encode_row(fields: &RowFields<'_>) -> Bytes {
     let mut row = BytesMut::with_capacity(encoded_len(fields));
     put_bytes(&mut row, KEY, fields.key);
     put_number(&mut row, CREATE_REVISION, fields.create_revision);
@@ -95,7 +95,7 @@ pub fn encode_row(fields: &RowHead<'_>) -> Bytes {
 
 /// Encodes the `kv` of a delete event: the key and the revision that deleted it.
 pub fn encode_delete(key: &[u8], mod_revision: i64) -> Bytes {
-    encode_row(&RowHead { key, mod_revision, ..RowHead::default() })
+    encode_row(&RowFields { key, mod_revision, ..RowFields::default() })
 }
 
 /// The key of an encoded row: its first field. Empty if there is none.
@@ -116,7 +116,7 @@ pub fn key_in_row(key: &[u8]) -> Range<usize> {
     start..start + key.len()
 }
 
-fn encoded_len(fields: &RowHead<'_>) -> usize {
+fn encoded_len(fields: &RowFields<'_>) -> usize {
     let bytes = |b: &[u8]| if b.is_empty() { 0 } else { 1 + encoded_len_varint(b.len() as u64) + b.len() };
     let number = |n: i64| if n == 0 { 0 } else { 1 + encoded_len_varint(n.cast_unsigned()) };
     bytes(fields.key)
@@ -150,27 +150,27 @@ mod tests {
 
     #[test]
     fn row_is_an_encoded_key_value() {
-        let row = encode_row(&RowHead { key: b"k", create_revision: 2, mod_revision: 300, version: 4, value: b"v", lease: -5 });
+        let row = encode_row(&RowFields { key: b"k", create_revision: 2, mod_revision: 300, version: 4, value: b"v", lease: -5 });
         let kv = KeyValue::decode(row.clone()).unwrap();
         assert_eq!(kv.encode_to_vec(), row);
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version, kv.lease), (2, 300, 4, -5));
-        let fields = RowHead::parse(&row).unwrap();
+        let fields = RowFields::parse(&row).unwrap();
         assert_eq!((fields.key, fields.value, fields.lease, fields.is_tombstone()), (&b"k"[..], &b"v"[..], -5, false));
         assert_eq!((key_of(&row), key_of(b""), key_of(b"\n\xff")), (&b"k"[..], &b""[..], &b""[..]));
     }
 
     #[test]
     fn tombstone_holds_only_the_key() {
-        let row = encode_row(&RowHead { key: b"gone", ..RowHead::default() });
+        let row = encode_row(&RowFields { key: b"gone", ..RowFields::default() });
         assert_eq!(row[..], *b"\x0a\x04gone");
-        assert!(RowHead::parse(&row).unwrap().is_tombstone());
+        assert!(RowFields::parse(&row).unwrap().is_tombstone());
     }
 
     #[test]
     fn key_in_row_locates_the_key() {
         for length in [0, 1, 127, 128, 20_000] {
             let key = vec![b'k'; length];
-            let row = encode_row(&RowHead { key: &key, create_revision: 1, ..RowHead::default() });
+            let row = encode_row(&RowFields { key: &key, create_revision: 1, ..RowFields::default() });
             assert_eq!(row[key_in_row(&key)], key);
         }
     }
@@ -178,29 +178,29 @@ mod tests {
     #[test]
     fn malformed_row_is_rejected() {
         let row =
-            encode_row(&RowHead { key: b"key", create_revision: 1, mod_revision: 1, version: 1, value: b"value", lease: 0 });
-        assert_eq!(RowHead::parse(&row[..row.len() - 1]), None);
-        assert_eq!(RowHead::parse(&row[..3]), None);
+            encode_row(&RowFields { key: b"key", create_revision: 1, mod_revision: 1, version: 1, value: b"value", lease: 0 });
+        assert_eq!(RowFields::parse(&row[..row.len() - 1]), None);
+        assert_eq!(RowFields::parse(&row[..3]), None);
         // prost also rejects a known field with the wrong wire type.
-        assert_eq!(RowHead::parse(&[(KEY << 3) as u8, 5]), None);
+        assert_eq!(RowFields::parse(&[(KEY << 3) as u8, 5]), None);
     }
 
     #[test]
     fn inconsistent_row_is_invalid() {
-        let put = RowHead { key: b"k", create_revision: 2, mod_revision: 5, version: 3, value: b"v", lease: 1 };
-        let delete = RowHead { key: b"k", ..RowHead::default() };
-        assert!(put.is_sound(5) && delete.is_sound(5));
-        assert!(!put.is_sound(6));
+        let put = RowFields { key: b"k", create_revision: 2, mod_revision: 5, version: 3, value: b"v", lease: 1 };
+        let delete = RowFields { key: b"k", ..RowFields::default() };
+        assert!(put.is_valid(5) && delete.is_valid(5));
+        assert!(!put.is_valid(6));
         for fields in [
-            RowHead { key: b"", ..put },
-            RowHead { create_revision: 6, ..put },
-            RowHead { create_revision: -1, ..put },
-            RowHead { version: 0, ..put },
-            RowHead { version: i64::MAX, ..put },
-            RowHead { key: b"", ..delete },
-            RowHead { lease: 1, ..delete },
+            RowFields { key: b"", ..put },
+            RowFields { create_revision: 6, ..put },
+            RowFields { create_revision: -1, ..put },
+            RowFields { version: 0, ..put },
+            RowFields { version: i64::MAX, ..put },
+            RowFields { key: b"", ..delete },
+            RowFields { lease: 1, ..delete },
         ] {
-            assert!(!fields.is_sound(5), "{fields:?}");
+            assert!(!fields.is_valid(5), "{fields:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::error::Fault;
 /// rows. A snapshot with a put but without its tombstone would resurrect the key. The snapshot
 /// therefore contains exactly the rows in the key index, and index pruning is suspended until the
 /// snapshot is dropped.
-pub struct StoreCopy {
+pub struct StoreSnapshot {
     store: Arc<Store>,
     at: i64,
     compacted: i64,
@@ -32,9 +32,9 @@ pub struct StoreCopy {
 
 impl Store {
     /// Opens a snapshot at the current revision.
-    pub fn copy(self: &Arc<Self>) -> StoreCopy {
+    pub fn snapshot(self: &Arc<Self>) -> StoreSnapshot {
         let state = self.state();
-        StoreCopy {
+        StoreSnapshot {
             at: state.current,
             compacted: state.compacted,
             next: Some(Revision::default()),
@@ -50,7 +50,7 @@ impl Store {
     ///
     /// # Panics
     /// If `other` has a lower revision. This store must be an earlier state of the same history.
-    pub fn replace(&self, other: Store) {
+    pub fn install_snapshot(&self, other: Store) {
         let mut new = other.into_state();
         let mut state = self.state_mut();
         assert!(
@@ -68,7 +68,7 @@ impl Store {
     }
 }
 
-impl StoreCopy {
+impl StoreSnapshot {
     /// The main revision of the snapshot.
     pub fn revision(&self) -> i64 {
         self.at
@@ -134,7 +134,7 @@ impl StoreCopy {
 
     /// The names and values of the `Meta` table entries that a checkpoint built from this snapshot
     /// needs besides the rows.
-    pub fn numbers(&self) -> [(&'static [u8], i64); 2] {
+    pub fn meta_entries(&self) -> [(&'static [u8], i64); 2] {
         [(REVISION, self.at), (COMPACTED, self.compacted)]
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
 use super::recent::Recent;
-use super::row::{RowHead, encode_row, key_in_row};
+use super::row::{RowFields, encode_row, key_in_row};
 use super::{Revision, read::RowSource};
 use crate::backend::Backend;
 use crate::error::Fault;
@@ -164,7 +164,7 @@ impl State {
             }
         }
         self.live_keys += usize::from(live.is_none());
-        let row = encode_row(&RowHead { key, create_revision, mod_revision: revision.main, version, value, lease });
+        let row = encode_row(&RowFields { key, create_revision, mod_revision: revision.main, version, value, lease });
         self.recent.push(revision, row.clone());
         Change { revision, key: key_of(&row, key), row, lease, deleted: false, prev }
     }
@@ -176,13 +176,13 @@ impl State {
         let prev = index.before(revision.main);
         index.delete(revision);
         self.live_keys -= 1;
-        let row = encode_row(&RowHead { key, ..RowHead::default() });
+        let row = encode_row(&RowFields { key, ..RowFields::default() });
         self.recent.push(revision, row.clone());
         Change { revision, key: key_of(&row, key), row, lease: 0, deleted: true, prev }
     }
 
     /// Indexes a row read from the checkpoint. The rows of each key must arrive in revision order.
-    pub fn load(&mut self, revision: Revision, fields: &RowHead<'_>) {
+    pub fn load(&mut self, revision: Revision, fields: &RowFields<'_>) {
         let entry = self.index.entry(fields.key.into());
         let existed = matches!(&entry, Entry::Occupied(entry) if entry.get().live().is_some());
         match (entry, fields.is_tombstone()) {

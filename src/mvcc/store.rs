@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use bytes::Bytes;
 
 use super::Revision;
-use super::budget::{MOST_HELD, ResponseBudget};
-use super::row::{RowHead, key_of};
+use super::budget::{DEFAULT_RESPONSE_BUDGET, ResponseBudget};
+use super::row::{RowFields, key_of};
 use super::state::{Garbage, Pruning, State};
 use super::write::Batch;
 use crate::backend::{Backend, Reader, Size, Table, WriteError, Writer};
@@ -165,13 +165,13 @@ impl Store {
         }
         drop(reader);
         let current = AtomicI64::new(state.current);
-        let budget = ResponseBudget::new(MOST_HELD);
+        let budget = ResponseBudget::new(DEFAULT_RESPONSE_BUDGET);
         Ok(Store { state: RwLock::new(state), current, pins: Arc::default(), open_snapshots: Arc::default(), budget })
     }
 
     /// Sets the memory budget, in bytes, for buffered write and transaction responses. The default
     /// is [`DEFAULT_RESPONSE_BUDGET`](super::DEFAULT_RESPONSE_BUDGET).
-    pub fn limit_answers(&mut self, bytes: usize) {
+    pub fn set_response_budget(&mut self, bytes: usize) {
         self.budget = ResponseBudget::new(bytes);
     }
 
@@ -223,10 +223,10 @@ impl Store {
     }
 
     /// Write statistics for the last 24 hours, including rows that are not yet checkpointed.
-    pub fn written(&self) -> metrics::Written {
+    pub fn written(&self) -> metrics::WriteStats {
         // Clone the row handles, so that the counting happens outside the lock.
         let waiting: Vec<Bytes> = self.state().recent.from(Revision::default()).map(|(_, row)| row.clone()).collect();
-        metrics::DAY.written(waiting.iter().map(|row| key_of(row)))
+        metrics::DAILY_WRITES.written(waiting.iter().map(|row| key_of(row)))
     }
 
     /// The size of the checkpoint file, plus the bytes not yet checkpointed.
@@ -269,13 +269,13 @@ impl Store {
     }
 
     /// Whether all rows compacted up to `revision` have been deleted from disk.
-    pub fn scrubbed(&self, revision: i64) -> bool {
+    pub fn is_compaction_finished(&self, revision: i64) -> bool {
         let state = self.state();
         state.pruning == Pruning::Done && state.garbage.front().is_none_or(|garbage| garbage.compacted > revision)
     }
 
     /// Whether so many compacted rows await deletion that a checkpoint should run soon.
-    pub fn is_littered(&self) -> bool {
+    pub fn has_compaction_backlog(&self) -> bool {
         self.state().garbage_len() > MAX_GARBAGE_ROWS
     }
 
@@ -316,7 +316,7 @@ impl Store {
     }
 
     /// Records that `checkpoint` is durable, and releases its rows from memory.
-    pub fn checkpointed(&self, checkpoint: &Checkpoint) {
+    pub fn on_checkpoint_durable(&self, checkpoint: &Checkpoint) {
         let mut state = self.state_mut();
         if state.snapshots_installed != checkpoint.snapshots_installed {
             return;
@@ -328,7 +328,7 @@ impl Store {
         // Freeing and counting thousands of rows is slow, so do it outside the lock.
         metrics::COMPACTED_KEYS.add(checkpoint.removed.len() as u64);
         // Skip the rows that were compacted before they were written.
-        metrics::DAY.count(written.iter().filter(|(_, row)| !row.is_empty()).map(|(_, row)| key_of(row)));
+        metrics::DAILY_WRITES.count(written.iter().filter(|(_, row)| !row.is_empty()).map(|(_, row)| key_of(row)));
         drop((written, finished_passes));
     }
 }
@@ -359,10 +359,10 @@ struct LoadedRow {
 }
 
 impl Loader {
-    fn add(&mut self, revision: Revision, fields: &RowHead<'_>) {
+    fn add(&mut self, revision: Revision, fields: &RowFields<'_>) {
         let start = self.keys.len();
         self.keys.extend_from_slice(fields.key);
-        let RowHead { create_revision, version, lease, .. } = *fields;
+        let RowFields { create_revision, version, lease, .. } = *fields;
         self.rows.push(LoadedRow { key: start..self.keys.len(), revision, create_revision, version, lease });
         if self.rows.len() == LOAD_ROWS || self.keys.len() >= LOAD_KEY_BYTES {
             self.flush();
@@ -376,7 +376,7 @@ impl Loader {
         for LoadedRow { key, revision, create_revision, version, lease } in rows.drain(..) {
             let key = &keys[key];
             let mod_revision = if create_revision == 0 { 0 } else { revision.main };
-            state.load(revision, &RowHead { key, create_revision, mod_revision, version, value: b"", lease });
+            state.load(revision, &RowFields { key, create_revision, mod_revision, version, value: b"", lease });
             if lease != 0 {
                 leased.insert(key.into(), lease);
             } else if !leased.is_empty() {
@@ -423,10 +423,10 @@ impl StoredRows {
 }
 
 /// Decodes and validates a key and row from the checkpoint. An invalid one is a corruption fault.
-pub(super) fn validate_row<'r>(key: &[u8], row: &'r [u8]) -> Result<(Revision, RowHead<'r>), Fault> {
+pub(super) fn validate_row<'r>(key: &[u8], row: &'r [u8]) -> Result<(Revision, RowFields<'r>), Fault> {
     let revision = Revision::from_key(key);
-    let fields = RowHead::parse(row);
-    match revision.zip(fields).filter(|(revision, fields)| fields.is_sound(revision.main)) {
+    let fields = RowFields::parse(row);
+    match revision.zip(fields).filter(|(revision, fields)| fields.is_valid(revision.main)) {
         Some(valid) => Ok(valid),
         None => {
             let name: String = key.iter().map(|b| format!("{b:02x}")).collect();

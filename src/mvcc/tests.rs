@@ -84,7 +84,7 @@ fn checkpoint_fully(store: &Store, backend: &Backend) {
     loop {
         let checkpoint = store.checkpoint();
         backend.write(|writer| checkpoint.write(writer)).unwrap();
-        store.checkpointed(&checkpoint);
+        store.on_checkpoint_durable(&checkpoint);
         if !checkpoint.leaves_garbage() {
             break;
         }

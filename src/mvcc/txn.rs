@@ -3,10 +3,10 @@
 use std::cmp::Ordering;
 
 use super::Revision;
-use super::budget::{Answered, ResponseMeter};
+use super::budget::{BudgetedResponse, ResponseMeter};
 use super::key_range::KeyRange;
-use super::read::{Answer, RowSource, Selection, parse_row, revision_header, select_rows};
-use super::row::RowHead;
+use super::read::{RowSource, Selection, StoreResult, parse_row, revision_header, select_rows};
+use super::row::RowFields;
 use super::state::State;
 use super::store::{Pin, Store};
 use super::write::{LeaseExists, Transaction};
@@ -112,11 +112,11 @@ fn compare_in_memory(state: &State, compare: &Compare) -> CompareOutcome {
     for (_, index) in state.keys(&range) {
         let Some(live) = index.live() else { continue };
         any = true;
-        let from_index = RowHead {
+        let from_index = RowFields {
             create_revision: live.create_revision,
             mod_revision: live.revision.main,
             version: live.version,
-            ..RowHead::default()
+            ..RowFields::default()
         };
         let seen = match CompareTarget::try_from(compare.target) {
             Ok(CompareTarget::Value | CompareTarget::Lease) => match state.recent.get(live.revision) {
@@ -136,7 +136,7 @@ fn compare_in_memory(state: &State, compare: &Compare) -> CompareOutcome {
         return CompareOutcome::Unread(unread);
     }
     // A missing key has no value, so every value compare on it fails, even `NotEqual`.
-    let absent = CompareTarget::try_from(compare.target) != Ok(CompareTarget::Value) && holds_for(compare, &RowHead::default());
+    let absent = CompareTarget::try_from(compare.target) != Ok(CompareTarget::Value) && holds_for(compare, &RowFields::default());
     CompareOutcome::Known(any || absent)
 }
 
@@ -150,7 +150,7 @@ fn holds_for_rows(compare: &Compare, rows: &[Revision], source: &mut RowSource<'
     Ok(true)
 }
 
-fn holds_for(compare: &Compare, row: &RowHead<'_>) -> bool {
+fn holds_for(compare: &Compare, row: &RowFields<'_>) -> bool {
     let union = compare.target_union.as_ref();
     let number = |want: Option<i64>, have: i64| have.cmp(&want.unwrap_or(0));
     // An operand whose type does not match the target counts as zero. An unknown target compares as
@@ -243,7 +243,7 @@ fn check_range(state: &State, range: &RangeRequest) -> Result<(), Error> {
 }
 
 /// Executes a validated path. A nested response's header is present but empty, as in etcd.
-pub(super) fn run(tx: &mut Transaction<'_>, path: &Path<'_>) -> Answer<TxnResponse> {
+pub(super) fn run(tx: &mut Transaction<'_>, path: &Path<'_>) -> StoreResult<TxnResponse> {
     let mut responses = Vec::with_capacity(path.steps.len());
     for step in &path.steps {
         let response = match step {
@@ -279,7 +279,7 @@ impl Store {
     /// # Errors
     /// For the client: the errors of [`Store::range`] and [`Store::admit_txn`]. A fault if the
     /// checkpoint cannot be read.
-    pub fn read_txn(&self, request: &TxnRequest) -> Answer<Answered<TxnResponse>> {
+    pub fn read_txn(&self, request: &TxnRequest) -> StoreResult<BudgetedResponse<TxnResponse>> {
         if let Err(error) = self.admit_txn(request) {
             return Ok(Err(error));
         }
@@ -327,7 +327,7 @@ impl Store {
             responses.push(ResponseOp { response: Some(Response::ResponseRange(response)) });
         }
         let response = TxnResponse { header: revision_header(revision), succeeded, responses };
-        Ok(Ok(Answered { response, held: meter.into_reservation() }))
+        Ok(Ok(BudgetedResponse { response, held: meter.into_reservation() }))
     }
 
     /// Selects and pins the rows of every range in a read-only branch.

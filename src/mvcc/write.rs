@@ -6,10 +6,10 @@ use std::sync::{Arc, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::budget::{Held, ResponseBudget, ResponseMeter};
+use super::budget::{ResponseBudget, ResponseMeter, ResponseReservation};
 use super::event::{Event, EventKind, Prev};
 use super::key_range::KeyRange;
-use super::read::{Answer, RowSource, key_value, parse_row, revision_header, select_rows};
+use super::read::{RowSource, StoreResult, key_value, parse_row, revision_header, select_rows};
 use super::row::encode_delete;
 use super::state::{Change, Pruning, State};
 use super::{Revision, txn};
@@ -35,12 +35,12 @@ pub struct Batch<'s> {
 
 /// The response to a write and the changes it made. A write without changes creates no revision.
 #[derive(Debug)]
-pub struct Written<R> {
+pub struct WriteResult<R> {
     /// The response for the client; its header has only the revision set. `AnswerTooLarge` means
     /// that the write was applied but its response exceeded the response budget.
     pub response: Result<R, Error>,
     /// The response's share of the response budget.
-    pub held: Held,
+    pub held: ResponseReservation,
     /// The changes, in `sub` order.
     pub changes: Vec<Change>,
 }
@@ -71,7 +71,7 @@ impl<'s> Batch<'s> {
     ///
     /// # Errors
     /// `LeaseNotFound` or `KeyNotFound` to the client; a fault if the checkpoint cannot be read.
-    pub fn put(&mut self, request: &PutRequest, lease_exists: LeaseExists<'_>) -> Answer<Written<PutResponse>> {
+    pub fn put(&mut self, request: &PutRequest, lease_exists: LeaseExists<'_>) -> StoreResult<WriteResult<PutResponse>> {
         if let Err(error) = txn::check_put(&self.state, request, lease_exists) {
             return Ok(Err(error));
         }
@@ -82,7 +82,7 @@ impl<'s> Batch<'s> {
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
-    pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Answer<Written<DeleteRangeResponse>> {
+    pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> StoreResult<WriteResult<DeleteRangeResponse>> {
         self.transaction(|tx| tx.delete_range(request))
     }
 
@@ -126,7 +126,7 @@ impl<'s> Batch<'s> {
 
     /// Bumps the revision without changing any key: to `from` if that is above the current
     /// revision, otherwise by `revisions`.
-    pub fn skip(&mut self, revisions: u32, from: i64) {
+    pub fn bump_revision(&mut self, revisions: u32, from: i64) {
         let current = self.state.current;
         self.advance(if current < from { from } else { current + i64::from(revisions) });
     }
@@ -136,7 +136,7 @@ impl<'s> Batch<'s> {
     /// # Errors
     /// For the client: the error of the first invalid operation in the chosen branch, in which case
     /// nothing is changed. A fault if the checkpoint cannot be read.
-    pub fn txn(&mut self, request: &TxnRequest, lease_exists: LeaseExists<'_>) -> Answer<Written<TxnResponse>> {
+    pub fn txn(&mut self, request: &TxnRequest, lease_exists: LeaseExists<'_>) -> StoreResult<WriteResult<TxnResponse>> {
         let path = {
             let mut source = RowSource { backend: &self.backend, reader: &mut self.reader };
             let path = txn::choose_path(&self.state, request, &mut source)?;
@@ -164,7 +164,7 @@ impl<'s> Batch<'s> {
         Arc::new(Event { revision: change.revision, kind, key: change.key.clone(), kv, prev })
     }
 
-    fn transaction<R>(&mut self, run: impl FnOnce(&mut Transaction<'_>) -> Answer<R>) -> Answer<Written<R>> {
+    fn transaction<R>(&mut self, run: impl FnOnce(&mut Transaction<'_>) -> StoreResult<R>) -> StoreResult<WriteResult<R>> {
         let source = RowSource { backend: &self.backend, reader: &mut self.reader };
         let start_revision = self.state.current;
         let (is_heard, meter) = (self.is_heard, ResponseMeter::new(self.budget));
@@ -182,7 +182,7 @@ impl<'s> Batch<'s> {
                 if !changes.is_empty() {
                     self.advance(start_revision + 1);
                 }
-                Ok(Ok(Written { response, held, changes }))
+                Ok(Ok(WriteResult { response, held, changes }))
             }
             Err(error) => {
                 assert!(changes.is_empty(), "a transaction is validated before its first write");
@@ -216,7 +216,7 @@ impl Transaction<'_> {
         Revision { main: self.start_revision + 1, sub }
     }
 
-    pub fn put(&mut self, request: &PutRequest) -> Answer<PutResponse> {
+    pub fn put(&mut self, request: &PutRequest) -> StoreResult<PutResponse> {
         let returns_prev_kv = request.prev_kv && self.is_heard;
         let needs_old = returns_prev_kv || request.ignore_value || request.ignore_lease;
         let live = if needs_old { self.state.live(&request.key) } else { None };
@@ -236,7 +236,7 @@ impl Transaction<'_> {
         Ok(Ok(PutResponse { header: revision_header(self.start_revision + 1), prev_kv }))
     }
 
-    pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Answer<DeleteRangeResponse> {
+    pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> StoreResult<DeleteRangeResponse> {
         self.ops += 1;
         metrics::MVCC_DELETES.inc();
         let range = KeyRange::new(&request.key, &request.range_end);
@@ -260,7 +260,7 @@ impl Transaction<'_> {
         Ok(Ok(DeleteRangeResponse { header: revision_header(self.revision()), deleted, prev_kvs }))
     }
 
-    pub fn range(&mut self, request: &RangeRequest) -> Answer<RangeResponse> {
+    pub fn range(&mut self, request: &RangeRequest) -> StoreResult<RangeResponse> {
         self.ops += 1;
         metrics::MVCC_RANGES.inc();
         if !self.is_heard {

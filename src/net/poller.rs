@@ -29,6 +29,10 @@ use rustix::net::Shutdown;
 use slab::Slab;
 use smol::Executor;
 
+// Names from the first release.
+#[doc(hidden)]
+pub use self::PolledSocket as Adopted;
+
 /// Maximum number of events per `epoll_wait`.
 const MAX_EVENTS: usize = 256;
 /// The epoll token of the waker's eventfd. A socket's token is its slab index.
@@ -122,10 +126,10 @@ impl Poller {
         self.sockets.lock().expect("a panic aborts the process")
     }
 
-    fn adopt(self: &Arc<Poller>, socket: OwnedFd) -> io::Result<Adopted> {
+    fn adopt(self: &Arc<Poller>, socket: OwnedFd) -> io::Result<PolledSocket> {
         let readiness = Arc::new(Readiness::default());
         let index = self.sockets().insert(readiness.clone());
-        let adopted = Adopted { socket, readiness, index, poller: self.clone() };
+        let adopted = PolledSocket { socket, readiness, index, poller: self.clone() };
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
         epoll::add(&self.epoll, &adopted.socket, EventData::new_u64(index as u64), flags)?;
         Ok(adopted)
@@ -137,7 +141,7 @@ impl Poller {
 ///
 /// # Errors
 /// `epoll_ctl` failed, for lack of memory or of epoll watches.
-pub fn adopt(socket: OwnedFd) -> io::Result<Result<Adopted, OwnedFd>> {
+pub fn adopt(socket: OwnedFd) -> io::Result<Result<PolledSocket, OwnedFd>> {
     match CURRENT.with(|current| current.get().cloned()) {
         Some(poller) => poller.adopt(socket).map(Ok),
         None => Ok(Err(socket)),
@@ -181,7 +185,7 @@ impl Readiness {
 }
 
 /// A socket registered with the poller of the thread that serves it.
-pub struct Adopted {
+pub struct PolledSocket {
     socket: OwnedFd,
     readiness: Arc<Readiness>,
     index: usize,
@@ -189,7 +193,7 @@ pub struct Adopted {
 }
 
 /// Closing the socket removes it from the epoll set.
-impl Drop for Adopted {
+impl Drop for PolledSocket {
     fn drop(&mut self) {
         self.poller.sockets().remove(self.index);
     }
@@ -225,7 +229,7 @@ fn attempt(
     }
 }
 
-impl AsyncRead for Adopted {
+impl AsyncRead for PolledSocket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let Readiness { readable, reader, is_closed, .. } = &*self.readiness;
         let requested = buffer.len();
@@ -235,7 +239,7 @@ impl AsyncRead for Adopted {
     }
 }
 
-impl AsyncWrite for Adopted {
+impl AsyncWrite for PolledSocket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
@@ -276,7 +280,7 @@ mod tests {
     /// Runs `serve` on the executor with one end of a socket pair, and returns the other end.
     fn served<F: Future<Output = ()> + Send + 'static>(
         executor: &Executor<'static>,
-        serve: impl FnOnce(Adopted) -> F + Send + 'static,
+        serve: impl FnOnce(PolledSocket) -> F + Send + 'static,
     ) -> UnixStream {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();
@@ -288,7 +292,7 @@ mod tests {
         ours
     }
 
-    async fn echo(mut socket: Adopted) {
+    async fn echo(mut socket: PolledSocket) {
         let mut buffer = vec![0; 1000];
         loop {
             let count = socket.read(&mut buffer).await.unwrap();

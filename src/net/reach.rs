@@ -11,6 +11,10 @@ use async_io::Timer;
 use async_net::TcpStream;
 use futures_lite::future;
 
+// Names from the first release.
+#[doc(hidden)]
+pub use self::lookup_with_timeout as in_time;
+
 /// Timeout of one name lookup. Resolving a name takes at most two lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -77,14 +81,14 @@ async fn lookup_with_fallback(
     second: impl FnOnce() -> Option<Vec<SocketAddr>> + Send + 'static,
 ) -> io::Result<Vec<SocketAddr>> {
     let timed_out = || Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out"));
-    match in_time(first).await.unwrap_or_else(timed_out) {
+    match lookup_with_timeout(first).await.unwrap_or_else(timed_out) {
         Ok(found) => Ok(found),
-        Err(error) => in_time(second).await.flatten().ok_or(error),
+        Err(error) => lookup_with_timeout(second).await.flatten().ok_or(error),
     }
 }
 
 /// Runs a blocking lookup on the thread pool. On timeout, returns `None` and leaves it running.
-pub async fn in_time<T: Send + 'static>(lookup: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub async fn lookup_with_timeout<T: Send + 'static>(lookup: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let timeout = async {
         Timer::after(LOOKUP_TIMEOUT).await;
         None

@@ -55,17 +55,17 @@ impl Timers for TestTimers {
 }
 
 /// An address that drops connection attempts: its backlog is full and never accepted from.
-pub struct Hole {
+pub struct Blackhole {
     pub addr: SocketAddr,
     _full: (TcpListener, TcpStream),
 }
 
-impl Hole {
-    pub fn new() -> Hole {
+impl Blackhole {
+    pub fn new() -> Blackhole {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         rustix::net::listen(&listener, 0).unwrap();
         let addr = listener.local_addr().unwrap();
-        Hole { addr, _full: (listener, TcpStream::connect(addr).unwrap()) }
+        Blackhole { addr, _full: (listener, TcpStream::connect(addr).unwrap()) }
     }
 }
 

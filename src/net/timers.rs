@@ -13,6 +13,10 @@ use std::time::Duration;
 use super::BoxFuture;
 use crate::host::Clock;
 
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{ArmedTimer as Armed, DeadlineFuture as Alarm, DeadlineQueue as Alarms, with_timeout as within};
+
 /// A monotonic clock with timers.
 pub trait Timers: Send + Sync + 'static {
     /// Time since some fixed moment, as [`Clock::now`].
@@ -48,7 +52,7 @@ impl Timers for SystemTimers {
 }
 
 /// Runs `work` with a timeout. Returns `None` if `limit` elapses first.
-pub async fn within<T>(timers: &dyn Timers, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+pub async fn with_timeout<T>(timers: &dyn Timers, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     let timeout = timers.sleep(limit);
     futures_lite::future::or(async { Some(work.await) }, async {
         timeout.await;
@@ -58,29 +62,29 @@ pub async fn within<T>(timers: &dyn Timers, limit: Duration, work: impl Future<O
 }
 
 /// A queue of deadlines that share one timer. The owning task must keep calling `poll`.
-pub struct Alarms {
+pub struct DeadlineQueue {
     timers: Arc<dyn Timers>,
     set: Mutex<BTreeMap<(Duration, u64), Waker>>,
 }
 
 /// The queue's timer, if it is armed, with the time at which it fires.
 #[derive(Default)]
-pub struct Armed(Option<(Duration, BoxFuture<()>)>);
+pub struct ArmedTimer(Option<(Duration, BoxFuture<()>)>);
 
-impl Alarms {
+impl DeadlineQueue {
     /// Creates an empty queue.
-    pub fn new(timers: Arc<dyn Timers>) -> Arc<Alarms> {
-        Arc::new(Alarms { timers, set: Mutex::new(BTreeMap::new()) })
+    pub fn new(timers: Arc<dyn Timers>) -> Arc<DeadlineQueue> {
+        Arc::new(DeadlineQueue { timers, set: Mutex::new(BTreeMap::new()) })
     }
 
     /// A future that resolves at time `at`. `id` must be unique within this queue.
-    pub fn alarm(self: &Arc<Alarms>, at: Duration, id: u64) -> Alarm {
-        Alarm { alarms: self.clone(), key: (at, id), is_queued: false }
+    pub fn wait_until(self: &Arc<DeadlineQueue>, at: Duration, id: u64) -> DeadlineFuture {
+        DeadlineFuture { alarms: self.clone(), key: (at, id), is_queued: false }
     }
 
     /// Wakes the futures whose deadline has passed, and arms the timer to wake `cx` at the next
     /// one.
-    pub fn poll(&self, armed: &mut Armed, cx: &mut Context<'_>) {
+    pub fn poll(&self, armed: &mut ArmedTimer, cx: &mut Context<'_>) {
         loop {
             let Some(next) = self.next() else { return };
             if armed.0.as_ref().is_none_or(|(at, _)| next < *at) {
@@ -110,13 +114,13 @@ impl Alarms {
 }
 
 /// A future that resolves at its deadline. It enters the queue only when first polled.
-pub struct Alarm {
-    alarms: Arc<Alarms>,
+pub struct DeadlineFuture {
+    alarms: Arc<DeadlineQueue>,
     key: (Duration, u64),
     is_queued: bool,
 }
 
-impl Future for Alarm {
+impl Future for DeadlineFuture {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -131,7 +135,7 @@ impl Future for Alarm {
     }
 }
 
-impl Drop for Alarm {
+impl Drop for DeadlineFuture {
     fn drop(&mut self) {
         if self.is_queued {
             self.alarms.set.lock().expect("a panic aborts the process").remove(&self.key);

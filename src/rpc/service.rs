@@ -19,7 +19,7 @@ pub use super::route::{MethodId, Route};
 use super::stream::{MessageObserver, RequestStream, ResponseSender};
 use crate::grpc::metadata::{self, Metadata};
 use crate::grpc::{Code, Status};
-use crate::http2::Head;
+use crate::http2::RequestHeaders;
 use crate::net::BoxFuture;
 
 /// Target size of one chunk of a large response, in bytes.
@@ -113,7 +113,7 @@ impl From<Bytes> for UnaryResponse {
 #[derive(Clone)]
 pub struct Call {
     /// The request headers, which include the metadata.
-    pub head: Arc<Head>,
+    pub head: Arc<RequestHeaders>,
     /// The client.
     pub peer: Arc<Peer>,
     /// The deadline, on the clock of [`crate::net::timers::Timers::now`]. The server enforces it,
@@ -142,9 +142,9 @@ impl Call {
     }
 }
 
-impl Metadata for Head {
+impl Metadata for RequestHeaders {
     fn get(&self, key: &str) -> Option<&[u8]> {
-        Head::get(self, key)
+        RequestHeaders::get(self, key)
     }
 }
 

@@ -264,10 +264,10 @@ impl Admission {
         if !self.memory.check.try_claim(&*self.host.clock) {
             return self.memory.is_low.load(Ordering::Relaxed);
         }
-        let is_over = || self.index_bytes() > limit / 2 && host::own_memory().is_some_and(|bytes| bytes > limit);
+        let is_over = || self.index_bytes() > limit / 2 && host::anonymous_memory().is_some_and(|bytes| bytes > limit);
         let low = is_over() && {
             // Free heap memory left by a burst does not count.
-            host::give_back_memory();
+            host::trim_heap();
             is_over()
         };
         if self.memory.is_low.swap(low, Ordering::Relaxed) != low {

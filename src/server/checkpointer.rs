@@ -59,7 +59,7 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Job::Hash(revision, responder) => hash(shared, revision, responder),
         Job::CommitSnapshot(commit) => commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied))),
         Job::Defragment(responders) => return defragment(shared, responders),
-        Job::TrimHeap => return host::give_back_memory(),
+        Job::TrimHeap => return host::trim_heap(),
     };
     match outcome {
         Ok(Some(outcome)) => shared.inbox.push(Input::Checkpoint(outcome)),
@@ -75,7 +75,7 @@ fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Opti
     let written = if batch.has_changes() { backend.write(|writer| batch.write(writer)) } else { Ok(()) };
     match written {
         Ok(()) => {
-            shared.state.store.checkpointed(&batch.rows);
+            shared.state.store.on_checkpoint_durable(&batch.rows);
             let (applied, took) = (batch.position.applied, shared.host.clock.now().saturating_sub(started));
             log::debug!(applied:% = applied, took:? = took; "checkpoint written");
             let blocked = batch.rows.leaves_garbage() && !batch.rows.removes_rows();

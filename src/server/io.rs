@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::message::Job;
 use super::state::membership::Membership;
 use super::storage::checkpoint::CheckpointBatch;
-use super::storage::snapshot::Outgoing;
+use super::storage::snapshot::SnapshotReader;
 use crate::raft::{Index, MemberId, Message, Unsynced};
 use crate::wal;
 
@@ -83,7 +83,7 @@ impl WalIo for wal::Writer {
     }
 
     fn switch_to(&self, log: wal::Wal, batch: Unsynced) -> u64 {
-        wal::Writer::submit_behind(self, log, batch)
+        wal::Writer::submit_to_new_wal(self, log, batch)
     }
 
     fn sync(&self) {
@@ -128,7 +128,7 @@ pub(super) trait PeerIo: Send {
     fn request(&mut self, to: MemberId, number: u64, body: Bytes);
     /// Starts to stream a snapshot to the recipient of `message`, which handles that message once it has
     /// all the data. The outcome arrives as `Input::SnapshotSent`. Reading `snapshot` blocks on the disk.
-    fn send_snapshot(&mut self, message: Message, snapshot: Box<Outgoing>);
+    fn send_snapshot(&mut self, message: Message, snapshot: Box<SnapshotReader>);
 }
 
 /// Drops everything. For a member that has no transport.
@@ -141,5 +141,5 @@ impl PeerIo for NoPeers {
 
     fn request(&mut self, _: MemberId, _: u64, _: Bytes) {}
 
-    fn send_snapshot(&mut self, _: Message, _: Box<Outgoing>) {}
+    fn send_snapshot(&mut self, _: Message, _: Box<SnapshotReader>) {}
 }

@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::handle::Handle;
 use super::io::PeerIo;
-use super::peer::Unanswered;
+use super::peer::NoResponse;
 use super::state::membership::Membership;
-use super::storage::snapshot::{Incoming, Outgoing};
+use super::storage::snapshot::{SnapshotReader, SnapshotReceiver};
 use crate::net::BoxFuture;
 use crate::raft::{MemberId, Message};
-use crate::transport::{CopySink, Identity, Links, Owner, Surroundings, Unreachable};
+use crate::transport::{Identity, Links, PeerHandler, SnapshotSink, TransportContext, Unreachable};
 
 /// Implements [`PeerIo`] over the real transport.
 pub(super) struct PeerLinks {
@@ -21,7 +21,7 @@ pub(super) struct PeerLinks {
 }
 
 impl PeerLinks {
-    pub fn new(own: &Handle, around: Surroundings) -> PeerLinks {
+    pub fn new(own: &Handle, around: TransportContext) -> PeerLinks {
         let header = own.header(0);
         let identity = Identity { cluster: header.cluster_id, member: own.member_id() };
         PeerLinks { links: Links::new(identity, around, Arc::new(Inbound(own.clone()))), own: own.clone() }
@@ -44,33 +44,33 @@ impl PeerIo for PeerLinks {
     }
 
     fn can_reach(&self, member: MemberId) -> bool {
-        self.links.reaches(member)
+        self.links.is_connected(member)
     }
 
     fn request(&mut self, to: MemberId, number: u64, body: Bytes) {
-        let (own, response) = (self.own.clone(), self.links.ask(to, body));
+        let (own, response) = (self.own.clone(), self.links.request(to, body));
         let report = async move {
-            own.answered(
+            own.on_peer_response(
                 number,
                 response.await.map_err(|error| match error {
-                    Unreachable::NotSent => Unanswered::Unheard,
-                    Unreachable::Lost => Unanswered::Unknown,
+                    Unreachable::NotSent => NoResponse::Unheard,
+                    Unreachable::Lost => NoResponse::Unknown,
                 }),
             );
         };
         self.links.executor().spawn(report).detach();
     }
 
-    fn send_snapshot(&mut self, message: Message, snapshot: Box<Outgoing>) {
+    fn send_snapshot(&mut self, message: Message, snapshot: Box<SnapshotReader>) {
         let (own, to) = (self.own.clone(), message.to);
-        let sent = self.links.send_copy(message, snapshot);
+        let sent = self.links.send_snapshot(message, snapshot);
         let report = async move {
             let sent = sent.await;
             match &sent {
                 Ok(()) => log::info!(to:% = to; "snapshot sent"),
                 Err(error) => log::warn!(to:% = to, error:% = error; "failed to send snapshot"),
             }
-            own.copy_sent(to, sent.is_ok());
+            own.on_snapshot_sent(to, sent.is_ok());
         };
         self.links.executor().spawn(report).detach();
     }
@@ -85,45 +85,45 @@ impl Drop for PeerLinks {
 /// Passes the transport's inbound traffic to the [`Handle`].
 struct Inbound(Handle);
 
-impl Owner for Inbound {
+impl PeerHandler for Inbound {
     fn receive(&self, message: Message) {
         self.0.receive(message);
     }
 
     fn question(&self, from: MemberId, request: Bytes) -> BoxFuture<Bytes> {
         let own = self.0.clone();
-        Box::pin(async move { own.answer_peer(from, request).await })
+        Box::pin(async move { own.handle_peer_request(from, request).await })
     }
 
-    fn copy(&self, message: Message) -> Result<Box<dyn CopySink>, String> {
-        let incoming = self.0.receive_copy(&message).map_err(|fault| fault.to_string())?;
-        Ok(Box::new(SnapshotSink { own: self.0.clone(), message, incoming }))
+    fn copy(&self, message: Message) -> Result<Box<dyn SnapshotSink>, String> {
+        let incoming = self.0.receive_snapshot(&message).map_err(|fault| fault.to_string())?;
+        Ok(Box::new(IncomingSnapshot { own: self.0.clone(), message, incoming }))
     }
 
     fn removed(&self, by: MemberId) {
         log::warn!(peer:% = by; "a peer reports that this member has been removed");
-        self.0.removed();
+        self.0.on_removed();
     }
 
     fn gone(&self, member: MemberId) {
-        self.0.gone(member);
+        self.0.on_peer_down(member);
     }
 }
 
 /// Receives one snapshot from the transport.
-struct SnapshotSink {
+struct IncomingSnapshot {
     own: Handle,
     message: Message,
-    incoming: Incoming,
+    incoming: SnapshotReceiver,
 }
 
-impl CopySink for SnapshotSink {
+impl SnapshotSink for IncomingSnapshot {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.incoming.write(bytes).map_err(|fault| io::Error::other(fault.to_string()))
     }
 
     fn finish(self: Box<Self>) -> io::Result<()> {
-        let SnapshotSink { own, message, incoming } = *self;
-        own.has_received(message, incoming).map_err(|fault| io::Error::other(fault.to_string()))
+        let IncomingSnapshot { own, message, incoming } = *self;
+        own.finish_snapshot(message, incoming).map_err(|fault| io::Error::other(fault.to_string()))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 
-use super::peer::Unanswered;
+use super::peer::NoResponse;
 use super::state::StateView;
 use super::state::apply::Response;
 use super::state::command::Command;
@@ -70,7 +70,7 @@ pub(super) enum Input {
     /// Respond once this expired lease is revoked, or with `NotLeader` if this member is not the leader.
     AwaitRevoke(LeaseId, Responder<()>),
     /// The outcome of the peer request with this number.
-    PeerResponse(u64, Result<Bytes, Unanswered>),
+    PeerResponse(u64, Result<Bytes, NoResponse>),
     /// Take a view of the replicated state, for a backup.
     View(Responder<StateView>),
     /// Hash the history up to this revision.

@@ -47,8 +47,8 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-pub use handle::{Handle, LONGEST_ANSWER, LeaseTimes, Status};
-pub use peer::Unanswered;
+pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, Status};
+pub use peer::NoResponse;
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
 pub use state::alarm::Alarms;
@@ -56,4 +56,10 @@ pub use state::apply::Response;
 pub(crate) use state::membership::Membership;
 pub use state::membership::{Change, Member, cluster_id, member_id};
 pub(crate) use state::tables::Tables;
-pub use storage::snapshot::{Incoming, Outgoing};
+pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{
+    MAX_PEER_RESPONSE_BYTES as LONGEST_ANSWER, NoResponse as Unanswered, SnapshotReader as Outgoing, SnapshotReceiver as Incoming,
+};

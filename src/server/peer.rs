@@ -10,7 +10,7 @@ use crate::pb::etcdserverpb::{ClusterState, PeerAnswer, PeerQuestion};
 
 /// Why a peer request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum NoResponse {
     /// The request was certainly not delivered, so it is safe to retry.
     Unheard,
     /// The request may or may not have been handled.

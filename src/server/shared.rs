@@ -14,7 +14,7 @@ use super::storage::Storage;
 use crate::error::Error;
 use crate::host::Host;
 use crate::lease::Lessor;
-use crate::mvcc::watch::Hub;
+use crate::mvcc::watch::WatchHub;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use crate::raft::{Index, MemberId};
 
@@ -23,7 +23,7 @@ pub(super) struct Shared {
     pub host: Host,
     pub storage: Arc<Storage>,
     pub state: ReplicatedState,
-    pub hub: Arc<Hub>,
+    pub hub: Arc<WatchHub>,
     pub inbox: Inbox,
     pub raft: RaftStatus,
     pub lifecycle: Lifecycle,

@@ -25,9 +25,16 @@ use crate::host::Host;
 use crate::raft::{Core, Index, MemberId, Message, Unsynced};
 use crate::wal::{self, NoObserver};
 
-pub use super::peer::{Unanswered, read_cluster};
-pub use super::startup::{Outside, put_together};
-pub use super::storage::snapshot::{Incoming, Outgoing};
+pub use super::peer::{NoResponse, read_cluster};
+pub use super::startup::{Discovery, merge_cluster_views};
+pub use super::storage::snapshot::{SnapshotReader, SnapshotReceiver};
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{
+    Discovery as Outside, NoResponse as Unanswered, PeerRequest as Question, SnapshotReader as Outgoing,
+    SnapshotReceiver as Incoming, merge_cluster_views as put_together,
+};
 
 /// A member that runs one step at a time. Dropping it simulates a crash: no queued work reaches the
 /// disk.
@@ -44,8 +51,8 @@ struct PendingIo {
     log: Mutex<wal::Stepped>,
     jobs: Mutex<VecDeque<Job>>,
     messages: Mutex<Vec<Message>>,
-    requests: Mutex<Vec<Question>>,
-    snapshots: Mutex<Vec<(Message, Box<Outgoing>)>>,
+    requests: Mutex<Vec<PeerRequest>>,
+    snapshots: Mutex<Vec<(Message, Box<SnapshotReader>)>>,
     /// The removed members, as far as this member knows.
     removed: Mutex<Vec<MemberId>>,
     shared: Arc<Shared>,
@@ -54,7 +61,7 @@ struct PendingIo {
 }
 
 /// A peer request. Pass its response to [`Stepped::answered`].
-pub struct Question {
+pub struct PeerRequest {
     /// The recipient.
     pub to: MemberId,
     /// Identifies the request in its response.
@@ -68,7 +75,7 @@ impl Stepped {
     ///
     /// # Errors
     /// As [`super::Server::start`].
-    pub fn start(config: &Config, host: &Host, tuning: Tuning, outside: Outside<'_>) -> Result<Stepped, Fault> {
+    pub fn start(config: &Config, host: &Host, tuning: Tuning, outside: Discovery<'_>) -> Result<Stepped, Fault> {
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, host, tuning, outside)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
@@ -122,7 +129,7 @@ impl Stepped {
     }
 
     /// Whether the event loop has queued input.
-    pub fn has_mail(&self) -> bool {
+    pub fn has_input(&self) -> bool {
         self.shared.inbox.has_input()
     }
 
@@ -132,22 +139,22 @@ impl Stepped {
     }
 
     /// Whether the WAL has queued work.
-    pub fn log_waits(&self) -> bool {
+    pub fn wal_has_work(&self) -> bool {
         lock(&self.pending.log).has_work()
     }
 
     /// Runs one step of the WAL writer: writes and syncs one frame.
-    pub fn step_log(&self) {
+    pub fn step_wal(&self) {
         lock(&self.pending.log).step();
     }
 
     /// Runs one WAL file job, if there is any: prepares, recycles or removes a segment.
-    pub fn do_chore(&self) {
-        lock(&self.pending.log).do_chore();
+    pub fn run_file_job(&self) {
+        lock(&self.pending.log).run_file_job();
     }
 
     /// Whether the checkpointer has queued jobs.
-    pub fn checkpoint_waits(&self) -> bool {
+    pub fn checkpoint_has_work(&self) -> bool {
         !lock(&self.pending.jobs).is_empty()
     }
 
@@ -163,35 +170,35 @@ impl Stepped {
     }
 
     /// Takes the outgoing peer requests.
-    pub fn take_questions(&mut self) -> Vec<Question> {
+    pub fn take_peer_requests(&mut self) -> Vec<PeerRequest> {
         std::mem::take(&mut lock(&self.pending.requests))
     }
 
     /// Delivers the response to a peer request, or the reason why there is none.
-    pub fn answered(&self, number: u64, response: Result<Bytes, Unanswered>) {
+    pub fn on_peer_response(&self, number: u64, response: Result<Bytes, NoResponse>) {
         self.shared.inbox.push(Input::PeerResponse(number, response));
     }
 
     /// Whether this member rejects messages from `member` because it was removed. The caller
     /// reports that to the sender through [`Stepped::is_refused`].
-    pub fn refuses(&self, member: MemberId) -> bool {
+    pub fn rejects_as_removed(&self, member: MemberId) -> bool {
         lock(&self.pending.removed).contains(&member)
     }
 
     /// Reports that another member has rejected this one as removed.
-    pub fn is_refused(&self) {
+    pub fn on_removed(&self) {
         self.shared.inbox.push(Input::Removed);
     }
 
     /// Takes the outgoing snapshots and their Raft messages, for the recipient's
     /// [`Handle::receive_copy`] and [`Handle::has_received`]. Report each outcome to
     /// [`Stepped::copy_sent`].
-    pub fn take_copies(&mut self) -> Vec<(Message, Box<Outgoing>)> {
+    pub fn take_snapshots(&mut self) -> Vec<(Message, Box<SnapshotReader>)> {
         std::mem::take(&mut lock(&self.pending.snapshots))
     }
 
     /// Reports whether the snapshot that was sent to `to` has been delivered.
-    pub fn copy_sent(&self, to: MemberId, delivered: bool) {
+    pub fn on_snapshot_sent(&self, to: MemberId, delivered: bool) {
         self.shared.inbox.push(Input::SnapshotSent(to, delivered));
     }
 
@@ -239,7 +246,7 @@ impl WalIo for SteppedWal {
     }
 
     fn switch_to(&self, log: wal::Wal, batch: Unsynced) -> u64 {
-        self.writer.submit_behind(log, batch)
+        self.writer.submit_to_new_wal(log, batch)
     }
 
     fn sync(&self) {
@@ -294,10 +301,10 @@ impl PeerIo for Outbox {
     }
 
     fn request(&mut self, to: MemberId, number: u64, body: Bytes) {
-        lock(&self.0.requests).push(Question { to, number, question: body });
+        lock(&self.0.requests).push(PeerRequest { to, number, question: body });
     }
 
-    fn send_snapshot(&mut self, message: Message, snapshot: Box<Outgoing>) {
+    fn send_snapshot(&mut self, message: Message, snapshot: Box<SnapshotReader>) {
         lock(&self.0.snapshots).push((message, snapshot));
     }
 }

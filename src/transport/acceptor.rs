@@ -16,7 +16,7 @@ use super::peer::{ENTRIES_QUEUE_BYTES, read_frame};
 use super::{Shared, WARN_INTERVAL, snapshot};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
-use crate::net::timers::{Timers, within};
+use crate::net::timers::{Timers, with_timeout};
 use crate::outgoing::Outgoing;
 use crate::raft::MemberId;
 
@@ -32,18 +32,18 @@ const RESPONSE_QUEUE_BYTES: usize = 1 << 20;
 
 /// Refuses a peer that connects before this member has started. The peer may be starting too, and
 /// waiting for a response. `is_new` reports that this member has no state yet, as far as it knows.
-pub async fn put_off(mut stream: Stream, timers: Arc<dyn Timers>, is_new: bool) {
+pub async fn refuse_while_starting(mut stream: Stream, timers: Arc<dyn Timers>, is_new: bool) {
     let exchange = async {
         read_hello(&mut stream).await.ok()?;
         write_frame(&mut stream, handshake::REFUSED, &Refusal::Starting(is_new)).await.ok()
     };
-    within(&*timers, HELLO_TIMEOUT, exchange).await;
+    with_timeout(&*timers, HELLO_TIMEOUT, exchange).await;
 }
 
 impl Shared {
     /// Performs the handshake, then serves the connection until it closes.
     pub async fn accept(self: Arc<Self>, mut stream: Stream, address: String, on_admitted: impl FnOnce()) {
-        let hello = match within(&*self.context.timers, HELLO_TIMEOUT, read_hello(&mut stream)).await {
+        let hello = match with_timeout(&*self.context.timers, HELLO_TIMEOUT, read_hello(&mut stream)).await {
             Some(Ok(hello)) => hello,
             Some(Err(why)) => return self.warn_throttled(&address, &format!("peer handshake failed: {why}")),
             None => return log::debug!(address:% = address; "peer handshake timed out"),
@@ -103,7 +103,7 @@ impl Shared {
     }
 
     fn warn_throttled(&self, address: &str, text: &str) {
-        if self.throttle.is_news(&format!("{address} {text}"), WARN_INTERVAL, self.context.timers.now()) {
+        if self.throttle.should_log(&format!("{address} {text}"), WARN_INTERVAL, self.context.timers.now()) {
             log::warn!(address:% = address; "{text}");
         }
     }

@@ -184,7 +184,7 @@ pub async fn write_all(writer: &mut (impl AsyncWrite + Unpin), out: &mut Outgoin
         if count == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        out.sent(count);
+        out.mark_sent(count);
     }
     // TLS may have buffered the last bytes.
     poll_fn(|cx| Pin::new(&mut *writer).poll_flush(cx)).await

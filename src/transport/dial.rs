@@ -20,7 +20,7 @@ use crate::net::BoxFuture;
 use crate::net::poller::adopt;
 use crate::net::reach::{connect, resolve};
 use crate::net::stream::Stream;
-use crate::net::tls::{TlsConnector, refusal_of_server};
+use crate::net::tls::{TlsConnector, explain_connect_error};
 
 /// `TCP_USER_TIMEOUT`: the connection is dropped if sent data stays unacknowledged for this long.
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ impl Network {
         // The zone of a link-local address names a local interface and is not part of the server
         // name.
         let host = if url.scheme.unix() { "localhost" } else { url.hostname().split('%').next().unwrap_or_default() };
-        self.connector()?.connect(plain, host).await.map_err(|error| refusal_of_server(&error))
+        self.connector()?.connect(plain, host).await.map_err(|error| explain_connect_error(&error))
     }
 
     async fn open_tcp(&self, host: &str) -> Result<TcpStream, String> {
@@ -139,12 +139,12 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::net::testing::Hole;
+    use crate::net::testing::Blackhole;
 
     #[test]
     fn black_holed_address_leaves_time_for_the_next() {
         let network = Network::new(&Tls::default()).unwrap();
-        let (hole, listening) = (Hole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (hole, listening) = (Blackhole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
         let listening = listening.local_addr().unwrap();
         // The name does not resolve, so the cached addresses are used.
         network.last_addresses().insert("nowhere.invalid:1".into(), vec![hole.addr, listening]);

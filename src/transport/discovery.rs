@@ -15,12 +15,12 @@ use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow};
 use super::peer::{OPEN_TIMEOUT, dial_and_handshake};
 use crate::metrics::PeerCounts;
-use crate::net::timers::{Timers, within};
+use crate::net::timers::{Timers, with_timeout};
 use crate::raft::MemberId;
 
 /// Why peers did not respond to [`ask_cluster`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Silence {
+pub struct DiscoveryFailure {
     /// The failure of each URL, joined for logging.
     pub why: String,
     /// At least one peer has state and may respond later: it is starting, or slow.
@@ -29,29 +29,29 @@ pub struct Silence {
     pub is_new: bool,
 }
 
-impl From<String> for Silence {
-    fn from(why: String) -> Silence {
-        Silence { why, ..Silence::default() }
+impl From<String> for DiscoveryFailure {
+    fn from(why: String) -> DiscoveryFailure {
+        DiscoveryFailure { why, ..DiscoveryFailure::default() }
     }
 }
 
 /// Sends `request` to all `urls` concurrently. The peers' [`super::Owner::question`] receives it
 /// from member 0. Returns the responses up to the first for which `suffices` is true, and the
 /// failures seen until then.
-pub async fn ask_cluster<'a>(
+pub async fn query_cluster<'a>(
     dial: &Arc<dyn Dial>,
     timers: &dyn Timers,
     urls: &'a [String],
     request: Bytes,
     frame_limit: usize,
     suffices: impl Fn(&Bytes) -> bool,
-) -> (Vec<Bytes>, Silence) {
+) -> (Vec<Bytes>, DiscoveryFailure) {
     let query = |url: &'a String| {
         let result = query_peer(dial, timers, url, request.clone(), frame_limit);
-        async move { result.await.map_err(|failure| Silence { why: format!("{url}: {}", failure.why), ..failure }) }
+        async move { result.await.map_err(|failure| DiscoveryFailure { why: format!("{url}: {}", failure.why), ..failure }) }
     };
     let mut results: FuturesUnordered<_> = urls.iter().map(query).collect();
-    let (mut responses, mut failures, mut summary) = (Vec::new(), Vec::new(), Silence::default());
+    let (mut responses, mut failures, mut summary) = (Vec::new(), Vec::new(), DiscoveryFailure::default());
     while let Some(response) = results.next().await {
         match response {
             Ok(response) => {
@@ -61,7 +61,7 @@ pub async fn ask_cluster<'a>(
                     break;
                 }
             }
-            Err(Silence { why, may_know, is_new }) => {
+            Err(DiscoveryFailure { why, may_know, is_new }) => {
                 failures.push(why);
                 summary.may_know |= may_know;
                 summary.is_new |= is_new;
@@ -69,7 +69,7 @@ pub async fn ask_cluster<'a>(
         }
     }
     failures.sort();
-    (responses, Silence { why: failures.join("; "), ..summary })
+    (responses, DiscoveryFailure { why: failures.join("; "), ..summary })
 }
 
 async fn query_peer(
@@ -78,26 +78,27 @@ async fn query_peer(
     url: &str,
     request: Bytes,
     frame_limit: usize,
-) -> Result<Bytes, Silence> {
+) -> Result<Bytes, DiscoveryFailure> {
     let anonymous = Identity { cluster: 0, member: MemberId(0) };
     let hello = Hello::new(Lane::Discovery, anonymous, MemberId(0));
-    let refused = |refusal: Refusal| Silence {
+    let refused = |refusal: Refusal| DiscoveryFailure {
         why: refusal.to_string(),
         may_know: refusal == Refusal::Starting(false),
         is_new: refusal == Refusal::Starting(true),
     };
     let late = || format!("no response in {OPEN_TIMEOUT:?}");
-    let stream = within(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, &hello)).await.ok_or_else(late)??.map_err(refused)?;
+    let stream =
+        with_timeout(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, &hello)).await.ok_or_else(late)??.map_err(refused)?;
     let outbox = Outbox::new(usize::MAX, Overflow::Refuse);
     outbox.push(Outbound::Request(0, request));
     let mut response = FirstResponse(None);
     let counts = PeerCounts::new();
     let exchange = drive(stream, &outbox, Params { timers, counts: &counts, frame_limit, keepalive: None }, &mut response);
-    match within(timers, OPEN_TIMEOUT, exchange).await {
+    match with_timeout(timers, OPEN_TIMEOUT, exchange).await {
         Some(end) => response.0.ok_or_else(|| end.to_string().into()),
         // The peer is probably waiting for its leader, which may have lost its quorum without
         // noticing yet.
-        None => Err(Silence { why: late(), may_know: true, is_new: false }),
+        None => Err(DiscoveryFailure { why: late(), may_know: true, is_new: false }),
     }
 }
 

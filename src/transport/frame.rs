@@ -161,7 +161,7 @@ mod tests {
             let before = bytes.len();
             slices[..filled].iter().for_each(|slice| bytes.extend_from_slice(slice));
             let count = bytes.len() - before;
-            out.sent(count);
+            out.mark_sent(count);
         }
         bytes
     }

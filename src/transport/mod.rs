@@ -55,13 +55,20 @@ use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::raft::{Body, MemberId, Message};
 
-pub use acceptor::put_off;
+pub use acceptor::refuse_while_starting;
 pub use dial::{Dial, Network};
-pub use discovery::{Silence, ask_cluster};
+pub use discovery::{DiscoveryFailure, query_cluster};
 pub use handshake::PREFACE;
 
 use outbox::Outbox;
 use peer::Link;
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{
+    DiscoveryFailure as Silence, LogThrottle as Complaints, PeerHandler as Owner, SnapshotSink as CopySink,
+    TransportContext as Surroundings, query_cluster as ask_cluster, refuse_while_starting as put_off,
+};
 
 /// Identifies a member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +80,7 @@ pub struct Identity {
 }
 
 /// Handles input from peers. Methods run on the network threads and must not block, unless noted.
-pub trait Owner: Send + Sync + 'static {
+pub trait PeerHandler: Send + Sync + 'static {
     /// Handles a Raft message. The implementation may drop it.
     fn receive(&self, message: Message);
     /// Handles a peer request; the server defines the encoding of request and response. If `from`
@@ -82,7 +89,7 @@ pub trait Owner: Send + Sync + 'static {
     fn question(&self, from: MemberId, request: Bytes) -> BoxFuture<Bytes>;
     /// Starts to receive the snapshot that `announced`, a [`crate::raft::Body::Snapshot`],
     /// describes. Returns the sink for its data, or the reason for rejecting it. May block.
-    fn copy(&self, announced: Message) -> Result<Box<dyn CopySink>, String>;
+    fn copy(&self, announced: Message) -> Result<Box<dyn SnapshotSink>, String>;
     /// Reports that member `by` refused a connection because this member was removed from the
     /// cluster.
     fn removed(&self, by: MemberId);
@@ -92,7 +99,7 @@ pub trait Owner: Send + Sync + 'static {
 
 /// Receives a snapshot's data. Dropping the sink before `finish` discards the snapshot. Both
 /// methods may block.
-pub trait CopySink: Send {
+pub trait SnapshotSink: Send {
     /// Appends the next chunk.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
     /// Completes the snapshot after its checksum was verified. Returns once it is on disk.
@@ -119,7 +126,7 @@ impl fmt::Display for Unreachable {
 
 /// The transport's runtime dependencies and limits.
 #[derive(Clone)]
-pub struct Surroundings {
+pub struct TransportContext {
     /// Runs the connection tasks.
     pub executor: Arc<Executor<'static>>,
     /// The clock and timers.
@@ -140,12 +147,12 @@ pub struct Links(Arc<Shared>);
 
 struct Shared {
     own: Identity,
-    owner: Arc<dyn Owner>,
-    context: Surroundings,
+    owner: Arc<dyn PeerHandler>,
+    context: TransportContext,
     members: Mutex<Members>,
     /// Notified when the set of removed members may have changed.
     removal: Event,
-    throttle: Complaints,
+    throttle: LogThrottle,
 }
 
 #[derive(Default)]
@@ -192,7 +199,7 @@ impl Members {
 
 impl Links {
     /// Creates a transport without peers. Add them with [`Links::set_members`].
-    pub fn new(own: Identity, context: Surroundings, owner: Arc<dyn Owner>) -> Links {
+    pub fn new(own: Identity, context: TransportContext, owner: Arc<dyn PeerHandler>) -> Links {
         let (members, removal, throttle) = Default::default();
         Links(Arc::new(Shared { own, owner, context, members, removal, throttle }))
     }
@@ -227,13 +234,17 @@ impl Links {
     }
 
     /// Whether an outbound connection to `member` is established.
-    pub fn reaches(&self, member: MemberId) -> bool {
+    pub fn is_connected(&self, member: MemberId) -> bool {
         self.0.members().has_connection(member)
     }
 
     /// Sends a peer request and resolves to its response. The request is queued before this
     /// returns, and is never resent.
-    pub fn ask(&self, to: MemberId, request: Bytes) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
+    pub fn request(
+        &self,
+        to: MemberId,
+        request: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
         let response = self.0.members().links.get(&to).and_then(|link| link.send_request(request));
         async move {
             match response {
@@ -246,7 +257,7 @@ impl Links {
     /// Sends the snapshot in `source` to the recipient of `announced`, a
     /// [`crate::raft::Body::Snapshot`]. Resolves once the recipient has it on disk, or with the
     /// reason for the failure. `source` is read on the blocking pool.
-    pub fn send_copy(&self, announced: Message, source: Box<dyn Read + Send>) -> BoxFuture<Result<(), String>> {
+    pub fn send_snapshot(&self, announced: Message, source: Box<dyn Read + Send>) -> BoxFuture<Result<(), String>> {
         let link = self.0.members().links.get(&announced.to).map(Link::peer);
         let shared = self.0.clone();
         Box::pin(async move {
@@ -258,7 +269,7 @@ impl Links {
     /// Serves an inbound connection, starting at its [`PREFACE`], until it closes. `from` is the
     /// remote address, for logging. `on_admitted` is called once the handshake has identified a
     /// member of this cluster.
-    pub fn welcome(
+    pub fn serve_connection(
         &self,
         stream: crate::net::stream::Stream,
         from: String,
@@ -298,12 +309,12 @@ const WARN_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Rate-limits repeated warnings.
 #[derive(Default)]
-pub struct Complaints(Mutex<BTreeMap<String, Duration>>);
+pub struct LogThrottle(Mutex<BTreeMap<String, Duration>>);
 
-impl Complaints {
+impl LogThrottle {
     /// Returns whether `text` should be logged, and if so records it. False if it was recorded less
     /// than `interval` ago, or if 100 other texts were.
-    pub fn is_news(&self, text: &str, interval: Duration, now: Duration) -> bool {
+    pub fn should_log(&self, text: &str, interval: Duration, now: Duration) -> bool {
         const MAX_ENTRIES: usize = 100;
         let mut logged = self.0.lock().expect("lock poisoned");
         logged.retain(|_, at| now.saturating_sub(*at) < interval);

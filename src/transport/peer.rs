@@ -20,7 +20,7 @@ use super::outbox::{Outbound, Outbox, Overflow, kind};
 use super::{Shared, Unreachable, WARN_INTERVAL};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
-use crate::net::timers::within;
+use crate::net::timers::with_timeout;
 use crate::outgoing::Outgoing;
 use crate::raft::{Body, MemberId, Message};
 
@@ -184,7 +184,7 @@ async fn maintain_lane(shared: Arc<Shared>, peer: Arc<Peer>, lane: Lane) {
             Err(why) => {
                 let text = format!("cannot connect to member {} at {}: {why}", peer.id, peer.url());
                 // The other lanes fail for the same reason.
-                if lane == Lane::Urgent && shared.throttle.is_news(&text, WARN_INTERVAL, timers.now()) {
+                if lane == Lane::Urgent && shared.throttle.should_log(&text, WARN_INTERVAL, timers.now()) {
                     log::warn!(member:% = peer.id, url:% = peer.url(); "cannot connect to peer, retrying: {why}");
                 }
                 // Advance once for all lanes that tried this URL: two steps could lead back to it.
@@ -277,7 +277,7 @@ impl Shared {
 pub async fn open(shared: &Shared, peer: &Peer, lane: Lane) -> Result<Stream, String> {
     let hello = Hello::new(lane, shared.own, peer.id);
     let opened = dial_and_handshake(&shared.context.dial, peer.url(), &hello);
-    match within(&*shared.context.timers, OPEN_TIMEOUT, opened).await {
+    match with_timeout(&*shared.context.timers, OPEN_TIMEOUT, opened).await {
         Some(Ok(Ok(stream))) => Ok(stream),
         Some(Ok(Err(refusal))) => {
             if refusal == Refusal::Removed {

@@ -14,10 +14,10 @@ use super::frame::Frame;
 use super::handshake::Lane;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
 use super::peer::{Peer, open};
-use super::{CopySink, Shared, message};
-use crate::metrics::{CopyCounts, PeerCounts};
+use super::{Shared, SnapshotSink, message};
+use crate::metrics::{PeerCounts, SnapshotCounts};
 use crate::net::stream::Stream;
-use crate::net::timers::{Timers, within};
+use crate::net::timers::{Timers, with_timeout};
 use crate::raft::{Body, MemberId, Message};
 
 const CHUNK: usize = 128 * 1024;
@@ -47,14 +47,14 @@ impl Digest {
 
 /// Records a transfer in the metrics when dropped: as a failure unless `succeeded` is set.
 struct TransferMetrics<'a> {
-    counts: &'a CopyCounts,
+    counts: &'a SnapshotCounts,
     timers: &'a dyn Timers,
     began: Duration,
     succeeded: bool,
 }
 
 impl<'a> TransferMetrics<'a> {
-    fn start(counts: &'a CopyCounts, timers: &'a dyn Timers) -> TransferMetrics<'a> {
+    fn start(counts: &'a SnapshotCounts, timers: &'a dyn Timers) -> TransferMetrics<'a> {
         counts.begun.inc();
         TransferMetrics { counts, timers, began: timers.now(), succeeded: false }
     }
@@ -105,7 +105,7 @@ async fn send_chunks(mut source: Box<dyn Read + Send>, outbox: &Outbox, timers: 
             break;
         }
         digest.add(&chunk);
-        let ready = within(timers, STALL_TIMEOUT, outbox.wait_for_capacity(chunk.len())).await;
+        let ready = with_timeout(timers, STALL_TIMEOUT, outbox.wait_for_capacity(chunk.len())).await;
         ready.ok_or_else(|| CloseReason::Broken(format!("the peer accepted no snapshot data for {STALL_TIMEOUT:?}")))?;
         outbox.push(Outbound::Raw(kind::CHUNK, chunk.into()));
     }
@@ -152,7 +152,7 @@ struct Receiver<'a> {
 enum State {
     /// Waiting for the [`Body::Snapshot`] message that announces the snapshot.
     AwaitingHeader,
-    Streaming(Box<dyn CopySink>),
+    Streaming(Box<dyn SnapshotSink>),
     /// The result is queued; the sender will close the connection.
     Finished,
 }
@@ -188,13 +188,13 @@ impl Receiver<'_> {
         Ok(State::Streaming(smol::unblock(move || shared.owner.copy(announced)).await?))
     }
 
-    async fn write(&mut self, mut sink: Box<dyn CopySink>, chunk: Bytes) -> Result<State, String> {
+    async fn write(&mut self, mut sink: Box<dyn SnapshotSink>, chunk: Bytes) -> Result<State, String> {
         self.digest.add(&chunk);
         let written = smol::unblock(move || sink.write(&chunk).map(|()| sink)).await;
         written.map(State::Streaming).map_err(write_error)
     }
 
-    async fn finish(&mut self, sink: Box<dyn CopySink>, digest: Bytes) -> Result<State, String> {
+    async fn finish(&mut self, sink: Box<dyn SnapshotSink>, digest: Bytes) -> Result<State, String> {
         if digest != self.digest.encode() {
             return Err(format!("length or CRC-32C mismatch after {} bytes", self.digest.bytes));
         }

@@ -31,7 +31,7 @@ struct Recorder {
     silent: bool,
 }
 
-impl Owner for Recorder {
+impl PeerHandler for Recorder {
     fn receive(&self, message: Message) {
         self.messages.lock().unwrap().push(message);
     }
@@ -42,7 +42,7 @@ impl Owner for Recorder {
         Box::pin(async move { if silent { futures_lite::future::pending().await } else { response } })
     }
 
-    fn copy(&self, announced: Message) -> Result<Box<dyn CopySink>, String> {
+    fn copy(&self, announced: Message) -> Result<Box<dyn SnapshotSink>, String> {
         assert!(matches!(announced.body, Body::Snapshot { .. }));
         match self.reject_snapshots {
             Some(why) => Err(why.into()),
@@ -65,7 +65,7 @@ struct Sink {
     dropped: Arc<AtomicUsize>,
 }
 
-impl CopySink for Sink {
+impl SnapshotSink for Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.bytes.extend_from_slice(bytes);
         Ok(())
@@ -105,7 +105,7 @@ impl Dial for FakeNetwork {
                 let on_admitted = move || {
                     known.fetch_add(1, Ordering::Relaxed);
                 };
-                links.executor().spawn(links.welcome(Stream::new(far), "a pipe".into(), on_admitted)).detach();
+                links.executor().spawn(links.serve_connection(Stream::new(far), "a pipe".into(), on_admitted)).detach();
             }
             None if url == "manual" => self.dialled.lock().unwrap().push(Stream::new(far)),
             None => {
@@ -128,9 +128,9 @@ struct World {
 }
 
 impl World {
-    fn context(&self) -> Surroundings {
+    fn context(&self) -> TransportContext {
         let (timers, dial) = (Arc::new(self.timers.clone()), self.network.clone());
-        Surroundings { executor: self.executor.clone(), timers, dial, frame_limit: 1 << 20, is_new: Arc::default() }
+        TransportContext { executor: self.executor.clone(), timers, dial, frame_limit: 1 << 20, is_new: Arc::default() }
     }
 
     fn member(&self, id: u64, recorder: Recorder) -> (Links, Arc<Recorder>) {
@@ -415,18 +415,18 @@ fn keepalive_timeout_reconnects() {
 fn requests_report_not_sent_or_lost() {
     let world = World::default();
     let [(one, _), (two, _)] = world.pair();
-    let response = one.ask(MemberId(2), "what?".into());
+    let response = one.request(MemberId(2), "what?".into());
     assert_eq!(world.run(response), Ok("1:what?".into()));
-    assert_eq!(world.run(one.ask(MemberId(7), "what?".into())), Err(Unreachable::NotSent));
+    assert_eq!(world.run(one.request(MemberId(7), "what?".into())), Err(Unreachable::NotSent));
 
     // The peer is down.
     one.set_members(&[(MemberId(3), vec!["gone".into()])], &[]);
-    assert_eq!(world.run(one.ask(MemberId(3), "what?".into())), Err(Unreachable::NotSent));
+    assert_eq!(world.run(one.request(MemberId(3), "what?".into())), Err(Unreachable::NotSent));
 
     // The peer received the request, and then the link was closed.
     let (_, _) = world.member(4, Recorder { silent: true, ..Recorder::default() });
     two.set_members(&[known(4)], &[]);
-    let mut response = Box::pin(two.ask(MemberId(4), "what?".into()));
+    let mut response = Box::pin(two.request(MemberId(4), "what?".into()));
     world.settle();
     assert_eq!(smol::block_on(poll_once(&mut response)), None);
     two.set_members(&[], &[]);
@@ -435,7 +435,7 @@ fn requests_report_not_sent_or_lost() {
 
     // The request was sent, and then the connection broke.
     one.set_members(&[(MemberId(2), vec!["manual".into()])], &[]);
-    let response = one.ask(MemberId(2), "what?".into());
+    let response = one.request(MemberId(2), "what?".into());
     world.settle();
     let mut connections = std::mem::take(&mut *world.network.dialled.lock().unwrap());
     connections.iter_mut().for_each(|stream| _ = world.run(acceptor::accept_any_handshake(stream)));
@@ -451,7 +451,7 @@ fn discovery_stops_at_a_sufficient_response() {
     let context = world.context();
     let ask = |urls: &[&str], suffices: bool| {
         let urls: Vec<String> = urls.iter().map(|url| url.to_string()).collect();
-        world.run(ask_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| suffices))
+        world.run(query_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| suffices))
     };
     let (responses, failure) = ask(&["gone", "url-1", "url-1"], false);
     assert_eq!((responses, failure), (vec!["0:who?".into(); 2], "gone: connection refused".to_owned().into()));
@@ -466,7 +466,7 @@ fn slow_discovery_peer_may_know_the_cluster() {
     let world = World::default();
     let (_, _) = world.member(1, Recorder { silent: true, ..Recorder::default() });
     let (context, urls) = (world.context(), ["url-1".to_owned()]);
-    let mut query = Box::pin(ask_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| true));
+    let mut query = Box::pin(query_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| true));
     let (responses, failure) = loop {
         if let Some(result) = smol::block_on(poll_once(&mut query)) {
             break result;
@@ -481,7 +481,7 @@ fn snapshot_transfer_is_atomic() {
     let world = World::default();
     let [(one, _), (_, two_recorder)] = world.pair();
     let state: Vec<u8> = (0..1_000_000u32).map(|at| (at ^ (at >> 8)) as u8).collect();
-    world.run(one.send_copy(snapshot(1, 2), Box::new(Cursor::new(state.clone())))).unwrap();
+    world.run(one.send_snapshot(snapshot(1, 2), Box::new(Cursor::new(state.clone())))).unwrap();
     assert!(*two_recorder.snapshots.lock().unwrap() == [state]);
 
     /// A source that fails after this many reads.
@@ -492,7 +492,7 @@ fn snapshot_transfer_is_atomic() {
             Ok(buffer.len())
         }
     }
-    let why = world.run(one.send_copy(snapshot(1, 2), Box::new(Broken(100)))).unwrap_err();
+    let why = world.run(one.send_snapshot(snapshot(1, 2), Box::new(Broken(100)))).unwrap_err();
     assert!(why.contains("the disk is gone"), "{why}");
     while two_recorder.dropped.load(Ordering::Relaxed) == 0 {
         world.run(smol::future::yield_now());
@@ -500,7 +500,7 @@ fn snapshot_transfer_is_atomic() {
     assert_eq!(two_recorder.snapshots.lock().unwrap().len(), 1);
 
     let (_, _) = world.member(2, Recorder { reject_snapshots: Some("disk full"), ..Recorder::default() });
-    let why = world.run(one.send_copy(snapshot(1, 2), Box::new(Cursor::new(vec![1; 10])))).unwrap_err();
+    let why = world.run(one.send_snapshot(snapshot(1, 2), Box::new(Cursor::new(vec![1; 10])))).unwrap_err();
     assert!(why.contains("disk full"), "{why}");
 }
 
@@ -511,7 +511,7 @@ fn malformed_input_closes_only_its_connection() {
     for bytes in [&b"BRAMBLE MEMBER\r\n\r\n\xff\xff\xff\xff\x01"[..], b"GET / HTTP/1.1\r\n\r\n        ", &[0; 100]] {
         let (mut near, far) = pipe();
         let on_admitted = move || panic!("{bytes:?} was admitted as a member");
-        let served = world.executor.spawn(one.welcome(Stream::new(far), "a pipe".into(), on_admitted));
+        let served = world.executor.spawn(one.serve_connection(Stream::new(far), "a pipe".into(), on_admitted));
         world.run(futures_lite::AsyncWriteExt::write_all(&mut near, bytes)).unwrap();
         world.settle();
         assert!(served.is_finished());

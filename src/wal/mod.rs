@@ -53,8 +53,12 @@ use segment::{Header, Name, SECTOR, Segment};
 use spare::{Closed, Pool};
 
 pub(crate) use recover::inspect::{read_only, readable_prefix};
-pub use spare::{Chore, ChoreDone};
+pub use spare::{FileJob, FileJobResult};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{FileJob as Chore, FileJobResult as ChoreDone};
 
 /// The owner of a WAL. Every segment header records it, so that recovery detects a file from
 /// another member.
@@ -206,7 +210,7 @@ impl Wal {
     }
 
     /// Removes one spare from `dir` to free disk space. Returns whether there was one.
-    pub fn give_up_spare(host: &Host, dir: &Path) -> Result<bool, Fault> {
+    pub fn remove_spare(host: &Host, dir: &Path) -> Result<bool, Fault> {
         let listing = Listing::read_if_exists(&*host.disk, dir)?;
         let Some(number) = listing.spares.first() else { return Ok(false) };
         let path = Name::Spare(*number).path(dir);
@@ -464,16 +468,16 @@ impl Wal {
     ///
     /// The caller must pass its result to [`Wal::finish_file_job`]; at most one job is outstanding.
     /// A spare is prepared once the current segment is half full.
-    pub fn next_chore(&mut self) -> Option<Chore> {
+    pub fn next_file_job(&mut self) -> Option<FileJob> {
         let wanted = self.current.end >= self.current.header.len / 2;
-        self.pool.next_chore(wanted, self.host.clock.now())
+        self.pool.next_file_job(wanted, self.host.clock.now())
     }
 
     /// Accepts the result of the outstanding file job.
     ///
     /// # Errors
     /// Fails if recycling or removing a segment failed for a reason other than a full disk.
-    pub fn finish_chore(&mut self, done: ChoreDone) -> Result<(), Fault> {
+    pub fn finish_file_job(&mut self, done: FileJobResult) -> Result<(), Fault> {
         self.pool.finish(done, self.host.clock.now())
     }
 
@@ -484,7 +488,7 @@ impl Wal {
 
     /// Returns whether this append needs a spare that the outstanding file job may deliver.
     /// Appending anyway is correct, but creates a second spare.
-    pub fn awaits_chore(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
+    pub fn awaits_file_job(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
         let payload = Payload { in_run: self.in_run(), ..Payload::new(hard_state, entries) };
         let bytes = frame::total(payload.size(), SECTOR);
         self.pool.has_outstanding_job() && bytes > self.current.remaining_bytes() && !self.pool.has(bytes + 2 * SECTOR as u64)

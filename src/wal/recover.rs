@@ -189,7 +189,7 @@ fn missing(path: &Path, next: Option<&Segment>, after: Index) -> Fault {
 }
 
 fn open_segment(disk: &dyn Disk, path: PathBuf, sequence: u64, expected: Option<Identity>) -> Result<Segment, Fault> {
-    let corrupt = |at: u64, what: &str| Fault::damaged(path.clone(), at, what, REMEDY);
+    let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.clone(), at, what, REMEDY);
     let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
     let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
     if len < SECTOR as u64 {
@@ -264,7 +264,7 @@ impl Log {
             let Some((offset, Frame { header: frame, crc, payload, end: frame_end })) = next else {
                 return Ok(End { last_run, sealed: false });
             };
-            let corrupt = |what: &str| Fault::damaged(path.clone(), offset, what, REMEDY);
+            let corrupt = |what: &str| Fault::corrupt_at(path.clone(), offset, what, REMEDY);
             if frame.kind == Kind::Seal {
                 return Ok(End { last_run, sealed: true });
             }
@@ -319,11 +319,11 @@ impl Log {
         let header = &next.header;
         if header.previous != segment.chain {
             let what = "a frame is invalid here, and the next segment shows that there was one";
-            return Err(Fault::damaged(segment.path.clone(), segment.end, what, REMEDY));
+            return Err(Fault::corrupt_at(segment.path.clone(), segment.end, what, REMEDY));
         }
         if header.base != self.last || header.hard_state != self.hard_state {
             let what = "the log state in the header does not match the end of the previous segment";
-            return Err(Fault::damaged(next.path.clone(), 56, what, REMEDY));
+            return Err(Fault::corrupt_at(next.path.clone(), 56, what, REMEDY));
         }
         Ok(())
     }

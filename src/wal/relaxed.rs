@@ -82,7 +82,7 @@ impl Wal {
     ///
     /// Without relaxed durability the marker is unnecessary. It is also skipped if there is no
     /// space for it; recovery then assumes a possible loss.
-    pub fn end(&mut self) -> Result<(), Fault> {
+    pub fn mark_clean_shutdown(&mut self) -> Result<(), Fault> {
         self.sync()?;
         let payload = Payload { clean_shutdown: true, ..Payload::default() };
         let bytes = frame::total(payload.size(), self.current.header.unit());

@@ -57,7 +57,7 @@ pub(super) struct Closed {
 }
 
 /// A background job that prepares a spare, or recycles or removes a released segment.
-pub struct Chore {
+pub struct FileJob {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     no_fsync: bool,
@@ -72,20 +72,20 @@ enum Task {
 }
 
 /// The result of a [`FileJob`].
-pub struct ChoreDone {
+pub struct FileJobResult {
     task: Task,
     result: Result<Option<Spare>, AppendError>,
 }
 
-impl Chore {
+impl FileJob {
     /// Runs the job. Blocks on the disk.
-    pub fn run(self) -> ChoreDone {
+    pub fn run(self) -> FileJobResult {
         let result = match self.task {
             Task::Prepare { number, len } => self.prepare(number, len).map(Some),
             Task::Recycle { segment, number } => self.recycle(segment, number).map(Some),
             Task::Remove { segment } => self.remove(segment).map(|()| None),
         };
-        ChoreDone { task: self.task, result }
+        FileJobResult { task: self.task, result }
     }
 
     fn prepare(&self, number: u64, len: u64) -> Result<Spare, AppendError> {
@@ -222,7 +222,7 @@ impl Pool {
     }
 
     /// Returns the next background job, if any. `wanted` means that a spare will be needed soon.
-    pub(super) fn next_chore(&mut self, wanted: bool, now: Duration) -> Option<Chore> {
+    pub(super) fn next_file_job(&mut self, wanted: bool, now: Duration) -> Option<FileJob> {
         if self.job_outstanding || now < self.retry_at {
             return None;
         }
@@ -253,7 +253,7 @@ impl Pool {
     }
 
     /// Accepts the result of the outstanding file job.
-    pub(super) fn finish(&mut self, done: ChoreDone, now: Duration) -> Result<(), Fault> {
+    pub(super) fn finish(&mut self, done: FileJobResult, now: Duration) -> Result<(), Fault> {
         self.job_outstanding = false;
         match done.result {
             Ok(spare) => self.spares.extend(spare),
@@ -304,8 +304,8 @@ impl Pool {
         self.spares.push(spare);
     }
 
-    fn job(&self, task: Task) -> Chore {
-        Chore { disk: self.disk.clone(), dir: self.dir.clone(), no_fsync: self.options.no_fsync, task }
+    fn job(&self, task: Task) -> FileJob {
+        FileJob { disk: self.disk.clone(), dir: self.dir.clone(), no_fsync: self.options.no_fsync, task }
     }
 
     fn prepare(&mut self, len: u64) -> Task {

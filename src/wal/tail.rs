@@ -48,7 +48,7 @@ impl Tail {
                     true => "a frame does not follow the one before it".to_owned(),
                     false => format!("no valid frame is here, but one follows at byte {offset}"),
                 };
-                return Err(Fault::damaged(path.clone(), *end, &what, REMEDY));
+                return Err(Fault::corrupt_at(path.clone(), *end, &what, REMEDY));
             }
             tail = Tail { torn: true, wipe_to: frame.end };
             at = offset + header.unit() as u64;

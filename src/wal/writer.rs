@@ -18,7 +18,7 @@ use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId, Unsynced};
 
 use super::record::Payload;
-use super::{ChoreDone, Wal};
+use super::{FileJobResult, Wal};
 
 pub use worker::Stepped;
 use worker::Worker;
@@ -130,7 +130,7 @@ impl Writer {
     ///
     /// # Panics
     /// If an earlier switch is still pending.
-    pub fn submit_behind(&self, log: Wal, batch: Unsynced) -> u64 {
+    pub fn submit_to_new_wal(&self, log: Wal, batch: Unsynced) -> u64 {
         let mut state = self.shared.lock();
         assert!(state.next.is_none(), "a WAL switch is already pending");
         let sequence = state.queue.sequence;
@@ -273,7 +273,7 @@ struct State {
     next: Option<Box<NextLog>>,
     release: Index,
     sync: bool,
-    done: Option<ChoreDone>,
+    done: Option<FileJobResult>,
     /// Whether a release or a file job result needs handling.
     changed: bool,
     closing: bool,
@@ -328,7 +328,7 @@ impl Shared {
         drop(state.expect("panics abort the process"));
     }
 
-    fn deliver_job_result(&self, done: ChoreDone) {
+    fn deliver_job_result(&self, done: FileJobResult) {
         let mut state = self.lock();
         state.done = Some(done);
         state.changed = true;

@@ -19,12 +19,12 @@ const SAVE: Job = Job { name: "snapshot save", once: false, run: |server, _| dro
 /// Returns the save time in seconds, the extra anonymous memory during the save in MB, the file
 /// size in MB, and the restore time in seconds.
 fn save_and_restore(server: &Server, side: Side) -> [f64; 4] {
-    let (before, started) = (Memory::of(server).own, Instant::now());
+    let (before, started) = (Memory::of(server).anonymous, Instant::now());
     let mut peak = before;
     let (snapshot, save) = thread::scope(|scope| {
         let saving = scope.spawn(|| (Snapshot::of(server), started.elapsed()));
         while !saving.is_finished() {
-            peak = peak.max(Memory::of(server).own);
+            peak = peak.max(Memory::of(server).anonymous);
             thread::sleep(Duration::from_millis(5));
         }
         saving.join().unwrap()

@@ -131,7 +131,7 @@ pub fn run() -> Missed {
     report.row("SIGKILL to first linearizable read, 1 M revisions, ms", time(|of| of.start_large), Some(2_000.0));
     report.row("  with a cold page cache, ms", time(|of| of.start_large_cold), None);
     report.row("RSS after that start (1 M keys), MB", size(|of| of.memory_large.resident), None);
-    report.row("  anonymous memory, MB", size(|of| of.memory_large.own), None);
+    report.row("  anonymous memory, MB", size(|of| of.memory_large.anonymous), None);
     report.row("data directory with 1 M revisions, MB", size(|of| of.data_large), None);
     report.finish()
 }

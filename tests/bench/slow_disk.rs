@@ -151,7 +151,7 @@ fn create_watch(server: &Server) -> (Watchers, Duration) {
 /// Times one PING. Each uses a new connection, because servers disconnect clients that ping too
 /// often.
 fn ping(server: &Server) -> Duration {
-    let mut wire = Wire::greeted(&server.target());
+    let mut wire = Wire::with_preface(&server.target());
     let started = Instant::now();
     assert_eq!(wire.send(&frame(PING, 0, 0, b"bramble?")), Sent::All);
     while wire.frame_of(PING).expect("a PING acknowledgement").payload != b"bramble?" {}

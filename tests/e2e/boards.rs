@@ -42,7 +42,7 @@ fn system_data_survives_shutdown_and_kill() {
         let etcdctl = Etcdctl::new(Version::V37, &server);
         let mut watch = etcdctl.spawn(&["watch", "--prefix", "/pi/", "--rev=1"], "");
         assert_eq!(etcdctl.stdout(&["put", "/pi/1", "raspberry"]), "OK\n");
-        assert!(watch.wait_for(DEADLINE, |seen| seen == "PUT\n/pi/1\nraspberry\n"), "{:?}", watch.so_far());
+        assert!(watch.wait_for(DEADLINE, |seen| seen == "PUT\n/pi/1\nraspberry\n"), "{:?}", watch.output_so_far());
         assert!(server.terminate().code().is_none(), "the server must exit by the signal");
         server.restart();
         assert_eq!(etcdctl.stdout(&["put", "/pi/2", "blackberry"]), "OK\n");

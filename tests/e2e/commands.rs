@@ -34,7 +34,7 @@ fn mirror_copies_keys_and_follows_changes() {
     let mut watch = Etcdctl::new(Version::Own, &destination).spawn(&["watch", "new", &format!("--rev={}", revision + 1)], "");
     client.call(&put("from/new", "1"));
     client.call(&put("from/new", "2"));
-    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("new\n2\n")), "{:?}", mirror.so_far());
+    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("new\n2\n")), "{:?}", mirror.output_so_far());
     assert!(!mirror.wait_for(Duration::ZERO, |_| false));
 }
 
@@ -48,13 +48,13 @@ fn watch_resumes_after_server_restart() {
     while !watch.wait_for(Duration::from_millis(50), |text| !text.is_empty()) {
         client.call(&put("a", count.to_string()));
         count += 1;
-        assert!(count < 1000, "{:?}", watch.so_far());
+        assert!(count < 1000, "{:?}", watch.output_so_far());
     }
     server.kill();
     server.restart();
     server.client().call(&put("a", "after"));
-    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("after\n")), "{:?}", watch.so_far());
-    let text = watch.so_far().text();
+    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("after\n")), "{:?}", watch.output_so_far());
+    let text = watch.output_so_far().text();
     let values: Vec<&str> = text.lines().skip(2).step_by(3).collect();
     let mut sorted = values.clone();
     sorted.dedup();
@@ -68,10 +68,10 @@ fn locks_interoperate_with_etcdctl() {
     let [ours, theirs] = [Version::Own, Version::V37].map(|version| Etcdctl::new(version, &server));
     for (holder, waiter) in [(&ours, &theirs), (&theirs, &ours)] {
         let mut held = holder.spawn(&["lock", "l"], "");
-        assert!(held.wait_for(DEADLINE, |text| text.starts_with("l/")), "{:?}", held.so_far());
+        assert!(held.wait_for(DEADLINE, |text| text.starts_with("l/")), "{:?}", held.output_so_far());
         let waiting = waiter.spawn(&["lock", "l", "echo", "now"], "");
         until("the second locker to queue", || (client.call(&prefix("l/")).count == 2).then_some(()));
-        assert_eq!(waiting.so_far().text(), "");
+        assert_eq!(waiting.output_so_far().text(), "");
         assert_eq!(held.terminate().code, Some(0));
         assert_eq!(waiting.finish().text(), "now\n");
     }
@@ -82,7 +82,7 @@ fn locks_interoperate_with_etcdctl() {
 fn lock_fails_when_lease_is_revoked() {
     let server = Server::start();
     let mut held = Etcdctl::new(Version::Own, &server).spawn(&["lock", "l"], "");
-    assert!(held.wait_for(DEADLINE, |text| text.starts_with("l/")), "{:?}", held.so_far());
+    assert!(held.wait_for(DEADLINE, |text| text.starts_with("l/")), "{:?}", held.output_so_far());
     let client = server.client();
     client.call(&LeaseRevokeRequest { id: client.call(&prefix("l/")).kvs[0].lease });
     let output = held.finish();
@@ -108,8 +108,8 @@ fn status_as_text_and_json() {
     let server = Server::builder().security(Security::Mutual).ports(ports).flag(&metrics).start();
     server.client().call(&put("a", "1"));
     let text = run(&server, &["status"]);
-    assert!(text.contains("\nhealth    good\n") && text.contains("store     1 keys at revision 2\n"), "{text}");
-    assert!(text.ends_with("a minute  other keys\n"), "writes after the last checkpoint are missing: {text}");
+    assert!(text.contains("\nhealth    healthy\n") && text.contains("store     1 keys at revision 2\n"), "{text}");
+    assert!(text.ends_with("per minute  other keys\n"), "writes after the last checkpoint are missing: {text}");
     let json: serde_json::Value = serde_json::from_str(&run(&server, &["status", "-w", "json"])).unwrap();
     assert_eq!((&json["keys"], &json["members"][0]["isLeader"]), (&1.into(), &true.into()));
     let page = http::get_plain(ports.metrics, "/status");

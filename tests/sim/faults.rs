@@ -163,7 +163,7 @@ impl World {
             self.heal(id);
             let machine = self.machines.get_mut(&id).expect("the machine exists");
             machine.paused_until = 0;
-            machine.storage.disk.call_off_crash();
+            machine.storage.disk.cancel_crash();
             machine.storage.disk.fail_syncs_after(u64::MAX);
         }
         Ok(())

@@ -110,8 +110,8 @@ impl Storage {
     /// Appends durably and runs the pending file jobs, as the WAL thread does.
     pub fn append(&self, wal: &mut Wal, unsynced: &Unsynced) -> Result<(), WriteError> {
         wal.append(unsynced.hard_state, &unsynced.entries)?;
-        while let Some(job) = wal.next_chore() {
-            wal.finish_chore(job.run())?;
+        while let Some(job) = wal.next_file_job() {
+            wal.finish_file_job(job.run())?;
         }
         Ok(())
     }

@@ -60,7 +60,7 @@ impl Running {
     }
 
     /// The output so far.
-    pub fn so_far(&self) -> Output {
+    pub fn output_so_far(&self) -> Output {
         let read = |name: &str| std::fs::read(self.out.path().join(name)).unwrap_or_default();
         Output { code: None, stdout: read("stdout"), stderr: String::from_utf8_lossy(&read("stderr")).into_owned() }
     }
@@ -71,7 +71,7 @@ impl Running {
         let start = Instant::now();
         loop {
             let exited = self.child.try_wait().unwrap().is_some();
-            if condition(&self.so_far().text()) {
+            if condition(&self.output_so_far().text()) {
                 return true;
             }
             if exited || start.elapsed() > timeout {
@@ -97,7 +97,7 @@ impl Running {
         let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
-                return (Output { code: status.code(), ..self.so_far() }, true);
+                return (Output { code: status.code(), ..self.output_so_far() }, true);
             }
             if start.elapsed() > timeout {
                 return (self.kill(), false);
@@ -118,7 +118,7 @@ impl Running {
     pub fn kill(mut self) -> Output {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        self.so_far()
+        self.output_so_far()
     }
 }
 

@@ -137,7 +137,7 @@ fn gunzip(message: &[u8]) -> Bytes {
 
 /// A complete response, as received.
 #[derive(Debug)]
-pub struct Reply {
+pub struct RawResponse {
     /// `:status`
     pub http_status: u16,
     /// The first header block.
@@ -202,7 +202,7 @@ impl Client {
 
     /// Makes a unary call that must succeed.
     #[track_caller]
-    pub fn call<R: Unary>(&self, request: &R) -> R::Reply {
+    pub fn call<R: Unary>(&self, request: &R) -> R::Response {
         self.try_call(request).unwrap_or_else(|status| panic!("{}: {status:?}", R::PATH))
     }
 
@@ -217,7 +217,7 @@ impl Client {
 
     /// Makes a unary call.
     #[track_caller]
-    pub fn try_call<R: Unary>(&self, request: &R) -> Result<R::Reply, Status> {
+    pub fn try_call<R: Unary>(&self, request: &R) -> Result<R::Response, Status> {
         self.call_at(R::PATH, request)
     }
 
@@ -235,13 +235,13 @@ impl Client {
     /// Makes many unary calls with at most `concurrency` in flight. Returns the results in request
     /// order.
     #[track_caller]
-    pub fn call_all<R: Unary>(&self, requests: &[R], concurrency: usize) -> Vec<Result<R::Reply, Status>> {
+    pub fn call_all<R: Unary>(&self, requests: &[R], concurrency: usize) -> Vec<Result<R::Response, Status>> {
         let call = async |request: &R| {
             let (mut send, response) = self.request(R::PATH, &[]).await?;
             send_whole(&mut send, frame(false, &request.encode_to_vec()));
             let response = Inbound::Waiting(response).collect().await?;
             match response.status.code {
-                Code::Ok => Ok(R::Reply::decode(response.messages[0].clone()).expect("a decodable response")),
+                Code::Ok => Ok(R::Response::decode(response.messages[0].clone()).expect("a decodable response")),
                 _ => Err(response.status),
             }
         };
@@ -267,7 +267,7 @@ impl Client {
     /// Makes a call with a raw body and reads the whole response. An error means that no response
     /// arrived.
     #[track_caller]
-    pub fn raw(&self, path: &str, fields: &[(&str, &str)], body: Bytes) -> Result<Reply, Status> {
+    pub fn raw(&self, path: &str, fields: &[(&str, &str)], body: Bytes) -> Result<RawResponse, Status> {
         self.wait(path, async {
             let (mut send, response) = self.request(path, fields).await?;
             send_whole(&mut send, body);
@@ -401,7 +401,7 @@ impl Inbound {
         }
     }
 
-    async fn collect(mut self) -> Result<Reply, Status> {
+    async fn collect(mut self) -> Result<RawResponse, Status> {
         self.open().await?;
         let Inbound::Open { http_status, headers, mut body, mut buffer } = self else { unreachable!("just opened") };
         while let Some(data) = body.data().await {
@@ -420,7 +420,7 @@ impl Inbound {
             messages.push(if compressed { gunzip(&message) } else { message });
         }
         let status = status.unwrap_or_else(|| Status::new(Code::Unknown, "no grpc-status"));
-        Ok(Reply { http_status, headers, messages, trailers, status })
+        Ok(RawResponse { http_status, headers, messages, trailers, status })
     }
 }
 

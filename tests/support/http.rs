@@ -15,7 +15,7 @@ use super::wait::DEADLINE;
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Reply {
+pub struct Response {
     /// Status code.
     pub status: u16,
     /// Header fields, names in lower case.
@@ -26,13 +26,13 @@ pub struct Reply {
 
 /// `GET` of a path (with its query) on the client port.
 #[track_caller]
-pub fn get(server: &Server, path: &str) -> Reply {
+pub fn get(server: &Server, path: &str) -> Response {
     request(server, "GET", path, &[])
 }
 
 /// Sends a request with any method and extra headers to the client port.
 #[track_caller]
-pub fn request(server: &Server, method: &str, path: &str, headers: &[(&str, &str)]) -> Reply {
+pub fn request(server: &Server, method: &str, path: &str, headers: &[(&str, &str)]) -> Response {
     let mut text = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", server.addr());
     for (name, value) in headers {
         text.push_str(&format!("{name}: {value}\r\n"));
@@ -43,12 +43,12 @@ pub fn request(server: &Server, method: &str, path: &str, headers: &[(&str, &str
 
 /// `GET` of a path at any address.
 #[track_caller]
-pub fn get_at(target: &Target, path: &str) -> Reply {
+pub fn get_at(target: &Target, path: &str) -> Response {
     send(target, &format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", target.addr))
 }
 
 #[track_caller]
-fn send(target: &Target, text: &str) -> Reply {
+fn send(target: &Target, text: &str) -> Response {
     let socket = TcpStream::connect(target.addr).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     match &target.tls {
@@ -64,7 +64,7 @@ fn secure<S: Read + Write>(socket: S, config: &Arc<ClientConfig>) -> StreamOwned
 
 /// `GET` of a path over TLS at a unix socket.
 #[track_caller]
-pub fn get_at_socket(socket_path: &Path, config: &Arc<ClientConfig>, path: &str) -> Reply {
+pub fn get_at_socket(socket_path: &Path, config: &Arc<ClientConfig>, path: &str) -> Response {
     let socket = UnixStream::connect(socket_path).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     let text = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -73,13 +73,13 @@ pub fn get_at_socket(socket_path: &Path, config: &Arc<ClientConfig>, path: &str)
 
 /// `GET` of a plain port of 127.0.0.1.
 #[track_caller]
-pub fn get_plain(port: u16, path: &str) -> Reply {
+pub fn get_plain(port: u16, path: &str) -> Response {
     get_of_host(port, path, &format!("127.0.0.1:{port}"))
 }
 
 /// Like [`get_plain`], with the given `Host` header.
 #[track_caller]
-pub fn get_of_host(port: u16, path: &str, host: &str) -> Reply {
+pub fn get_of_host(port: u16, path: &str, host: &str) -> Response {
     let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     parse(&exchange(socket, &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")))
@@ -95,7 +95,7 @@ fn exchange(mut stream: impl Read + Write, text: &str) -> Vec<u8> {
     response
 }
 
-fn parse(response: &[u8]) -> Reply {
+fn parse(response: &[u8]) -> Response {
     let split = response.windows(4).position(|four| four == b"\r\n\r\n").expect("the end of the HTTP headers");
     let header_text = std::str::from_utf8(&response[..split]).unwrap();
     let mut lines = header_text.split("\r\n");
@@ -119,5 +119,5 @@ fn parse(response: &[u8]) -> Reply {
     } else {
         joined.extend_from_slice(body);
     }
-    Reply { status, headers, body: String::from_utf8_lossy(&joined).into_owned() }
+    Response { status, headers, body: String::from_utf8_lossy(&joined).into_owned() }
 }

@@ -4,7 +4,6 @@
 //! The server under test is Bramble, or any binary that `BRAMBLE_BIN` names. Bramble accepts etcd's
 //! flags, so the suite also runs against the etcd in `tests/oracle/bin`, which validates the tests.
 
-pub mod calendar;
 pub mod certs;
 pub mod cluster;
 pub mod command;
@@ -27,6 +26,7 @@ mod skip;
 pub mod snapshot;
 pub mod volume;
 pub mod wait;
+pub mod wall_clock;
 pub mod wire;
 
 use std::path::PathBuf;

@@ -11,7 +11,7 @@ pub struct Memory {
     /// RSS. It includes the mapped pages of the checkpoint, which the kernel can reclaim.
     pub resident: u64,
     /// The anonymous part of the RSS.
-    pub own: u64,
+    pub anonymous: u64,
     /// Peak RSS.
     pub peak: u64,
 }
@@ -26,7 +26,7 @@ impl Memory {
     pub fn of_process(pid: u32) -> Memory {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let field = |name: &str| number_after(&status, name) * 1024;
-        Memory { resident: field("VmRSS:"), own: field("RssAnon:"), peak: field("VmHWM:") }
+        Memory { resident: field("VmRSS:"), anonymous: field("RssAnon:"), peak: field("VmHWM:") }
     }
 }
 

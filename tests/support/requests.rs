@@ -23,14 +23,14 @@ pub trait Unary: Message {
     /// `/package.Service/Method`
     const PATH: &'static str;
     /// The response type.
-    type Reply: Message + Default + Debug;
+    type Response: Message + Default + Debug;
 }
 
 macro_rules! unary {
     ($($request:ty, $path:literal, $response:ty;)*) => {
         $(impl Unary for $request {
             const PATH: &'static str = concat!("/etcdserverpb.", $path);
-            type Reply = $response;
+            type Response = $response;
         })*
     };
 }
@@ -204,14 +204,14 @@ impl Watch {
 
     /// Sends a create request without waiting for the response.
     #[track_caller]
-    pub fn ask(&mut self, request: WatchCreateRequest) {
+    pub fn send_create(&mut self, request: WatchCreateRequest) {
         self.send(watch_request::RequestUnion::CreateRequest(request));
     }
 
     /// Creates a watch and returns its id.
     #[track_caller]
     pub fn create(&mut self, request: WatchCreateRequest) -> i64 {
-        self.ask(request);
+        self.send_create(request);
         let response = self.recv();
         assert!(response.created && !response.canceled && response.events.is_empty(), "not a plain `created`: {response:?}");
         response.watch_id
@@ -225,7 +225,7 @@ impl Watch {
 
     /// Sends a progress request without waiting for the response.
     #[track_caller]
-    pub fn ask_progress(&mut self) {
+    pub fn request_progress(&mut self) {
         self.send(watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 

@@ -309,7 +309,7 @@ impl Server {
                 self.child = None;
                 panic!("the server exited ({status}) during startup; its log ends with\n{log}");
             }
-            if self.answers() {
+            if self.is_serving() {
                 return;
             }
             assert!(
@@ -322,12 +322,12 @@ impl Server {
     }
 
     /// Whether the process has exited. [`Server::kill`] must still be called before the next start.
-    pub fn has_ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         self.child.as_mut().is_none_or(|child| child.try_wait().unwrap().is_some())
     }
 
     /// Whether the server currently serves a linearizable read.
-    pub fn answers(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         Client::connect(&self.target()).is_ok_and(|client| {
             let request = RangeRequest { limit: 1, ..key("ready?") };
             client.try_call(&request).is_ok()
@@ -343,11 +343,11 @@ impl Server {
 
     /// Sends SIGTERM and returns the exit status.
     pub fn terminate(&mut self) -> ExitStatus {
-        self.end_by(Signal::TERM)
+        self.stop_with(Signal::TERM)
     }
 
     /// Sends a signal that stops the server, and returns the exit status.
-    pub fn end_by(&mut self, signal: Signal) -> ExitStatus {
+    pub fn stop_with(&mut self, signal: Signal) -> ExitStatus {
         let mut child = self.child.take().expect("the server is running");
         rustix::process::kill_process(rustix::process::Pid::from_child(&child), signal).unwrap();
         until("the server to exit after the signal", || child.try_wait().unwrap())

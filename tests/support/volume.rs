@@ -171,7 +171,7 @@ pub struct Frozen(Child);
 
 impl Frozen {
     /// Whether the file system is still frozen.
-    pub fn lasts(&mut self) -> bool {
+    pub fn is_active(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
 

@@ -31,7 +31,7 @@ pub const END_HEADERS: u8 = 4;
 /// A write that blocks for this long counts as backpressure from the server.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest flow-control window (RFC 9113 §6.9.1).
-pub const WIDE: u32 = 0x7fff_ffff;
+pub const MAX_WINDOW: u32 = 0x7fff_ffff;
 
 /// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum Sent {
     /// The server has stopped reading.
     Blocked,
     /// The server closed the connection.
-    Ended,
+    Closed,
 }
 
 /// An HTTP/2 frame.
@@ -84,7 +84,7 @@ pub fn dial_from(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Makes a connection close with RST instead of FIN.
-pub fn slam(stream: &TcpStream) {
+pub fn reset_on_close(stream: &TcpStream) {
     sockopt::set_socket_linger(stream, Some(Duration::ZERO)).unwrap();
 }
 
@@ -113,9 +113,9 @@ impl Wire {
 
     /// Connects and sends the preface with maximum windows, so that only the server's own limits
     /// restrict its responses.
-    pub fn greeted(target: &Target) -> Wire {
+    pub fn with_preface(target: &Target) -> Wire {
         let mut wire = Wire::open(target, 0).expect("the server accepts a connection");
-        assert_eq!(wire.send(&greeting(WIDE)), Sent::All);
+        assert_eq!(wire.send(&preface(MAX_WINDOW)), Sent::All);
         wire
     }
 
@@ -128,7 +128,7 @@ impl Wire {
         match result {
             Ok(()) => Sent::All,
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => Sent::Blocked,
-            Err(_) => Sent::Ended,
+            Err(_) => Sent::Closed,
         }
     }
 
@@ -185,7 +185,7 @@ impl Wire {
         let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
         let mut payload = vec![0; length];
         self.read_exact(&mut payload)?;
-        let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & WIDE;
+        let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & MAX_WINDOW;
         Ok(Frame { kind: header[3], stream, payload })
     }
 
@@ -212,12 +212,12 @@ impl Wire {
 }
 
 /// The preface, SETTINGS with a stream window of `window`, and a maximum connection window.
-pub fn greeting(window: u32) -> Vec<u8> {
+pub fn preface(window: u32) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     let mut settings = vec![0, 4];
     settings.extend(window.to_be_bytes());
     bytes.extend(frame(SETTINGS, 0, 0, &settings));
-    bytes.extend(frame(WINDOW_UPDATE, 0, 0, &(WIDE - 65_535).to_be_bytes()));
+    bytes.extend(frame(WINDOW_UPDATE, 0, 0, &(MAX_WINDOW - 65_535).to_be_bytes()));
     bytes
 }
 
@@ -270,14 +270,14 @@ pub fn call(path: &str) -> Vec<u8> {
 }
 
 /// The header block of the preceding [`call`], as indices into the dynamic table.
-pub fn again() -> Vec<u8> {
+pub fn indexed_call() -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     block.extend((0..FIELDS).map(|n| 0x80 | (62 + FIELDS - 1 - n) as u8));
     block
 }
 
 /// Encodes a protobuf varint.
-pub fn integer_le(mut number: usize) -> Vec<u8> {
+pub fn varint(mut number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number >= 0x80 {
         bytes.push(number as u8 | 0x80);

@@ -11,7 +11,7 @@ use crate::grpc::Status;
 use crate::json;
 use crate::metrics::text::{Label, Text};
 use crate::metrics::{Counter, Gauge};
-use crate::net::timers::within;
+use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::rpc::service::Body;
 
@@ -184,7 +184,7 @@ impl HttpEndpoints {
 
     /// Reads a key, with a timeout.
     async fn read(&self, serializable: bool) -> Result<(), String> {
-        let read = within(&*self.timers, self.read_timeout, self.server.read(serializable)).await;
+        let read = with_timeout(&*self.timers, self.read_timeout, self.server.read(serializable)).await;
         read.unwrap_or(Err(Error::DeadlineExceeded)).map_err(|error| Status::from(error).message.into_owned())
     }
 }

@@ -14,8 +14,8 @@ use crate::api::metrics::{self, CallType};
 use crate::api::validate::{self, PrecheckError};
 use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
-use crate::mvcc::{Answered, Held, RangeAnswer, Rows};
-use crate::net::timers::within;
+use crate::mvcc::{BudgetedResponse, RangeResult, ResponseReservation, Rows};
+use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
 };
@@ -44,7 +44,7 @@ pub const LARGE_TRANSACTIONS: usize = 2;
 /// `Range`.
 pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -> Result<UnaryResponse, Status> {
     validate::range(&request)?;
-    let (RangeAnswer { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
+    let (RangeResult { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
     let header = api.server.header(revision);
     let (rows, (mut first, rest)) = read(&api.server, rows, move |rows| encode_first_chunk(rows, &header)).await?;
     if rows.is_empty() {
@@ -69,27 +69,27 @@ async fn select_rows(
     api: &Api,
     ctx: &RequestContext<'_>,
     request: &RangeRequest,
-) -> Result<(RangeAnswer, Option<Reservation>), Error> {
+) -> Result<(RangeResult, Option<Reservation>), Error> {
     if !request.serializable {
         read_index(api, ctx).await?;
     }
     if request.range_end.is_empty() || request.count_only {
-        return Ok((api.server.range_here(request)?, None));
+        return Ok((api.server.range_local(request)?, None));
     }
     let result = if validate::reads_rows_to_select(request) {
         let permit = acquire_permit(ctx, &api.large_reads).await;
         let (server, request) = (api.server.clone(), request.clone());
         let read = move || {
             let _permit = permit;
-            server.range_here(&request)
+            server.range_local(&request)
         };
         smol::unblock(read).await?
     } else {
         // No await may follow before the charge, or other calls would see the same free capacity.
         ctx.retained_budget.wait_for_capacity().await;
-        api.server.range_here(request)?
+        api.server.range_local(request)?
     };
-    let reservation = ctx.retained_budget.charge(result.rows.listed_bytes());
+    let reservation = ctx.retained_budget.charge(result.rows.retained_bytes());
     Ok((result, Some(reservation)))
 }
 
@@ -179,11 +179,11 @@ where
     if !few {
         // This bounds read transactions by the number of threads, not by the number of waiting
         // clients.
-        rows.park();
+        rows.release_reader();
     }
     let read = move || {
         let result = work(&mut rows)?;
-        rows.park();
+        rows.release_reader();
         Ok((rows, result))
     };
     let outcome = if few { read() } else { smol::unblock(read).await };
@@ -202,17 +202,18 @@ pub async fn range_stream(
     responses: &mut impl Outbound,
 ) -> Result<(), Status> {
     validate::range_stream(&request)?;
-    let (RangeAnswer { revision, count, more, mut rows }, _reservation) = select_rows(api, ctx, &request).await?;
+    let (RangeResult { revision, count, more, mut rows }, _reservation) = select_rows(api, ctx, &request).await?;
     // A slow client must not hold a read transaction: a defragmentation would wait for it, and
     // block every other reader.
-    rows.park();
+    rows.release_reader();
     let header = api.server.header(revision);
     // A chunk stays near the largest request size, even if long rows follow short ones.
     let target = api.limits.max_request_bytes.min(MAX_CHUNK_BYTES);
     let mut limit = FIRST_CHUNK_ROWS;
     loop {
         // The full target is reserved even for a small chunk, whose first row may be that long.
-        let Some(reserved) = within(&*api.timers, RESPONSE_STALL_TIMEOUT, streaming::reserve(responses, target)).await else {
+        let Some(reserved) = with_timeout(&*api.timers, RESPONSE_STALL_TIMEOUT, streaming::reserve(responses, target)).await
+        else {
             return Err(Error::DeadlineExceeded.into());
         };
         let (_reserved, most) = reserved?;
@@ -242,7 +243,7 @@ pub async fn put(api: &Api, ctx: &RequestContext<'_>, request: PutRequest) -> Re
         api.server.admit_put(&request)?;
         return Err(error.into());
     }
-    let Answered { mut response, held } = api.server.put(request).await?;
+    let BudgetedResponse { mut response, held } = api.server.put(request).await?;
     response.header = Some(api.complete_header(response.header));
     Ok(charge_if_large(ctx, encode::put(&response), held))
 }
@@ -250,13 +251,13 @@ pub async fn put(api: &Api, ctx: &RequestContext<'_>, request: PutRequest) -> Re
 /// `DeleteRange`.
 pub async fn delete_range(api: &Api, ctx: &RequestContext<'_>, request: DeleteRangeRequest) -> Result<UnaryResponse, Status> {
     validate::delete_range(&request)?;
-    let Answered { mut response, held } = api.server.delete_range(request).await?;
+    let BudgetedResponse { mut response, held } = api.server.delete_range(request).await?;
     response.header = Some(api.complete_header(response.header));
     Ok(charge_if_large(ctx, encode::message(&response), held))
 }
 
 /// Charges a large response to the connection's budget until the client has read it.
-fn charge_if_large(ctx: &RequestContext<'_>, reply: UnaryResponse, held: Held) -> UnaryResponse {
+fn charge_if_large(ctx: &RequestContext<'_>, reply: UnaryResponse, held: ResponseReservation) -> UnaryResponse {
     match reply {
         UnaryResponse::Whole(message) if message.len() > CHUNK_BYTES => {
             let reservation = ctx.retained_budget.charge(message.len());
@@ -301,7 +302,7 @@ async fn run_txn(
     let start = api.timers.now();
     let outcome = if read_only { read_txn(api, ctx, request, permit.clone()).await } else { api.server.txn(request).await };
     metrics::observe_txn(read_only, outcome.is_ok(), api.timers.now().saturating_sub(start));
-    let Answered { mut response, held } = outcome?;
+    let BudgetedResponse { mut response, held } = outcome?;
     response.header = Some(api.complete_header(response.header));
     Ok(charge_if_large(ctx, encode::message(&response), held))
 }
@@ -312,13 +313,13 @@ async fn read_txn(
     ctx: &RequestContext<'_>,
     request: TxnRequest,
     permit: Option<Permit>,
-) -> Result<Answered<TxnResponse>, Error> {
+) -> Result<BudgetedResponse<TxnResponse>, Error> {
     let is_serializable = validate::is_serializable(&request);
     let Some(permit) = permit else {
         if !is_serializable {
             read_index(api, ctx).await?;
         }
-        return api.server.read_txn_here(&request);
+        return api.server.read_txn_local(&request);
     };
     if !is_serializable {
         // A permit holder must not wait for its client, so this skips the response budget.
@@ -327,7 +328,7 @@ async fn read_txn(
     let server = api.server.clone();
     let read = move || {
         let _permit = permit;
-        server.read_txn_here(&request)
+        server.read_txn_local(&request)
     };
     smol::unblock(read).await
 }

@@ -96,7 +96,7 @@ pub async fn keep_alive(
                 {
                     // The header is taken first, so that the lease was alive at its revision.
                     let header = api.current_header();
-                    if let Some(ttl) = api.server.renew_at_once(id) {
+                    if let Some(ttl) = api.server.try_renew(id) {
                         stream::send(&mut responses, encode::keep_alive(&header, id, ttl)).await?;
                         continue;
                     }

@@ -10,7 +10,7 @@ use crate::api::context::RequestContext;
 use crate::backup::{STALL_TIMEOUT, SnapshotStream};
 use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
-use crate::net::timers::within;
+use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::rpc::stream::{self, ClientGone, Outbound};
 
@@ -30,10 +30,10 @@ pub async fn download(
     _: SnapshotRequest,
     responses: &mut impl Outbound,
 ) -> Result<(), Status> {
-    let permit = within(&*api.timers, PERMIT_TIMEOUT, api.downloads.acquire_arc()).await.ok_or(Error::TooManyRequests)?;
+    let permit = with_timeout(&*api.timers, PERMIT_TIMEOUT, api.downloads.acquire_arc()).await.ok_or(Error::TooManyRequests)?;
     if api.server.leader().is_some() {
         // The outcome is ignored, because a backup must also be possible without a quorum.
-        within(&*api.timers, CATCH_UP_TIMEOUT, api.server.read_index()).await;
+        with_timeout(&*api.timers, CATCH_UP_TIMEOUT, api.server.read_index()).await;
     }
     let mut export = SnapshotStream::start(api.server.state_view().await?, permit).map_err(failed)?;
     while let Some(mut chunk) = export.next().await.map_err(failed)? {
@@ -46,7 +46,7 @@ pub async fn download(
             }
             Ok::<(), ClientGone>(())
         };
-        let Some(sent) = within(&*api.timers, STALL_TIMEOUT, send).await else {
+        let Some(sent) = with_timeout(&*api.timers, STALL_TIMEOUT, send).await else {
             log::warn!(client:% = ctx.client(); "dropped a snapshot download because the client stopped reading");
             return Err(Status::new(Code::DeadlineExceeded, format!("bramble: snapshot download stalled for {STALL_TIMEOUT:?}")));
         };

@@ -9,7 +9,7 @@ use crate::api::context::check_metadata;
 use crate::api::methods::Rpc;
 use crate::api::metrics;
 use crate::config::{self, Command, Program};
-use crate::http2::{Field, Head};
+use crate::http2::{Field, RequestHeaders};
 use crate::metrics::text::Text;
 use crate::net::timers::SystemTimers;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -51,15 +51,15 @@ impl Fixture {
 
     /// Calls a unary method.
     pub fn request_unary<M: Message + Default>(&self, path: &str, request: &impl Message) -> Result<M, Status> {
-        self.request_with(path, request.encode_to_vec().into(), Head::default())
+        self.request_with(path, request.encode_to_vec().into(), RequestHeaders::default())
     }
 
-    fn request_with<M: Message + Default>(&self, path: &str, message: Bytes, head: Head) -> Result<M, Status> {
+    fn request_with<M: Message + Default>(&self, path: &str, message: Bytes, head: RequestHeaders) -> Result<M, Status> {
         let response_bytes = self.response_bytes(path, message, head)?;
         Ok(M::decode(response_bytes).expect("the reply is of the method's type"))
     }
 
-    fn response_bytes(&self, path: &str, message: Bytes, head: Head) -> Result<Bytes, Status> {
+    fn response_bytes(&self, path: &str, message: Bytes, head: RequestHeaders) -> Result<Bytes, Status> {
         let (service, method) = path.split_once('/').unwrap();
         let Route::Unary(id) = self.api.find(&format!("etcdserverpb.{service}"), method) else { panic!("{path} is not unary") };
         smol::block_on(async {
@@ -90,12 +90,12 @@ impl Drop for Fixture {
     }
 }
 
-fn head(name: &'static str, value: &'static [u8]) -> Head {
+fn head(name: &'static str, value: &'static [u8]) -> RequestHeaders {
     let field = Field { name: Bytes::from_static(name.as_bytes()), value: Bytes::from_static(value) };
-    Head { fields: vec![field], ..Head::default() }
+    RequestHeaders { fields: vec![field], ..RequestHeaders::default() }
 }
 
-fn call(head: Head) -> Call {
+fn call(head: RequestHeaders) -> Call {
     Call {
         head: Arc::new(head),
         peer: Arc::new(Peer { addr: PeerAddr::Local, tls: false, common_name: None }),
@@ -118,7 +118,7 @@ fn all() -> RangeRequest {
 fn metadata_is_checked() {
     let metadata = |name: &'static str, value: &'static [u8]| head(name, value);
     let leader = Some(MemberId(1));
-    assert_eq!(check_metadata(&Head::default(), CallType::Unary, None), Ok(()));
+    assert_eq!(check_metadata(&RequestHeaders::default(), CallType::Unary, None), Ok(()));
     assert_eq!(check_metadata(&metadata("client-api-version", b"3.7"), CallType::Unary, None), Ok(()));
     assert_eq!(
         check_metadata(&metadata("client-api-version", b"3.\xff"), CallType::Unary, leader),
@@ -155,7 +155,8 @@ fn range_bytes_match_prost() {
         RangeRequest { sort_order: SortOrder::Descend.into(), sort_target: SortTarget::Value.into(), ..all() },
         RangeRequest { key: "nothing".into(), ..RangeRequest::default() },
     ] {
-        let response_bytes = fixture.response_bytes("KV/Range", request.encode_to_vec().into(), Head::default()).unwrap();
+        let response_bytes =
+            fixture.response_bytes("KV/Range", request.encode_to_vec().into(), RequestHeaders::default()).unwrap();
         let decoded = RangeResponse::decode(response_bytes.clone()).unwrap();
         assert_eq!(decoded.encode_to_vec(), response_bytes, "{request:?}");
         let header = decoded.header.unwrap();
@@ -170,14 +171,15 @@ fn large_range_is_chunked() {
     for number in 0..100 {
         fixture.put(&format!("key-{number:02}"), vec![b'v'; 30_000 + number]);
     }
-    let response_bytes = fixture.response_bytes("KV/Range", all().encode_to_vec().into(), Head::default()).unwrap();
+    let response_bytes = fixture.response_bytes("KV/Range", all().encode_to_vec().into(), RequestHeaders::default()).unwrap();
     assert!(response_bytes.len() > 3_000_000, "larger than one chunk");
     let decoded = RangeResponse::decode(response_bytes.clone()).unwrap();
     assert_eq!((decoded.kvs.len(), decoded.count, decoded.more), (100, 100, false));
     assert!(decoded.kvs.iter().enumerate().all(|(number, kv)| kv.value.len() == 30_000 + number));
     assert_eq!(decoded.encode_to_vec(), response_bytes);
-    let limited =
-        fixture.response_bytes("KV/Range", RangeRequest { limit: 99, ..all() }.encode_to_vec().into(), Head::default()).unwrap();
+    let limited = fixture
+        .response_bytes("KV/Range", RangeRequest { limit: 99, ..all() }.encode_to_vec().into(), RequestHeaders::default())
+        .unwrap();
     let decoded = RangeResponse::decode(limited).unwrap();
     assert_eq!((decoded.kvs.len(), decoded.count, decoded.more), (99, 100, true));
 }
@@ -247,7 +249,7 @@ fn invalid_requests_are_not_proposed() {
         ),
         ("KV/Txn", [0x12, 0].repeat(1 << 20), "etcdserver: too many operations in txn request"),
     ] {
-        let result = fixture.response_bytes(path, message.into(), Head::default());
+        let result = fixture.response_bytes(path, message.into(), RequestHeaders::default());
         assert_eq!(rejected(result), (Code::InvalidArgument, text.to_owned()), "{path}");
     }
     assert_eq!(fixture.put("a", "2").header.unwrap().revision, before + 1);
@@ -447,7 +449,7 @@ fn health_knows_only_the_empty_service() {
     let fixture = Fixture::new();
     let request_unary = |service: &str| {
         let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec().into();
-        let result = smol::block_on(fixture.api.clone().unary(Rpc::HealthCheck.id(), call(Head::default()), message));
+        let result = smol::block_on(fixture.api.clone().unary(Rpc::HealthCheck.id(), call(RequestHeaders::default()), message));
         result.map(|response_bytes| match response_bytes {
             UnaryResponse::Whole(message) => HealthCheckResponse::decode(message).unwrap().status,
             UnaryResponse::Pieces { .. } => panic!("a status is short"),
@@ -464,7 +466,7 @@ fn chunk_reservation_covers_the_longest_row() {
     for (key, bytes) in [("a", 100_000), ("b", 900_000), ("c", 1)] {
         fixture.put(key, vec![0; bytes]);
     }
-    let pending = fixture.api.clone().unary(Rpc::Range.id(), call(Head::default()), all().encode_to_vec().into());
+    let pending = fixture.api.clone().unary(Rpc::Range.id(), call(RequestHeaders::default()), all().encode_to_vec().into());
     let Ok(UnaryResponse::Pieces { reserve, .. }) = smol::block_on(pending) else { panic!("it is long") };
     assert!((900_000..901_000).contains(&reserve), "{reserve}");
 }

@@ -26,7 +26,7 @@ use crate::api::context::RequestContext;
 use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
 use crate::host::Random;
-use crate::mvcc::watch::{Delivery, EventBatch, JOINED_BYTES, NewWatch, PageRead, Refusal, WatchOptions, WatchStream};
+use crate::mvcc::watch::{Delivery, EventBatch, MAX_BATCH_BYTES, NewWatch, PageRead, Refusal, WatchOptions, WatchStream};
 use crate::mvcc::{Event, History};
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
@@ -289,7 +289,7 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             // wait for lookup permits.
             self.lookup_permit = Some(Box::pin(async { permit }));
         }
-        Poll::Ready(Ok(self.watches.caught_up(page)?))
+        Poll::Ready(Ok(self.watches.finish_catch_up(page)?))
     }
 
     fn poll_deliveries(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
@@ -426,7 +426,7 @@ type PrevRows = Vec<Option<Bytes>>;
 fn look_up(history: &dyn History, events: &[Arc<Event>]) -> Result<PrevRows, Fault> {
     let (mut prev_rows, mut bytes) = (Vec::new(), 0);
     for transaction in events.chunk_by(|a, b| a.revision.main == b.revision.main) {
-        if bytes >= JOINED_BYTES {
+        if bytes >= MAX_BATCH_BYTES {
             break;
         }
         for event in transaction {

@@ -53,6 +53,6 @@ impl Backend {
     /// whose names would be used again.
     pub(crate) fn create_replacement(path: &Path, options: Options) -> Result<Backend, Fault> {
         remove_temporary_files(path)?;
-        Backend::beside(path, options).map_err(WriteError::into_fault)
+        Backend::create_staged(path, options).map_err(WriteError::into_fault)
     }
 }

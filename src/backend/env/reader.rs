@@ -97,7 +97,7 @@ pub struct Reader {
     path: PathBuf,
     key: Vec<u8>,
     rows: Joiner,
-    _open: metrics::Held,
+    _open: metrics::GaugeGuard,
 }
 
 impl Reader {

@@ -17,7 +17,7 @@ impl Backend {
     ///
     /// # Errors
     /// Returns a fault if the file cannot be created.
-    pub fn beside(path: &Path, options: Options) -> Result<Backend, WriteError> {
+    pub fn create_staged(path: &Path, options: Options) -> Result<Backend, WriteError> {
         let staging_path = unique_sibling(path, "new");
         let generation = Generation::open(&staging_path, Options { no_fsync: true, ..options }).map_err(WriteError::Fault)?;
         Ok(Backend {
@@ -49,7 +49,7 @@ impl Backend {
     ///
     /// # Errors
     /// Fails on an I/O error. The path then holds one of the two files, intact.
-    pub fn take_place(&self) -> Result<(), Fault> {
+    pub fn install(&self) -> Result<(), Fault> {
         let Some(staging_path) = self.staging_path.lock().expect("a writer panicked").take() else { return Ok(()) };
         fs::rename(&staging_path, &self.path).map_err(|e| Fault::io("rename onto", &self.path, &e))?;
         if !self.options.no_fsync {

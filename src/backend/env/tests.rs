@@ -157,10 +157,10 @@ fn installed_file_reopens_while_old_one_is_read() {
     let (dir, old) = open();
     let path = dir.path().join("db");
     old.write(|w| w.put(Table::Row, b"k", b"old")).unwrap();
-    let mut new = Backend::beside(&path, OPTIONS).unwrap();
+    let mut new = Backend::create_staged(&path, OPTIONS).unwrap();
     new.write(|w| w.put(Table::Row, b"k", b"new")).unwrap();
     new.sync().unwrap();
-    new.take_place().unwrap();
+    new.install().unwrap();
     // Simulates a map that was too small while both files were mapped.
     new.options.map_bytes *= 2;
     let full = new.write(|_| Err(WriteError::Full("on purpose".into())));

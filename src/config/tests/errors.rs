@@ -47,7 +47,7 @@ fn syntax_errors_match_go() {
         (&["--name=a", "--name"], "flag needs an argument: -name"),
     ];
     for (args, text) in cases {
-        assert_eq!(cause_of(args, &[]), Cause::Usage((*text).to_owned()), "{args:?}");
+        assert_eq!(cause_of(args, &[]), ConfigErrorKind::Usage((*text).to_owned()), "{args:?}");
     }
 }
 
@@ -140,7 +140,7 @@ fn validation_errors_match_etcd() {
         ),
     ];
     for (args, text) in cases {
-        assert_eq!(cause_of(args, &[]), Cause::Flags((*text).to_owned()), "{args:?}");
+        assert_eq!(cause_of(args, &[]), ConfigErrorKind::Flags((*text).to_owned()), "{args:?}");
     }
 }
 
@@ -158,7 +158,7 @@ fn unsupported_settings_are_rejected() {
         (&["--self-signed-cert-validity=99999999999"], "at most 1000 years"),
     ];
     for (args, text) in cases {
-        let Cause::Flags(cause) = cause_of(args, &[]) else { panic!("{args:?}") };
+        let ConfigErrorKind::Flags(cause) = cause_of(args, &[]) else { panic!("{args:?}") };
         assert!(cause.contains(text), "{args:?}: {cause}");
     }
 }

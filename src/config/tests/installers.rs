@@ -102,6 +102,6 @@ fn deprecated_flags_are_accepted_with_a_notice() {
     assert_eq!(notice_fields(&config, "feature gate has no effect in Bramble"), ["PriorityRequest"]);
     assert_eq!(cause_of(&["--proxy=on"], &[]), {
         let why = "the v2 proxy has been removed from etcd: only off is accepted";
-        Cause::Usage(format!("invalid value \"on\" for flag -proxy: {why}"))
+        ConfigErrorKind::Usage(format!("invalid value \"on\" for flag -proxy: {why}"))
     });
 }

@@ -15,7 +15,7 @@ fn strings(args: &[&str]) -> Vec<String> {
     args.iter().map(|arg| (*arg).to_owned()).collect()
 }
 
-fn read_as(program: Program, args: &[&str], env: &[(&str, &str)]) -> Result<Command, Box<Refusal>> {
+fn read_as(program: Program, args: &[&str], env: &[(&str, &str)]) -> Result<Command, Box<ConfigError>> {
     let env: Vec<(String, String)> = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
     Reader { program, default_host: || Some([192, 168, 7, 9].into()), memory: || Some(512 << 20) }.read(&strings(args), &env)
 }
@@ -27,7 +27,7 @@ fn config_of(args: &[&str]) -> Config {
     }
 }
 
-fn cause_of(args: &[&str], env: &[(&str, &str)]) -> Cause {
+fn cause_of(args: &[&str], env: &[(&str, &str)]) -> ConfigErrorKind {
     match read_as(Program::Etcd, args, env) {
         Err(refusal) => refusal.cause,
         other => panic!("{args:?}: {other:?}"),
@@ -42,7 +42,7 @@ fn yaml(text: &str) -> Result<Config, String> {
     match read_as(Program::Etcd, &["--config-file", path], &[]) {
         Ok(Command::Serve(config)) => Ok(*config),
         Err(refusal) => match refusal.cause {
-            Cause::Flags(text) => Err(text.replace(path, "FILE")),
+            ConfigErrorKind::Flags(text) => Err(text.replace(path, "FILE")),
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),

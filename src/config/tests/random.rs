@@ -89,7 +89,7 @@ fn random_flags_and_variables_never_panic() {
         let (key, value) = (table::variable(flag(&mut random)), word(&mut random));
         let env = [(key.as_str(), value.as_str())].map(|(k, v)| if k == "ETCD_CONFIG_FILE" { ("ETCD_X", v) } else { (k, v) });
         if let Err(refusal) = read_as(Program::Etcd, &args, &env) {
-            let (Cause::Usage(text) | Cause::Flags(text) | Cause::Conflict(text)) = refusal.cause;
+            let (ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) | ConfigErrorKind::Conflict(text)) = refusal.cause;
             assert!(!text.is_empty(), "{args:?} {env:?}");
         }
     }

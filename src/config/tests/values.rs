@@ -124,13 +124,13 @@ fn min_lease_ttl_follows_timeouts() {
 fn budgets_scale_with_memory_limit() {
     let shares = |args: &[&str]| {
         let config = config_of(args);
-        (config.memory_limit.map(|bytes| bytes >> 20), config.share_of_memory(128 << 20) >> 20)
+        (config.memory_limit.map(|bytes| bytes >> 20), config.scaled_budget(128 << 20) >> 20)
     };
     assert_eq!(shares(&[]), (Some(256), 19), "half of 512 MiB, minus the fixed budgets");
     assert_eq!(shares(&["--memory-limit=-1"]), (None, 128));
     assert_eq!(shares(&["--memory-limit=1073741824"]), (Some(1024), 128));
     assert_eq!(shares(&["--memory-limit=201326592"]), (Some(192), 6));
-    let refused = Cause::Flags("--memory-limit must be at least 201326592 (set to 1000)".into());
+    let refused = ConfigErrorKind::Flags("--memory-limit must be at least 201326592 (set to 1000)".into());
     assert_eq!(cause_of(&["--memory-limit=1000"], &[]), refused);
 }
 
@@ -147,7 +147,7 @@ fn relaxed_durability_needs_prefixes() {
     let file = yaml_config("relaxed-prefixes: [a/, b/]\nrelaxed-interval: 500ms\n");
     let prefixes = vec!["a/".to_owned(), "b/".to_owned()];
     assert_eq!(file.relaxed, Some(Relaxed { prefixes, leases: false, interval: Duration::from_millis(500) }));
-    let refused = Cause::Flags("--relaxed-interval must be >0 (set to 0s)".into());
+    let refused = ConfigErrorKind::Flags("--relaxed-interval must be >0 (set to 0s)".into());
     assert_eq!(cause_of(&["--relaxed-prefixes=a", "--relaxed-interval=0s"], &[]), refused);
 }
 
@@ -191,7 +191,7 @@ fn tls_flags_are_validated() {
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=[\"b\" \"c\"])",
         ),
     ] {
-        let Cause::Flags(why) = with(&[&files[..], more].concat()).unwrap_err().cause else { panic!() };
+        let ConfigErrorKind::Flags(why) = with(&[&files[..], more].concat()).unwrap_err().cause else { panic!() };
         assert!(why.contains(text), "{why}");
     }
     let plain = config_of(&["--cert-file=/c", "--client-cert-auth"]);

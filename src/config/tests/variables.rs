@@ -9,19 +9,19 @@ fn flag_conflicts_with_its_variable() {
         (["--name=y"], ("ETCD_NAME", "")),
         (["--watch-progress-notify-interval=5s"], ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s")),
     ] {
-        assert_eq!(cause_of(&args, &[env]), Cause::Conflict(env.0.into()));
+        assert_eq!(cause_of(&args, &[env]), ConfigErrorKind::Conflict(env.0.into()));
     }
     // etcd reports the conflict first.
     assert_eq!(
         cause_of(&["--name=y"], &[("ETCD_NAME", "x"), ("ETCD_ELECTION_TIMEOUT", "x")]),
-        Cause::Conflict("ETCD_NAME".into())
+        ConfigErrorKind::Conflict("ETCD_NAME".into())
     );
 }
 
 #[test]
 fn malformed_and_unknown_variables_are_reported() {
     let text = |env| match cause_of(&[], &[env]) {
-        Cause::Flags(text) => text,
+        ConfigErrorKind::Flags(text) => text,
         other => panic!("{other:?}"),
     };
     assert_eq!(text(("ETCD_SNAPSHOT_COUNT", "x")), "invalid value \"x\" for ETCD_SNAPSHOT_COUNT: parse error");

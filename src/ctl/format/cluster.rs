@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::{Printable, encoded, header_lines, id, json};
-use crate::config::value::{quote, show_bytes};
+use crate::config::value::{format_bytes, quote};
 use crate::ctl::output::{Output, Table};
 use crate::pb::etcdserverpb::{
     AlarmResponse, AlarmType, HashKvResponse, Member, MemberListResponse, MoveLeaderResponse, ResponseHeader, StatusResponse,
@@ -181,7 +181,7 @@ pub struct StatusReport(pub Vec<(String, StatusResponse)>);
 
 /// Formats a size as unsigned, like etcdctl, which prints a disabled quota (-1) as 18 EB.
 fn size(bytes: i64) -> String {
-    show_bytes(bytes.cast_unsigned())
+    format_bytes(bytes.cast_unsigned())
 }
 
 impl StatusReport {

@@ -2,7 +2,7 @@
 
 use super::{Printable, json};
 use crate::backup::SnapshotStatus;
-use crate::config::value::show_bytes;
+use crate::config::value::format_bytes;
 use crate::ctl::output::{Output, Table};
 
 impl Printable for SnapshotStatus {
@@ -29,7 +29,7 @@ impl Printable for SnapshotStatus {
 
     fn table(&self) -> Option<Table> {
         let SnapshotStatus { hash, revision, keys, size, version } = self;
-        let row = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), show_bytes(*size), version.clone()];
+        let row = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), format_bytes(*size), version.clone()];
         Some(Table { columns: vec!["hash", "revision", "total keys", "total size", "version"], rows: vec![row] })
     }
 }

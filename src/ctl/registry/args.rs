@@ -129,5 +129,5 @@ fn revision(text: &str) -> Result<i64, String> {
 }
 
 fn go_duration(text: &str) -> Result<Duration, String> {
-    Ok(duration(text)?.span())
+    Ok(duration(text)?.to_duration())
 }

@@ -8,7 +8,7 @@ use futures_lite::future;
 use smol::Timer;
 
 use super::names::Name;
-use crate::client::wait;
+use crate::client::block_on;
 use crate::ctl::Exit;
 use crate::ctl::kv::prefix_end;
 use crate::ctl::output::Output;
@@ -62,7 +62,7 @@ pub fn follow(
             Timer::after(pause).await;
             Ok(None)
         };
-        let notification = wait(future::or(next, timeout))?;
+        let notification = block_on(future::or(next, timeout))?;
         let Some(notification) = notification else {
             if matches!(until, Until::Time(_)) {
                 return Ok(());

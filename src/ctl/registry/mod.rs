@@ -22,7 +22,7 @@ use super::kv::prefix_end;
 use super::native::Run;
 use super::output::{Format, Table};
 use super::session::Session;
-use crate::config::value::show_bytes;
+use crate::config::value::format_bytes;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::mvccpb::{Event, KeyValue};
 pub use args::Registry;
@@ -232,7 +232,7 @@ fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
         change.add(name, event, with_values);
         for (name, change) in change.iter() {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            out.line(format_args!("{revision} {} {name} {}", change.kind(), show_bytes(change.bytes)));
+            out.line(format_args!("{revision} {} {name} {}", change.kind(), format_bytes(change.bytes)));
             let object =
                 |value: &Option<bytes::Bytes>| value.as_ref().map_or_else(Vec::new, |value| view.object(name, value).lines);
             difference(&object(&change.before), &object(&change.after)).iter().for_each(|line| out.line(line));

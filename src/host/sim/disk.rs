@@ -233,7 +233,7 @@ impl SimDisk {
     }
 
     /// Cancels [`Self::crash_after`]. Returns false if the machine has already crashed.
-    pub fn call_off_crash(&self) -> bool {
+    pub fn cancel_crash(&self) -> bool {
         let mut state = self.state();
         state.changes_until_crash = None;
         !state.crashed
@@ -287,7 +287,7 @@ impl SimDisk {
     }
 
     /// Lets held syncs proceed.
-    pub fn let_go(&self) {
+    pub fn release_syncs(&self) {
         self.state().holding = false;
         self.0.syncing.notify_all();
     }

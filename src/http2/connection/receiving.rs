@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Broken, Connection, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING, connection_error};
+use super::{Connection, ConnectionError, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING, connection_error};
 use crate::http2::PREFACE;
 use crate::http2::frame::{self, FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind, setting, u32_at};
-use crate::http2::headers::{Head, HeadersBuilder, HeadersResult};
+use crate::http2::headers::{HeadersBuilder, HeadersResult, RequestHeaders};
 use crate::http2::hpack::Field;
-use crate::http2::stream::{Id, Stream};
+use crate::http2::stream::{Stream, StreamId};
 
 /// Stream errors tolerated per connection.
 const MAX_STREAM_ERRORS: u32 = 1024;
@@ -186,7 +186,7 @@ impl<H> Connection<H> {
         let head = match read {
             Ok(head) => head,
             Err(HeadersResult::TooLarge) => {
-                self.send_head(Id { slot, number }, 431, [], true);
+                self.send_headers(StreamId { slot, number }, 431, [], true);
                 if self.streams.contains(slot) {
                     self.reset_stream(slot, Reason::NO_ERROR);
                 }
@@ -206,13 +206,13 @@ impl<H> Connection<H> {
         let stream = &mut self.streams[slot];
         stream.content_remaining = head.content_length;
         stream.holders = 2;
-        self.requests.push_back(Request { id: Id { slot, number }, head });
+        self.requests.push_back(Request { id: StreamId { slot, number }, head });
         Ok(())
     }
 
     /// Decodes request headers through the cache. A block decodes to the same fields while the
     /// dynamic table is unchanged, and most clients repeat a few blocks.
-    fn decode_headers(&mut self, block: &[u8]) -> Result<Result<Arc<Head>, HeadersResult>, Broken> {
+    fn decode_headers(&mut self, block: &[u8]) -> Result<Result<Arc<RequestHeaders>, HeadersResult>, ConnectionError> {
         if let Some((_, head)) = self.header_cache.iter().find(|(header_cache, _)| **header_cache == *block) {
             return Ok(Ok(head.clone()));
         }
@@ -252,12 +252,12 @@ impl<H> Connection<H> {
     }
 
     /// Decodes a block. Returns whether the dynamic table changed, which clears the header cache.
-    fn decode(&mut self, block: &[u8], each: impl FnMut(Field)) -> Result<bool, Broken> {
+    fn decode(&mut self, block: &[u8], each: impl FnMut(Field)) -> Result<bool, ConnectionError> {
         let table_changed = self.decoder.decode(block, each);
         if table_changed != Ok(false) {
             self.header_cache.clear();
         }
-        table_changed.map_err(|_| Broken { reason: Reason::COMPRESSION_ERROR, why: "HPACK decoding failed" })
+        table_changed.map_err(|_| ConnectionError { reason: Reason::COMPRESSION_ERROR, why: "HPACK decoding failed" })
     }
 
     fn handle_priority(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
@@ -412,9 +412,9 @@ impl<H> Connection<H> {
 
     /// Returns the frame's stream identifier, if the client has opened that stream. Any other is a
     /// connection error (RFC 9113 §5.1).
-    fn non_idle_stream(&self, header: FrameHeader) -> Result<u32, Broken> {
+    fn non_idle_stream(&self, header: FrameHeader) -> Result<u32, ConnectionError> {
         if header.stream == 0 || header.stream.is_multiple_of(2) || header.stream > self.last_stream_id {
-            return Err(Broken { reason: Reason::PROTOCOL_ERROR, why: "frame on a stream that was never opened" });
+            return Err(ConnectionError { reason: Reason::PROTOCOL_ERROR, why: "frame on a stream that was never opened" });
         }
         Ok(header.stream)
     }
@@ -432,21 +432,21 @@ impl<H> Connection<H> {
 
 /// Parses the frame header, if `bytes` contains all of it. An oversized frame is rejected here,
 /// before its payload is buffered (RFC 9113 §4.2).
-pub(in crate::http2) fn parse_frame_header(bytes: &[u8]) -> Result<Option<FrameHeader>, Broken> {
+pub(in crate::http2) fn parse_frame_header(bytes: &[u8]) -> Result<Option<FrameHeader>, ConnectionError> {
     let header = (bytes.len() >= frame::HEADER_LEN).then(|| FrameHeader::read(bytes));
     match header {
         Some(header) if header.length > MAX_FRAME_SIZE => {
-            Err(Broken { reason: Reason::FRAME_SIZE_ERROR, why: "frame larger than 16384 bytes" })
+            Err(ConnectionError { reason: Reason::FRAME_SIZE_ERROR, why: "frame larger than 16384 bytes" })
         }
         header => Ok(header),
     }
 }
 
 /// A frame's payload without its padding.
-pub(in crate::http2) fn unpadded(header: FrameHeader, payload: &[u8]) -> Result<&[u8], Broken> {
+pub(in crate::http2) fn unpadded(header: FrameHeader, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !header.has(flag::PADDED) {
         return Ok(payload);
     }
     let cut = payload.split_first().and_then(|(&padding, rest)| rest.get(..rest.len().checked_sub(usize::from(padding))?));
-    cut.ok_or(Broken { reason: Reason::PROTOCOL_ERROR, why: "padding exceeds the frame payload" })
+    cut.ok_or(ConnectionError { reason: Reason::PROTOCOL_ERROR, why: "padding exceeds the frame payload" })
 }

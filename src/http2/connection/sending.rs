@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::Connection;
 use crate::http2::frame::{FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind};
-use crate::http2::stream::{Id, register_waker};
+use crate::http2::stream::{StreamId, register_waker};
 
 impl<H> Connection<H> {
     /// Waits for flow-control window, and returns how many of the `wanted` bytes may be sent. The
     /// window is not reserved, so the caller must send them immediately.
-    pub fn poll_room(&mut self, id: Id, wanted: usize, cx: &Context<'_>) -> Poll<Result<usize, Reason>> {
+    pub fn poll_capacity(&mut self, id: StreamId, wanted: usize, cx: &Context<'_>) -> Poll<Result<usize, Reason>> {
         let stream = &mut self.streams[id.slot];
         if let Some(reason) = stream.reset {
             return Poll::Ready(Err(reason));
@@ -58,9 +58,9 @@ impl<H> Connection<H> {
 
     /// Sends response headers. Each field is `(name, value, index)`; set `index` for a field that
     /// will be repeated, to add it to the HPACK dynamic table.
-    pub fn send_head<'a>(
+    pub fn send_headers<'a>(
         &mut self,
-        id: Id,
+        id: StreamId,
         status: u16,
         fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>,
         ends: bool,
@@ -69,13 +69,13 @@ impl<H> Connection<H> {
     }
 
     /// Sends trailers, which end the response.
-    pub fn send_trailers<'a>(&mut self, id: Id, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>) {
+    pub fn send_trailers<'a>(&mut self, id: StreamId, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>) {
         self.send_block(id, None, fields, true);
     }
 
     fn send_block<'a>(
         &mut self,
-        id: Id,
+        id: StreamId,
         status: Option<u16>,
         fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>,
         ends: bool,
@@ -123,7 +123,7 @@ impl<H> Connection<H> {
     ///
     /// # Panics
     /// If they exceed the window that [`Connection::poll_capacity`] returned.
-    pub fn send_data(&mut self, id: Id, prefix: &[u8], mut body: Bytes, held: Option<H>, ends: bool) {
+    pub fn send_data(&mut self, id: StreamId, prefix: &[u8], mut body: Bytes, held: Option<H>, ends: bool) {
         let stream = &mut self.streams[id.slot];
         if stream.is_send_closed() {
             return;

@@ -11,7 +11,7 @@ fn row_written_during_checkpoint_stays_in_memory() {
     let checkpoint = store.checkpoint();
     write_put(&store, "a", "2");
     backend.write(|writer| checkpoint.write(writer)).unwrap();
-    store.checkpointed(&checkpoint);
+    store.on_checkpoint_durable(&checkpoint);
     assert_eq!(stored_revisions(&backend), [Revision::first_of(2)]);
     for (revision, value) in [(2, "1"), (3, "2")] {
         let mut result = store.range(&everything(revision)).unwrap().unwrap();
@@ -60,7 +60,7 @@ fn compacted_revision_alone_needs_a_checkpoint() {
 #[test]
 fn corrupt_checkpoint_is_rejected() {
     let valid =
-        |main| encode_row(&RowHead { key: b"k", create_revision: 1, mod_revision: main, version: 1, ..RowHead::default() });
+        |main| encode_row(&RowFields { key: b"k", create_revision: 1, mod_revision: main, version: 1, ..RowFields::default() });
     let key = |main, sub| Revision { main, sub }.to_key().to_vec();
     let number = |n: i64| n.to_be_bytes().to_vec();
     type Rows = Vec<(Table, Vec<u8>, Bytes)>;

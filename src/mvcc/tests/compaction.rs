@@ -37,9 +37,9 @@ fn rows_compacted_in_memory_are_never_written() {
         while store.prune_step() {}
         let checkpoint = store.checkpoint();
         backend.write(|writer| checkpoint.write(writer)).unwrap();
-        store.checkpointed(&checkpoint);
+        store.on_checkpoint_durable(&checkpoint);
         assert_eq!(stored_revisions(&backend), [Revision::first_of(store.current())]);
-        assert!(store.scrubbed(i64::MAX) && !store.is_littered());
+        assert!(store.is_compaction_finished(i64::MAX) && !store.has_compaction_backlog());
     }
 }
 
@@ -52,19 +52,19 @@ fn pinned_row_survives_compaction() {
     write_put(&store, "k", "old");
     checkpoint_fully(&store, &backend);
     let mut rows = store.range(&RangeRequest { key: b"k".to_vec().into(), ..RangeRequest::default() }).unwrap().unwrap().rows;
-    rows.park();
+    rows.release_reader();
     write_put(&store, "k", "new");
     store.batch().compact(3).unwrap();
     while store.prune_step() {}
     let checkpoint = store.checkpoint();
     assert!(checkpoint.leaves_garbage(), "the row is pinned");
     backend.write(|writer| checkpoint.write(writer)).unwrap();
-    store.checkpointed(&checkpoint);
-    assert!(!store.scrubbed(3));
+    store.on_checkpoint_durable(&checkpoint);
+    assert!(!store.is_compaction_finished(3));
     assert_eq!(drain(&mut rows)[0].value, b"old"[..]);
     drop(rows);
     checkpoint_fully(&store, &backend);
-    assert!(store.scrubbed(3));
+    assert!(store.is_compaction_finished(3));
 }
 
 #[test]

@@ -308,7 +308,7 @@ impl Run {
             self.taken = Some((checkpoint, entries, model));
             return;
         }
-        self.store().checkpointed(&checkpoint);
+        self.store().on_checkpoint_durable(&checkpoint);
     }
 
     /// Simulates a crash: reopens the checkpoint and replays the log entries after it.
@@ -410,7 +410,7 @@ impl Run {
         let Ok(expected) = self.model.range(&request, self.model.current) else { return };
         let mut rows = self.store().range(&request).unwrap().unwrap().rows;
         // The test has one thread, so an open reader would deadlock defragmentation.
-        rows.park();
+        rows.release_reader();
         self.pending_reads.push(PendingRead { rows, expected: expected.kvs.into_iter().collect::<Vec<_>>().into_iter() });
     }
 
@@ -431,7 +431,7 @@ impl Run {
             taken <= some
         })
         .unwrap();
-        rows.park();
+        rows.release_reader();
         assert_eq!(rows.len(), expected.len());
         if rows.is_empty() {
             self.pending_reads.swap_remove(at);
@@ -444,10 +444,10 @@ impl Run {
         }
         if let Some((checkpoint, ..)) = self.taken.take() {
             self.backend().write(|writer| checkpoint.write(writer)).unwrap();
-            self.store().checkpointed(&checkpoint);
+            self.store().on_checkpoint_durable(&checkpoint);
         }
         checkpoint_fully(self.store(), self.backend());
-        assert!(self.store().scrubbed(self.model.compacted));
+        assert!(self.store().is_compaction_finished(self.model.compacted));
         assert_eq!(stored_revisions(self.backend()), self.model.left(), "rows left after compaction");
         assert!(self.store().checkpoint().is_empty());
         self.durable = (self.log.len(), self.model.clone());

@@ -26,9 +26,9 @@ fn sort_by_value_respects_response_budget() {
     let (_dir, mut store) = fresh();
     ["a", "b", "c"].iter().for_each(|key| write_put(&store, key, &"v".repeat(1000)));
     let sorted = RangeRequest { sort_target: SortTarget::Value as i32, ..everything(0) };
-    store.limit_answers(2500);
+    store.set_response_budget(2500);
     assert_eq!(run_range(&store, &sorted).err(), Some(Error::AnswerTooLarge));
-    store.limit_answers(3500);
+    store.set_response_budget(3500);
     assert_eq!(run_range(&store, &sorted).unwrap().count, 3);
 }
 
@@ -39,7 +39,7 @@ fn in_memory_rows_count_as_retained_bytes() {
     let backend = backend(&dir);
     let store = open(&backend);
     (0..10).for_each(|n| write_put(&store, &format!("k{n}"), &"v".repeat(1000)));
-    let listed = || store.range(&everything(0)).unwrap().unwrap().rows.listed_bytes();
+    let listed = || store.range(&everything(0)).unwrap().unwrap().rows.retained_bytes();
     assert!((10_000..20_000).contains(&listed()), "{}", listed());
     checkpoint_fully(&store, &backend);
     assert!((100..1000).contains(&listed()), "they are in the checkpoint: {}", listed());

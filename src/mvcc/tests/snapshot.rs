@@ -19,7 +19,7 @@ fn random_step(store: &Store, backend: &Backend, rng: &mut Rng, taken: &mut Opti
             None => *taken = Some(store.checkpoint()),
             Some(checkpoint) => {
                 backend.write(|writer| checkpoint.write(writer)).unwrap();
-                store.checkpointed(&checkpoint);
+                store.on_checkpoint_durable(&checkpoint);
             }
         },
     }
@@ -42,7 +42,7 @@ fn snapshot_is_isolated_from_later_changes() {
         let mut checkpoint = None;
         (0..rng.below(80)).for_each(|_| random_step(&store, &backend, &mut rng, &mut checkpoint));
 
-        let mut snapshot = store.copy();
+        let mut snapshot = store.snapshot();
         let expected = contents(&store, snapshot.revision());
         let mut rows = Vec::new();
         while snapshot.page(1, |revision, row| rows.push((revision, row.to_vec()))).unwrap() {
@@ -52,7 +52,10 @@ fn snapshot_is_isolated_from_later_changes() {
         let restored = Arc::new(Backend::open(&dir.path().join("restored"), OPTIONS).unwrap());
         let fill = |writer: &mut crate::backend::Writer<'_>| {
             rows.iter().try_for_each(|(revision, row)| writer.append(Table::Row, &revision.to_key(), row))?;
-            snapshot.numbers().into_iter().try_for_each(|(name, number)| writer.put(Table::Meta, name, &number.to_be_bytes()))
+            snapshot
+                .meta_entries()
+                .into_iter()
+                .try_for_each(|(name, number)| writer.put(Table::Meta, name, &number.to_be_bytes()))
         };
         restored.write(fill).unwrap();
         assert_eq!(contents(&open(&restored), snapshot.revision()), expected);
@@ -61,10 +64,10 @@ fn snapshot_is_isolated_from_later_changes() {
         drop(snapshot);
         checkpoint.into_iter().for_each(|checkpoint| {
             backend.write(|writer| checkpoint.write(writer)).unwrap();
-            store.checkpointed(&checkpoint);
+            store.on_checkpoint_durable(&checkpoint);
         });
         checkpoint_fully(&store, &backend);
-        assert!(store.scrubbed(i64::MAX));
+        assert!(store.is_compaction_finished(i64::MAX));
     }
 }
 
@@ -75,7 +78,7 @@ fn single_page_snapshot_excludes_later_writes() {
     for key in ["a", "b", "c"] {
         write_put(&store, key, "value");
     }
-    let mut snapshot = store.copy();
+    let mut snapshot = store.snapshot();
     write_put(&store, "d", "value");
     let mut revisions = Vec::new();
     while snapshot.page(usize::MAX, |revision, _| revisions.push(revision.main)).unwrap() {}

@@ -41,6 +41,10 @@ use super::{Event, EventKind, History};
 use queue::Queue;
 use watchers::{Slot, Watchers};
 
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{DEFAULT_MEMORY_BUDGET as MOST_BYTES, MAX_BATCH_BYTES as JOINED_BYTES, WatchHub as Hub};
+
 /// The parameters of a `WatchCreateRequest`.
 #[derive(Clone, Debug, Default)]
 pub struct NewWatch {
@@ -74,7 +78,7 @@ pub struct WatchOptions {
 
 /// The size, in bytes, up to which consecutive transactions are merged into one watch response. A
 /// single transaction may exceed it.
-pub const JOINED_BYTES: usize = 256 << 10;
+pub const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Memory limits for watches. Event sizes are in bytes, as computed by [`queue::cost_of`].
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +112,7 @@ const LIMITS: Limits = Limits {
     queue: 2 << 20,
     per_watch: 512,
     page: 1 << 20,
-    response: JOINED_BYTES,
+    response: MAX_BATCH_BYTES,
     control_responses: 512,
     watches: 128 << 20,
     queues: 128 << 20,
@@ -117,7 +121,7 @@ const LIMITS: Limits = Limits {
 
 /// The default memory budget in bytes, and the largest useful argument to
 /// [`WatchHub::with_memory_budget`].
-pub const MOST_BYTES: usize = LIMITS.watches;
+pub const DEFAULT_MEMORY_BUDGET: usize = LIMITS.watches;
 
 /// The measured cost of a watch in bytes, excluding its keys: its entries in the stream, the hub
 /// and the range lookup.
@@ -147,7 +151,7 @@ impl Watcher {
 }
 
 /// Distributes the store's events to all watch streams.
-pub struct Hub {
+pub struct WatchHub {
     history: Arc<dyn History>,
     limits: Limits,
     counters: Counters,
@@ -168,21 +172,21 @@ struct Synced {
     watcher: Watcher,
 }
 
-impl Hub {
+impl WatchHub {
     /// Creates a hub for a store whose current main revision is `published`.
-    pub fn new(history: Arc<dyn History>, published: i64) -> Arc<Hub> {
-        Hub::with_limits(history, published, LIMITS)
+    pub fn new(history: Arc<dyn History>, published: i64) -> Arc<WatchHub> {
+        WatchHub::with_limits(history, published, LIMITS)
     }
 
     /// Like [`WatchHub::new`], with a budget of `bytes` for watches and another of `bytes` for
     /// queued events.
-    pub fn within(bytes: usize, history: Arc<dyn History>, published: i64) -> Arc<Hub> {
-        Hub::with_limits(history, published, Limits { watches: bytes, queues: bytes, ..LIMITS })
+    pub fn with_memory_budget(bytes: usize, history: Arc<dyn History>, published: i64) -> Arc<WatchHub> {
+        WatchHub::with_limits(history, published, Limits { watches: bytes, queues: bytes, ..LIMITS })
     }
 
-    fn with_limits(history: Arc<dyn History>, published: i64, limits: Limits) -> Arc<Hub> {
+    fn with_limits(history: Arc<dyn History>, published: i64, limits: Limits) -> Arc<WatchHub> {
         let state = Mutex::new(HubState { watches: 0, published, synced: Watchers::default(), matches: Matches::default() });
-        Arc::new(Hub { history, limits, counters: Counters::default(), state })
+        Arc::new(WatchHub { history, limits, counters: Counters::default(), state })
     }
 
     /// Queues applied events for the synced watchers. `events` must be whole transactions in
@@ -221,7 +225,7 @@ impl Hub {
     /// Advances to `revision` after a snapshot was installed. The events in between were never
     /// published, so every watcher becomes unsynced: it reads them from history, or is canceled if
     /// they are compacted.
-    pub fn jump(&self, revision: i64) {
+    pub fn on_snapshot_installed(&self, revision: i64) {
         let mut wakers = Vec::new();
         let mut state = self.lock();
         let next = state.published + 1;
@@ -238,7 +242,7 @@ impl Hub {
     }
 
     /// Opens a stream with no watches.
-    pub fn open_stream(self: &Arc<Hub>) -> WatchStream {
+    pub fn open_stream(self: &Arc<WatchHub>) -> WatchStream {
         WatchStream::new(self.clone())
     }
 

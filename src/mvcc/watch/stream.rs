@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use super::queue::{self, Delivery, Queue, Refusal};
 use super::watchers::{Slot, WatchedKeys, Watchers};
-use super::{Hub, HubState, Matches, NewWatch, Synced, WATCH_OVERHEAD, Watcher};
+use super::{HubState, Matches, NewWatch, Synced, WATCH_OVERHEAD, WatchHub, Watcher};
 use crate::error::Fault;
 use crate::mvcc::{Event, History, HistoryError, HistoryPage};
 
@@ -19,7 +19,7 @@ const WATCHERS_PER_LOCK: usize = 256;
 /// The stream's task takes deliveries with [`WatchStream::poll_next`]. When none is pending, it
 /// calls [`WatchStream::catch_up`] to read history for unsynced watchers.
 pub struct WatchStream {
-    hub: Arc<Hub>,
+    hub: Arc<WatchHub>,
     queue: Arc<Queue>,
     watches: BTreeMap<i64, Watch>,
     /// The lowest watch id that has not been assigned automatically.
@@ -77,7 +77,7 @@ impl CatchUp {
 }
 
 impl WatchStream {
-    pub(super) fn new(hub: Arc<Hub>) -> WatchStream {
+    pub(super) fn new(hub: Arc<WatchHub>) -> WatchStream {
         hub.counters.streams.fetch_add(1, Ordering::Relaxed);
         let queue = Arc::new(Queue::new(&hub.limits));
         WatchStream {
@@ -305,7 +305,7 @@ impl WatchStream {
     ///
     /// # Errors
     /// A fault if the checkpoint could not be read.
-    pub fn caught_up(&mut self, read: PageRead) -> Result<(), Fault> {
+    pub fn finish_catch_up(&mut self, read: PageRead) -> Result<(), Fault> {
         self.is_reading = false;
         match read.0 {
             Ok(page) => self.deliver(&page),

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::Hub;
+use super::WatchHub;
 use crate::error::Fault;
-use crate::mvcc::{Event, EventKind, History, HistoryError, HistoryPage, Prev, Revision, RowHead, encode_delete, encode_row};
+use crate::mvcc::{Event, EventKind, History, HistoryError, HistoryPage, Prev, Revision, RowFields, encode_delete, encode_row};
 
 /// A SplitMix64 generator. The same seed reproduces the same run.
 pub(crate) struct Rng(u64);
@@ -82,7 +82,7 @@ impl FakeHistory {
     }
 
     /// Makes every later read fail with a fault.
-    pub(crate) fn break_down(&self) {
+    pub(crate) fn fail_reads(&self) {
         self.0.lock().unwrap().is_broken = true;
     }
 
@@ -99,9 +99,14 @@ impl FakeHistory {
             let revision = Revision { main, sub: events.len() as u32 };
             let create_revision = old.as_ref().map_or(main, |old| old.1);
             let kv = match value {
-                Some(value) => {
-                    encode_row(&RowHead { key: key.as_bytes(), create_revision, mod_revision: main, version: 1, value, lease: 0 })
-                }
+                Some(value) => encode_row(&RowFields {
+                    key: key.as_bytes(),
+                    create_revision,
+                    mod_revision: main,
+                    version: 1,
+                    value,
+                    lease: 0,
+                }),
                 None => encode_delete(key.as_bytes(), main),
             };
             let kind = if value.is_some() { EventKind::Put } else { EventKind::Delete };
@@ -130,7 +135,7 @@ impl FakeHistory {
     }
 
     /// Applies one transaction and publishes it.
-    pub(crate) fn commit(&self, hub: &Hub, changes: &[Change<'_>]) {
+    pub(crate) fn commit(&self, hub: &WatchHub, changes: &[Change<'_>]) {
         let events = self.apply(changes);
         hub.publish(&events, self.current());
     }

@@ -12,12 +12,12 @@ use std::task::{Context, Poll, Waker};
 
 use super::queue::Queue;
 use super::testing::{Change, FakeHistory, Rng};
-use super::{Delivery, Hub, Limits, NewWatch, Refusal, WatchOptions, WatchStream, WatchedKeys, Watcher};
+use super::{Delivery, Limits, NewWatch, Refusal, WatchHub, WatchOptions, WatchStream, WatchedKeys, Watcher};
 use crate::mvcc::{Event, EventKind};
 
-fn new_hub() -> (Arc<FakeHistory>, Arc<Hub>) {
+fn new_hub() -> (Arc<FakeHistory>, Arc<WatchHub>) {
     let history = FakeHistory::new();
-    let hub = Hub::new(history.clone(), 1);
+    let hub = WatchHub::new(history.clone(), 1);
     (history, hub)
 }
 
@@ -63,7 +63,7 @@ fn queued(stream: &mut WatchStream) -> Vec<String> {
 fn drain(stream: &mut WatchStream) -> Vec<String> {
     let mut responses = queued(stream);
     while let Some(catch_up) = stream.catch_up() {
-        stream.caught_up(catch_up.read()).unwrap();
+        stream.finish_catch_up(catch_up.read()).unwrap();
         responses.extend(queued(stream));
     }
     responses

@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::net::reach::{in_time, resolve};
+use crate::net::reach::{lookup_with_timeout, resolve};
 
 /// The subject alternative names of a certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub async fn check(certificate: &CertificateDer<'_>, from: IpAddr) -> Result<(),
         }
     }
     if !names.hosts.is_empty()
-        && let Some(name) = in_time(move || reverse_lookup(from)).await.flatten()
+        && let Some(name) = lookup_with_timeout(move || reverse_lookup(from)).await.flatten()
         && names.hosts.iter().any(|host| matches_san(&name, host))
     {
         return Ok(());

@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::files;
 use crate::config::Tls;
 use crate::error::Fault;
-use crate::host::CERTAINLY_PAST;
+use crate::host::MIN_VALID_UNIX_TIME;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -34,7 +34,7 @@ pub fn with_auto_certificate(tls: &Tls, dir: &Path, hosts: &[String]) -> Result<
     let files = Files { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
     if !files.are_usable() {
         // If the wall clock is not set yet, an expiry counted from it would already be in the past.
-        let years = (now() >= CERTAINLY_PAST).then_some(tls.self_signed_validity_years.max(1));
+        let years = (now() >= MIN_VALID_UNIX_TIME).then_some(tls.self_signed_validity_years.max(1));
         files
             .create(dir, hosts, years)
             .map_err(|why| Fault::new(format!("cannot generate a self-signed certificate in {}: {why}", dir.display())))?;

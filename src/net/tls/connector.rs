@@ -35,7 +35,7 @@ impl TlsConnector {
 
 /// Explains to an operator why a handshake with a peer failed. With TLS 1.3, the error may come
 /// from the first read.
-pub fn refusal_of_server(error: &io::Error) -> String {
+pub fn explain_connect_error(error: &io::Error) -> String {
     use CertificateError as Bad;
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) else { return error.to_string() };
     match cause {

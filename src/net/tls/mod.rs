@@ -28,8 +28,12 @@ use crate::config::Tls;
 use crate::error::Fault;
 
 pub use auto::with_auto_certificate;
-pub use connector::{TlsConnector, refusal_of_server};
+pub use connector::{TlsConnector, explain_connect_error};
 pub use files::client_config;
+
+// Names from the first release.
+#[doc(hidden)]
+pub use self::{Negotiated as Secured, explain_accept_error as reason, explain_connect_error as refusal_of_server};
 
 /// Performs the server side of TLS handshakes.
 pub struct TlsAcceptor {
@@ -73,7 +77,7 @@ pub enum Protocol {
 }
 
 /// An accepted connection after its TLS handshake, if it needs one.
-pub struct Secured {
+pub struct Negotiated {
     /// The decrypted stream.
     pub stream: Stream,
     /// Whether the connection uses TLS.
@@ -92,13 +96,13 @@ impl TlsAcceptor {
 
     /// Like [`TlsAcceptor::new`], for a peer listener. A peer's certificate must also match its
     /// source address, unless `--peer-skip-client-san-verification` is set.
-    pub fn for_members(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
+    pub fn for_peers(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
         let files = Reloadable::new(tls, files::server_config)?;
         Ok(Arc::new(TlsAcceptor { files, checks_address: !tls.skip_client_san_verification }))
     }
 
     /// Performs the handshake. `from` is the client's IP address, or `None` on a Unix socket.
-    pub async fn accept(self: Arc<Self>, stream: Stream, from: Option<IpAddr>) -> io::Result<Secured> {
+    pub async fn accept(self: Arc<Self>, stream: Stream, from: Option<IpAddr>) -> io::Result<Negotiated> {
         // Checking the files may block on a stalled disk.
         let acceptor = self.clone();
         let config = smol::unblock(move || acceptor.files.current()).await;
@@ -114,7 +118,7 @@ impl TlsAcceptor {
             address::check(certificate, from).await.map_err(io::Error::other)?;
         }
         let common_name = certificate.and_then(names::common_name);
-        Ok(Secured { stream: Stream::new(stream), tls: true, protocol, common_name })
+        Ok(Negotiated { stream: Stream::new(stream), tls: true, protocol, common_name })
     }
 }
 
@@ -144,7 +148,7 @@ impl<C> Reloadable<C> {
 }
 
 /// Explains to an operator why a client's handshake failed.
-pub fn reason(error: &io::Error) -> String {
+pub fn explain_accept_error(error: &io::Error) -> String {
     use CertificateError as Bad;
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) else { return error.to_string() };
     match cause {

@@ -24,7 +24,7 @@ use crate::config::TlsVersion;
 use crate::net::testing::pipe;
 
 /// A CA that issues test certificates.
-pub struct Authority {
+pub struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
@@ -35,13 +35,13 @@ pub struct Pair {
     pub key: String,
 }
 
-impl Authority {
-    pub fn new() -> Authority {
+impl TestCa {
+    pub fn new() -> TestCa {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
-        Authority { issuer: Issuer::new(params, key), pem }
+        TestCa { issuer: Issuer::new(params, key), pem }
     }
 
     pub fn sign(&self, common_name: &str, serial: u64, names: &[&str]) -> Pair {
@@ -75,12 +75,12 @@ impl Authority {
 /// A directory with the files of a server.
 pub struct Files {
     pub dir: TempDir,
-    pub authority: Authority,
+    pub authority: TestCa,
 }
 
 impl Files {
     pub fn new() -> Files {
-        let files = Files { dir: tempfile::tempdir().unwrap(), authority: Authority::new() };
+        let files = Files { dir: tempfile::tempdir().unwrap(), authority: TestCa::new() };
         files.write_pair(&files.authority.sign("server", 1, &["localhost"]));
         files.write("ca.pem", &files.authority.pem);
         files
@@ -156,7 +156,7 @@ impl Client<'_> {
 
 /// The outcome of a handshake on both sides.
 struct Handshake {
-    server: io::Result<Secured>,
+    server: io::Result<Negotiated>,
     /// The common name of the server's certificate, if the handshake succeeded.
     client: io::Result<String>,
 }
@@ -205,7 +205,7 @@ fn trusted_client_is_accepted_with_its_common_name() {
 #[test]
 fn untrusted_clients_are_rejected() {
     let files = Files::new();
-    let stranger = Authority::new().sign("apiserver", 7, &[]);
+    let stranger = TestCa::new().sign("apiserver", 7, &[]);
     // A CA file alone also makes client certificates mandatory.
     for tls in [files.mutual(), Tls { client_cert_auth: false, ..files.mutual() }] {
         let acceptor = TlsAcceptor::new(&tls).unwrap();
@@ -244,7 +244,7 @@ fn rotated_files_apply_to_the_next_handshake() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.mutual()).unwrap();
     let old = files.authority.sign("client", 7, &[]);
-    let new_authority = Authority::new();
+    let new_authority = TestCa::new();
     let new = new_authority.sign("client", 7, &[]);
     let name = |pair| handshake(&acceptor, Client { pair: Some(pair), ..Client::default() }).client.ok();
     assert_eq!((name(&old).as_deref(), name(&new).as_deref()), (Some("server"), None));
@@ -388,7 +388,9 @@ fn version_1_certificate_error_gives_a_remedy() {
     let refused = rustls::server::ParsedCertificate::try_from(&CertificateDer::from(&der[..])).err().unwrap();
     let text = BASE64_STANDARD.encode(&der);
     files.write("cert.pem", format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"));
-    for message in [reason(&io::Error::other(refused)), TlsAcceptor::new(&files.server()).err().unwrap().to_string()] {
+    for message in
+        [explain_accept_error(&io::Error::other(refused)), TlsAcceptor::new(&files.server()).err().unwrap().to_string()]
+    {
         assert!(message.contains("version 1") && message.contains("-extfile"), "{message}");
     }
 }
@@ -507,8 +509,8 @@ fn peer_handshake(acceptor: &Arc<TlsAcceptor>, connector: &Arc<TlsConnector>, ho
         };
         let (server, client) = futures_lite::future::zip(server, client).await;
         (
-            server.err().map_or(String::new(), |error| reason(&error)),
-            client.err().map_or(String::new(), |e| refusal_of_server(&e)),
+            server.err().map_or(String::new(), |error| explain_accept_error(&error)),
+            client.err().map_or(String::new(), |e| explain_connect_error(&e)),
         )
     })
 }
@@ -516,7 +518,7 @@ fn peer_handshake(acceptor: &Arc<TlsAcceptor>, connector: &Arc<TlsConnector>, ho
 #[test]
 fn peers_verify_ca_and_host_name() {
     let (files, strangers) = (Files::new(), Files::new());
-    let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
+    let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
     let handshake = |connector: &Arc<TlsConnector>, host: &str| peer_handshake(&acceptor, connector, host, "127.0.0.1");
     assert_eq!(handshake(&connector, "localhost"), (String::new(), String::new()));
@@ -544,7 +546,7 @@ fn peers_may_share_a_self_signed_certificate() {
     let shared = Pair { cert: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() };
     files.write_pair(&shared);
     files.write("ca.pem", &shared.cert);
-    let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
+    let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
     assert_eq!(peer_handshake(&acceptor, &connector, "localhost", "127.0.0.1"), (String::new(), String::new()));
     assert!(peer_handshake(&acceptor, &connector, "10.0.0.9", "127.0.0.1").1.contains("subject alternative name"));
@@ -557,14 +559,14 @@ fn peers_may_share_a_self_signed_certificate() {
     files.write("cert.pem", &old);
     files.write("ca.pem", &old);
     let expired = TlsConnector::new(&files.mutual()).unwrap();
-    let (_, client) = peer_handshake(&TlsAcceptor::for_members(&files.mutual()).unwrap(), &expired, "localhost", "127.0.0.1");
+    let (_, client) = peer_handshake(&TlsAcceptor::for_peers(&files.mutual()).unwrap(), &expired, "localhost", "127.0.0.1");
     assert!(!client.is_empty(), "an expired certificate was accepted");
 }
 
 #[test]
 fn connector_enforces_allowed_names() {
     let files = Files::new();
-    let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
+    let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
     for (name, is_allowed) in [("server", true), ("other", false)] {
         let restricted = Tls { allowed_cns: vec![name.to_owned()], ..files.mutual() };
         let (_, client) = peer_handshake(&acceptor, &TlsConnector::new(&restricted).unwrap(), "localhost", "127.0.0.1");
@@ -577,8 +579,8 @@ fn connector_enforces_allowed_names() {
 fn peer_address_must_match_its_certificate() {
     let files = Files::new();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
-    let acceptor = TlsAcceptor::for_members(&files.mutual()).unwrap();
-    let lenient = TlsAcceptor::for_members(&Tls { skip_client_san_verification: true, ..files.mutual() }).unwrap();
+    let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
+    let lenient = TlsAcceptor::for_peers(&Tls { skip_client_san_verification: true, ..files.mutual() }).unwrap();
     for (names, from, is_allowed) in [
         (&["localhost", "10.0.0.1"][..], "10.0.0.1", true),
         (&["localhost", "10.0.0.1"], "10.0.0.2", false),
@@ -600,7 +602,7 @@ fn auto_tls_peers_trust_any_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let auto = Tls { auto_tls: true, min_version: TlsVersion::Tls12, max_version: TlsVersion::Tls13, ..Tls::default() };
     let tls = |name: &str| with_auto_certificate(&auto, &dir.path().join(name), &["127.0.0.1".into()]).unwrap();
-    let acceptor = TlsAcceptor::for_members(&tls("one")).unwrap();
+    let acceptor = TlsAcceptor::for_peers(&tls("one")).unwrap();
     let connector = TlsConnector::new(&tls("two")).unwrap();
     assert_eq!(peer_handshake(&acceptor, &connector, "10.0.0.7", "10.0.0.8"), (String::new(), String::new()));
 }

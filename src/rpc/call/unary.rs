@@ -10,7 +10,7 @@ use futures_util::{Stream, StreamExt};
 use super::{CallReport, CallResources, OpenCall};
 use crate::grpc::frame::Reader;
 use crate::grpc::{Code, Status};
-use crate::net::timers::within;
+use crate::net::timers::with_timeout;
 use crate::rpc::budget::{CapacityWaiter, Reservation};
 use crate::rpc::service::{MethodId, RESPONSE_STALL_TIMEOUT, UnaryResponse};
 use crate::rpc::stream::{CallError, ClientGone, Incoming, Segment, Sender};
@@ -28,7 +28,7 @@ async fn run_unary(shared: &CallResources, open_call: OpenCall) {
     if call.deadline.is_some_and(|at| at <= shared.timers.now()) {
         return sender.finish(Err(&Status::deadline_exceeded()));
     }
-    let mut alarm = call.deadline.map(|at| shared.alarms.alarm(at, id));
+    let mut alarm = call.deadline.map(|at| shared.alarms.wait_until(at, id));
     let mut report = CallReport::new(shared, method);
     // The request stays charged until the handler returns, because the handler keeps it alive.
     let mut incoming = Incoming::new(Reader::new(shared.message_limit, encoding), body, &shared.requests, Code::Unknown);
@@ -119,8 +119,12 @@ async fn send_chunks(
         let reserved = match prefix {
             Some(_) => None,
             None => {
-                match within(&*shared.timers, RESPONSE_STALL_TIMEOUT, unless_client_gone(sender, shared.replies.reserve(reserve)))
-                    .await
+                match with_timeout(
+                    &*shared.timers,
+                    RESPONSE_STALL_TIMEOUT,
+                    unless_client_gone(sender, shared.replies.reserve(reserve)),
+                )
+                .await
                 {
                     Some(reserved) => Some(reserved?),
                     None => return STALLED,
@@ -140,7 +144,7 @@ async fn send_chunks(
         };
         let segment = segment.charged_to(&shared.replies);
         drop(reserved);
-        match within(&*shared.timers, RESPONSE_STALL_TIMEOUT, sender.send(segment)).await {
+        match with_timeout(&*shared.timers, RESPONSE_STALL_TIMEOUT, sender.send(segment)).await {
             Some(sent) => sent?,
             None => return STALLED,
         }

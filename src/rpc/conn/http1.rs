@@ -22,7 +22,7 @@ use super::settings::BUFFER_GROWTH;
 use super::shutdown::{Phase, Registration};
 use crate::net::BoxFuture;
 use crate::net::stream::{Stream, poll_read_scratch};
-use crate::net::timers::{Timers, within};
+use crate::net::timers::{Timers, with_timeout};
 use crate::rpc::budget::{Budget, Reservation};
 use crate::rpc::service::{Body, Endpoints};
 
@@ -81,7 +81,7 @@ async fn dispatch(
     let limit = conn.settings.message_limit();
     let (head, body) = request.into_parts();
     let mut held = requests.charge(0);
-    match within(&*conn.timers, BODY_TIMEOUT, read_body(body, limit, &mut held)).await {
+    match with_timeout(&*conn.timers, BODY_TIMEOUT, read_body(body, limit, &mut held)).await {
         Some(Ok(body)) => endpoints.answer(conn.peer.clone(), Request::from_parts(head, body)).await,
         Some(Err(BodyError::TooLong)) => {
             plain_text(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is larger than {limit} bytes\n"))

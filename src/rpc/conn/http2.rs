@@ -22,9 +22,9 @@ use super::shutdown::{Phase, Registration};
 use crate::grpc::frame::Encoding;
 use crate::grpc::metadata::parse_timeout;
 use crate::grpc::{Code, Status};
-use crate::http2::{Head, Reason, Settings};
+use crate::http2::{Reason, RequestHeaders, Settings};
 use crate::net::stream::{Socket, Stream};
-use crate::net::timers::{Alarms, Armed, within};
+use crate::net::timers::{ArmedTimer, DeadlineQueue, with_timeout};
 use crate::rpc::budget::{Budget, Reservation};
 use crate::rpc::call::{self, CallResources, FinishedCalls, OpenCall};
 use crate::rpc::service::{Call, Endpoints, Route};
@@ -51,7 +51,7 @@ const FIELD_OVERHEAD: usize = 96;
 /// Serves a connection, whose preface is still unread, until it closes.
 pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration) {
     let mut connection = Connection::new(stream, conn.clone(), registration, run_job);
-    match within(&*conn.timers, PREFACE_TIMEOUT, poll_fn(|cx| connection.poll_established(cx))).await {
+    match with_timeout(&*conn.timers, PREFACE_TIMEOUT, poll_fn(|cx| connection.poll_established(cx))).await {
         Some(Ok(())) => {
             poll_fn(|cx| connection.poll_turn(cx)).await;
             if connection.is_over {
@@ -103,8 +103,8 @@ struct Connection<A, F> {
     run_job: A,
     /// The jobs in progress.
     jobs: FuturesUnordered<F>,
-    alarms: Arc<Alarms>,
-    armed: Armed,
+    alarms: Arc<DeadlineQueue>,
+    armed: ArmedTimer,
     budget: ConnectionBudgets,
     finished: Arc<FinishedCalls>,
     keepalive: Keepalive,
@@ -120,7 +120,7 @@ struct Closed;
 
 impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection<A, F> {
     fn new(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration, run_job: A) -> Self {
-        let alarms = Alarms::new(conn.timers.clone());
+        let alarms = DeadlineQueue::new(conn.timers.clone());
         let (budget, finished) = (conn.memory.of_connection(), Arc::<FinishedCalls>::default());
         let (streams, socket) = (Streams::new(settings(&conn), &budget.unread), Socket::new(stream));
         let shared = conn.offer.services.as_ref().map(|services| {
@@ -143,7 +143,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
         let keepalive = Keepalive::new(conn.timers.clone(), interval, timeout);
         let jobs = FuturesUnordered::new();
         let pings = PingPolicy::new(conn.settings.keepalive_min_time);
-        let (armed, calls, draining) = (Armed::default(), 0, false);
+        let (armed, calls, draining) = (ArmedTimer::default(), 0, false);
         Connection {
             streams,
             socket,
@@ -250,7 +250,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
             })
             .await;
         };
-        within(&*conn.timers, LINGER_TIMEOUT, or(drain_socket, registration.reached(Phase::Close))).await;
+        with_timeout(&*conn.timers, LINGER_TIMEOUT, or(drain_socket, registration.reached(Phase::Close))).await;
     }
 
     fn drain(&mut self) {
@@ -301,7 +301,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
         finished
     }
 
-    fn start_request(&mut self, head: Arc<Head>, body: RequestBody, writer: ResponseWriter) {
+    fn start_request(&mut self, head: Arc<RequestHeaders>, body: RequestBody, writer: ResponseWriter) {
         let content_type = head.get("content-type").unwrap_or_default();
         let cost = CALL_OVERHEAD + header_bytes(&head);
         let mut reservation = self.budget.calls.charge(0);
@@ -336,7 +336,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
     fn start_call(
         &mut self,
         shared: Arc<CallResources>,
-        head: &Arc<Head>,
+        head: &Arc<RequestHeaders>,
         body: RequestBody,
         sender: Sender,
         reservation: Reservation,
@@ -380,7 +380,7 @@ struct Opened {
 
 /// Validates a gRPC request's headers, in grpc-go's order and with its errors. The error includes
 /// the HTTP status.
-fn open(conn: &ConnectionContext, shared: &CallResources, head: &Arc<Head>) -> Result<Opened, (u16, Status)> {
+fn open(conn: &ConnectionContext, shared: &CallResources, head: &Arc<RequestHeaders>) -> Result<Opened, (u16, Status)> {
     let timeout = head.get("grpc-timeout").map(|value| parse_timeout(&text(value)));
     let timeout =
         timeout.transpose().map_err(|why| (400, Status::new(Code::Internal, format!("malformed grpc-timeout: {why}"))))?;
@@ -425,7 +425,7 @@ fn text(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// Approximate memory of a request's headers, in bytes.
-fn header_bytes(head: &Head) -> usize {
+fn header_bytes(head: &RequestHeaders) -> usize {
     head.size + FIELD_OVERHEAD * head.fields.len()
 }
 

@@ -12,8 +12,8 @@ use http::{Method, Request, Response, StatusCode, Uri};
 
 use super::context::{ConnectionContext, overloaded_response, plain_text};
 use super::settings::{BUFFER_GROWTH, ConnectionBudgets};
-use crate::http2::Head;
-use crate::net::timers::within;
+use crate::http2::RequestHeaders;
+use crate::net::timers::with_timeout;
 use crate::rpc::budget::{Budget, Reservation};
 use crate::rpc::service::{Body, Endpoints};
 use crate::rpc::stream::{ClientGone, RequestBody, ResponseWriter, Segment, header_map};
@@ -25,7 +25,7 @@ const HTTP_RESPONSE_BYTES: usize = 128 * 1024;
 
 /// A request other than gRPC, with both halves of its stream.
 pub struct HttpRequest {
-    pub head: Arc<Head>,
+    pub head: Arc<RequestHeaders>,
     pub body: RequestBody,
     pub writer: ResponseWriter,
 }
@@ -41,7 +41,7 @@ pub async fn serve(
     let is_head = head.method == "HEAD";
     let limit = conn.settings.message_limit();
     let mut held = budget.requests.charge(0);
-    let whole = within(&*conn.timers, BODY_TIMEOUT, read_body(body, limit, &mut held)).await;
+    let whole = with_timeout(&*conn.timers, BODY_TIMEOUT, read_body(body, limit, &mut held)).await;
     let reserved = unless_client_gone(budget.replies.reserve(HTTP_RESPONSE_BYTES), &mut writer).await?;
     let response = match whole.map(|whole| whole.and_then(|body| as_http(&head, body))) {
         Some(Ok(request)) => unless_client_gone(endpoints.answer(conn.peer.clone(), request), &mut writer).await?,
@@ -60,7 +60,7 @@ pub async fn serve(
 }
 
 /// Converts a request to the form that [`Endpoints`] takes.
-fn as_http(head: &Head, body: Bytes) -> Result<Request<Bytes>, BodyError> {
+fn as_http(head: &RequestHeaders, body: Bytes) -> Result<Request<Bytes>, BodyError> {
     let mut uri = Uri::builder().path_and_query(&*head.path);
     if let Some(authority) = &head.authority {
         uri = uri.scheme(&*head.scheme).authority(&**authority);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use crate::http2::Signs;
+use crate::http2::Activity;
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 
@@ -81,7 +81,7 @@ impl PingPolicy {
 
     /// Records the activity since the last call. Returns false if the client has pinged too often.
     #[must_use]
-    pub fn record(&mut self, signs: Signs, has_calls: bool, now: Duration) -> bool {
+    pub fn record(&mut self, signs: Activity, has_calls: bool, now: Duration) -> bool {
         for _ in 0..signs.pings {
             self.ping(has_calls, now);
         }
@@ -106,7 +106,7 @@ impl PingPolicy {
 mod tests {
     use super::*;
 
-    const PING: Signs = Signs { pings: 1, has_replied: false };
+    const PING: Activity = Activity { pings: 1, has_replied: false };
 
     fn policy() -> PingPolicy {
         PingPolicy::new(Duration::from_secs(5))
@@ -121,7 +121,7 @@ mod tests {
         let mut policy = policy();
         let allowed: Vec<bool> = (0..4).map(|at| policy.record(PING, true, secs(at))).collect();
         assert_eq!(allowed, [true, true, true, false]);
-        assert!(!self::policy().record(Signs { pings: 4, has_replied: false }, true, secs(0)), "at once");
+        assert!(!self::policy().record(Activity { pings: 4, has_replied: false }, true, secs(0)), "at once");
     }
 
     #[test]
@@ -140,8 +140,8 @@ mod tests {
     #[test]
     fn ping_after_a_response_is_free() {
         let mut policy = policy();
-        assert!((0..100).all(|_| policy.record(Signs { pings: 1, has_replied: true }, true, secs(0))));
-        assert!(policy.record(Signs { pings: 3, has_replied: false }, true, secs(0)), "one is free, two are tolerated");
+        assert!((0..100).all(|_| policy.record(Activity { pings: 1, has_replied: true }, true, secs(0))));
+        assert!(policy.record(Activity { pings: 3, has_replied: false }, true, secs(0)), "one is free, two are tolerated");
         assert!(!policy.record(PING, true, secs(0)));
     }
 

@@ -31,8 +31,8 @@ use crate::config::{ListenAddr, ListenUrl};
 use crate::error::Fault;
 use crate::net::poller::adopt;
 use crate::net::stream::Stream;
-use crate::net::timers::within;
-use crate::net::tls::{self, Protocol, Secured, TlsAcceptor};
+use crate::net::timers::with_timeout;
+use crate::net::tls::{self, Negotiated, Protocol, TlsAcceptor};
 use crate::rpc::service::{Peer, PeerAddr};
 
 /// Length of the listen backlog.
@@ -225,13 +225,13 @@ impl ConnectionServer {
         mut registration: Registration,
     ) {
         let secured = async { secure(socket.open()?, addr.ip(), security).await };
-        let secured = within(&**self.timers(), HANDSHAKE_TIMEOUT, secured);
+        let secured = with_timeout(&**self.timers(), HANDSHAKE_TIMEOUT, secured);
         let stopped = async {
             registration.reached(Phase::Drain).await;
             Some(Err(io::ErrorKind::ConnectionAborted.into()))
         };
         match futures_lite::future::or(secured, stopped).await {
-            Some(Ok(Secured { stream, tls, protocol, common_name })) => {
+            Some(Ok(Negotiated { stream, tls, protocol, common_name })) => {
                 let peer = Peer { addr, tls, common_name };
                 self.serve_registered(executor, stream, protocol, peer, services, registration).await;
             }
@@ -239,13 +239,13 @@ impl ConnectionServer {
             Some(Err(error)) if has_hung_up(&error) => {
                 log::debug!("remote-addr":% = addr, error:% = error; "client disconnected during the TLS handshake");
             }
-            Some(Err(error)) => reject(&addr, &tls::reason(&error)),
+            Some(Err(error)) => reject(&addr, &tls::explain_accept_error(&error)),
             None => reject(&addr, &format!("no TLS handshake in {HANDSHAKE_TIMEOUT:?}")),
         }
     }
 }
 
-async fn secure(mut stream: Stream, from: Option<IpAddr>, security: Security) -> io::Result<Secured> {
+async fn secure(mut stream: Stream, from: Option<IpAddr>, security: Security) -> io::Result<Negotiated> {
     let acceptor = match security {
         Security::Tls(acceptor) => Some(acceptor),
         Security::Either(acceptor) if starts_with_tls(&mut stream).await? => Some(acceptor),
@@ -253,7 +253,7 @@ async fn secure(mut stream: Stream, from: Option<IpAddr>, security: Security) ->
     };
     match acceptor {
         Some(acceptor) => acceptor.accept(stream, from).await,
-        None => Ok(Secured { stream, tls: false, protocol: Protocol::Unsaid, common_name: None }),
+        None => Ok(Negotiated { stream, tls: false, protocol: Protocol::Unsaid, common_name: None }),
     }
 }
 

@@ -14,7 +14,7 @@ use super::settings::{ConnectionLimits, ProcessBudgets, Settings};
 use super::shutdown::{Phase, Registration, Registry};
 use super::{http1, http2};
 use crate::net::stream::{Io, Stream};
-use crate::net::timers::{Timers, within};
+use crate::net::timers::{Timers, with_timeout};
 use crate::net::tls::Protocol;
 use crate::rpc::service::Peer;
 
@@ -70,7 +70,7 @@ impl ConnectionServer {
     /// connections. Returns when all are closed.
     pub async fn shutdown(&self, limit: Duration) {
         self.registry.enter(Phase::Drain);
-        let ended = within(&*self.timers, limit, poll_fn(|cx| self.registry.poll_empty(cx))).await;
+        let ended = with_timeout(&*self.timers, limit, poll_fn(|cx| self.registry.poll_empty(cx))).await;
         if ended.is_none() {
             log::info!("closing connections whose calls did not finish within {limit:?}");
             self.registry.enter(Phase::Close);
@@ -130,7 +130,7 @@ impl ConnectionServer {
         let detected = match protocol {
             Protocol::Unsaid => {
                 let preface = conn.offer.besides.as_ref().map(|besides| besides.preface);
-                let detection = within(&*self.timers, DETECTION_TIMEOUT, detect_protocol(&mut stream, preface));
+                let detection = with_timeout(&*self.timers, DETECTION_TIMEOUT, detect_protocol(&mut stream, preface));
                 let stopped = async {
                     registration.reached(Phase::Drain).await;
                     None

@@ -66,10 +66,10 @@ impl Settings {
             keepalive_timeout: config.keepalive_timeout,
             // One request of the largest allowed size must always fit.
             request_memory: config
-                .share_of_memory(REQUEST_MEMORY)
+                .scaled_budget(REQUEST_MEMORY)
                 .max(config.max_request_bytes.saturating_add(GRPC_OVERHEAD).saturating_mul(2)),
-            call_memory: config.share_of_memory(CALL_MEMORY),
-            reply_memory: config.share_of_memory(RESPONSE_MEMORY),
+            call_memory: config.scaled_budget(CALL_MEMORY),
+            reply_memory: config.scaled_budget(RESPONSE_MEMORY),
             max_connections: ConnectionLimits::get().clients,
             makes_room: false,
         }
@@ -77,7 +77,7 @@ impl Settings {
 
     /// The settings for peer listeners. They have their own connection limit and evict unidentified
     /// connections, so that neither clients nor other hosts can lock members out.
-    pub fn of_members(config: &Config) -> Settings {
+    pub fn for_peers(config: &Config) -> Settings {
         Settings { max_connections: ConnectionLimits::get().members, makes_room: true, ..Settings::of(config) }
     }
 

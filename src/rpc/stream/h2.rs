@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderValue};
 
 use super::segment::Segment;
 use super::traits::ClientGone;
-use crate::http2::{Broken, Connection, Head, Id, Reason, Request, Settings, Signs};
+use crate::http2::{Activity, Connection, ConnectionError, Reason, Request, RequestHeaders, Settings, StreamId};
 use crate::net::stream::Socket;
 use crate::rpc::budget::{Budget, Reservation};
 
@@ -36,7 +36,7 @@ struct State {
 impl State {
     /// Releases the reservation for request bytes that handlers have read.
     fn release_consumed(&mut self) {
-        let untaken = self.http2.untaken();
+        let untaken = self.http2.unconsumed_bytes();
         if untaken < self.untaken.bytes() {
             self.untaken.shrink_to(untaken);
         }
@@ -45,7 +45,7 @@ impl State {
     /// Wakes the connection task if there is output, or if the connection is finished.
     fn wake(&mut self) {
         if !self.is_polling
-            && (self.http2.outgoing() > 0 || self.http2.is_over())
+            && (self.http2.outgoing() > 0 || self.http2.is_finished())
             && let Some(connection_task) = &self.connection_task
         {
             connection_task.wake_by_ref();
@@ -91,7 +91,7 @@ impl Streams {
     pub fn finish_turn(&self, socket: &mut Socket, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.lock();
         state.release_consumed();
-        let growth = state.http2.untaken().saturating_sub(state.untaken.bytes());
+        let growth = state.http2.unconsumed_bytes().saturating_sub(state.untaken.bytes());
         if growth > 0 && !state.untaken.grow(growth) {
             return Poll::Ready(Err(io::Error::other("unread requests exceed the memory budget")));
         }
@@ -109,13 +109,13 @@ impl Streams {
             return Poll::Ready(Ok(()));
         }
         match state.send(socket, cx) {
-            Poll::Pending if state.http2.words() <= threshold => Poll::Ready(Ok(())),
+            Poll::Pending if state.http2.control_bytes() <= threshold => Poll::Ready(Ok(())),
             sent => sent,
         }
     }
 
     /// Processes bytes from the client.
-    pub fn receive(&self, bytes: &[u8]) -> Result<(), Broken> {
+    pub fn receive(&self, bytes: &[u8]) -> Result<(), ConnectionError> {
         self.lock().http2.receive(bytes)
     }
 
@@ -125,15 +125,15 @@ impl Streams {
     }
 
     /// Returns the next new request.
-    pub fn accept(self: &Arc<Streams>) -> Option<(Arc<Head>, RequestBody, ResponseWriter)> {
+    pub fn accept(self: &Arc<Streams>) -> Option<(Arc<RequestHeaders>, RequestBody, ResponseWriter)> {
         let Request { id, head } = self.lock().http2.accept()?;
         let stream_ref = || StreamRef { streams: self.clone(), id };
         Some((head, RequestBody(stream_ref()), ResponseWriter(stream_ref())))
     }
 
     /// Returns the PINGs received and whether a response was sent since the last call.
-    pub fn take_signs(&self) -> Signs {
-        self.lock().http2.take_signs()
+    pub fn take_signs(&self) -> Activity {
+        self.lock().http2.take_activity()
     }
 
     /// Sends a keepalive PING.
@@ -143,7 +143,7 @@ impl Streams {
 
     /// Starts a graceful shutdown, in which open streams may finish.
     pub fn leave(&self) {
-        self.lock().http2.leave();
+        self.lock().http2.start_graceful_shutdown();
     }
 
     /// Sends GOAWAY with an error code.
@@ -154,17 +154,17 @@ impl Streams {
     /// Whether the connection is finished and all output has been written.
     pub fn is_over(&self) -> bool {
         let state = self.lock();
-        state.http2.is_over() && state.http2.outgoing() == 0
+        state.http2.is_finished() && state.http2.outgoing() == 0
     }
 
     /// Total bytes written and total bytes queued since the connection opened.
     pub fn passed(&self) -> (u64, u64) {
-        self.lock().http2.passed()
+        self.lock().http2.byte_totals()
     }
 
     /// Marks the connection as closed, which wakes the handlers of all its streams.
     pub fn end(&self) {
-        self.lock().http2.end();
+        self.lock().http2.close();
     }
 }
 
@@ -175,7 +175,7 @@ impl State {
             let filled = self.http2.slices(&mut slices);
             match ready!(socket.poll_write(cx, &slices[..filled]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                count => self.http2.sent(count),
+                count => self.http2.mark_sent(count),
             }
         }
         Poll::Ready(Ok(()))
@@ -185,7 +185,7 @@ impl State {
 /// One reference to a stream, released on drop.
 struct StreamRef {
     streams: Arc<Streams>,
-    id: Id,
+    id: StreamId,
 }
 
 impl Drop for StreamRef {
@@ -219,7 +219,7 @@ impl ResponseWriter {
     /// Sends the response headers. Each field is a name, a value and whether HPACK should index it.
     /// `ends` also ends the stream.
     pub fn head<'a>(&mut self, status: u16, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>, ends: bool) {
-        self.0.streams.change(|http2| http2.send_head(self.0.id, status, fields, ends));
+        self.0.streams.change(|http2| http2.send_headers(self.0.id, status, fields, ends));
     }
 
     /// Queues `segment` as flow control allows. Ready when all of it is queued.
@@ -227,7 +227,7 @@ impl ResponseWriter {
         let StreamRef { streams, id } = &self.0;
         streams.change(|http2| {
             while segment.has_remaining() {
-                let window = ready!(http2.poll_room(*id, segment.remaining(), cx)).map_err(|_| ClientGone)?;
+                let window = ready!(http2.poll_capacity(*id, segment.remaining(), cx)).map_err(|_| ClientGone)?;
                 let mut part = segment.split_to(window);
                 let (body, reservation) = part.take_body();
                 http2.send_data(*id, part.prefix(), body, reservation, false);
@@ -254,7 +254,7 @@ impl ResponseWriter {
 
 /// Converts request headers to a [`HeaderMap`]. Returns `None` if a field is invalid or there are
 /// too many.
-pub fn header_map(head: &Head) -> Option<HeaderMap> {
+pub fn header_map(head: &RequestHeaders) -> Option<HeaderMap> {
     let mut map = HeaderMap::try_with_capacity(head.fields.len()).ok()?;
     for field in &head.fields {
         let name = http::HeaderName::from_bytes(&field.name).ok()?;

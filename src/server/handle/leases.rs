@@ -19,7 +19,7 @@ impl Handle {
     /// # Errors
     /// `LeaseNotFound`, or as [`Handle::put`].
     pub async fn lease_renew(&self, id: i64) -> Result<i64, Error> {
-        match self.renew_at_once(id) {
+        match self.try_renew(id) {
             Some(ttl_secs) => Ok(ttl_secs),
             // Boxed to keep this future small: almost all renewals take the fast path.
             None => Box::pin(self.renew_at_leader(id)).await,
@@ -28,7 +28,7 @@ impl Handle {
 
     /// The fast path of [`Handle::lease_renew`], which never waits. Returns `None` if the renewal
     /// needs the slow path.
-    pub fn renew_at_once(&self, id: i64) -> Option<i64> {
+    pub fn try_renew(&self, id: i64) -> Option<i64> {
         let now = self.shared.host.clock.now();
         if !self.shared.raft.is_fresh(now) {
             return None;
@@ -111,7 +111,7 @@ impl Handle {
     /// Logs a lease's remaining TTL, as the leader does periodically. The next renewal then has to go
     /// through the log.
     #[cfg(test)]
-    pub async fn note_remaining(&self, id: i64, remaining_ttl: i64) -> Result<i64, Error> {
+    pub async fn checkpoint_lease(&self, id: i64, remaining_ttl: i64) -> Result<i64, Error> {
         let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl }];
         self.propose_for_revision(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await
     }

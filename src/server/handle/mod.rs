@@ -22,14 +22,14 @@ use crate::error::{Error, Fault};
 use crate::lease::LeaseId;
 use crate::metrics;
 use crate::mvcc::watch::{Counters, WatchStream};
-use crate::mvcc::{Answer, Answered, HashKv, RangeAnswer, Stats};
+use crate::mvcc::{BudgetedResponse, HashKv, RangeResult, Stats, StoreResult};
 use crate::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest, PutResponse, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
 };
 use crate::raft::{Index, MemberId, Term};
 
-pub use peers::LONGEST_ANSWER;
+pub use peers::MAX_PEER_RESPONSE_BYTES;
 
 /// The API of a running member. It is cheap to clone and usable from any thread.
 #[derive(Clone)]
@@ -108,7 +108,7 @@ impl Handle {
 
     /// Resolves when the event loop has processed a ping. It does not depend on the disk, so a long
     /// wait means that the loop is stuck.
-    pub async fn loop_answers(&self) {
+    pub async fn ping(&self) {
         let (responder, result) = oneshot::channel();
         self.shared.inbox.push(Input::Ping(responder));
         // A loop that has exited is not stuck either.
@@ -119,18 +119,18 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::read_index`] and [`Handle::range_here`].
-    pub async fn range(&self, request: &RangeRequest) -> Result<RangeAnswer, Error> {
+    pub async fn range(&self, request: &RangeRequest) -> Result<RangeResult, Error> {
         if !request.serializable {
             self.read_index().await?;
         }
-        self.range_here(request)
+        self.range_local(request)
     }
 
     /// Reads a range from the local state. The read is linearizable after [`Handle::read_index`].
     ///
     /// # Errors
     /// `Compacted` or `FutureRevision`.
-    pub fn range_here(&self, request: &RangeRequest) -> Result<RangeAnswer, Error> {
+    pub fn range_local(&self, request: &RangeRequest) -> Result<RangeResult, Error> {
         self.or_fail(self.shared.state.store.range(request))
     }
 
@@ -138,7 +138,7 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::propose`], or an error from applying the put, such as `LeaseNotFound`.
-    pub async fn put(&self, request: PutRequest) -> Result<Answered<PutResponse>, Error> {
+    pub async fn put(&self, request: PutRequest) -> Result<BudgetedResponse<PutResponse>, Error> {
         match self.propose(Command::Put(request)).await? {
             Response::Put(response) => Ok(response),
             other => unreachable!("unexpected response to a put: {other:?}"),
@@ -149,7 +149,7 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::propose`].
-    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<Answered<DeleteRangeResponse>, Error> {
+    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<BudgetedResponse<DeleteRangeResponse>, Error> {
         match self.propose(Command::DeleteRange(request)).await? {
             Response::DeleteRange(response) => Ok(response),
             other => unreachable!("unexpected response to a delete: {other:?}"),
@@ -161,7 +161,7 @@ impl Handle {
     /// # Errors
     /// As [`Handle::propose`], an error from one of its operations, or `TooManyOps` if its ranges
     /// cover too many keys.
-    pub async fn txn(&self, request: TxnRequest) -> Result<Answered<TxnResponse>, Error> {
+    pub async fn txn(&self, request: TxnRequest) -> Result<BudgetedResponse<TxnResponse>, Error> {
         self.shared.state.store.admit_txn(&request)?;
         match self.propose(Command::Txn(request)).await? {
             Response::Txn(response) => Ok(response),
@@ -174,7 +174,7 @@ impl Handle {
     ///
     /// # Errors
     /// An error from one of its ranges, or `TooManyOps`.
-    pub fn read_txn_here(&self, request: &TxnRequest) -> Result<Answered<TxnResponse>, Error> {
+    pub fn read_txn_local(&self, request: &TxnRequest) -> Result<BudgetedResponse<TxnResponse>, Error> {
         self.or_fail(self.shared.state.store.read_txn(request))
     }
 
@@ -362,7 +362,7 @@ impl Handle {
     }
 
     /// Write statistics for the last 24 hours.
-    pub fn written(&self) -> metrics::Written {
+    pub fn written(&self) -> metrics::WriteStats {
         self.shared.state.store.written()
     }
 
@@ -414,7 +414,7 @@ impl Handle {
     }
 
     /// Returns a store operation's result, or reports its fault.
-    fn or_fail<T>(&self, result: Answer<T>) -> Result<T, Error> {
+    fn or_fail<T>(&self, result: StoreResult<T>) -> Result<T, Error> {
         self.report_fault(result)?
     }
 

@@ -13,14 +13,14 @@ use crate::pb::etcdserverpb::{
 };
 use crate::raft::{Body, MemberId, Message};
 use crate::server::message::{Input, Proposal};
-use crate::server::peer::{Unanswered, encode_response, error_code, voters_of};
+use crate::server::peer::{NoResponse, encode_response, error_code, voters_of};
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
-use crate::server::storage::snapshot::Incoming;
+use crate::server::storage::snapshot::SnapshotReceiver;
 
 /// The largest peer response in bytes. Every member accepts this much regardless of its
 /// `--max-request-bytes`. Only the key list of a lease can exceed it.
-pub const LONGEST_ANSWER: usize = 16 << 20;
+pub const MAX_PEER_RESPONSE_BYTES: usize = 16 << 20;
 
 impl Handle {
     /// Queues a Raft message without blocking. Under overload the message is dropped, which Raft
@@ -31,7 +31,7 @@ impl Handle {
 
     /// Handles an encoded peer request and returns the encoded response, also for malformed input.
     /// `from` is 0 for a member that has no id yet.
-    pub async fn answer_peer(&self, from: MemberId, request: Bytes) -> Bytes {
+    pub async fn handle_peer_request(&self, from: MemberId, request: Bytes) -> Bytes {
         let result = match PeerQuestion::decode(request) {
             // A sender that has not joined may only ask for the member list.
             Ok(request) if from.0 == 0 => {
@@ -45,7 +45,7 @@ impl Handle {
             }
         };
         let bytes = encode_response(result);
-        if bytes.len() <= LONGEST_ANSWER {
+        if bytes.len() <= MAX_PEER_RESPONSE_BYTES {
             return bytes;
         }
         log::warn!(from:% = from, bytes = bytes.len(); "peer response is too large: send this request to the leader");
@@ -155,22 +155,22 @@ impl Handle {
     }
 
     /// Delivers the response to this member's peer request `number`, or the reason why there is none.
-    pub fn answered(&self, number: u64, response: Result<Bytes, Unanswered>) {
+    pub fn on_peer_response(&self, number: u64, response: Result<Bytes, NoResponse>) {
         self.shared.inbox.push(Input::PeerResponse(number, response));
     }
 
     /// Reports that another member has rejected this one as removed.
-    pub fn removed(&self) {
+    pub fn on_removed(&self) {
         self.shared.inbox.push(Input::Removed);
     }
 
     /// Reports that the connection to `member` indicates that its process has exited.
-    pub fn gone(&self, member: MemberId) {
+    pub fn on_peer_down(&self, member: MemberId) {
         self.shared.inbox.push(Input::PeerDown(member));
     }
 
     /// Reports whether the snapshot that was sent to `to` has been delivered.
-    pub fn copy_sent(&self, to: MemberId, delivered: bool) {
+    pub fn on_snapshot_sent(&self, to: MemberId, delivered: bool) {
         self.shared.inbox.push(Input::SnapshotSent(to, delivered));
     }
 
@@ -194,11 +194,11 @@ impl Handle {
     /// # Errors
     /// A fault to log, which is not fatal here: another snapshot is being received, the disk is
     /// full, or the message announces no snapshot.
-    pub fn receive_copy(&self, message: &Message) -> Result<Incoming, Fault> {
+    pub fn receive_snapshot(&self, message: &Message) -> Result<SnapshotReceiver, Fault> {
         match &message.body {
             Body::Snapshot { last, conf } => {
                 let lease_config = self.shared.lessor().config().clone();
-                Incoming::new(&self.shared.storage, *last, conf.clone(), lease_config)
+                SnapshotReceiver::new(&self.shared.storage, *last, conf.clone(), lease_config)
             }
             _ => Err(Fault::new("the message announces no snapshot")),
         }
@@ -209,7 +209,7 @@ impl Handle {
     /// # Errors
     /// A fault to log, which is not fatal here: the snapshot is corrupt or does not match its
     /// announcement.
-    pub fn has_received(&self, message: Message, snapshot: Incoming) -> Result<(), Fault> {
+    pub fn finish_snapshot(&self, message: Message, snapshot: SnapshotReceiver) -> Result<(), Fault> {
         let received = snapshot.finish()?;
         self.shared.inbox.push(Input::SnapshotReceived(message, received));
         Ok(())

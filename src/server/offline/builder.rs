@@ -10,7 +10,7 @@ use crate::backend::{self, Backend, Table, WriteError, Writer};
 use crate::error::Fault;
 use crate::host::Host;
 use crate::lease::LeaseRecord;
-use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowHead, Stats};
+use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowFields, Stats};
 use crate::raft::{Index, LogId};
 use crate::server::state::LoadedState;
 use crate::server::state::tables::{Tables, write_lease};
@@ -52,10 +52,10 @@ impl CheckpointBuilder {
     }
 
     /// Replaces a row that was appended earlier.
-    pub fn rewrite_row(&mut self, revision: Revision, change: impl FnOnce(RowHead<'_>) -> Bytes) -> Result<(), Fault> {
+    pub fn rewrite_row(&mut self, revision: Revision, change: impl FnOnce(RowFields<'_>) -> Bytes) -> Result<(), Fault> {
         self.flush()?;
         let key = revision.to_key();
-        let row = change(self.backend.reader()?.get(Table::Row, &key)?.and_then(RowHead::parse).expect("the row was appended"));
+        let row = change(self.backend.reader()?.get(Table::Row, &key)?.and_then(RowFields::parse).expect("the row was appended"));
         self.write(|writer| writer.put(Table::Row, &key, &row))
     }
 
@@ -90,7 +90,7 @@ impl CheckpointBuilder {
         // An interrupted attempt may have come this far.
         Wal::remove(&host, &dir)?;
         Wal::create(&host, &dir, identity, applied, wal::Options::default())?;
-        backend.take_place()?;
+        backend.install()?;
         Ok(stats)
     }
 

@@ -219,7 +219,9 @@ impl Checkpoints {
         self.shared.admission.set_checkpoint_full(false);
         io.wal.release(self.kept);
         self.remeasure();
-        for (_, responder) in self.compactions.extract_if(.., |(revision, _)| self.shared.state.store.scrubbed(*revision)) {
+        for (_, responder) in
+            self.compactions.extract_if(.., |(revision, _)| self.shared.state.store.is_compaction_finished(*revision))
+        {
             respond(responder, Ok(()));
         }
         self.garbage = self.has_compacted_rows();
@@ -325,13 +327,13 @@ impl Checkpoints {
     /// space is short. Otherwise the next regular checkpoint deletes them.
     fn is_urgent(&self) -> bool {
         self.garbage && self.shared.admission.exceeds_half_of_quota()
-            || self.shared.state.store.is_littered()
+            || self.shared.state.store.has_compaction_backlog()
             || !self.compactions.is_empty()
             || !self.defragments.is_empty()
     }
 
     fn has_compacted_rows(&self) -> bool {
-        !self.shared.state.store.scrubbed(i64::MAX)
+        !self.shared.state.store.is_compaction_finished(i64::MAX)
     }
 
     fn free_bytes(&self) -> u64 {

@@ -12,7 +12,7 @@ use crate::raft::{Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, 
 use crate::server::message::{Responder, respond};
 use crate::server::state::apply::{Applier, Response};
 use crate::server::state::command::Command;
-use crate::server::storage::snapshot::{Outgoing, ReceivedSnapshot};
+use crate::server::storage::snapshot::{ReceivedSnapshot, SnapshotReader};
 
 /// Most entries applied under one store lock. This bounds how long a reader waits.
 const APPLY_BATCH_ENTRIES: usize = 128;
@@ -200,7 +200,7 @@ impl EventLoop {
         self.outgoing.on_started(to, self.applied.index);
         let body = Body::Snapshot { last: self.applied, conf: self.core.conf().clone() };
         let message = Message { from: self.core.id(), to, term: self.core.term(), body };
-        self.io.peers.send_snapshot(message, Box::new(Outgoing::new(self.shared.state.view())));
+        self.io.peers.send_snapshot(message, Box::new(SnapshotReader::new(self.shared.state.view())));
     }
 
     /// Offers a received snapshot to Raft, which either installs or ignores it.
@@ -216,11 +216,11 @@ impl EventLoop {
     /// holds the hard state and the snapshot's file has replaced the checkpoint.
     fn install_snapshot(&mut self, snapshot: &Snapshot, following: Unsynced, seq: PersistSeq) -> Result<(), Fault> {
         let ReceivedSnapshot { state, wal, commit } = self.incoming.take(snapshot.last)?;
-        metrics::COPIES_INSTALLING.set(1);
+        metrics::SNAPSHOTS_INSTALLING.set(1);
         let revision = state.store.current();
         log::info!(applied:% = snapshot.last, revision = revision; "installing snapshot");
         self.shared.state.install(state);
-        self.shared.hub.jump(revision);
+        self.shared.hub.on_snapshot_installed(revision);
         // The snapshot came with its own checkpoint, so no change is pending.
         self.applier = Applier::default();
         self.on_members_changed();

@@ -16,7 +16,7 @@ use crate::pb::etcdserverpb::{HashKvResponse, PeerAnswer, PeerQuestion};
 use crate::raft::MemberId;
 use crate::server::io::PeerIo;
 use crate::server::message::{Proposal, Responder, respond};
-use crate::server::peer::{Unanswered, decode_response, encode_request, error_from_code};
+use crate::server::peer::{NoResponse, decode_response, encode_request, error_from_code};
 use crate::server::state::apply::Response;
 
 /// A batch of forwarded proposals is closed once it has this many bytes.
@@ -183,10 +183,10 @@ impl Forwarding {
 
     /// Handles the outcome of peer request `number`, and returns it if it was a hash request. A request
     /// that is safe to retry is queued again, with a backoff until `retry_at`.
-    pub fn on_response(&mut self, number: u64, response: Result<Bytes, Unanswered>, retry_at: Duration) -> Option<PeerHash> {
+    pub fn on_response(&mut self, number: u64, response: Result<Bytes, NoResponse>, retry_at: Duration) -> Option<PeerHash> {
         match self.in_flight.remove(&number)? {
             InFlight::Hash(member) => {
-                let delivered = response != Err(Unanswered::Unheard);
+                let delivered = response != Err(NoResponse::Unheard);
                 let response = response.ok().and_then(|response| decode_response(response).ok()?.hash);
                 let hash = response.map(|HashKvResponse { hash, compact_revision, hash_revision: revision, .. }| HashKv {
                     hash,
@@ -198,23 +198,23 @@ impl Forwarding {
             }
             InFlight::Proposals(ids) => self.on_proposals_response(&ids, response, retry_at),
             InFlight::Leader(request) => match response.map(decode_response) {
-                Ok(Err(Error::NotLeader)) | Err(Unanswered::Unheard) => {
+                Ok(Err(Error::NotLeader)) | Err(NoResponse::Unheard) => {
                     self.unsent.push(request);
                     self.not_before = retry_at;
                 }
                 Ok(result) => respond(request.responder, result),
-                Err(Unanswered::Unknown) => respond(request.responder, Err(Error::TimeoutConnectionLost)),
+                Err(NoResponse::Unknown) => respond(request.responder, Err(Error::TimeoutConnectionLost)),
             },
         }
         None
     }
 
-    fn on_proposals_response(&mut self, ids: &[u64], response: Result<Bytes, Unanswered>, retry_at: Duration) {
+    fn on_proposals_response(&mut self, ids: &[u64], response: Result<Bytes, NoResponse>, retry_at: Duration) {
         let errors: Vec<Option<Error>> = match response.map(decode_response) {
             Ok(Ok(response)) => response.taken.into_iter().map(error_from_code).collect(),
-            Err(Unanswered::Unheard) => vec![Some(Error::NotLeader); ids.len()],
+            Err(NoResponse::Unheard) => vec![Some(Error::NotLeader); ids.len()],
             // They may be in the log, so their clients wait until they are applied or time out.
-            Ok(Err(_)) | Err(Unanswered::Unknown) => return,
+            Ok(Err(_)) | Err(NoResponse::Unknown) => return,
         };
         for (id, error) in ids.iter().zip(errors) {
             let Some(error) = error else { continue };

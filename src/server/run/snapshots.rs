@@ -90,7 +90,7 @@ impl IncomingSnapshot {
     /// Records that the snapshot is durable. Returns the WAL progress that was held back.
     pub fn on_committed(&mut self, applied: LogId) -> u64 {
         log::info!(applied:% = applied; "snapshot saved to disk");
-        metrics::COPIES_INSTALLING.set(0);
+        metrics::SNAPSHOTS_INSTALLING.set(0);
         self.committing = None;
         self.held_back
     }
@@ -168,7 +168,7 @@ impl OutgoingSnapshots {
         // This member's own memory and disk limits take priority over slow followers.
         let for_snapshot = pinned.is_some() && !shared.admission.is_disk_full();
         let max_bytes = if for_snapshot { settings.snapshot_catchup_bytes.max(MAX_LOG_BYTES) } else { MAX_LOG_BYTES };
-        let up_to = up_to.max(core.beyond_bytes(max_bytes)).min(applied);
+        let up_to = up_to.max(core.compaction_index_for(max_bytes)).min(applied);
         if up_to.0 >= base.0 + step {
             core.compact(up_to);
         }

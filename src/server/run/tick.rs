@@ -70,7 +70,7 @@ impl EventLoop {
         self.offer_snapshot()?;
         self.check_disk_space(now)?;
         self.sync_relaxed_writes();
-        if self.heap_trim.poll(now, self.applied.index.0, || host::own_memory().unwrap_or(0)) {
+        if self.heap_trim.poll(now, self.applied.index.0, || host::anonymous_memory().unwrap_or(0)) {
             self.io.checkpointer.submit(Job::TrimHeap);
         }
         self.leader.check_leader_loss(now, &self.core);

@@ -19,16 +19,16 @@ use crate::wal::Identity;
 
 /// The network lookups that a member without state needs.
 #[derive(Clone, Copy)]
-pub struct Outside<'a> {
+pub struct Discovery<'a> {
     /// Fetches the cluster's state from the members at these peer URLs; `None` if none responds.
     pub ask: &'a dyn Fn(&[String]) -> Option<ClusterState>,
     /// Resolves a `host:port` to its sorted addresses.
     pub resolve: &'a dyn Fn(&str) -> Result<Vec<String>, String>,
 }
 
-impl Outside<'_> {
+impl Discovery<'_> {
     /// No peer responds and no name resolves.
-    pub const EMPTY: Outside<'static> = Outside { ask: &|_| None, resolve: &|host| Err(format!("cannot resolve {host}")) };
+    pub const EMPTY: Discovery<'static> = Discovery { ask: &|_| None, resolve: &|host| Err(format!("cannot resolve {host}")) };
 }
 
 /// Merges several members' views of their cluster into one that can be relied on. Returns `None` if
@@ -36,7 +36,7 @@ impl Outside<'_> {
 ///
 /// # Errors
 /// The reason why the members have to be asked again.
-pub fn put_together(mut views: Vec<ClusterState>) -> Result<Option<ClusterState>, &'static str> {
+pub fn merge_cluster_views(mut views: Vec<ClusterState>) -> Result<Option<ClusterState>, &'static str> {
     if let Some(certain) = views.iter().position(|cluster| cluster.is_certain) {
         return Ok(Some(views.swap_remove(certain)));
     }
@@ -62,7 +62,7 @@ pub fn put_together(mut views: Vec<ClusterState>) -> Result<Option<ClusterState>
 /// Determines the member's [`Origin`] on demand, if this turns out to be its first start.
 pub(super) struct FirstStart<'a> {
     config: &'a Config,
-    outside: Outside<'a>,
+    outside: Discovery<'a>,
     origin: OnceCell<Origin>,
 }
 
@@ -82,7 +82,7 @@ fn may_have_voted(cluster: &ClusterState) -> bool {
 }
 
 impl FirstStart<'_> {
-    pub fn new<'a>(config: &'a Config, outside: Outside<'a>) -> FirstStart<'a> {
+    pub fn new<'a>(config: &'a Config, outside: Discovery<'a>) -> FirstStart<'a> {
         FirstStart { config, outside, origin: OnceCell::new() }
     }
 
@@ -220,7 +220,7 @@ mod tests {
             others.clone()
         };
         let resolve = |host: &str| Ok(vec![host.replace("pi1", "10.0.0.1")]);
-        let found = FirstStart::new(&config, Outside { ask: &ask, resolve: &resolve }).origin().cloned();
+        let found = FirstStart::new(&config, Discovery { ask: &ask, resolve: &resolve }).origin().cloned();
         found.map_err(|fault| fault.to_string())
     }
 
@@ -245,23 +245,23 @@ mod tests {
         let [one, two, three] = [0, 1, 2].map(|at| a.members[at].id.0);
         let views = |by, started: &[u64], removed: &[u64]| ClusterState { told_by: by, ..cluster(&a, started, removed) };
         let certain = ClusterState { is_certain: true, ..views(one, &[one], &[]) };
-        assert_eq!(put_together(vec![views(two, &[one, two, three], &[]), certain.clone()]), Ok(Some(certain)));
-        assert_eq!(put_together(Vec::new()), Ok(None));
+        assert_eq!(merge_cluster_views(vec![views(two, &[one, two, three], &[]), certain.clone()]), Ok(Some(certain)));
+        assert_eq!(merge_cluster_views(Vec::new()), Ok(None));
         let new = ClusterState { members: Vec::new(), ..views(two, &[], &[]) };
-        assert_eq!(put_together(vec![new.clone()]), Err("the responding members have only just joined"));
+        assert_eq!(merge_cluster_views(vec![new.clone()]), Err("the responding members have only just joined"));
         assert_eq!(
-            put_together(vec![views(one, &[], &[]), views(two, &[], &[])]),
+            merge_cluster_views(vec![views(one, &[], &[]), views(two, &[], &[])]),
             Err("a quorum is running but has no leader yet")
         );
-        assert!(put_together(vec![views(one, &[], &[]), views(one, &[], &[])]).is_ok(), "it has two URLs");
+        assert!(merge_cluster_views(vec![views(one, &[], &[]), views(one, &[], &[])]).is_ok(), "it has two URLs");
         // The other responders are not voters.
-        let few = put_together(vec![views(one, &[two], &[]), new, views(7, &[one], &[8])]).unwrap().unwrap();
+        let few = merge_cluster_views(vec![views(one, &[two], &[]), new, views(7, &[one], &[8])]).unwrap().unwrap();
         assert_eq!((few.started, few.removed), (vec![two, one], vec![8]));
         // A lagging member knows fewer voters and must not be taken for a quorum.
         let latest = ClusterState { applied: 2, ..views(one, &[], &[]) };
         let mut lags = ClusterState { applied: 1, ..views(7, &[], &[]) };
         lags.members.retain(|member| member.id == one);
-        assert_eq!(put_together(vec![latest, lags]).unwrap().unwrap().members.len(), 3);
+        assert_eq!(merge_cluster_views(vec![latest, lags]).unwrap().unwrap().members.len(), 3);
     }
 
     #[test]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use smol::block_on;
 
-use super::bootstrap::put_together;
+use super::bootstrap::merge_cluster_views;
 use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use crate::server::peer::{encode_request, read_cluster};
-use crate::transport::{self, Complaints, Silence, Surroundings};
+use crate::transport::{self, DiscoveryFailure, LogThrottle, TransportContext};
 
 /// Initial delay between two attempts. It doubles up to the maximum.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -23,26 +23,26 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// `is_bootstrap` is set if this member is to form a new cluster with them. It can do nothing alone and
 /// may merely have lost its disk, so it waits until a peer is reachable. It also waits for peers that
 /// have state until they are ready to respond.
-pub(super) fn discover_cluster(around: &Surroundings, urls: &[String], is_bootstrap: bool) -> Option<ClusterState> {
+pub(super) fn discover_cluster(around: &TransportContext, urls: &[String], is_bootstrap: bool) -> Option<ClusterState> {
     around.is_new.store(true, Ordering::Relaxed);
     let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
     let mut pause = RETRY_DELAY;
-    let complaints = Complaints::default();
+    let complaints = LogThrottle::default();
     loop {
         let is_certain = |response: &Bytes| read_cluster(response.clone()).is_some_and(|cluster| cluster.is_certain);
         let pending =
-            transport::ask_cluster(&around.dial, &*around.timers, urls, request.clone(), around.frame_limit, is_certain);
+            transport::query_cluster(&around.dial, &*around.timers, urls, request.clone(), around.frame_limit, is_certain);
         let (responses, mut silence) = block_on(pending);
-        match put_together(responses.into_iter().filter_map(read_cluster).collect()) {
+        match merge_cluster_views(responses.into_iter().filter_map(read_cluster).collect()) {
             Ok(Some(cluster)) if cluster.is_certain || !silence.may_know => return Some(cluster),
             Ok(_) => {}
-            Err(why) => silence = Silence { why: why.into(), may_know: true, is_new: false },
+            Err(why) => silence = DiscoveryFailure { why: why.into(), may_know: true, is_new: false },
         }
         if !silence.may_know && (!is_bootstrap || silence.is_new) {
             log::info!(reason:% = silence.why; "no peer reported an existing cluster");
             return None;
         }
-        if complaints.is_news(&silence.why, LOG_INTERVAL, around.timers.now()) {
+        if complaints.should_log(&silence.why, LOG_INTERVAL, around.timers.now()) {
             log::info!(reason:% = silence.why; "waiting for another member of the cluster");
         }
         block_on(around.timers.sleep(pause));

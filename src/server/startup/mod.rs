@@ -24,11 +24,11 @@ use crate::config::Config;
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::net::reach::addresses;
-use crate::transport::{Links, Surroundings};
+use crate::transport::{Links, TransportContext};
 use crate::wal;
 use discovery::discover_cluster;
 
-pub use bootstrap::{Outside, put_together};
+pub use bootstrap::{Discovery, merge_cluster_views};
 pub(super) use open::{Opened, open};
 pub use tuning::Tuning;
 
@@ -54,7 +54,7 @@ impl Server {
         config: &Config,
         host: Host,
         observer: Arc<dyn wal::Observer>,
-        around: &Surroundings,
+        around: &TransportContext,
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
         let connect = |own: &Handle| {
@@ -63,7 +63,7 @@ impl Server {
             Ok(Box::new(linked) as Box<dyn PeerIo>)
         };
         let ask = |urls: &[String]| discover_cluster(around, urls, !config.join_existing);
-        let outside = Outside { ask: &ask, resolve: &addresses };
+        let outside = Discovery { ask: &ask, resolve: &addresses };
         Server::start_tuned(config, host, observer, Tuning::default(), outside, connect)
     }
 
@@ -74,7 +74,7 @@ impl Server {
     pub fn start(config: &Config, host: Host, observer: Arc<dyn wal::Observer>) -> Result<Server, Fault> {
         // Other members are unreachable, so waiting for a leader is pointless.
         let tuning = Tuning { ready_wait: Duration::from_millis(50), ..Tuning::default() };
-        Server::start_tuned(config, host, observer, tuning, Outside::EMPTY, |_| Ok(Box::new(NoPeers)))
+        Server::start_tuned(config, host, observer, tuning, Discovery::EMPTY, |_| Ok(Box::new(NoPeers)))
     }
 
     /// Starts a member. `outside` is queried if it has no state yet, and `connect` creates its
@@ -84,7 +84,7 @@ impl Server {
         host: Host,
         observer: Arc<dyn wal::Observer>,
         tuning: Tuning,
-        outside: Outside<'_>,
+        outside: Discovery<'_>,
         connect: impl FnOnce(&Handle) -> Result<Box<dyn PeerIo>, Fault>,
     ) -> Result<Server, Fault> {
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, &host, tuning, outside)?;
@@ -165,7 +165,7 @@ impl Server {
     /// Transfers leadership before a shutdown, if this member is the leader and another voter is
     /// active, so that clients need not wait for an election. Blocks for at most one election
     /// timeout.
-    pub fn hand_over(&self) {
+    pub fn transfer_leadership(&self) {
         match smol::block_on(self.handle.move_leader(None)) {
             // This member is not the leader, has no successor, or has already stopped.
             Ok(()) | Err(Error::NotLeader | Error::BadLeaderTransferee | Error::Stopped) => {}

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::bootstrap::{FirstStart, Outside};
+use super::bootstrap::{Discovery, FirstStart};
 use super::data_dir::Dirs;
 use super::recovery::{RecoveredWal, open_wal};
 use super::tuning::Tuning;
@@ -17,7 +17,7 @@ use crate::error::Fault;
 use crate::host::Host;
 use crate::lease;
 use crate::mvcc;
-use crate::mvcc::watch::{self, Hub};
+use crate::mvcc::watch::{self, WatchHub};
 use crate::raft::{self, Core, LogId, MemberId, Restored};
 use crate::server::admission::{Admission, Limits};
 use crate::server::inbox::Inbox;
@@ -56,7 +56,7 @@ pub(crate) struct Opened {
 }
 
 /// Recovers from the data directory, or bootstraps a new one.
-pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outside<'_>) -> Result<Opened, Fault> {
+pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Discovery<'_>) -> Result<Opened, Fault> {
     let dirs = Dirs::of(config);
     let first = FirstStart::new(config, outside);
     if !dirs.member.exists() {
@@ -91,7 +91,7 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
 
     let conf = stored.tables.membership.conf_state();
     let mut loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, lease_config(config))?.check_leases()?;
-    loaded.store.limit_answers(config.share_of_memory(mvcc::MOST_HELD));
+    loaded.store.set_response_budget(config.scaled_budget(mvcc::DEFAULT_RESPONSE_BUDGET));
     let state = ReplicatedState::new(loaded);
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
@@ -102,7 +102,11 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
     let applied = stored.applied.index;
     let shared = Arc::new(Shared {
         host: host.clone(),
-        hub: Hub::within(config.share_of_memory(watch::MOST_BYTES), state.store.clone(), state.store.current()),
+        hub: WatchHub::with_memory_budget(
+            config.scaled_budget(watch::DEFAULT_MEMORY_BUDGET),
+            state.store.clone(),
+            state.store.current(),
+        ),
         admission: Admission::new(limits, host.clone(), storage.clone(), state.store.clone(), size.in_use),
         storage,
         state,
@@ -115,7 +119,7 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Outsid
         raft_config(config, &log, host),
         Restored { hard_state: log.hard_state, conf, base: stored.kept, entries: log.entries },
     )?;
-    core.has_applied(stored.applied.index);
+    core.restore_applied(stored.applied.index);
     Ok(Opened {
         wal: log.wal,
         core,
@@ -139,7 +143,7 @@ fn open_backend(host: &Host, dirs: &Dirs, options: backend::Options) -> Result<B
         return opened;
     }
     for number in WAL_NUMBERS {
-        if Wal::give_up_spare(host, &wal_dir(&dirs.wal, number))? {
+        if Wal::remove_spare(host, &wal_dir(&dirs.wal, number))? {
             log::warn!("the disk is full: deleted a spare WAL segment in order to start");
             return Backend::open(&dirs.db, options);
         }
@@ -209,7 +213,7 @@ fn settings(config: &Config, tuning: Tuning) -> Settings {
         name: config.name.clone(),
         client_urls: config.advertise_client_urls.clone(),
         catchup_entries: config.snapshot_catchup_entries,
-        snapshot_catchup_bytes: config.share_of_memory(SNAPSHOT_CATCHUP_BYTES),
+        snapshot_catchup_bytes: config.scaled_budget(SNAPSHOT_CATCHUP_BYTES),
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners,
         may_have_voted: false,

@@ -6,7 +6,7 @@ use super::bootstrap::{FirstStart, Origin};
 use super::data_dir::Dirs;
 use crate::config::Config;
 use crate::error::Fault;
-use crate::host::{CERTAINLY_PAST, Host};
+use crate::host::{Host, MIN_VALID_UNIX_TIME};
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 use crate::server::state::command::Command;
@@ -140,7 +140,7 @@ pub(super) fn open_wal(
             )));
         }
         let now = host.clock.unix_time();
-        if now < CERTAINLY_PAST {
+        if now < MIN_VALID_UNIX_TIME {
             return Err(Fault::new(format!(
                 "{} is marked as restored, and the revision bump needs the wall clock, which is not set: set it \
                  (timedatectl) and start again",

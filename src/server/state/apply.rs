@@ -16,7 +16,7 @@ use crate::error::{Error, Fault};
 use crate::host::Clock;
 use crate::lease::LeaseId;
 use crate::metrics;
-use crate::mvcc::{Answer, Answered, Batch, Change, Event, Written};
+use crate::mvcc::{Batch, BudgetedResponse, Change, Event, StoreResult, WriteResult};
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType, DeleteRangeResponse, LeaseGrantRequest, PutResponse, TxnResponse};
 use crate::raft::{ConfState, MemberId};
 
@@ -24,11 +24,11 @@ use crate::raft::{ConfState, MemberId};
 #[derive(Debug)]
 pub enum Response {
     /// The result of a put.
-    Put(Answered<PutResponse>),
+    Put(BudgetedResponse<PutResponse>),
     /// The result of a range deletion.
-    DeleteRange(Answered<DeleteRangeResponse>),
+    DeleteRange(BudgetedResponse<DeleteRangeResponse>),
     /// The result of a transaction.
-    Txn(Answered<TxnResponse>),
+    Txn(BudgetedResponse<TxnResponse>),
     /// The store's revision, for commands that have no other result.
     Done(i64),
     /// The alarms that an alarm request listed, raised or cleared.
@@ -116,7 +116,7 @@ impl Applier {
 
 impl ApplyBatch<'_> {
     /// Applies one command. `has_waiter` is set if a client of this member needs the response.
-    pub fn apply(&mut self, command: Command, has_waiter: bool) -> Answer<Response> {
+    pub fn apply(&mut self, command: Command, has_waiter: bool) -> StoreResult<Response> {
         self.batch.is_heard = has_waiter;
         if let Err(error) = self.check_alarms(&command) {
             return Ok(Err(error));
@@ -192,7 +192,7 @@ impl ApplyBatch<'_> {
                 Ok(members.update(id, urls).map(|()| Response::Members(members.list())))
             }
             Command::SkipRevisions(request) => {
-                self.batch.skip(request.count, request.at_least);
+                self.batch.bump_revision(request.count, request.at_least);
                 if request.compact {
                     self.prune |= self.batch.compact(self.batch.current()).is_ok();
                 }
@@ -224,8 +224,8 @@ impl ApplyBatch<'_> {
     /// Updates the leases' keys and collects the events for a write, then wraps its response.
     fn finish_write<R>(
         &mut self,
-        written: Result<Written<R>, Error>,
-        response: fn(Answered<R>) -> Response,
+        written: Result<WriteResult<R>, Error>,
+        response: fn(BudgetedResponse<R>) -> Response,
     ) -> Result<Response, Error> {
         let written = written?;
         let mut lessor = self.state.lessor();
@@ -241,7 +241,7 @@ impl ApplyBatch<'_> {
         drop(lessor);
         self.collect_events(&written.changes);
         let held = written.held;
-        written.response.map(|body| response(Answered { response: body, held }))
+        written.response.map(|body| response(BudgetedResponse { response: body, held }))
     }
 
     fn collect_events(&mut self, changes: &[Change]) {

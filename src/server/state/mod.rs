@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crate::backend::Backend;
 use crate::error::Fault;
 use crate::lease::{self, LeaseId, LeaseRecord, Lessor};
-use crate::mvcc::{Store, StoreCopy};
+use crate::mvcc::{Store, StoreSnapshot};
 use alarm::Alarms;
 use membership::Membership;
 use tables::Tables;
@@ -31,7 +31,7 @@ pub(crate) struct ReplicatedState {
 
 /// The state at one applied index. Index pruning is suspended while a view exists, so its lifetime must be bounded.
 pub(crate) struct StateView {
-    pub keyspace: StoreCopy,
+    pub keyspace: StoreSnapshot,
     pub leases: Vec<LeaseRecord>,
     pub tables: Tables,
 }
@@ -82,7 +82,7 @@ impl ReplicatedState {
     /// Replaces the whole state with a Raft snapshot.
     pub fn install(&self, loaded: LoadedState) {
         let LoadedState { store, lessor, tables: Tables { alarms, membership }, missing_leases: _ } = loaded;
-        self.store.replace(store);
+        self.store.install_snapshot(store);
         *self.lessor() = lessor;
         *self.alarms() = alarms;
         *self.members() = membership;
@@ -91,7 +91,7 @@ impl ReplicatedState {
     /// Takes a point-in-time view. Only the applying thread may call this, between two entries.
     pub fn view(&self) -> StateView {
         let leases = self.lessor().records().collect();
-        StateView { keyspace: self.store.copy(), leases, tables: self.tables() }
+        StateView { keyspace: self.store.snapshot(), leases, tables: self.tables() }
     }
 
     /// Copies the small tables.

@@ -154,7 +154,7 @@ fn write_without(late: &Handle, net: &Net, leader: &Handle, pairs: impl Iterator
     net.cut_off(late.member_id());
     pairs.fold(0, |_, (key, value)| {
         // Repeat this, because a message from the member may still have been in flight.
-        leader.gone(late.member_id());
+        leader.on_peer_down(late.member_id());
         put(leader, &key, &value).unwrap()
     })
 }
@@ -164,7 +164,7 @@ fn events(stream: &mut WatchStream, upto: i64) -> Vec<i64> {
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| *last < upto) {
         if let Some(work) = stream.catch_up() {
-            stream.caught_up(work.read()).unwrap();
+            stream.finish_catch_up(work.read()).unwrap();
         }
         match block_on(std::future::poll_fn(|cx| stream.poll_next(cx))) {
             Delivery::Events(batch) => seen.extend(batch.events.iter().map(|event| event.revision.main)),
@@ -223,7 +223,7 @@ fn compacted_snapshot_cancels_a_lagging_watch() {
     assert_eq!(get(&late, "k").as_deref(), Some("1999"));
     let end = loop {
         if let Some(work) = watch.catch_up() {
-            watch.caught_up(work.read()).unwrap();
+            watch.finish_catch_up(work.read()).unwrap();
         }
         match block_on(std::future::poll_fn(|cx| watch.poll_next(cx))) {
             Delivery::Created { .. } => {}
@@ -253,7 +253,7 @@ fn members_are_added_promoted_and_removed() {
     assert_eq!(get(&joined, "k").as_deref(), Some("v"));
     // After the promotion, commits depend on the learner, so it must be active.
     net.cut_off(learner.id);
-    handle.gone(learner.id);
+    handle.on_peer_down(learner.id);
     assert_eq!(block_on(handle.member_promote(learner.id)), Err(Error::LearnerNotReady));
     net.heal();
     // The learner forwards the request to the leader.

@@ -233,7 +233,7 @@ fn start(rig: &Rig, random: &SimRandom) -> Server {
         rig.disk.crash_after(random.below(12));
         let first: Result<Server, Fault> = rig.start();
         if let Ok(server) = first {
-            if rig.disk.call_off_crash() {
+            if rig.disk.cancel_crash() {
                 return server;
             }
             // If the crash hit the creation of a spare segment, only the next write notices it.

@@ -176,7 +176,7 @@ fn stalled_disk_blocks_only_writes() {
     // The write times out with an unknown outcome, and still takes effect when the disk resumes.
     rig.clock.advance(Duration::from_secs(6));
     assert_eq!(stuck.join().unwrap(), Err(Error::Timeout));
-    rig.disk.let_go();
+    rig.disk.release_syncs();
     put(&handle, "b", "after").unwrap();
     assert_eq!(get(&handle, "a").as_deref(), Some("stuck"));
     rig.disk.hold_syncs();
@@ -188,7 +188,7 @@ fn stalled_disk_blocks_only_writes() {
     stop(server);
     assert_eq!(stuck.join().unwrap(), Err(Error::Stopped));
     drop(handle);
-    rig.disk.let_go();
+    rig.disk.release_syncs();
     // The directory stays locked until the WAL thread has exited.
     let server = rig.start().unwrap();
     assert_eq!(get(&server.handle(), "b").as_deref(), Some("after"));
@@ -324,6 +324,6 @@ fn physical_compaction_waits_for_all_checkpoints() {
     overwrite(&handle, 150, "");
     rig.wait_for(handle.defragment()).unwrap();
     rig.wait_for(handle.compact(CompactionRequest { revision: handle.revision(), physical: true })).unwrap();
-    assert!(server.shared().state.store.scrubbed(i64::MAX));
+    assert!(server.shared().state.store.is_compaction_finished(i64::MAX));
     stop(server);
 }

@@ -16,7 +16,7 @@ use std::path::Path;
 use smol::block_on;
 
 use super::handle::Handle;
-use super::startup::{Outside, Server, Tuning, open};
+use super::startup::{Discovery, Server, Tuning, open};
 use super::state::apply::Applier;
 use super::state::command::Command as Applied;
 use crate::config::{Command, Config, Program, read};
@@ -62,7 +62,7 @@ fn get(handle: &Handle, key: &str) -> Option<String> {
     range
         .rows
         .take_while(|row| {
-            value = Some(String::from_utf8(crate::mvcc::RowHead::parse(row).unwrap().value.to_vec()).unwrap());
+            value = Some(String::from_utf8(crate::mvcc::RowFields::parse(row).unwrap().value.to_vec()).unwrap());
             true
         })
         .unwrap();
@@ -74,7 +74,7 @@ fn get(handle: &Handle, key: &str) -> Option<String> {
 #[test]
 fn keepalives_do_not_wait_for_apply() {
     let dir = tempfile::tempdir().unwrap();
-    let opened = open(&config(dir.path(), &[]), &Host::real(), Tuning::default(), Outside::EMPTY).unwrap();
+    let opened = open(&config(dir.path(), &[]), &Host::real(), Tuning::default(), Discovery::EMPTY).unwrap();
     let shared = opened.shared;
     let mut applier = Applier::default();
     let mut run = applier.batch(&shared.state, &*shared.host.clock);
@@ -101,13 +101,13 @@ fn txn_covering_too_many_keys_is_rejected() {
     let count = RangeRequest { key: "0".into(), range_end: vec![0].into(), count_only: true, ..RangeRequest::default() };
     let counts = |times: usize| txn(vec![Request::RequestRange(count.clone()); times]);
     for (times, expected) in [(65, None), (66, Some(Error::TooManyOps))] {
-        assert_eq!(handle.read_txn_here(&counts(times)).err(), expected);
+        assert_eq!(handle.read_txn_local(&counts(times)).err(), expected);
         let nested = txn(vec![Request::RequestTxn(counts(times - 33)), Request::RequestTxn(counts(33)), put(0)]);
         assert_eq!(block_on(handle.txn(nested)).err(), expected);
     }
     // Many ranges are fine if they cover few keys.
     let one = RangeRequest { key: "1".into(), range_end: "10".into(), ..count.clone() };
-    handle.read_txn_here(&txn(vec![Request::RequestRange(one); 100])).unwrap();
+    handle.read_txn_local(&txn(vec![Request::RequestRange(one); 100])).unwrap();
     stop(server);
 }
 
@@ -169,7 +169,7 @@ fn restored_marker_without_data_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let marker = dir.path().join("restored");
     std::fs::write(&marker, "").unwrap();
-    let open = || open(&config(dir.path(), &[]), &Host::real(), Tuning::default(), Outside::EMPTY).map(drop);
+    let open = || open(&config(dir.path(), &[]), &Host::real(), Tuning::default(), Discovery::EMPTY).map(drop);
     for _ in 0..2 {
         let error = open().unwrap_err().to_string();
         assert!(error.contains("marked as restored") && error.contains("holds no data"), "{error}");
@@ -186,7 +186,7 @@ fn restore_requires_the_wall_clock() {
     let marker = dir.path().join("restored");
     std::fs::write(&marker, "").unwrap();
     let unset = Host { clock: std::sync::Arc::new(SimClock::default()), ..Host::real() };
-    let error = open(&config(dir.path(), &[]), &unset, Tuning::default(), Outside::EMPTY).err().unwrap().to_string();
+    let error = open(&config(dir.path(), &[]), &unset, Tuning::default(), Discovery::EMPTY).err().unwrap().to_string();
     assert!(error.contains("timedatectl") && marker.exists(), "{error}");
     let server = start(dir.path(), &[]);
     assert!(put(&server.handle(), "a", "1").unwrap() > 1_000_000_000_000_000 && !marker.exists());

@@ -17,10 +17,10 @@ use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use crate::raft::{MemberId, Message};
 use crate::server::handle::Handle;
 use crate::server::io::PeerIo;
-use crate::server::peer::{Unanswered, decode_response, encode_request};
-use crate::server::startup::{Outside, Server, Tuning};
+use crate::server::peer::{NoResponse, decode_response, encode_request};
+use crate::server::startup::{Discovery, Server, Tuning};
 use crate::server::state::membership::Membership;
-use crate::server::storage::snapshot::Outgoing;
+use crate::server::storage::snapshot::SnapshotReader;
 use crate::wal::NoObserver;
 
 /// Short enough for a test, long enough for a machine that others use too.
@@ -68,7 +68,7 @@ impl Net {
         let members = self.members.lock().unwrap().clone();
         let handle = members.values().find(|(url, _)| urls.contains(url)).map(|(_, handle)| handle.clone())?;
         let request = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
-        decode_response(block_on(handle.answer_peer(MemberId(0), encode_request(&request)))).unwrap().cluster
+        decode_response(block_on(handle.handle_peer_request(MemberId(0), encode_request(&request)))).unwrap().cluster
     }
 }
 
@@ -96,20 +96,20 @@ impl PeerIo for Links {
         let peer = if is_mute { None } else { self.net.reach(own.member_id(), to) };
         let response = async move {
             let response = match peer {
-                Some(peer) => Ok(peer.answer_peer(own.member_id(), body).await),
-                None => Err(Unanswered::Unheard),
+                Some(peer) => Ok(peer.handle_peer_request(own.member_id(), body).await),
+                None => Err(NoResponse::Unheard),
             };
-            own.answered(number, response);
+            own.on_peer_response(number, response);
         };
         smol::spawn(response).detach();
     }
 
-    fn send_snapshot(&mut self, message: Message, mut snapshot: Box<Outgoing>) {
+    fn send_snapshot(&mut self, message: Message, mut snapshot: Box<SnapshotReader>) {
         let (own, peer) = (self.own.clone(), self.net.reach(message.from, message.to));
         thread::spawn(move || {
             let (to, mut delivered) = (message.to, false);
             if let Some(peer) = peer
-                && let Ok(mut incoming) = peer.receive_copy(&message)
+                && let Ok(mut incoming) = peer.receive_snapshot(&message)
             {
                 let mut chunk = [0; 777];
                 loop {
@@ -119,10 +119,10 @@ impl PeerIo for Links {
                     }
                     incoming.write(&chunk[..read]).unwrap();
                 }
-                peer.has_received(message, incoming).unwrap();
+                peer.finish_snapshot(message, incoming).unwrap();
                 delivered = true;
             }
-            own.copy_sent(to, delivered);
+            own.on_snapshot_sent(to, delivered);
         });
     }
 }
@@ -202,7 +202,7 @@ impl Board {
         let tuning = Tuning { wal_segment_bytes: 256 << 10, ..Tuning::default() };
         let config = config(self.dir.path(), &flags);
         let host = Host { disk: Arc::new(FakeFreeSpace(self.free.clone())), ..Host::real() };
-        let outside = Outside { ask: &|urls| net.cluster(urls), ..Outside::EMPTY };
+        let outside = Discovery { ask: &|urls| net.cluster(urls), ..Discovery::EMPTY };
         Server::start_tuned(&config, host, Arc::new(NoObserver), tuning, outside, connect)
     }
 

@@ -132,7 +132,7 @@ fn proposals_are_bounded_on_a_stalled_disk() {
     while waiting.len() > 30_000 {
         assert_eq!(block_on(waiting.next()).unwrap().err(), Some(Error::TooManyRequests));
     }
-    rig.disk.let_go();
+    rig.disk.release_syncs();
     block_on(async {
         while let Some(result) = waiting.next().await {
             assert!(matches!(result, Ok(_) | Err(Error::TooManyRequests)), "{result:?}");

@@ -68,7 +68,7 @@ fn only_strict_writes_wait_for_a_sync() {
     });
     rig.disk.await_held_sync();
     assert!(!strict.is_finished());
-    rig.disk.let_go();
+    rig.disk.release_syncs();
     strict.join().unwrap().unwrap();
     stop(server);
 }
@@ -112,7 +112,7 @@ fn revoke_is_strict_while_a_strict_put_is_pending() {
         assert!(block_on(poll_once(&mut end)).is_none());
         // Once this returns, the event loop has proposed the revocation.
         block_on(handle.defragment()).unwrap();
-        rig.disk.let_go();
+        rig.disk.release_syncs();
         block_on(put).unwrap();
         block_on(end).unwrap();
         drop(handle);
@@ -189,7 +189,7 @@ fn revisions_are_not_reused_after_a_power_cut() {
             }
         }
         while let Some(catch_up) = stream.catch_up() {
-            stream.caught_up(catch_up.read()).unwrap();
+            stream.finish_catch_up(catch_up.read()).unwrap();
             while let Some(delivery) = stream.pop() {
                 if let Delivery::Events(batch) = delivery {
                     events += batch.events.iter().filter(|event| event.revision.main == next).count();
@@ -300,7 +300,7 @@ impl Observed {
         let mut range = block_on(handle.range(&request)).unwrap().rows;
         range
             .take_while(|row| {
-                rows.insert(Bytes::copy_from_slice(crate::mvcc::RowHead::parse(row).unwrap().key), row.to_vec());
+                rows.insert(Bytes::copy_from_slice(crate::mvcc::RowFields::parse(row).unwrap().key), row.to_vec());
                 true
             })
             .unwrap();
@@ -545,7 +545,7 @@ fn run(seed: u64, point: u64, killed: bool, tally: &mut Tally) -> bool {
         };
         model.check(&server.handle(), all, in_flight.as_ref());
         in_flight = model.run_steps(&rig, &server, &random, if restart == 0 { 120 } else { 40 });
-        if in_flight.is_none() && random.below(3) == 0 && rig.disk.call_off_crash() {
+        if in_flight.is_none() && random.below(3) == 0 && rig.disk.cancel_crash() {
             stop(server);
             // Everything is synced now.
             rig.disk.power_cut();

@@ -14,11 +14,11 @@ use super::config;
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::host::sim::{SimClock, SimDisk, SimRandom};
-use crate::mvcc::RowHead;
+use crate::mvcc::RowFields;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use crate::server::handle::Handle;
 use crate::server::io::NoPeers;
-use crate::server::startup::{Outside, Server, Tuning};
+use crate::server::startup::{Discovery, Server, Tuning};
 use crate::wal::NoObserver;
 
 const OWN_FLAGS: [&str; 2] = ["--heartbeat-interval=10", "--election-timeout=100"];
@@ -63,7 +63,7 @@ impl Rig {
     pub fn start(&self) -> Result<Server, Fault> {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         let config = config(self.dir.path(), &flags);
-        Server::start_tuned(&config, self.host.clone(), Arc::new(NoObserver), self.tuning, Outside::EMPTY, |_| {
+        Server::start_tuned(&config, self.host.clone(), Arc::new(NoObserver), self.tuning, Discovery::EMPTY, |_| {
             Ok(Box::new(NoPeers))
         })
     }
@@ -118,7 +118,7 @@ pub fn rows(handle: &Handle, request: &RangeRequest) -> Result<Vec<(String, Stri
     block_on(handle.range(request))?
         .rows
         .take_while(|row| {
-            let head = RowHead::parse(row).unwrap();
+            let head = RowFields::parse(row).unwrap();
             found.push((text(head.key), text(head.value)));
             true
         })

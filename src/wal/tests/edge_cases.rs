@@ -55,20 +55,20 @@ fn append_awaits_file_job_only_without_spare() {
     let (host, _) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[sectors(1, 4)]).unwrap();
-    let awaits = |wal: &Wal, count| wal.awaits_chore(None, &[sectors(9, count)]);
+    let awaits = |wal: &Wal, count| wal.awaits_file_job(None, &[sectors(9, count)]);
     assert!(!awaits(&wal, 6), "no file job is outstanding");
-    let preparing = wal.next_chore().unwrap();
+    let preparing = wal.next_file_job().unwrap();
     assert!(!awaits(&wal, 2), "the frame fits in the current segment");
     assert!(awaits(&wal, 3));
-    wal.finish_chore(preparing.run()).unwrap();
+    wal.finish_file_job(preparing.run()).unwrap();
     assert!(!awaits(&wal, 3));
     wal.append(None, &[sectors(2, 6)]).unwrap();
     run_file_jobs(&mut wal);
     wal.release(Index(1));
-    let recycling = wal.next_chore().unwrap();
+    let recycling = wal.next_file_job().unwrap();
     assert!(!awaits(&wal, 6), "a spare is there");
     assert!(awaits(&wal, 7), "but with header and seal it would not fit");
-    wal.finish_chore(recycling.run()).unwrap();
+    wal.finish_file_job(recycling.run()).unwrap();
 }
 
 /// Renames are not synced, so a power cut may keep only the second of two.
@@ -95,9 +95,9 @@ fn failed_preallocation_is_not_fatal() {
     let mut wal = create(&host, SMALL);
     wal.append(None, &[sectors(1, 4)]).unwrap();
     disk.fail_change_after(0);
-    let done = wal.next_chore().unwrap().run();
-    wal.finish_chore(done).unwrap();
-    assert!(wal.next_chore().is_none(), "not again at once");
+    let done = wal.next_file_job().unwrap().run();
+    wal.finish_file_job(done).unwrap();
+    assert!(wal.next_file_job().is_none(), "not again at once");
     wal.append(None, &[sectors(2, 6)]).unwrap();
 }
 
@@ -110,7 +110,7 @@ fn no_preallocation_without_disk_space() {
         disk.set_capacity(Some(1 << 30));
         let used = (1 << 30) - host.disk.free_bytes(dir()).unwrap();
         disk.set_capacity(Some(used + SMALL.segment_bytes - missing));
-        assert_eq!(wal.next_chore().is_some(), begun);
+        assert_eq!(wal.next_file_job().is_some(), begun);
     }
 }
 

@@ -58,8 +58,8 @@ fn open(host: &Host, after: u64) -> Result<(Wal, Recovered), Fault> {
 /// Seals the previous segment and runs all file jobs, as the writer's threads would.
 fn run_file_jobs(wal: &mut Wal) {
     wal.seal().unwrap();
-    while let Some(job) = wal.next_chore() {
-        wal.finish_chore(job.run()).unwrap();
+    while let Some(job) = wal.next_file_job() {
+        wal.finish_file_job(job.run()).unwrap();
     }
 }
 

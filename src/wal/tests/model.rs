@@ -136,7 +136,7 @@ impl Scenario {
     }
 
     fn sync(&mut self, mut wal: Wal) -> Wal {
-        let synced = if self.random.below(3) == 0 { wal.end() } else { wal.sync().map(drop) };
+        let synced = if self.random.below(3) == 0 { wal.mark_clean_shutdown() } else { wal.sync().map(drop) };
         match synced {
             Ok(()) => {
                 self.synced(&wal);
@@ -181,8 +181,8 @@ impl Scenario {
         if let Err(fault) = wal.seal() {
             return self.crashed(wal, &fault.to_string(), None);
         }
-        while let Some(job) = wal.next_chore() {
-            if let Err(fault) = wal.finish_chore(job.run()) {
+        while let Some(job) = wal.next_file_job() {
+            if let Err(fault) = wal.finish_file_job(job.run()) {
                 return self.crashed(wal, &fault.to_string(), None);
             }
         }

@@ -375,15 +375,15 @@ fn clean_shutdown_marker_rules_out_loss() {
     strict(&mut wal, 1, 10);
     assert_eq!(may_have_lost(), MAX_UNSYNCED, "later frames may have been lost");
     relaxed(&mut wal, 2, 10);
-    wal.end().unwrap();
+    wal.mark_clean_shutdown().unwrap();
     let bytes = disk.counts().bytes;
-    wal.end().unwrap();
+    wal.mark_clean_shutdown().unwrap();
     assert_eq!(disk.counts().bytes, bytes, "the marker is written once");
     disk.power_cut();
     let (mut wal, recovered) = reopen(&disk).unwrap();
     assert_eq!((indexes(&recovered), recovered.may_have_lost), (sequence(2), 0));
     assert_eq!(may_have_lost(), 0, "nothing was written since");
-    wal.end().unwrap();
+    wal.mark_clean_shutdown().unwrap();
     wal.append_relaxed(None, &[entry(1, 3, 10)]).unwrap();
     assert!(wal.is_synced(), "the frame after the marker must be synced");
     relaxed(&mut wal, 4, 10);
@@ -391,7 +391,7 @@ fn clean_shutdown_marker_rules_out_loss() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
-    wal.end().unwrap();
+    wal.mark_clean_shutdown().unwrap();
     assert_eq!(open(&next_host(&disk, 2), 0).unwrap().1.may_have_lost, 0, "a WAL without relaxed durability");
 }
 

@@ -48,7 +48,7 @@ fn batch_is_reported_when_durable() {
     disk.await_held_sync();
     assert!(reports.try_recv().is_err(), "nothing is reported before the sync ends");
     assert_eq!(writer.queued_bytes(), 25 + 21 + 9);
-    disk.let_go();
+    disk.release_syncs();
     assert_eq!(synced(&reports), Synced { ticket, last: id(1, 1), hard_state: state(1, 1, 0) });
     assert_eq!(writer.queued_bytes(), 0);
     let copy = disk.fork();
@@ -67,7 +67,7 @@ fn queued_batches_share_next_sync() {
     for index in 2..=1000 {
         writer.submit(batch(vec![entry(1, index, 100)]));
     }
-    disk.let_go();
+    disk.release_syncs();
     assert_eq!(synced(&reports).ticket, 1);
     assert_eq!(synced(&reports), Synced { ticket: 1000, last: id(1, 1000), hard_state: HardState::default() });
     let after = disk.counts();
@@ -84,7 +84,7 @@ fn last_queued_hard_state_wins() {
     writer.submit(Unsynced { hard_state: Some(state(2, 1, 0)), entries: Vec::new() });
     writer.submit(Unsynced { hard_state: Some(state(3, 2, 1)), entries: Vec::new() });
     writer.submit(batch(vec![entry(3, 2, 1)]));
-    disk.let_go();
+    disk.release_syncs();
     assert_eq!(durable(&reports, 4), Synced { ticket: 4, last: id(3, 2), hard_state: state(3, 2, 1) });
 }
 
@@ -98,7 +98,7 @@ fn replaced_queued_entry_is_never_written() {
     writer.submit(batch(vec![entry(1, 3, 1 << 20), entry(1, 4, 1)]));
     // The commit index refers to the new entry 3, and must never be on disk with the old one.
     writer.submit(Unsynced { hard_state: Some(state(2, 0, 3)), entries: vec![entry(2, 2, 1 << 20), entry(2, 3, 1)] });
-    disk.let_go();
+    disk.release_syncs();
     let reported = all_synced(writer, &reports);
     assert_eq!(reported.iter().map(|synced| synced.last).collect::<Vec<_>>(), [id(1, 2), id(2, 2), id(2, 3)]);
     assert_eq!(reported.iter().map(|synced| synced.hard_state.commit.0).collect::<Vec<_>>(), [0, 2, 3]);
@@ -259,7 +259,7 @@ fn slow_sync_is_observable() {
     disk.await_held_sync();
     clock.advance(Duration::from_secs(5));
     assert_eq!(writer.stalled_for(), Duration::from_secs(5));
-    disk.let_go();
+    disk.release_syncs();
     durable(&reports, ticket);
     assert_eq!(writer.last_sync(), Duration::from_secs(5));
     assert_eq!(writer.stalled_for(), Duration::ZERO);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Observer, Queue, Report, Shared, State, Synced, nanos};
 use crate::error::Fault;
 use crate::raft::{Entry, Index};
-use crate::wal::{AppendError, Appended, Chore, Wal, record};
+use crate::wal::{AppendError, Appended, FileJob, Wal, record};
 
 /// A frame ends with the entry that takes it to this many bytes. The limit bounds memory use, not
 /// the size of an entry.
@@ -22,7 +22,7 @@ pub(super) struct Worker {
     pub(super) shared: Arc<Shared>,
     observer: Arc<dyn Observer>,
     report: Box<dyn FnMut(Report) + Send>,
-    jobs: mpsc::Sender<Chore>,
+    jobs: mpsc::Sender<FileJob>,
     /// The batches that are being written.
     in_flight: Option<InFlight>,
     stalled: bool,
@@ -60,7 +60,11 @@ enum Wait {
 
 impl Worker {
     /// Returns the worker and a channel of file jobs, which the caller must arrange to run.
-    pub(super) fn new(wal: Wal, observer: Arc<dyn Observer>, report: Box<dyn FnMut(Report) + Send>) -> (Worker, Receiver<Chore>) {
+    pub(super) fn new(
+        wal: Wal,
+        observer: Arc<dyn Observer>,
+        report: Box<dyn FnMut(Report) + Send>,
+    ) -> (Worker, Receiver<FileJob>) {
         let shared = Arc::new(Shared::new(wal.host.clock.clone(), &wal));
         let (jobs, jobs_rx) = mpsc::channel();
         let worker = Worker {
@@ -146,7 +150,7 @@ impl Worker {
     /// Syncs the WAL and writes the clean-shutdown marker.
     fn shut_down(&mut self) -> Result<Wait, Fault> {
         self.sync()?;
-        self.wal.end()?;
+        self.wal.mark_clean_shutdown()?;
         Ok(Wait::Stopped)
     }
 
@@ -169,9 +173,9 @@ impl Worker {
         drop(state);
         self.wal.release(release);
         if let Some(done) = done {
-            self.wal.finish_chore(done)?;
+            self.wal.finish_file_job(done)?;
         }
-        if let Some(job) = self.wal.next_chore() {
+        if let Some(job) = self.wal.next_file_job() {
             self.jobs.send(job).expect("the file job thread outlives the WAL thread");
         }
         self.shared.reserve_bytes.store(self.wal.reserve_bytes(), Ordering::Relaxed);
@@ -186,7 +190,7 @@ impl Worker {
             self.shared.busy_since.store(self.shared.now_nanos(), Ordering::Relaxed);
         }
         let now = &entries[..frame_entries(entries)];
-        if self.wal.awaits_chore(queue.hard_state, now) {
+        if self.wal.awaits_file_job(queue.hard_state, now) {
             self.in_flight = Some(in_flight);
             return Ok(Wait::FileJob);
         }
@@ -272,13 +276,13 @@ impl Worker {
 /// Runs the work of a [`super::Writer::stepped`] one step at a time, in place of its threads.
 pub struct Stepped {
     worker: Worker,
-    jobs: Receiver<Chore>,
+    jobs: Receiver<FileJob>,
     /// Whether the writer has stopped, after a fault or on request.
     stopped: bool,
 }
 
 impl Stepped {
-    pub(super) fn new(worker: Worker, jobs: Receiver<Chore>) -> Stepped {
+    pub(super) fn new(worker: Worker, jobs: Receiver<FileJob>) -> Stepped {
         Stepped { worker, jobs, stopped: false }
     }
 
@@ -289,7 +293,7 @@ impl Stepped {
     }
 
     /// Runs the pending file job, if there is one.
-    pub fn do_chore(&mut self) {
+    pub fn run_file_job(&mut self) {
         if let Ok(job) = self.jobs.try_recv() {
             self.worker.shared.deliver_job_result(job.run());
         }
@@ -306,7 +310,7 @@ impl Stepped {
         self.worker.shared.lock().closing = true;
         while !self.stopped {
             self.step();
-            self.do_chore();
+            self.run_file_job();
         }
     }
 }

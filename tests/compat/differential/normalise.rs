@@ -102,7 +102,7 @@ pub fn elections(text: &str) -> String {
 /// Renders an HTTP response without its date. For `/metrics`, only the headers and the presence of
 /// one metric are compared. For HEAD, Bramble always sends the length of the GET response, while Go
 /// does so only if it has generated the body.
-pub fn http(method: &str, target: &str, response: http::Reply) -> String {
+pub fn http(method: &str, target: &str, response: http::Response) -> String {
     let mut headers = response.headers;
     headers.remove("date");
     let is_measured = target.contains("metrics") && response.status == 200;

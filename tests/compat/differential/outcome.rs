@@ -29,10 +29,10 @@ fn read<A: Message + Default>(message: &Bytes, text: &mut String) -> A {
 }
 
 /// Renders the single response of a unary method.
-pub fn unary<Q: Unary<Reply: Normalise<Q>> + Default>(request: &Bytes, messages: &[Bytes]) -> Outcome {
+pub fn unary<Q: Unary<Response: Normalise<Q>> + Default>(request: &Bytes, messages: &[Bytes]) -> Outcome {
     let mut text = String::new();
     let [message] = messages else { return Outcome { text: format!("{} messages\n", messages.len()), revision: 0 } };
-    let mut response = read::<Q::Reply>(message, &mut text);
+    let mut response = read::<Q::Response>(message, &mut text);
     let revision = response.revision();
     response.normalise(Q::decode(request.clone()).ok().as_ref());
     Outcome { text: text + &format!("{response:#?}\n"), revision }

@@ -19,7 +19,7 @@ use super::normalise;
 use super::step::{End, Step};
 use super::watches::Watches;
 use crate::support::cluster::members::Cluster;
-use crate::support::grpc::{Reply, Stream, frame};
+use crate::support::grpc::{RawResponse, Stream, frame};
 use crate::support::requests::{WATCH, everything, key};
 use crate::support::wait::{DEADLINE, until_within};
 use crate::support::{Client, Code, Server, Status, http as http1, is_etcd};
@@ -190,7 +190,7 @@ impl Side {
         }
     }
 
-    fn render(&mut self, method: &'static Method, request: &Bytes, response: &Reply) -> String {
+    fn render(&mut self, method: &'static Method, request: &Bytes, response: &RawResponse) -> String {
         let mut text = wire(response);
         if response.status.code != Code::Ok {
             text += &refused(&response.status);
@@ -418,7 +418,7 @@ fn first_message(frames: &Bytes) -> Bytes {
 }
 
 /// Renders the HTTP status, headers and trailers of a response.
-fn wire(response: &Reply) -> String {
+fn wire(response: &RawResponse) -> String {
     let render = |fields: &HeaderMap| -> Vec<String> {
         let mut lines: Vec<String> = fields
             .iter()

@@ -60,7 +60,7 @@ impl Watches {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create, compacted),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.stream.ask_progress(),
+            Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
             None => self.stream.stream.send(&request),
         }
     }
@@ -68,7 +68,7 @@ impl Watches {
     /// Creates a watch. If it starts before `compacted`, also waits for its cancellation.
     fn create(&mut self, request: WatchCreateRequest, compacted: i64) {
         let (start, fragment) = (request.start_revision, request.fragment);
-        self.stream.ask(request);
+        self.stream.send_create(request);
         let created = self.recv_until(|response| response.created);
         let id = created.watch_id;
         if created.canceled {
@@ -121,7 +121,7 @@ impl Watches {
                 self.live,
                 self.received
             );
-            self.stream.ask_progress();
+            self.stream.request_progress();
             while let Some(response) = self.stream.stream.recv_within(PROGRESS_RETRY) {
                 let response = response.expect("the stream stays open");
                 let caught_up = is_progress(&response) && response.revision() >= revision;

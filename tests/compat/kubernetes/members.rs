@@ -21,7 +21,7 @@ fn kubernetes_survives_leader_failures() {
     let faults: [(&str, InjectFault); 3] = [
         ("is killed", |cluster, leader| cluster.kill(leader)),
         ("is paused", |cluster, leader| cluster.pause(leader)),
-        ("is partitioned", |cluster, leader| cluster.cut_off(leader, true, true)),
+        ("is partitioned", |cluster, leader| cluster.isolate(leader, true, true)),
     ];
     for (round, (description, inject_fault)) in faults.into_iter().enumerate() {
         let leader = cluster.leader();
@@ -30,7 +30,7 @@ fn kubernetes_survives_leader_failures() {
         println!("{} objects so far", acknowledged.lock().unwrap().len());
         cluster.heal();
         cluster.wait_ready();
-        plane.revive();
+        plane.restart_exited();
     }
     scenario::run_in(&kubectl, "afterwards");
     checks::assert_no_store_errors_except_no_leader(&plane);

@@ -150,7 +150,7 @@ impl Watch {
     #[track_caller]
     pub fn wait_for(&mut self, what: &str, enough: impl Fn(&[Event]) -> bool) -> Vec<Event> {
         let arrived = self.running.wait_for(DEADLINE, |text| enough(&events(text)));
-        let output = self.running.so_far();
+        let output = self.running.output_so_far();
         assert!(arrived, "the watch does not show {what}: {}{}", output.text(), output.stderr);
         events(&output.text())
     }

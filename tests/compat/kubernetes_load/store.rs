@@ -92,7 +92,7 @@ impl<'a> Store<'a> {
         *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    fn call<R: Unary>(&self, kind: &'static str, request: &R) -> Result<R::Reply, Status> {
+    fn call<R: Unary>(&self, kind: &'static str, request: &R) -> Result<R::Response, Status> {
         let client = self.client();
         let started = Instant::now();
         let response = client.raw(R::PATH, METADATA, frame(false, &request.encode_to_vec()))?;
@@ -101,7 +101,7 @@ impl<'a> Store<'a> {
             return Err(response.status);
         }
         assert_eq!(response.messages.len(), 1, "{kind}: expected one message");
-        Ok(R::Reply::decode(response.messages[0].clone()).expect("a decodable response"))
+        Ok(R::Response::decode(response.messages[0].clone()).expect("a decodable response"))
     }
 
     /// If `status` means that the connection was lost, disconnects, records the loss and returns
@@ -118,7 +118,7 @@ impl<'a> Store<'a> {
 
     /// Sends an idempotent request, and retries after lost connections. Asserts that the response
     /// is no older than any revision seen before the request.
-    fn read<R: Unary<Reply: Revision>>(&self, kind: &'static str, request: &R) -> Result<R::Reply, Status> {
+    fn read<R: Unary<Response: Revision>>(&self, kind: &'static str, request: &R) -> Result<R::Response, Status> {
         loop {
             let floor = self.run.model.floor();
             match self.call(kind, request) {

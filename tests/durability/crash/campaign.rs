@@ -45,7 +45,7 @@ impl Campaign {
             threads.push(scope.spawn(move || load::maintain(&maintaining, &mut maintain, compacted, progress)));
             let last = catch_unwind(AssertUnwindSafe(|| end(server, random, progress))).unwrap_or_else(|failed| {
                 // The scope waits for the clients, which stop only when the server does.
-                if !server.has_ended() {
+                if !server.has_exited() {
                     server.kill();
                 }
                 resume_unwind(failed)

@@ -33,7 +33,7 @@ pub const SHORT_TTL_SECS: i64 = 2;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// State shared by all threads of a run.
-pub struct Stage {
+pub struct RunState {
     /// The run's clock.
     pub clock: Clock,
     /// The last revision that the recorder (the watch on all keys) has received. Clients compact
@@ -49,10 +49,10 @@ pub struct Stage {
     pub is_cluster: bool,
 }
 
-impl Stage {
+impl RunState {
     /// Initial state for a run against a single server.
-    pub fn new() -> Stage {
-        Stage {
+    pub fn new() -> RunState {
+        RunState {
             clock: Clock::start(),
             recorded: AtomicI64::new(1),
             operations: AtomicU64::new(0),
@@ -63,8 +63,8 @@ impl Stage {
     }
 
     /// Initial state for a run against a cluster.
-    pub fn of_cluster() -> Stage {
-        Stage { is_cluster: true, ..Stage::new() }
+    pub fn for_cluster() -> RunState {
+        RunState { is_cluster: true, ..RunState::new() }
     }
 
     /// Blocks until the clients have completed `more` further operations.
@@ -76,10 +76,10 @@ impl Stage {
 }
 
 /// A client that sends random requests and records their history.
-pub struct Player<'a> {
+pub struct LoadClient<'a> {
     id: usize,
     random: Random,
-    shared: &'a Stage,
+    shared: &'a RunState,
     /// The most recently read version of each key.
     known: HashMap<Bytes, KeyValue>,
     /// Counter that makes this client's values and lease ids unique.
@@ -90,14 +90,14 @@ pub struct Player<'a> {
     pub history: Vec<Operation>,
 }
 
-impl<'a> Player<'a> {
+impl<'a> LoadClient<'a> {
     /// Creates a client. `id` must be unique within the run.
-    pub fn new(id: usize, random: Random, shared: &'a Stage) -> Player<'a> {
-        Player { id, random, shared, known: HashMap::new(), next_number: 0, source: ONE_SERVER, history: Vec::new() }
+    pub fn new(id: usize, random: Random, shared: &'a RunState) -> LoadClient<'a> {
+        LoadClient { id, random, shared, known: HashMap::new(), next_number: 0, source: ONE_SERVER, history: Vec::new() }
     }
 
     /// Sends requests until the stop flag is set or a request fails with an unknown outcome.
-    pub fn play(&mut self, client: &Client, epoch: usize, source: usize) {
+    pub fn run(&mut self, client: &Client, epoch: usize, source: usize) {
         self.source = source;
         while !self.shared.stop.load(Ordering::Relaxed) {
             let request = self.request();
@@ -112,7 +112,7 @@ impl<'a> Player<'a> {
     ///
     /// Revokes all leases so that none expires later, writes 40 revisions so that every watch with
     /// a future start revision has started, and reads all keys.
-    pub fn close(&mut self, client: &Client, epoch: usize, source: usize) -> i64 {
+    pub fn finish(&mut self, client: &Client, epoch: usize, source: usize) -> i64 {
         self.source = source;
         self.execute(client, epoch, Request::Leases(LeaseLeasesRequest {}), false);
         let leases = match self.history.last().and_then(Operation::reply) {

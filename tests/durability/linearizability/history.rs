@@ -127,7 +127,7 @@ fn is_rejection(status: &Status) -> bool {
 }
 
 fn abandon<R: Unary>(client: &Client, request: &R, timeout: Duration) {
-    if let Ok(mut stream) = client.try_open::<R, R::Reply>(R::PATH, &[])
+    if let Ok(mut stream) = client.try_open::<R, R::Response>(R::PATH, &[])
         && stream.try_send_last(request).is_ok()
     {
         let _ = stream.recv_within(timeout);

@@ -41,7 +41,7 @@ fn run_and_check(plan: &Plan) -> record::Record {
     let start = Instant::now();
     let record = round::run(plan);
     println!("linearizable: ran in {:.1?}", start.elapsed());
-    record.prove(&format!("linearizable-{}", plan.seed));
+    record.check(&format!("linearizable-{}", plan.seed));
     record
 }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bramble::pb::etcdserverpb::WatchResponse;
 
 use super::checker::{Call, Object, Verdict, linearize};
-use super::clients::Player;
+use super::clients::LoadClient;
 use super::compactions::{self, CompactedRevision};
 use super::expiries;
 use super::group::{self, Group};
@@ -36,7 +36,7 @@ pub struct Record {
 
 impl Record {
     /// Merges the histories of finished clients and watchers. `recorder` has watched all keys.
-    pub fn new(clients: Vec<Player>, recorder: Watcher, watchers: Vec<Watcher>, kills: usize, last_revision: i64) -> Record {
+    pub fn new(clients: Vec<LoadClient>, recorder: Watcher, watchers: Vec<Watcher>, kills: usize, last_revision: i64) -> Record {
         let mut history: Vec<Operation> = clients.into_iter().flat_map(|client| client.history).collect();
         history.extend(expiries::of(&history));
         history.sort_by_key(|operation| operation.call);
@@ -49,7 +49,7 @@ impl Record {
     /// # Panics
     /// If a guarantee was violated or the search reached its step limit. The evidence is printed
     /// and the full history is written to a file.
-    pub fn prove(&self, name: &str) {
+    pub fn check(&self, name: &str) {
         self.check_within(name, MAX_STEPS, true);
     }
 
@@ -58,7 +58,7 @@ impl Record {
     ///
     /// # Panics
     /// If a guarantee was violated.
-    pub fn prove_if_it_ends(&self, name: &str) {
+    pub fn check_best_effort(&self, name: &str) {
         self.check_within(name, MAX_STEPS / 20, false);
     }
 

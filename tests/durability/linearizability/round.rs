@@ -8,10 +8,10 @@ use bramble::pb::etcdserverpb::DefragmentRequest;
 use crate::support::random::Random;
 use crate::support::{Client, Server};
 
-use super::clients::{Player, Stage};
+use super::clients::{LoadClient, RunState};
 use super::history::ONE_SERVER;
 use super::record::Record;
-use super::watchers::{Goal, Watcher};
+use super::watchers::{TargetRevision, Watcher};
 
 /// The parameters of a round.
 #[derive(Debug)]
@@ -41,16 +41,16 @@ impl Plan {
 /// Runs a round and returns its record.
 pub fn run(plan: &Plan) -> Record {
     let mut random = Random::from_seed(plan.seed);
-    let shared = Stage::new();
+    let shared = RunState::new();
     let mut server = server(&mut random);
-    let mut clients: Vec<Player> = (0..plan.clients).map(|id| Player::new(id, random.fork(), &shared)).collect();
+    let mut clients: Vec<LoadClient> = (0..plan.clients).map(|id| LoadClient::new(id, random.fork(), &shared)).collect();
     let mut watchers: Vec<Watcher> = (0..plan.watchers).map(|id| Watcher::new(id, random.fork(), &shared)).collect();
     watchers.push(Watcher::recorder(&shared));
     let last_epoch = plan.epochs - 1;
-    let mut closing = Player::new(plan.clients, random.fork(), &shared);
+    let mut closing = LoadClient::new(plan.clients, random.fork(), &shared);
     let (mut kills, mut last_revision) = (0, 0);
     for epoch in 0..plan.epochs {
-        let goal = Goal::none();
+        let goal = TargetRevision::none();
         std::thread::scope(|scope| {
             let _stop_on_panic = StopOnPanic(&shared, &goal);
             for watcher in &mut watchers {
@@ -59,7 +59,7 @@ pub fn run(plan: &Plan) -> Record {
             }
             let start_client = |load_client| {
                 let client = connect(&server, None);
-                scope.spawn(move || Player::play(load_client, &client, epoch, ONE_SERVER))
+                scope.spawn(move || LoadClient::run(load_client, &client, epoch, ONE_SERVER))
             };
             let threads: Vec<_> = clients.iter_mut().map(start_client).collect();
             let load = plan.operations / 2 + random.below(plan.operations);
@@ -77,7 +77,7 @@ pub fn run(plan: &Plan) -> Record {
             }
             shared.stop.store(true, Ordering::Relaxed);
             threads.into_iter().for_each(|threads| threads.join().unwrap());
-            last_revision = closing.close(&connect(&server, None), epoch, ONE_SERVER);
+            last_revision = closing.finish(&connect(&server, None), epoch, ONE_SERVER);
             goal.set(last_revision);
         });
         if epoch < last_epoch {
@@ -90,7 +90,7 @@ pub fn run(plan: &Plan) -> Record {
 }
 
 /// Stops the clients and watchers on a panic, so that the thread scope can exit.
-pub struct StopOnPanic<'a>(pub &'a Stage, pub &'a Goal);
+pub struct StopOnPanic<'a>(pub &'a RunState, pub &'a TargetRevision);
 
 impl Drop for StopOnPanic<'_> {
     fn drop(&mut self) {

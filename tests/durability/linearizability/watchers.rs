@@ -13,7 +13,7 @@ use crate::support::requests::{WATCH, prefix_end, watch, watch_prefix};
 use crate::support::wait::DEADLINE;
 use crate::support::{Client, grpc};
 
-use super::clients::Stage;
+use super::clients::RunState;
 use super::history::Time;
 use super::keys::{self, GROUPS, KEYS};
 use super::value;
@@ -70,7 +70,7 @@ impl Watch {
 pub struct Watcher<'a> {
     id: usize,
     random: Random,
-    shared: &'a Stage,
+    shared: &'a RunState,
     /// Whether this is the recorder, which has a single watch on all keys.
     is_recorder: bool,
     /// Number of connections so far.
@@ -88,12 +88,12 @@ struct Session<'s, 'a> {
 }
 
 /// The revision at which watchers stop.
-pub struct Goal(AtomicI64);
+pub struct TargetRevision(AtomicI64);
 
-impl Goal {
+impl TargetRevision {
     /// No target yet: watchers run until their stream ends.
-    pub fn none() -> Goal {
-        Goal(AtomicI64::new(i64::MAX))
+    pub fn none() -> TargetRevision {
+        TargetRevision(AtomicI64::new(i64::MAX))
     }
 
     /// Makes each watcher stop once all its watches have reached `revision`.
@@ -107,7 +107,7 @@ impl Goal {
     }
 
     /// Whether [`Goal::abort`] was called.
-    pub fn is_given_up(&self) -> bool {
+    pub fn is_aborted(&self) -> bool {
         self.get() == Some(0)
     }
 
@@ -118,12 +118,12 @@ impl Goal {
 
 impl<'a> Watcher<'a> {
     /// Creates the recorder, which watches all keys.
-    pub fn recorder(shared: &'a Stage) -> Watcher<'a> {
+    pub fn recorder(shared: &'a RunState) -> Watcher<'a> {
         Watcher { is_recorder: true, ..Watcher::new(usize::MAX, Random::from_seed(0), shared) }
     }
 
     /// Creates a watcher that opens random watches.
-    pub fn new(id: usize, random: Random, shared: &'a Stage) -> Watcher<'a> {
+    pub fn new(id: usize, random: Random, shared: &'a RunState) -> Watcher<'a> {
         Watcher { id, random, shared, is_recorder: false, sessions: 0, watches: Vec::new() }
     }
 
@@ -134,7 +134,7 @@ impl<'a> Watcher<'a> {
     }
 
     /// Watches until `goal` is reached (returns true) or the stream fails (returns false).
-    pub fn watch(&mut self, client: &Client, source: usize, goal: &Goal) -> bool {
+    pub fn watch(&mut self, client: &Client, source: usize, goal: &TargetRevision) -> bool {
         let Ok(stream) = client.try_open(WATCH, &[]) else { return false };
         let requests = self.first_requests();
         self.sessions += 1;
@@ -225,7 +225,7 @@ impl Session<'_, '_> {
         let _ = self.stream.try_send(&WatchRequest { request_union: Some(request) });
     }
 
-    fn run(mut self, goal: &Goal) -> bool {
+    fn run(mut self, goal: &TargetRevision) -> bool {
         let mut goal_set_at = None;
         loop {
             if let Some(goal) = goal.get() {

@@ -54,8 +54,8 @@ fn until_cut(campaign: &mut Campaign, disk: &Disk, plan: Plan) {
 /// Starts the server, waits until it is ready or the power fails, and kills it.
 fn start(server: &mut Server, disk: &Disk) {
     server.spawn();
-    until("the start or the cut", || (disk.was_injected() || server.has_ended() || server.answers()).then_some(()));
-    assert!(disk.was_injected() || !server.has_ended(), "the server refuses to start after a power cut");
+    until("the start or the cut", || (disk.was_injected() || server.has_exited() || server.is_serving()).then_some(()));
+    assert!(disk.was_injected() || !server.has_exited(), "the server refuses to start after a power cut");
     server.kill();
 }
 

@@ -56,7 +56,7 @@ fn failed_syncs(count: u64, random: &mut Random) {
         let plan = Plan { fault: Fault::Fails, operation: Some(Operation::Sync), kind, after: random.below(30) };
         until_fault(&mut campaign, &disk, plan, |server| {
             failed += 1;
-            until("the server to exit after a failed sync", || server.has_ended().then_some(()));
+            until("the server to exit after a failed sync", || server.has_exited().then_some(()));
         });
         start_twice(&mut campaign, &disk, &mut mounted, random);
     }
@@ -90,7 +90,7 @@ fn system_checkpoint_survives_full_disk_at_each_write() {
         // Forces a checkpoint, and fails if that finds the disk full.
         let _ = client.try_call(&DefragmentRequest {});
         assert!(disk.cancel_plan().is_some(), "a checkpoint of one row has more than {after} writes");
-        assert!(!campaign.server.has_ended(), "the server exited on a full disk");
+        assert!(!campaign.server.has_exited(), "the server exited on a full disk");
         let found = client.call(&everything());
         assert_eq!((found.count, found.kvs[0].value.clone()), (1, format!("{after}").into()));
     }
@@ -108,8 +108,8 @@ fn failed_writes(count: u64, random: &mut Random) {
         until_fault(&mut campaign, &disk, plan, |server| {
             failed += 1;
             if no_space {
-                until("free disk space", || (!disk.is_full() || server.has_ended()).then_some(()));
-                assert!(!server.has_ended(), "the server exited on a full disk");
+                until("free disk space", || (!disk.is_full() || server.has_exited()).then_some(()));
+                assert!(!server.has_exited(), "the server exited on a full disk");
             }
         });
         start_twice(&mut campaign, &disk, &mut mounted, random);
@@ -143,7 +143,7 @@ fn failed_reads(count: u64, random: &mut Random) {
         let kind = random_kind(random);
         disk.plan(Plan { fault: Fault::Fails, operation: Some(Operation::Read), kind, after: random.below(8) });
         campaign.server.spawn();
-        until("the server to start or exit", || (campaign.server.has_ended() || campaign.server.answers()).then_some(()));
+        until("the server to start or exit", || (campaign.server.has_exited() || campaign.server.is_serving()).then_some(()));
         campaign.server.kill();
         failed += u64::from(disk.cancel_plan().is_some());
         mounted.remount(|_| {});

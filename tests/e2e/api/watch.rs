@@ -62,7 +62,7 @@ fn watch_starts_after_current_revision_by_default() {
     let client = server.client();
     client.call(&put("a", "1"));
     let mut watch = Watch::open(&client);
-    watch.ask(self::watch("a"));
+    watch.send_create(self::watch("a"));
     let created = watch.recv();
     assert_eq!((created.created, created.watch_id, created.revision()), (true, 0, 2));
     let header = created.header.unwrap();
@@ -84,7 +84,7 @@ fn automatic_ids_skip_client_chosen_ids() {
     assert_eq!(watch.create(WatchCreateRequest { watch_id: 2, ..self::watch("b") }), 2);
     assert_eq!(watch.create(self::watch("c")), 1);
     assert_eq!(watch.create(self::watch("d")), 3);
-    watch.ask(WatchCreateRequest { watch_id: 2, ..self::watch("e") });
+    watch.send_create(WatchCreateRequest { watch_id: 2, ..self::watch("e") });
     assert_rejected(&watch.recv(), "mvcc: duplicate watch ID provided on the WatchStream");
     assert_eq!(Watch::open(&client).create(self::watch("a")), 0, "IDs are per stream");
     client.call(&put("b", ""));
@@ -113,7 +113,7 @@ fn empty_range_is_rejected() {
     let client = server.client();
     let mut watch = Watch::open(&client);
     for (key, end) in [("b", "a"), ("b", "b")] {
-        watch.ask(WatchCreateRequest { range_end: bytes(end), ..self::watch(key) });
+        watch.send_create(WatchCreateRequest { range_end: bytes(end), ..self::watch(key) });
         assert_rejected(&watch.recv(), "mvcc: watcher range is empty");
     }
     assert_eq!(watch.create(self::watch("a")), 0, "the stream stays open");
@@ -124,7 +124,7 @@ fn negative_start_is_rejected_as_compacted() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
-    watch.ask(from(-1, self::watch("a")));
+    watch.send_create(from(-1, self::watch("a")));
     assert_rejected(&watch.recv(), COMPACTED);
 }
 
@@ -367,7 +367,7 @@ fn requested_progress_never_precedes_events() {
     let mut seen = 1;
     for round in 0..50 {
         let last = (0..5).map(|i| client.call(&put(format!("k{i}"), round.to_string())).revision()).max().unwrap();
-        watch.ask_progress();
+        watch.request_progress();
         loop {
             let response = watch.recv();
             if response.watch_id == -1 {
@@ -376,7 +376,7 @@ fn requested_progress_never_precedes_events() {
                 if seen == last {
                     break;
                 }
-                watch.ask_progress();
+                watch.request_progress();
             } else {
                 seen = response.events.last().unwrap().kv.as_ref().unwrap().mod_revision;
             }
@@ -389,7 +389,7 @@ fn no_progress_without_watches() {
     let server = Server::start();
     let client = server.client();
     let mut watch = Watch::open(&client);
-    watch.ask_progress();
+    watch.request_progress();
     assert_eq!(watch.create(self::watch("a")), 0, "the first response must be the creation");
 }
 
@@ -399,7 +399,7 @@ fn no_progress_before_future_start() {
     let client = server.client();
     let mut watch = Watch::open(&client);
     watch.create(from(5, self::watch("a")));
-    watch.ask_progress();
+    watch.request_progress();
     let other = watch.create(self::watch("b"));
     client.call(&put("b", ""));
     let response = watch.recv();

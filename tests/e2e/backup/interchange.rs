@@ -196,8 +196,8 @@ fn three_members_are_restored_from_the_snapshot_of_any_member() {
     }
     cluster.wait_ready();
     (0..3).for_each(|member| assert_eq!(dump(&cluster.server(member).client()), expected));
-    let revision = cluster.insist(1, &put("later", "write")).revision();
-    assert_eq!(cluster.agree(), revision);
+    let revision = cluster.call_with_retry(1, &put("later", "write")).revision();
+    assert_eq!(cluster.wait_converged(), revision);
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn populated(binary: PathBuf) -> Server {
 #[track_caller]
 fn assert_refuses_to_start(server: &mut Server, cause: &str) {
     server.spawn();
-    until("the server to exit", || server.has_ended().then_some(()));
+    until("the server to exit", || server.has_exited().then_some(()));
     server.kill();
     assert!(server.log().contains(cause), "{cause}");
 }

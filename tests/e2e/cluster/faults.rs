@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::members::{Cluster, name};
-use crate::support::cluster::net::{Id, Weather};
+use crate::support::cluster::net::{Id, LinkConditions};
 use crate::support::random::Random;
 
 /// How long to wait for a leader. Longer than an election among connected members.
@@ -104,24 +104,30 @@ impl InjectedFault {
                 cluster.spawn(member);
             }
             InjectedFault::Pause(role) => cluster.pause(select_member(cluster, role)),
-            InjectedFault::Isolate(role) => cluster.cut_off(select_member(cluster, role), true, true),
-            InjectedFault::DropOutbound(role) => cluster.cut_off(select_member(cluster, role), true, false),
-            InjectedFault::DropInbound(role) => cluster.cut_off(select_member(cluster, role), false, true),
+            InjectedFault::Isolate(role) => cluster.isolate(select_member(cluster, role), true, true),
+            InjectedFault::DropOutbound(role) => cluster.isolate(select_member(cluster, role), true, false),
+            InjectedFault::DropInbound(role) => cluster.isolate(select_member(cluster, role), false, true),
             InjectedFault::CutOneWay => {
-                let members = cluster.belonging();
+                let members = cluster.current_members();
                 let from = random.below(members.len() as u64) as usize;
                 let to = (from + 1 + random.below(members.len() as u64 - 1) as usize) % members.len();
-                cluster.set_way(members[from], members[to], Weather::CUT);
+                cluster.set_link(members[from], members[to], LinkConditions::CUT);
             }
             InjectedFault::LossyLinks => {
-                cluster.weather(Weather { delay: Duration::from_millis(200), lost_percent: 5, ..Weather::CLEAR });
+                cluster.set_all_links(LinkConditions {
+                    delay: Duration::from_millis(200),
+                    lost_percent: 5,
+                    ..LinkConditions::HEALTHY
+                });
             }
-            InjectedFault::SlowLinks => cluster.weather(Weather { bytes_per_sec: Some(200_000), ..Weather::CLEAR }),
+            InjectedFault::SlowLinks => {
+                cluster.set_all_links(LinkConditions { bytes_per_sec: Some(200_000), ..LinkConditions::HEALTHY })
+            }
             InjectedFault::DiskStall(role) | InjectedFault::DiskFull(role) | InjectedFault::ClockJump(role) => {
                 let member = select_member(cluster, role);
                 let is_injected = match self {
                     InjectedFault::DiskFull(_) => cluster.fill_disk(member),
-                    InjectedFault::ClockJump(_) => cluster.set_calendar(member, [4_000, -19_999][random.below(2) as usize]),
+                    InjectedFault::ClockJump(_) => cluster.set_clock_offset(member, [4_000, -19_999][random.below(2) as usize]),
                     _ => cluster.stall_disk(member, Duration::from_secs(1 + random.below(4))),
                 };
                 if !is_injected {
@@ -157,7 +163,7 @@ fn replace(cluster: &mut Cluster, member: Id, is_learner: bool) {
         cluster.remove(member);
     } else {
         cluster.remove(member);
-        cluster.wait_gone(member);
+        cluster.wait_exited(member);
     }
     cluster.wipe(member);
     cluster.join(member, is_learner);
@@ -182,5 +188,5 @@ pub fn describe(cluster: &Cluster) -> String {
         }
         None => format!("{} does not respond", name(member)),
     };
-    cluster.belonging().into_iter().map(line).collect::<Vec<_>>().join("; ")
+    cluster.current_members().into_iter().map(line).collect::<Vec<_>>().join("; ")
 }

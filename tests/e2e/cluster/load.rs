@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::LeaseRevokeRequest;
 
-use crate::durability::linearizability::clients::{Player, Stage};
+use crate::durability::linearizability::clients::{LoadClient, RunState};
 use crate::durability::linearizability::record::Record;
 use crate::durability::linearizability::round::StopOnPanic;
-use crate::durability::linearizability::watchers::{Goal, Watcher};
+use crate::durability::linearizability::watchers::{TargetRevision, Watcher};
 use crate::support::Code;
-use crate::support::cluster::directory::{Contact, Directory};
-use crate::support::cluster::members::{Cluster, patiently};
+use crate::support::cluster::directory::{Directory, MemberConnection};
+use crate::support::cluster::members::{Cluster, until_slowly};
 use crate::support::cluster::net::Id;
 use crate::support::random::Random;
 use crate::support::requests::{Unary, grant};
@@ -34,7 +34,7 @@ pub struct Workload {
 
 /// A handle to the running load.
 pub struct Load {
-    stage: Stage,
+    stage: RunState,
     is_over: AtomicBool,
 }
 
@@ -53,18 +53,18 @@ impl Load {
         cluster.wait_ready();
         cluster.directory.close();
         self.stage.stop.store(true, Ordering::Relaxed);
-        until("clients to pause", || cluster.directory.is_left().then_some(()));
+        until("clients to pause", || cluster.directory.is_drained().then_some(()));
         // Peer messages in flight are now either lost or ordered before the proposals below.
-        cluster.tear();
+        cluster.reset_connections();
         for member in cluster.running() {
             // A lease without keys leaves no trace in the key history.
             let id = i64::MAX - member as i64;
             propose(cluster, member, &grant(600, id), Code::FailedPrecondition);
             propose(cluster, member, &LeaseRevokeRequest { id }, Code::NotFound);
         }
-        cluster.agree();
+        cluster.wait_converged();
         self.stage.stop.store(self.is_over.load(Ordering::Relaxed), Ordering::Relaxed);
-        cluster.directory.begin_epoch();
+        cluster.directory.start_epoch();
     }
 }
 
@@ -79,12 +79,12 @@ pub fn under_load(
     inject_faults: impl FnOnce(&mut Cluster, &Load, &mut Random),
 ) -> Record {
     let started = Instant::now();
-    let load = Load { stage: Stage::of_cluster(), is_over: AtomicBool::new(false) };
-    let (stage, goal) = (&load.stage, Goal::none());
-    let mut players: Vec<Player> = (0..workload.clients).map(|id| Player::new(id, random.fork(), stage)).collect();
+    let load = Load { stage: RunState::for_cluster(), is_over: AtomicBool::new(false) };
+    let (stage, goal) = (&load.stage, TargetRevision::none());
+    let mut players: Vec<LoadClient> = (0..workload.clients).map(|id| LoadClient::new(id, random.fork(), stage)).collect();
     let mut watchers: Vec<Watcher> = (0..workload.watchers).map(|id| Watcher::new(id, random.fork(), stage)).collect();
     let mut recorder = Watcher::recorder(stage);
-    let mut closing = Player::new(workload.clients, random.fork(), stage);
+    let mut closing = LoadClient::new(workload.clients, random.fork(), stage);
     let directory = cluster.directory.clone();
     let last_revision = thread::scope(|scope| {
         let _stop_on_panic = StopOnPanic(stage, &goal);
@@ -99,12 +99,12 @@ pub fn under_load(
         inject_faults(cluster, &load, &mut random);
         load.is_over.store(true, Ordering::Relaxed);
         load.settle(cluster);
-        let Contact { client, epoch, source } = directory.connect(&mut random, None).expect("all members are running");
-        let last_revision = closing.close(&client, epoch, source);
+        let MemberConnection { client, epoch, source } = directory.connect(&mut random, None).expect("all members are running");
+        let last_revision = closing.finish(&client, epoch, source);
         goal.set(last_revision);
         last_revision
     });
-    assert_eq!(cluster.agree(), last_revision, "the revision changed after the load stopped");
+    assert_eq!(cluster.wait_converged(), last_revision, "the revision changed after the load stopped");
     println!("load ran for {:.1?}", started.elapsed());
     players.push(closing);
     Record::new(players, recorder, watchers, cluster.kills, last_revision)
@@ -113,26 +113,26 @@ pub fn under_load(
 /// Retries `request` at `member` until it is applied. `already_applied` is the status code which
 /// shows that an earlier attempt succeeded and its response was lost.
 fn propose<R: Unary>(cluster: &Cluster, member: Id, request: &R, already_applied: Code) {
-    patiently("a member to propose", || match cluster.ask(member, request) {
+    until_slowly("a member to propose", || match cluster.try_call(member, request) {
         Ok(_) => Some(()),
         Err(status) => (status.code == already_applied).then_some(()),
     });
 }
 
-fn run_client(player: &mut Player, mut random: Random, directory: &Directory, load: &Load, goal: &Goal) {
-    while !load.is_over.load(Ordering::Relaxed) && !goal.is_given_up() {
-        let visit = directory.visit(&mut random);
+fn run_client(player: &mut LoadClient, mut random: Random, directory: &Directory, load: &Load, goal: &TargetRevision) {
+    while !load.is_over.load(Ordering::Relaxed) && !goal.is_aborted() {
+        let visit = directory.connect_with_permit(&mut random);
         match &visit {
-            Some((Contact { client, epoch, source }, _)) => player.play(client, *epoch, *source),
+            Some((MemberConnection { client, epoch, source }, _)) => player.run(client, *epoch, *source),
             None => thread::sleep(RETRY_DELAY),
         }
     }
 }
 
-fn run_watcher(watcher: &mut Watcher, mut random: Random, directory: &Directory, goal: &Goal) {
-    while !goal.is_given_up() {
+fn run_watcher(watcher: &mut Watcher, mut random: Random, directory: &Directory, goal: &TargetRevision) {
+    while !goal.is_aborted() {
         match directory.connect(&mut random, watcher.window()) {
-            Some(Contact { client, source, .. }) if watcher.watch(&client, source, goal) => return,
+            Some(MemberConnection { client, source, .. }) if watcher.watch(&client, source, goal) => return,
             _ => thread::sleep(RETRY_DELAY),
         }
     }

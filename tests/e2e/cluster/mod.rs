@@ -53,7 +53,7 @@ fn check_faults_on(name: &str, mut cluster: Cluster, faults: &[InjectedFault]) {
             load.settle(cluster);
         }
     });
-    record.prove(&format!("cluster-{name}"));
+    record.check(&format!("cluster-{name}"));
 }
 
 #[test]
@@ -62,17 +62,18 @@ fn every_member_serves_reads_and_writes() {
     let leader = cluster.leader();
     for member in 0..3 {
         let text = format!("by {}", members::name(member));
-        cluster.insist(member, &put("a", &text));
+        cluster.call_with_retry(member, &put("a", &text));
         for reader in 0..3 {
-            let response = cluster.insist(reader, &key("a"));
+            let response = cluster.call_with_retry(reader, &key("a"));
             assert_eq!(response.kvs[0].value, text.as_bytes(), "at {}", members::name(reader));
         }
     }
-    let lists: Vec<_> = (0..3).map(|member| cluster.insist(member, &MemberListRequest { linearizable: true }).members).collect();
+    let lists: Vec<_> =
+        (0..3).map(|member| cluster.call_with_retry(member, &MemberListRequest { linearizable: true }).members).collect();
     assert!(lists[0].len() == 3 && lists.windows(2).all(|two| two[0] == two[1]), "{lists:?}");
     assert!(lists[0].iter().all(|member| !member.name.is_empty() && !member.client_ur_ls.is_empty()), "{lists:?}");
-    cluster.agree();
-    let local = cluster.insist(leader, &RangeRequest { serializable: true, ..key("a") });
+    cluster.wait_converged();
+    let local = cluster.call_with_retry(leader, &RangeRequest { serializable: true, ..key("a") });
     assert_eq!(local.count, 1);
 }
 
@@ -93,7 +94,7 @@ fn linearizable_under_member_replacement() {
 
 #[test]
 fn system_linearizable_under_disk_faults_and_clock_jumps() {
-    let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), jumps: true, ..Address::free() });
+    let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), fake_clock: true, ..Address::free() });
     let faults = [DiskFull(Leader), DiskStall(Leader), ClockJump(Leader), DiskFull(Follower), ClockJump(Follower)];
     check_faults_on("surroundings", Cluster::at(&addresses, under_test(), &[]), &faults);
 }

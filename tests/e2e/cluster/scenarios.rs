@@ -7,7 +7,7 @@ use bramble::pb::etcdserverpb::{
 };
 use prost::Message;
 
-use crate::support::cluster::members::{Address, Cluster, name, patiently};
+use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
 use crate::support::grpc::{Stream, frame};
 use crate::support::http::get;
 use crate::support::requests::{KEEP_ALIVE, Unary, WATCH, compact, grant, keep_alive, key, put, put_leased};
@@ -16,8 +16,8 @@ use crate::support::{Code, Status, under_test};
 #[test]
 fn leaderless_member_serves_only_serializable_reads() {
     let mut cluster = Cluster::start(3);
-    cluster.insist(0, &put("a", "1"));
-    cluster.agree();
+    cluster.call_with_retry(0, &put("a", "1"));
+    cluster.wait_converged();
     let isolated = cluster.follower();
     let client = cluster.server(isolated).client();
     let needs_leader = [("hasleader", "true")];
@@ -27,8 +27,8 @@ fn leaderless_member_serves_only_serializable_reads() {
     renewing.send(&LeaseKeepAliveRequest { id: 7 });
     assert_eq!(renewing.recv().ttl, 0);
     let leader = cluster.id(cluster.leader());
-    cluster.cut_off(isolated, true, true);
-    let status = patiently("the member to lose its leader", || cluster.status(isolated).filter(|status| status.leader == 0));
+    cluster.isolate(isolated, true, true);
+    let status = until_slowly("the member to lose its leader", || cluster.status(isolated).filter(|status| status.leader == 0));
     assert!(status.errors.iter().any(|error| error == "etcdserver: no leader"), "{status:?}");
     let log = cluster.server(isolated).log();
     for event in ["elected", "lost"] {
@@ -46,23 +46,23 @@ fn leaderless_member_serves_only_serializable_reads() {
     assert_eq!(client.fail(&put("a", "2")), Status::new(Code::Unavailable, "etcdserver: request timed out"));
 
     let other = cluster.leader();
-    cluster.insist(other, &put("a", "3"));
+    cluster.call_with_retry(other, &put("a", "3"));
     cluster.heal();
-    assert_eq!(cluster.insist(isolated, &key("a")).kvs[0].value, "3");
+    assert_eq!(cluster.call_with_retry(isolated, &key("a")).kvs[0].value, "3");
 }
 
 #[test]
 fn system_leases_ignore_wall_clock_jumps() {
-    let mut cluster = Cluster::at(&[Address { jumps: true, ..Address::free() }], under_test(), &[]);
-    let (long, short) = (cluster.insist(0, &grant(600, 0)).id, cluster.insist(0, &grant(2, 0)).id);
-    cluster.insist(0, &put_leased("long", "", long));
-    let is_gone = |cluster: &Cluster, id| cluster.insist(0, &LeaseTimeToLiveRequest { id, keys: false }).ttl == -1;
-    if cluster.set_calendar(0, 4_000) {
+    let mut cluster = Cluster::at(&[Address { fake_clock: true, ..Address::free() }], under_test(), &[]);
+    let (long, short) = (cluster.call_with_retry(0, &grant(600, 0)).id, cluster.call_with_retry(0, &grant(2, 0)).id);
+    cluster.call_with_retry(0, &put_leased("long", "", long));
+    let is_gone = |cluster: &Cluster, id| cluster.call_with_retry(0, &LeaseTimeToLiveRequest { id, keys: false }).ttl == -1;
+    if cluster.set_clock_offset(0, 4_000) {
         // The compaction timestamp metric shows which wall clock time the server sees.
         let year = |cluster: &Cluster| {
-            patiently("a compaction", || {
-                let revision = cluster.insist(0, &put("a", "")).header.unwrap().revision;
-                cluster.ask(0, &compact(revision)).ok()
+            until_slowly("a compaction", || {
+                let revision = cluster.call_with_retry(0, &put("a", "")).header.unwrap().revision;
+                cluster.try_call(0, &compact(revision)).ok()
             });
             let metrics = get(cluster.server(0), "/metrics").body;
             let line = metrics.lines().find(|line| line.starts_with("etcd_debugging_mvcc_db_compaction_last ")).unwrap();
@@ -70,10 +70,10 @@ fn system_leases_ignore_wall_clock_jumps() {
         };
         assert!(year(&cluster) > 2035);
         assert!(!is_gone(&cluster, long));
-        cluster.set_calendar(0, -19_999);
+        cluster.set_clock_offset(0, -19_999);
         assert!(year(&cluster) < 1990);
     }
-    patiently("the short lease to expire in 1970", || is_gone(&cluster, short).then_some(()));
+    until_slowly("the short lease to expire in 1970", || is_gone(&cluster, short).then_some(()));
     cluster.kill(0);
     cluster.heal();
     assert!(!is_gone(&cluster, long));
@@ -84,9 +84,9 @@ fn lease_survives_failover_then_expires_on_all_members() {
     const TTL_SECS: i64 = 10;
     let mut cluster = Cluster::start(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let id = cluster.insist(follower, &grant(TTL_SECS, 0)).id;
-    cluster.insist(follower, &put_leased("leased", "", id));
-    let times = cluster.insist(follower, &LeaseTimeToLiveRequest { id, keys: true });
+    let id = cluster.call_with_retry(follower, &grant(TTL_SECS, 0)).id;
+    cluster.call_with_retry(follower, &put_leased("leased", "", id));
+    let times = cluster.call_with_retry(follower, &LeaseTimeToLiveRequest { id, keys: true });
     assert_eq!((times.granted_ttl, &times.keys[..]), (TTL_SECS, &["leased".into()][..]), "{times:?}");
 
     let renewed = Instant::now();
@@ -96,11 +96,13 @@ fn lease_survives_failover_then_expires_on_all_members() {
     assert_eq!(renewals.recv().ttl, TTL_SECS);
     cluster.kill(leader);
     for member in cluster.running() {
-        patiently("the lease to expire", || cluster.ask(member, &key("leased")).ok().filter(|response| response.count == 0));
+        until_slowly("the lease to expire", || {
+            cluster.try_call(member, &key("leased")).ok().filter(|response| response.count == 0)
+        });
         assert!(renewed.elapsed() >= Duration::from_secs(TTL_SECS as u64), "the lease expired early on {}", name(member));
     }
     cluster.heal();
-    assert_eq!(cluster.insist(leader, &key("leased")).count, 0);
-    assert_eq!(cluster.insist(leader, &LeaseTimeToLiveRequest { id, keys: true }).ttl, -1);
-    cluster.agree();
+    assert_eq!(cluster.call_with_retry(leader, &key("leased")).count, 0);
+    assert_eq!(cluster.call_with_retry(leader, &LeaseTimeToLiveRequest { id, keys: true }).ttl, -1);
+    cluster.wait_converged();
 }

@@ -15,7 +15,14 @@ fn members_upgrade_one_at_a_time() {
         // The second step restarts a released member under an upgraded leader, so snapshots travel in both directions.
         for (member, binary, leader) in [(0, under_test(), 1), (1, released(), 0), (1, under_test(), 2), (2, under_test(), 0)] {
             cluster.move_leader(leader);
-            let snapshots = |cluster: &Cluster| cluster.server(member).log().matches("going on from a copy of the state").count();
+            let snapshots = |cluster: &Cluster| {
+                cluster
+                    .server(member)
+                    .log()
+                    .replace("going on from a copy of the state", "installing snapshot")
+                    .matches("installing snapshot")
+                    .count()
+            };
             let before = snapshots(cluster);
             if member == 1 {
                 cluster.kill(member)
@@ -29,5 +36,5 @@ fn members_upgrade_one_at_a_time() {
             load.wait_for(OPERATIONS);
         }
     });
-    record.prove("cluster-upgrade");
+    record.check("cluster-upgrade");
 }

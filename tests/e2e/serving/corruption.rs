@@ -110,7 +110,7 @@ fn corrupt_checkpoint_is_reported() {
         let at = meta * page(bytes) + 13 * size_of::<usize>() + 24;
         usize::from_ne_bytes(bytes[at..][..size_of::<usize>()].try_into().unwrap()) * page(bytes)
     };
-    let corrupt = ["is damaged at byte"];
+    let corrupt = ["is corrupt at byte"];
     sample.assert_fails_after(
         &db,
         |bytes| {
@@ -137,9 +137,9 @@ fn corrupt_checkpoint_is_reported() {
 fn corrupt_wal_is_reported_but_torn_tail_is_not() {
     let sample = Sample::new();
     let segment = sample.segment();
-    let corrupt = ["is damaged at byte"];
+    let corrupt = ["is corrupt at byte"];
     sample.assert_fails_after(&segment, |bytes| bytes[100] ^= 1, &corrupt);
-    sample.assert_fails_after(&segment, |bytes| bytes[2 * 512 + 30] ^= 1, &["is damaged at byte", "one follows at byte"]);
+    sample.assert_fails_after(&segment, |bytes| bytes[2 * 512 + 30] ^= 1, &["is corrupt at byte", "one follows at byte"]);
     sample.assert_fails_after(&segment, |bytes| bytes.truncate(5000), &corrupt);
     sample.assert_fails_after(&segment, Vec::clear, &corrupt);
     let aside = sample.0.path().join("aside");

@@ -46,7 +46,7 @@ fn assert_rejected_or_works(flag: &str) {
         .prepare();
     server.spawn();
     let is_ready = |server: &Server| server.log().contains("ready to serve client requests");
-    until("the server to be ready or to refuse", || (server.has_ended() || is_ready(&server)).then_some(()));
+    until("the server to be ready or to refuse", || (server.has_exited() || is_ready(&server)).then_some(()));
     if !is_ready(&server) {
         let name = flag.trim_start_matches('-').split('=').next().unwrap();
         // etcd's error text uses this name for the flag.

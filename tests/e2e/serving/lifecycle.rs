@@ -36,7 +36,7 @@ fn signal_under_load_shuts_down_cleanly() {
         for _ in 0..20 {
             watched.events();
         }
-        assert_eq!(server.end_by(signal).signal(), Some(signal.as_raw()), "the exit status must show the signal");
+        assert_eq!(server.stop_with(signal).signal(), Some(signal.as_raw()), "the exit status must show the signal");
         let acknowledged: usize = writers.into_iter().map(|writer| writer.join().unwrap()).sum();
         let end = loop {
             if let Err(status) = watched.stream.try_recv() {
@@ -69,7 +69,7 @@ fn shutdown_completes_a_range_stream() {
         rows += chunk.range_response.unwrap().kvs.len();
     }
     assert_eq!(rows, 32);
-    until("the server to exit", || server.has_ended().then_some(()));
+    until("the server to exit", || server.has_exited().then_some(()));
 }
 
 /// PID 1 is not terminated by a signal's default action, so the server must exit by itself.

@@ -67,7 +67,7 @@ fn ready_and_stopping_are_reported() {
     manager.socket.set_nonblocking(false).unwrap();
     drop(lock);
     assert_eq!(manager.recv(), "READY=1\nSTATUS=serving clients\n");
-    assert!(server.answers());
+    assert!(server.is_serving());
     server.terminate();
     assert_eq!(manager.recv(), "STOPPING=1\nSTATUS=stopping\n");
 }

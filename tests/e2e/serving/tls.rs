@@ -13,11 +13,11 @@ use rustls::version::{TLS12, TLS13};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::serves;
-use crate::support::calendar::Calendar;
 use crate::support::command::Running;
 use crate::support::requests::{Watch, put, watch};
 use crate::support::server::{Target, free_port};
 use crate::support::wait::until;
+use crate::support::wall_clock::WallClock;
 use crate::support::{Certs, Client, Security, Server, oracle};
 
 fn target(server: &Server, tls: Arc<rustls::ClientConfig>) -> Target {
@@ -145,7 +145,7 @@ fn auto_tls_covers_all_listen_hosts() {
 /// A board without a clock battery may generate the certificate in 1970 and set its clock later.
 #[test]
 fn system_auto_tls_survives_an_unset_clock() {
-    let Some(calendar) = Calendar::new() else { return };
+    let Some(calendar) = WallClock::new() else { return };
     calendar.set(-19_999);
     let http = format!("--listen-client-http-urls=https://127.0.0.2:{}", free_port());
     let builder = Server::builder().flag("--auto-tls").flag(http);

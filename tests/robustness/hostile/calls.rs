@@ -28,12 +28,12 @@ attacks! {
 
 /// Opens `count` calls to `path` over four connections and sends no message on them.
 fn open(victim: &Victim<'_>, path: &str, count: usize) -> Vec<Wire> {
-    let mut wires: Vec<Wire> = (0..4).map(|_| Wire::greeted(&victim.target)).collect();
+    let mut wires: Vec<Wire> = (0..4).map(|_| Wire::with_preface(&victim.target)).collect();
     let each = count / wires.len();
     for wire in &mut wires {
         let first = wire.stream();
         assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(path))), Sent::All);
-        let block = wire::again();
+        let block = wire::indexed_call();
         let sent = wire.flood_with(each, |wire, bytes| {
             let stream = wire.stream();
             bytes.extend(frame(HEADERS, END_HEADERS, stream, &block));
@@ -59,10 +59,10 @@ fn idle_streams(server: &Server, size: Size) {
 fn rapid_reset(server: &Server, size: Size) {
     for path in [RangeRequest::PATH, WATCH] {
         withstands(server, "rapid reset", 24 * MIB, |victim| {
-            let mut wire = Wire::greeted(&victim.target);
+            let mut wire = Wire::with_preface(&victim.target);
             let first = wire.stream();
             assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(path))), Sent::All);
-            let block = wire::again();
+            let block = wire::indexed_call();
             let sent = wire.flood_with(size.of(50_000, 1_000_000), |wire, bytes| {
                 let stream = wire.stream();
                 bytes.extend(frame(HEADERS, END_HEADERS, stream, &block));
@@ -77,10 +77,10 @@ fn rapid_reset(server: &Server, size: Size) {
 /// MadeYouReset (CVE-2025-8671): a protocol error on each stream makes the server reset it.
 fn made_you_reset(server: &Server, size: Size) {
     withstands(server, "made to reset", 24 * MIB, |victim| {
-        let mut wire = Wire::greeted(&victim.target);
+        let mut wire = Wire::with_preface(&victim.target);
         let first = wire.stream();
         assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(RangeRequest::PATH))), Sent::All);
-        let block = wire::again();
+        let block = wire::indexed_call();
         let sent = wire.flood_with(size.of(50_000, 1_000_000), |wire, bytes| {
             let stream = wire.stream();
             bytes.extend(frame(HEADERS, END_HEADERS, stream, &block));
@@ -93,13 +93,13 @@ fn made_you_reset(server: &Server, size: Size) {
 
 /// Sends `count` complete calls on one connection without reading any response.
 fn unread(victim: &Victim<'_>, path: &str, message: &[u8], count: usize) -> Wire {
-    let mut wire = Wire::greeted(&victim.target);
+    let mut wire = Wire::with_preface(&victim.target);
     let message = grpc::frame(false, message);
     let first = wire.stream();
     let mut begin = frame(HEADERS, END_HEADERS, first, &wire::call(path));
     begin.extend(frame(DATA, END_STREAM, first, &message));
     assert_eq!(wire.send(&begin), Sent::All);
-    let block = wire::again();
+    let block = wire::indexed_call();
     let sent = wire.flood_with(count, |wire, bytes| {
         let stream = wire.stream();
         bytes.extend(frame(HEADERS, END_HEADERS, stream, &block));
@@ -129,7 +129,7 @@ fn unfinished_messages(server: &Server, size: Size) {
         let message = grpc::frame(false, &put("k", vec![b'x'; 1 << 20]).encode_to_vec());
         let mut wires = Vec::new();
         for _ in 0..size.of(4, 40) {
-            let mut wire = Wire::greeted(&victim.target);
+            let mut wire = Wire::with_preface(&victim.target);
             'streams: for _ in 0..50 {
                 let stream = wire.stream();
                 wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(PutRequest::PATH)));
@@ -170,7 +170,7 @@ fn huge_length_prefixes(server: &Server, size: Size) {
             }
         }
         // A length just within the limit, with no payload: the server must not allocate for it.
-        let mut wire = Wire::greeted(&victim.target);
+        let mut wire = Wire::with_preface(&victim.target);
         for _ in 0..size.of(1_000, 10_000) {
             let stream = wire.stream();
             wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(PutRequest::PATH)));
@@ -197,7 +197,7 @@ fn deeply_nested_txns(server: &Server, size: Size) {
             let mut reversed = Vec::new();
             for _ in 0..depth {
                 for tag in [4 << 3 | 2, 2 << 3 | 2_u8] {
-                    let length = wire::integer_le(reversed.len());
+                    let length = wire::varint(reversed.len());
                     reversed.extend(length.iter().rev());
                     reversed.push(tag);
                 }

@@ -12,7 +12,7 @@ use crate::support::grpc;
 use crate::support::random::Random;
 use crate::support::requests::{Unary, key};
 use crate::support::wait::until;
-use crate::support::wire::{self, END_HEADERS, END_STREAM, Sent, Wire, dial, slam};
+use crate::support::wire::{self, END_HEADERS, END_STREAM, Sent, Wire, dial, reset_on_close};
 use crate::support::{Security, Server};
 
 attacks! {
@@ -45,7 +45,7 @@ fn idle_after_preface(server: &Server, size: Size) {
     withstands(server, "idle after the preface", count as u64 * ESTABLISHED_CONNECTION_BYTES, |victim| {
         let greeted = |n| {
             let mut wire = Wire::open(&victim.target, n).unwrap();
-            assert_eq!(wire.send(&wire::greeting(wire::WIDE)), Sent::All);
+            assert_eq!(wire.send(&wire::preface(wire::MAX_WINDOW)), Sent::All);
             wire
         };
         (0..count).map(greeted).collect::<Vec<_>>()
@@ -120,7 +120,7 @@ fn connect_and_reset(server: &Server, size: Size) {
             if n % 3 == 0 {
                 let _ = stream.write_all(&partial_handshake(victim));
             }
-            slam(&stream);
+            reset_on_close(&stream);
         }
     });
 }
@@ -131,7 +131,7 @@ fn slowloris(server: &Server, size: Size) {
     let count = size.of(50, 500);
     withstands(server, "slowloris", count as u64 * ESTABLISHED_CONNECTION_BYTES, |victim| {
         let message = grpc::frame(false, &RangeRequest { limit: 1, ..key("slow") }.encode_to_vec());
-        let mut call = wire::greeting(wire::WIDE);
+        let mut call = wire::preface(wire::MAX_WINDOW);
         call.extend(wire::frame(wire::HEADERS, END_HEADERS, 1, &wire::call(RangeRequest::PATH)));
         call.extend(wire::frame(wire::DATA, END_STREAM, 1, &message));
         let mut slow: Vec<Wire> = (0..count).map(|n| Wire::open(&victim.target, n).unwrap()).collect();

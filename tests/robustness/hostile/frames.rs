@@ -31,7 +31,7 @@ fn count(size: Size) -> usize {
 /// backpressure or close the connection.
 fn flood(server: &Server, name: &str, bytes: &[u8], times: usize) {
     withstands(server, name, 4 * MIB, |victim| {
-        let mut wire = Wire::greeted(&victim.target);
+        let mut wire = Wire::with_preface(&victim.target);
         let sent = wire.flood(bytes, times);
         println!("  {name}: {sent:?}");
         wire
@@ -45,7 +45,7 @@ fn ping_flood(server: &Server, size: Size) {
 /// `--grpc-keepalive-min-time`: the fourth PING in a row triggers a GOAWAY with the debug data that
 /// gRPC clients check for.
 fn too_many_pings(server: &Server, _: Size) {
-    let mut wire = Wire::greeted(&server.target());
+    let mut wire = Wire::with_preface(&server.target());
     let stream = wire.stream();
     wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH)));
     for _ in 0..4 {
@@ -75,7 +75,7 @@ fn no_op_frame_floods(server: &Server, size: Size) {
             // first frame would be an error and end the flood.
             let mut wire = Wire::open(&victim.target, 0).unwrap();
             let stream = wire.stream();
-            wire.send(&[wire::greeting(0), frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))].concat());
+            wire.send(&[wire::preface(0), frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))].concat());
             println!("  {name}: {:?}", wire.flood(&frame(kind, 0, stream, &[0, 0, 0, 8]), count(size)));
             wire
         });
@@ -85,7 +85,7 @@ fn no_op_frame_floods(server: &Server, size: Size) {
 fn empty_data_flood(server: &Server, size: Size) {
     for (name, flags, payload) in [("empty DATA flood", 0, &[][..]), ("DATA flood of padding", 8, &[3, 0, 0, 0])] {
         withstands(server, name, 4 * MIB, |victim| {
-            let mut wire = Wire::greeted(&victim.target);
+            let mut wire = Wire::with_preface(&victim.target);
             let stream = wire.stream();
             assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))), Sent::All);
             let sent = wire.flood(&frame(DATA, flags, stream, payload), count(size));
@@ -100,7 +100,7 @@ fn one_byte_data_frames(server: &Server, size: Size) {
     withstands(server, "one-byte frames", 8 * MIB, |victim| {
         let request = put("in small frames", vec![b'x'; size.of(1 << 17, 1 << 20)]);
         let message = grpc::frame(false, &request.encode_to_vec());
-        let mut wire = Wire::greeted(&victim.target);
+        let mut wire = Wire::with_preface(&victim.target);
         let stream = wire.stream();
         assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(PutRequest::PATH))), Sent::All);
         let mut at = 0;
@@ -117,7 +117,7 @@ fn one_byte_data_frames(server: &Server, size: Size) {
 fn continuation_flood(server: &Server, size: Size) {
     for (name, chunk) in [("empty CONTINUATION flood", Vec::new()), ("CONTINUATION flood", wire::field(0, "x", &[b'x'; 1000]))] {
         withstands(server, name, 4 * MIB, |victim| {
-            let mut wire = Wire::greeted(&victim.target);
+            let mut wire = Wire::with_preface(&victim.target);
             let stream = wire.stream();
             assert_eq!(wire.send(&frame(HEADERS, 0, stream, &wire::call(RangeRequest::PATH))), Sent::All);
             let times = count(size) / if chunk.is_empty() { 1 } else { 100 };
@@ -131,11 +131,11 @@ fn continuation_flood(server: &Server, size: Size) {
 /// RFC 9113 §6.9: a zero increment and a window overflow are both errors.
 fn invalid_window_updates(server: &Server, _: Size) {
     withstands(server, "WINDOW_UPDATE of 0 and overflow", 4 * MIB, |victim| {
-        for increment in [0, wire::WIDE] {
-            let mut wire = Wire::greeted(&victim.target);
+        for increment in [0, wire::MAX_WINDOW] {
+            let mut wire = Wire::with_preface(&victim.target);
             wire.send(&frame(WINDOW_UPDATE, 0, 0, &increment.to_be_bytes()));
             wire.frame_of(GOAWAY).expect("the server sends GOAWAY");
-            let mut wire = Wire::greeted(&victim.target);
+            let mut wire = Wire::with_preface(&victim.target);
             let stream = wire.stream();
             wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH)));
             wire.send(&frame(WINDOW_UPDATE, 0, stream, &increment.to_be_bytes()));
@@ -145,8 +145,8 @@ fn invalid_window_updates(server: &Server, _: Size) {
             }
         }
         // Shrink the initial window below the amount in use.
-        let mut wire = Wire::greeted(&victim.target);
-        for window in [0, wire::WIDE, 0, 1].repeat(1000) {
+        let mut wire = Wire::with_preface(&victim.target);
+        for window in [0, wire::MAX_WINDOW, 0, 1].repeat(1000) {
             let settings: Vec<u8> = [&[0, 4][..], &window.to_be_bytes()].concat();
             wire.send(&frame(SETTINGS, 0, 0, &settings));
         }

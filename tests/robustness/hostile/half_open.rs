@@ -29,7 +29,7 @@ const CLIENT_ADDR: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 
 /// Opens a watch and sends half of a put.
 fn start_calls(wire: &mut Wire) {
-    let mut bytes = wire::greeting(wire::WIDE);
+    let mut bytes = wire::preface(wire::MAX_WINDOW);
     let (watching, putting) = (wire.stream(), wire.stream());
     bytes.extend(frame(HEADERS, END_HEADERS, watching, &wire::call(WATCH)));
     bytes.extend(frame(DATA, 0, watching, &create(watch("bystander"))));
@@ -134,7 +134,7 @@ fn connect(victim: &Victim<'_>, n: usize, size: Size) -> Abandoned {
     if n.is_multiple_of(2) {
         start_calls(&mut wire);
     } else {
-        let mut call = wire::greeting(wire::WIDE);
+        let mut call = wire::preface(wire::MAX_WINDOW);
         let stream = wire.stream();
         call.extend(frame(HEADERS, END_HEADERS, stream, &wire::call(RangeRequest::PATH)));
         let message = grpc::frame(false, &key(format!("large/{}", n % 8)).encode_to_vec());

@@ -28,7 +28,7 @@ fn block(stream: u32, block: &[u8]) -> Vec<u8> {
 /// the connection.
 fn assert_rejected(server: &Server, name: &str, headers: &[u8]) {
     withstands(server, name, 12 * MIB, |victim| {
-        let mut wire = Wire::greeted(&victim.target);
+        let mut wire = Wire::with_preface(&victim.target);
         let stream = wire.stream();
         let sent = wire.send(&block(stream, headers));
         println!("  {name}: {sent:?}");
@@ -57,7 +57,7 @@ fn very_many_headers(server: &Server, size: Size) {
 /// KiB block decodes to about 47 MB.
 fn hpack_bombs(server: &Server, size: Size) {
     withstands(server, "HPACK bombs", 12 * MIB, |victim| {
-        let mut wire = Wire::greeted(&victim.target);
+        let mut wire = Wire::with_preface(&victim.target);
         let bomb = [wire::call(WATCH), wire::field(0x40, "bomb", &[b'x'; 3900]), vec![0x80 | 62; 12_000]].concat();
         for _ in 0..size.of(50, 2_000) {
             let stream = wire.stream();
@@ -73,7 +73,7 @@ fn hpack_bombs(server: &Server, size: Size) {
 /// include its headers.
 fn open_calls_with_maximal_headers(server: &Server, size: Size) {
     withstands(server, "calls with many headers", CALL_BYTES, |victim| {
-        let mut wire = Wire::greeted(&victim.target);
+        let mut wire = Wire::with_preface(&victim.target);
         let mut headers = wire::call(WATCH);
         for n in 0..990 {
             headers.extend(wire::field(0, &format!("h{n:05}"), b""));

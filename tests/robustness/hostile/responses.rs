@@ -40,7 +40,7 @@ fn request_all(victim: &Victim<'_>, path: &str, window: u32, n: usize, times: us
 fn send_unread(victim: &Victim<'_>, path: &str, request: &impl Message, window: u32, n: usize, times: usize) -> Wire {
     let message = grpc::frame(false, &request.encode_to_vec());
     let mut wire = Wire::open(&victim.target, n).unwrap();
-    wire.send(&wire::greeting(window));
+    wire.send(&wire::preface(window));
     for _ in 0..times {
         let stream = wire.stream();
         let mut call = frame(HEADERS, END_HEADERS, stream, &wire::call(path));
@@ -56,7 +56,7 @@ fn send_unread(victim: &Victim<'_>, path: &str, request: &impl Message, window: 
 fn large_responses_on_one_connection(server: &Server, size: Size) {
     fill(server, size);
     for path in [RangeRequest::PATH, RANGE_STREAM] {
-        for window in [wire::WIDE, 65_535] {
+        for window in [wire::MAX_WINDOW, 65_535] {
             withstands(server, &format!("{path}, window {window}"), RESPONSE_BYTES, |victim| {
                 request_all(victim, path, window, 0, size.of(300, 5_000))
             });
@@ -74,7 +74,7 @@ fn large_responses_on_many_connections(server: &Server, size: Size) {
             server,
             &format!("{path} on many connections"),
             RESPONSE_BYTES + count as u64 * PER_CONNECTION_BYTES,
-            |victim| (0..count).map(|n| request_all(victim, path, wire::WIDE, n, 4)).collect::<Vec<_>>(),
+            |victim| (0..count).map(|n| request_all(victim, path, wire::MAX_WINDOW, n, 4)).collect::<Vec<_>>(),
         );
     }
 }
@@ -140,7 +140,7 @@ fn unread_metrics(server: &Server, size: Size) {
     withstands(server, "unread metrics", RESPONSE_BYTES, |victim| {
         let get = |n| {
             let mut wire = Wire::open(&victim.target, n).unwrap();
-            wire.send(&wire::greeting(0));
+            wire.send(&wire::preface(0));
             // GET and http are in the static table.
             let block =
                 [vec![0x82, 0x86], wire::field(0, ":authority", b"127.0.0.1"), wire::field(0, ":path", b"/metrics")].concat();

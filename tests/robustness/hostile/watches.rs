@@ -45,7 +45,7 @@ fn watching(victim: &Victim<'_>, request: &WatchCreateRequest, count: usize) -> 
     let mut refused = 0;
     for _ in 0..count.div_ceil(1_000) {
         for _ in 0..1_000 {
-            watch.ask(request.clone());
+            watch.send_create(request.clone());
         }
         for _ in 0..1_000 {
             refused += usize::from(watch.recv().canceled);
@@ -70,7 +70,7 @@ fn unread_watch_responses(server: &Server, size: Size) {
     withstands(server, "unread watch responses", 64 * MIB, |victim| {
         let unread = |n| {
             let mut wire = Wire::open(&victim.target, n).unwrap();
-            wire.send(&wire::greeting(0));
+            wire.send(&wire::preface(0));
             let stream = open(&mut wire, WATCH);
             let request = frame(DATA, 0, stream, &create(watch("bystander")));
             // Send as many requests as fit in the connection's initial window.
@@ -85,7 +85,7 @@ fn unread_watch_responses(server: &Server, size: Size) {
 fn stalled_watches_under_writes(server: &Server, size: Size) {
     withstands(server, "watches that never read", WATCH_BYTES, |victim| {
         let mut wire = Wire::open(&victim.target, 0).unwrap();
-        wire.send(&wire::greeting(0));
+        wire.send(&wire::preface(0));
         for _ in 0..size.of(200, 2_000) {
             let stream = open(&mut wire, WATCH);
             let request = WatchCreateRequest { prev_kv: true, ..watch_prefix("written/") };
@@ -122,7 +122,7 @@ fn concurrent_watch_disk_reads(server: &Server, size: Size) {
             let request = WatchCreateRequest { prev_kv, start_revision: long + i64::from(is_live), ..watch("long") };
             let mut wire = Wire::open(&victim.target, 0).unwrap();
             // The window fits the `created` response and no event.
-            wire.send(&wire::greeting(100));
+            wire.send(&wire::preface(100));
             let streams: Vec<u32> = (0..size.of(500, 2_000)).map(|_| open(&mut wire, WATCH)).collect();
             wire.send(&streams.iter().flat_map(|stream| frame(DATA, 0, *stream, &create(request.clone()))).collect::<Vec<_>>());
             for _ in 0..if is_live { streams.len() } else { 1 } {
@@ -133,7 +133,7 @@ fn concurrent_watch_disk_reads(server: &Server, size: Size) {
             // reads allowed.
             let clients: Vec<_> = (0..12).map(|_| victim.server.client()).collect();
             let mut readers: Vec<Watch> = clients.iter().map(Watch::open).collect();
-            readers.iter_mut().for_each(|reader| reader.ask(request.clone()));
+            readers.iter_mut().for_each(|reader| reader.send_create(request.clone()));
             for reader in &mut readers {
                 assert!(reader.recv().created);
                 assert!(reader.recv().events[0].encoded_len() > 1 << 20);
@@ -149,7 +149,7 @@ fn unread_keepalive_responses(server: &Server, size: Size) {
         let message = grpc::frame(false, &LeaseKeepAliveRequest { id: 7 }.encode_to_vec());
         let unread = |n| {
             let mut wire = Wire::open(&victim.target, n).unwrap();
-            wire.send(&wire::greeting(0));
+            wire.send(&wire::preface(0));
             for _ in 0..size.of(10, 100) {
                 let stream = open(&mut wire, KEEP_ALIVE);
                 let request = frame(DATA, 0, stream, &bytes(&message));

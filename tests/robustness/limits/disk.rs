@@ -216,7 +216,7 @@ fn stall(server: &Server, volume: &Volume, round: i64) {
             .collect();
         let (mut gets, mut stored, mut pings, mut keepalives, mut creations) = Default::default();
         let mut read = 0;
-        while frozen.lasts() {
+        while frozen.is_active() {
             Latencies::time(&mut gets, || client.call(&key("recent")));
             Latencies::time(&mut stored, || client.call(&key(format!("old/{:05}", read % 2_000))));
             // Use a new connection each time, because the server disconnects clients that ping too

@@ -34,7 +34,7 @@ fn report(label: impl Display, figure: impl Display) {
 }
 
 fn report_memory(server: &Server, when: &str) {
-    let Memory { resident, own, peak } = Memory::of(server);
+    let Memory { resident, anonymous: own, peak } = Memory::of(server);
     report(format!("memory {when}"), format!("RSS {}, anonymous {}, peak {}", size(resident), size(own), size(peak)));
 }
 

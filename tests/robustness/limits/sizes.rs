@@ -132,7 +132,7 @@ fn large_responses_to_slow_readers_use_bounded_memory() {
     let server = Server::start();
     let client = server.client();
     fill(&client);
-    let before = Memory::of(&server).own;
+    let before = Memory::of(&server).anonymous;
     report_memory(&server, "with 105 MB of rows");
     with_concurrent_client(&server, "during fast reads of 105 MB", || {
         let started = Instant::now();
@@ -169,7 +169,7 @@ fn large_responses_to_slow_readers_use_bounded_memory() {
         }
         let revision = super::revision_of(&client);
         client.call(&bramble::pb::etcdserverpb::CompactionRequest { revision, physical: false });
-        let max = Memory::of(&server).own;
+        let max = Memory::of(&server).anonymous;
         report(
             format!("anonymous memory with {SLOW_READERS} unread responses of 105 MB"),
             format!("+{}", size(max.saturating_sub(before))),
@@ -187,7 +187,7 @@ fn large_responses_to_slow_readers_use_bounded_memory() {
         }
         assert_complete(&kvs);
     }
-    let after = Memory::of(&server).own;
+    let after = Memory::of(&server).anonymous;
     assert!(after < before + SLOW_READERS as u64 * PER_SLOW_READER, "{before} bytes before, {after} after slow readers");
     report_memory(&server, "after slow readers");
     let mut watching = Watch::open(&client);

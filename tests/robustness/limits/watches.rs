@@ -62,7 +62,7 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
     let per_stream = WATCHES / streams;
     // Watch `n` gets id `n / streams` on stream `n % streams`.
     for n in 0..WATCHES {
-        open[n % streams].ask(shape.request(n));
+        open[n % streams].send_create(shape.request(n));
     }
     for stream in &mut open {
         for id in 0..per_stream {
@@ -102,7 +102,7 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
         }
         // No event may remain: the next response must be the progress notification.
         for stream in &mut open {
-            stream.ask_progress();
+            stream.request_progress();
             let response = stream.recv();
             assert!(response.events.is_empty(), "unexpected event: {response:?}");
         }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bramble::error::Error;
-use bramble::mvcc::{Answered, RangeAnswer};
+use bramble::mvcc::{BudgetedResponse, RangeResult};
 use bramble::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use bramble::pb::etcdserverpb::request_op::Request as Op;
 use bramble::pb::etcdserverpb::{
@@ -92,7 +92,7 @@ enum Response {
     Put(Result<PutResponse, Error>),
     Delete(Result<DeleteRangeResponse, Error>),
     Swap(Result<TxnResponse, Error>),
-    Read(Result<RangeAnswer, Error>),
+    Read(Result<RangeResult, Error>),
     /// A TTL or a revision.
     Done(Result<i64, Error>),
     /// The result of a membership change or a leadership transfer.
@@ -341,7 +341,7 @@ impl Request {
     }
 }
 
-fn into_response<R>(answered: Answered<R>) -> R {
+fn into_response<R>(answered: BudgetedResponse<R>) -> R {
     answered.response
 }
 
@@ -373,7 +373,7 @@ fn value_of(row: &bramble::pb::mvccpb::KeyValue) -> Result<Value, String> {
     Value::of(&prost::Message::encode_to_vec(row))
 }
 
-fn rows_of(mut response: RangeAnswer) -> Result<Vec<Value>, String> {
+fn rows_of(mut response: RangeResult) -> Result<Vec<Value>, String> {
     let mut rows = Vec::new();
     let taken = response.rows.take_while(|row| {
         rows.push(Value::of(row));

@@ -181,7 +181,7 @@ impl World {
             self.heal(id);
             let machine = self.machines.get_mut(&id).expect("the machine exists");
             machine.paused_until = 0;
-            machine.disk.call_off_crash();
+            machine.disk.cancel_crash();
             machine.disk.fail_syncs_after(u64::MAX);
         }
     }

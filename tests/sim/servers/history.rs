@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bramble::mvcc::RowHead;
+use bramble::mvcc::RowFields;
 
 use crate::checker::CheckResult;
 
@@ -49,7 +49,7 @@ const FIRST: i64 = 2;
 impl Value {
     /// Reads a row.
     pub fn of(row: &[u8]) -> Result<Value, String> {
-        let head = RowHead::parse(row).ok_or("undecodable row")?;
+        let head = RowFields::parse(row).ok_or("undecodable row")?;
         let digits: String = head.value.iter().map(|byte| char::from(*byte)).take_while(char::is_ascii_digit).collect();
         Ok(Value {
             key: String::from_utf8_lossy(head.key).into_owned(),

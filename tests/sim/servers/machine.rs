@@ -10,10 +10,10 @@ use bramble::host::{Disk, Host};
 use bramble::pb::etcdserverpb::ClusterState;
 use bramble::raft::MemberId;
 use bramble::server::Tuning;
-use bramble::server::stepped::{Outside, Stepped};
+use bramble::server::stepped::{Discovery, Stepped};
 
 use super::clients::Request;
-use super::network::{BootstrapQuery, PeerRequest};
+use super::network::{BootstrapQuery, PendingRequest};
 use super::watchers::Watcher;
 use super::world::{ELECTION, MILLI, NEVER};
 
@@ -63,7 +63,7 @@ pub struct Running {
     pub full_watch: Watcher,
     pub requests: Vec<Request>,
     /// Peer requests that the member is handling.
-    pub peer_requests: Vec<PeerRequest>,
+    pub peer_requests: Vec<PendingRequest>,
     /// The term in which the member is the leader.
     pub leads: Option<u64>,
     pub due: Due,
@@ -172,7 +172,7 @@ impl Machine {
             wal_segment_bytes: 8 << 10,
             ..Tuning::default()
         };
-        let outside = Outside { ask: &|_| reported.clone(), ..Outside::EMPTY };
+        let outside = Discovery { ask: &|_| reported.clone(), ..Discovery::EMPTY };
         let server = Stepped::start(&self.config, &self.host, tuning, outside).map_err(|fault| fault.to_string())?;
         // The WAL's creation is synced, so a restart does not query the peers.
         self.has_state = true;
@@ -192,7 +192,7 @@ impl Machine {
 
     /// Kills the process, or with `power` cuts the power. Returns the unfinished client and peer
     /// requests.
-    pub fn end(&mut self, power: bool) -> (Vec<Request>, Vec<PeerRequest>) {
+    pub fn end(&mut self, power: bool) -> (Vec<Request>, Vec<PendingRequest>) {
         let left = self.running.take().map_or_else(Default::default, |running| (running.requests, running.peer_requests));
         if power {
             self.disk.power_cut()

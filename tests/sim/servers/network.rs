@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use bramble::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use bramble::raft::{Body, MemberId, Message};
 use bramble::server::Handle;
-use bramble::server::stepped::{Incoming, Outgoing, Question, Unanswered, put_together, read_cluster};
+use bramble::server::stepped::{NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, read_cluster};
 use bytes::Bytes;
 
 use super::machine::url;
@@ -23,7 +23,7 @@ pub struct Instance {
 }
 
 /// A peer request that a member is handling.
-pub struct PeerRequest {
+pub struct PendingRequest {
     pub by: Instance,
     pub number: u64,
     response: Pin<Box<dyn Future<Output = Bytes>>>,
@@ -34,8 +34,8 @@ pub struct Transfer {
     from: Instance,
     to: Instance,
     announced: Message,
-    source: Box<Outgoing>,
-    sink: Incoming,
+    source: Box<SnapshotReader>,
+    sink: SnapshotReceiver,
 }
 
 /// The bootstrap query of a member without state.
@@ -51,7 +51,7 @@ type PendingClusterState = Pin<Box<dyn Future<Output = Option<ClusterState>>>>;
 /// How long a member without state waits for responses.
 const BOOTSTRAP_TIMEOUT: u64 = 5 * SECOND;
 
-impl PeerRequest {
+impl PendingRequest {
     /// The response, if it is ready.
     pub fn poll(&mut self) -> Option<Bytes> {
         match self.response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -68,7 +68,7 @@ impl World {
         let from = Instance { id, incarnation: machine.incarnation };
         let Some(running) = &mut machine.running else { return Ok(()) };
         let (messages, questions, snapshots) =
-            (running.server.take_messages(), running.server.take_questions(), running.server.take_copies());
+            (running.server.take_messages(), running.server.take_peer_requests(), running.server.take_snapshots());
         messages.into_iter().try_for_each(|message| self.send(message))?;
         questions.into_iter().for_each(|question| self.send_peer_request(from, question));
         snapshots.into_iter().for_each(|(announced, source)| self.start_snapshot(from, announced, source));
@@ -100,11 +100,11 @@ impl World {
     pub fn deliver(&mut self, message: Message) -> CheckResult {
         let (from, to) = (self.number_of(message.from), self.number_of(message.to));
         let (Some(handle), Some(to)) = (self.reach(from, to), to) else { return Ok(()) };
-        if self.machines[&to].running.as_ref().is_some_and(|running| running.server.refuses(message.from)) {
+        if self.machines[&to].running.as_ref().is_some_and(|running| running.server.rejects_as_removed(message.from)) {
             self.facts.coverage.hit("a removed member is refused");
             let from = from.expect("it was reached from there");
             if let Some(refused) = &self.machines[&from].running {
-                refused.server.is_refused();
+                refused.server.on_removed();
                 self.schedule_work(from);
             }
             return Ok(());
@@ -131,11 +131,11 @@ impl World {
         Some(self.machines[&to].running.as_ref()?.server.handle())
     }
 
-    fn send_peer_request(&mut self, by: Instance, Question { to, number, question }: Question) {
+    fn send_peer_request(&mut self, by: Instance, PeerRequest { to, number, question }: PeerRequest) {
         let delay = self.rng.between(MILLI / 5, 5 * MILLI);
         match self.number_of(to) {
             Some(to) => self.after(delay, SimEvent::PeerRequest { by, to, number, question }),
-            None => self.send_response(by, number, Err(Unanswered::Unheard)),
+            None => self.send_response(by, number, Err(NoResponse::Unheard)),
         }
     }
 
@@ -147,40 +147,40 @@ impl World {
         let Some(handle) = self.reach(Some(by.id), Some(to)) else {
             // A sender that is partitioned mid-request may not know whether the request arrived.
             let unheard = self.rng.permille(500);
-            self.send_response(by, number, Err(if unheard { Unanswered::Unheard } else { Unanswered::Unknown }));
+            self.send_response(by, number, Err(if unheard { NoResponse::Unheard } else { NoResponse::Unknown }));
             return Ok(());
         };
         self.facts.coverage.hit("a peer request is delivered");
         let from = self.machines[&by.id].member.expect("the member has started");
-        let response = Box::pin(async move { handle.answer_peer(from, question).await });
+        let response = Box::pin(async move { handle.handle_peer_request(from, question).await });
         let machine = self.machines.get_mut(&to).expect("the machine exists");
         machine.advance_clock(self.now);
-        machine.running.as_mut().expect("it was reached").peer_requests.push(PeerRequest { by, number, response });
+        machine.running.as_mut().expect("it was reached").peer_requests.push(PendingRequest { by, number, response });
         self.poll_member(to)
     }
 
     /// Schedules the delivery of a response, or of the request's failure.
-    pub fn send_response(&mut self, by: Instance, number: u64, response: Result<Bytes, Unanswered>) {
+    pub fn send_response(&mut self, by: Instance, number: u64, response: Result<Bytes, NoResponse>) {
         let lost = self.rng.permille(self.plan.loss);
-        let response = if lost && response.is_ok() { Err(Unanswered::Unknown) } else { response };
+        let response = if lost && response.is_ok() { Err(NoResponse::Unknown) } else { response };
         let delay = if response.is_ok() { self.rng.between(MILLI / 5, 5 * MILLI) } else { self.rng.between(MILLI, SECOND) };
         self.after(delay, SimEvent::PeerResponse { by, number, response });
     }
 
-    pub fn deliver_response(&mut self, by: Instance, number: u64, response: Result<Bytes, Unanswered>) {
+    pub fn deliver_response(&mut self, by: Instance, number: u64, response: Result<Bytes, NoResponse>) {
         let machine = &self.machines[&by.id];
         if machine.incarnation == by.incarnation
             && let Some(running) = &machine.running
         {
-            running.server.handle().answered(number, response);
+            running.server.handle().on_peer_response(number, response);
             self.schedule_work(by.id);
         }
     }
 
-    fn start_snapshot(&mut self, from: Instance, announced: Message, source: Box<Outgoing>) {
+    fn start_snapshot(&mut self, from: Instance, announced: Message, source: Box<SnapshotReader>) {
         self.facts.coverage.hit("a snapshot is sent");
         let to = self.number_of(announced.to);
-        let sink = self.reach(Some(from.id), to).and_then(|handle| handle.receive_copy(&announced).ok());
+        let sink = self.reach(Some(from.id), to).and_then(|handle| handle.receive_snapshot(&announced).ok());
         match (to, sink) {
             (Some(id), Some(sink)) => {
                 let to = Instance { id, incarnation: self.machines[&id].incarnation };
@@ -215,7 +215,7 @@ impl World {
         let handle = self.machines[&to.id].running.as_ref().expect("it was reached").server.handle();
         let machine = self.machines.get_mut(&to.id).expect("the machine exists");
         machine.advance_clock(self.now);
-        let received = handle.has_received(announced, sink);
+        let received = handle.finish_snapshot(announced, sink);
         let arrived = received.is_ok();
         if let Err(fault) = received {
             self.note(|| format!("a snapshot is rejected: {fault}"));
@@ -229,15 +229,15 @@ impl World {
         if machine.incarnation == from.incarnation
             && let Some(running) = &machine.running
         {
-            running.server.copy_sent(to, arrived);
+            running.server.on_snapshot_sent(to, arrived);
             self.schedule_work(from.id);
         }
     }
 
     /// Fails the peer requests and snapshot transfers of a member that has stopped.
-    pub fn fail_transfers(&mut self, id: u64, peer_requests: Vec<PeerRequest>) {
-        for PeerRequest { by, number, .. } in peer_requests {
-            self.send_response(by, number, Err(Unanswered::Unknown));
+    pub fn fail_transfers(&mut self, id: u64, peer_requests: Vec<PendingRequest>) {
+        for PendingRequest { by, number, .. } in peer_requests {
+            self.send_response(by, number, Err(NoResponse::Unknown));
         }
         for at in 0..self.transfers.len() {
             if let Some(lost) = self.transfers[at].take_if(|transfer| transfer.from.id == id || transfer.to.id == id) {
@@ -270,7 +270,7 @@ impl World {
                 Poll::Pending => true,
             }
         });
-        let reported = put_together(bootstrap_query.reported.clone());
+        let reported = merge_cluster_views(bootstrap_query.reported.clone());
         let is_certain = matches!(&reported, Ok(Some(cluster)) if cluster.is_certain);
         let peer_requests: Vec<u64> = bootstrap_query.peer_requests.iter().map(|(other, _)| *other).collect();
         if !is_certain && !peer_requests.is_empty() && self.now < bootstrap_query.until {
@@ -284,5 +284,7 @@ impl World {
 
 fn query_peer(handle: Handle) -> PendingClusterState {
     let question = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
-    Box::pin(async move { read_cluster(handle.answer_peer(MemberId(0), prost::Message::encode_to_vec(&question).into()).await) })
+    Box::pin(async move {
+        read_cluster(handle.handle_peer_request(MemberId(0), prost::Message::encode_to_vec(&question).into()).await)
+    })
 }

@@ -50,7 +50,7 @@ impl Watcher {
                 self.take(delivery, history, &mut seen)?;
             }
             let Some(page) = self.stream.catch_up() else { return Ok(seen) };
-            self.stream.caught_up(page.read()).map_err(|fault| format!("history cannot be read: {fault}"))?;
+            self.stream.finish_catch_up(page.read()).map_err(|fault| format!("history cannot be read: {fault}"))?;
         }
     }
 

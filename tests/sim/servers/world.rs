@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
 use bramble::raft::{MemberId, Message};
-use bramble::server::stepped::Unanswered;
+use bramble::server::stepped::NoResponse;
 use bytes::Bytes;
 
 use super::clients::{Operation, PAUSE, Request};
@@ -67,7 +67,7 @@ pub enum SimEvent {
     PeerResponse {
         by: Instance,
         number: u64,
-        response: Result<Bytes, Unanswered>,
+        response: Result<Bytes, NoResponse>,
     },
     /// Transfers the next chunk of a snapshot.
     SnapshotChunk(usize),
@@ -475,11 +475,11 @@ impl World {
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let slow = machine.slow;
         let Some(running) = &mut machine.running else { return };
-        let (log, checkpoint) = (running.server.log_waits() && !running.due.log, running.server.checkpoint_waits());
+        let (log, checkpoint) = (running.server.wal_has_work() && !running.due.log, running.server.checkpoint_has_work());
         let checkpoint = checkpoint && !running.due.checkpoint;
         running.due.log |= log;
         running.due.checkpoint |= checkpoint;
-        if running.server.has_mail() {
+        if running.server.has_input() {
             let soon = now + self.rng.below(2 * MILLI);
             self.turn_at(id, soon);
         }
@@ -502,9 +502,9 @@ impl World {
         }
         let Some(running) = &mut machine.running else { return Ok(()) };
         running.due.log = false;
-        running.server.step_log();
+        running.server.step_wal();
         if run_file_job {
-            running.server.do_chore();
+            running.server.run_file_job();
         }
         self.poll_member(id)
     }

@@ -38,7 +38,7 @@ struct Entries {
 pub struct Directory(Mutex<Entries>);
 
 /// A connection to a member, with the identity of its process.
-pub struct Contact {
+pub struct MemberConnection {
     /// The connection.
     pub client: Client,
     /// The load's epoch. All requests of earlier epochs are decided.
@@ -48,9 +48,9 @@ pub struct Contact {
 }
 
 /// A permit for a client to send requests. It is released on drop.
-pub struct Visit<'a>(&'a Directory);
+pub struct Permit<'a>(&'a Directory);
 
-impl Drop for Visit<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.0.0.lock().unwrap().permits -= 1;
     }
@@ -78,12 +78,12 @@ impl Directory {
     }
 
     /// Whether all permits have been released.
-    pub fn is_left(&self) -> bool {
+    pub fn is_drained(&self) -> bool {
         self.0.lock().unwrap().permits == 0
     }
 
     /// Starts a new epoch and issues permits again. All earlier requests must be decided.
-    pub fn begin_epoch(&self) {
+    pub fn start_epoch(&self) {
         let mut entries = self.0.lock().unwrap();
         entries.is_closed = false;
         entries.epoch += 1;
@@ -91,21 +91,21 @@ impl Directory {
 
     /// Connects to a random member and takes a permit. `None` if the connection fails or the
     /// directory is closed.
-    pub fn visit(&self, random: &mut Random) -> Option<(Contact, Visit<'_>)> {
+    pub fn connect_with_permit(&self, random: &mut Random) -> Option<(MemberConnection, Permit<'_>)> {
         let visit = {
             let mut entries = self.0.lock().unwrap();
             if entries.is_closed {
                 return None;
             }
             entries.permits += 1;
-            Visit(self)
+            Permit(self)
         };
         Some((self.connect(random, None)?, visit))
     }
 
     /// Connects to a random member, optionally with a receive window of `window` bytes. `None` if
     /// the connection fails.
-    pub fn connect(&self, random: &mut Random, window: Option<u32>) -> Option<Contact> {
+    pub fn connect(&self, random: &mut Random, window: Option<u32>) -> Option<MemberConnection> {
         let (Entry { target, source, .. }, epoch, removals) = {
             let entries = self.0.lock().unwrap();
             let count = entries.running.len() as u64;
@@ -118,6 +118,10 @@ impl Directory {
         };
         // After a removal, the connection may have reached a restarted process on the same port.
         let is_known = self.0.lock().unwrap().removals == removals;
-        Some(Contact { client: client.ok().filter(|_| is_known)?.with_timeout(super::members::PATIENCE), epoch, source })
+        Some(MemberConnection {
+            client: client.ok().filter(|_| is_known)?.with_timeout(super::members::REQUEST_TIMEOUT),
+            epoch,
+            source,
+        })
     }
 }

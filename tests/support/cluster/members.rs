@@ -11,20 +11,20 @@ use bramble::pb::etcdserverpb::{
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::directory::Directory;
-use super::net::{Id, MAX_MEMBERS, Proxy, Weather};
-use crate::support::calendar::Calendar;
+use super::net::{Id, LinkConditions, MAX_MEMBERS, Proxy};
 use crate::support::random::Random;
 use crate::support::requests::{Unary, everything};
 use crate::support::server::{Ports, free_port};
 use crate::support::volume::{Frozen, Volume};
 use crate::support::wait::{DEADLINE, until, until_within};
+use crate::support::wall_clock::WallClock;
 use crate::support::{Client, Code, Server, Status, under_test};
 
 /// Timeouts that are short enough for fast tests and long enough for a shared two-core machine.
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
 
 /// Timeout of a request to one member, after which the caller can try another.
-pub const PATIENCE: Duration = Duration::from_millis(1_500);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The ports and the environment of one member.
 #[derive(Clone, Copy)]
@@ -37,13 +37,13 @@ pub struct Address {
     /// The size in bytes of the member's own volume, or `None` to use the shared file system.
     pub disk: Option<u64>,
     /// Whether the member gets a fake wall clock.
-    pub jumps: bool,
+    pub fake_clock: bool,
 }
 
 impl Address {
     /// Picks free ports, with peer traffic passing through the proxy.
     pub fn free() -> Address {
-        Address { ports: Ports::free(), proxy_port: free_port(), disk: None, jumps: false }
+        Address { ports: Ports::free(), proxy_port: free_port(), disk: None, fake_clock: false }
     }
 
     /// Picks free ports, with peer traffic bypassing the proxy.
@@ -74,7 +74,7 @@ struct Slot {
     disk: Option<Volume>,
     filler: Option<PathBuf>,
     stall: Option<Frozen>,
-    calendar: Option<Calendar>,
+    clock: Option<WallClock>,
     peer_url: String,
     proxy_port: u16,
     is_running: bool,
@@ -129,7 +129,7 @@ impl Cluster {
     /// Adds a slot for a server that is not started and not yet a member.
     pub fn prepare(&mut self, address: Address) -> Id {
         let id = self.members.len();
-        let Address { ports, proxy_port, disk, jumps } = address;
+        let Address { ports, proxy_port, disk, fake_clock: jumps } = address;
         let peer_url = format!("http://127.0.0.1:{proxy_port}");
         let mut builder = Server::builder()
             .binary(self.binary.clone())
@@ -146,8 +146,8 @@ impl Cluster {
         if let Some(disk) = &disk {
             builder = builder.data_dir(disk.path().join("data"));
         }
-        let calendar = if jumps { Calendar::new() } else { None };
-        for (name, value) in calendar.iter().flat_map(Calendar::env) {
+        let calendar = if jumps { WallClock::new() } else { None };
+        for (name, value) in calendar.iter().flat_map(WallClock::env) {
             builder = builder.env(name, value);
         }
         let server = builder.prepare();
@@ -156,7 +156,7 @@ impl Cluster {
             disk,
             filler: None,
             stall: None,
-            calendar,
+            clock: calendar,
             peer_url,
             proxy_port,
             is_running: false,
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// The slots that are currently members of the cluster.
-    pub fn belonging(&self) -> Vec<Id> {
+    pub fn current_members(&self) -> Vec<Id> {
         (0..self.size()).filter(|id| self.members[*id].id.is_some()).collect()
     }
 
@@ -206,18 +206,18 @@ impl Cluster {
     }
 
     /// Sends one request to a member on a new connection, with a timeout.
-    pub fn ask<R: Unary>(&self, member: Id, request: &R) -> Result<R::Reply, Status> {
+    pub fn try_call<R: Unary>(&self, member: Id, request: &R) -> Result<R::Response, Status> {
         let unreachable = |error| Status::new(Code::Unavailable, format!("no connection: {error}"));
         let client = Client::connect(&self.members[member].server.target()).map_err(unreachable)?;
-        client.with_timeout(PATIENCE).try_call(request)
+        client.with_timeout(REQUEST_TIMEOUT).try_call(request)
     }
 
     /// Retries a request to a member until it succeeds.
     #[track_caller]
-    pub fn insist<R: Unary>(&self, member: Id, request: &R) -> R::Reply {
+    pub fn call_with_retry<R: Unary>(&self, member: Id, request: &R) -> R::Response {
         let start = Instant::now();
         loop {
-            match self.ask(member, request) {
+            match self.try_call(member, request) {
                 Ok(response) => return response,
                 Err(status) if start.elapsed() < DEADLINE => drop(status),
                 Err(status) => panic!("{} still fails {} with {status:?} after {DEADLINE:?}", name(member), R::PATH),
@@ -247,7 +247,7 @@ impl Cluster {
 
     fn learn_ids(&mut self) {
         let first = self.running()[0];
-        let members = self.insist(first, &MemberListRequest { linearizable: true }).members;
+        let members = self.call_with_retry(first, &MemberListRequest { linearizable: true }).members;
         for slot in &mut self.members {
             slot.id = members.iter().find(|member| member.peer_ur_ls.contains(&slot.peer_url)).map(|member| member.id);
         }
@@ -275,10 +275,10 @@ impl Cluster {
         running.iter().for_each(|member| self.directory.remove(*member));
         running.iter().for_each(|member| self.signal(*member, Signal::KILL));
         running.iter().for_each(|member| self.kill(*member));
-        self.proxy.tear();
+        self.proxy.reset_connections();
         self.heal();
         self.wait_ready();
-        self.directory.begin_epoch();
+        self.directory.start_epoch();
     }
 
     /// Sends SIGTERM to a member and waits for it to exit.
@@ -325,8 +325,8 @@ impl Cluster {
     }
 
     /// Offsets a member's wall clock by `days`. Returns false if the member has no fake clock.
-    pub fn set_calendar(&self, member: Id, days: i64) -> bool {
-        let calendar = &self.members[member].calendar;
+    pub fn set_clock_offset(&self, member: Id, days: i64) -> bool {
+        let calendar = &self.members[member].clock;
         calendar.iter().for_each(|calendar| calendar.set(days));
         calendar.is_some()
     }
@@ -341,15 +341,15 @@ impl Cluster {
             if let Some(stall) = slot.stall.take() {
                 stall.wait();
             }
-            slot.calendar.iter().for_each(|calendar| calendar.set(0));
+            slot.clock.iter().for_each(|calendar| calendar.set(0));
             // etcd exits when its disk is full.
-            if slot.is_running && slot.server.has_ended() {
+            if slot.is_running && slot.server.has_exited() {
                 self.directory.remove(id);
                 slot.server.kill();
                 slot.is_running = false;
             }
         }
-        for member in self.belonging() {
+        for member in self.current_members() {
             if self.members[member].is_paused {
                 self.resume(member);
             }
@@ -360,49 +360,49 @@ impl Cluster {
     }
 
     /// Partitions a member from all others, in the outbound direction, the inbound direction or both.
-    pub fn cut_off(&self, member: Id, outbound: bool, inbound: bool) {
+    pub fn isolate(&self, member: Id, outbound: bool, inbound: bool) {
         for other in (0..self.size()).filter(|other| *other != member) {
             if outbound {
-                self.set_way(member, other, Weather::CUT);
+                self.set_link(member, other, LinkConditions::CUT);
             }
             if inbound {
-                self.set_way(other, member, Weather::CUT);
+                self.set_link(other, member, LinkConditions::CUT);
             }
         }
     }
 
     /// Sets the conditions of the link from one member to another.
-    pub fn set_way(&self, from: Id, to: Id, conditions: Weather) {
+    pub fn set_link(&self, from: Id, to: Id, conditions: LinkConditions) {
         self.proxy.set(self.first + from, self.first + to, conditions);
     }
 
     /// Closes all peer connections. Data in flight is lost.
-    pub fn tear(&self) {
-        self.proxy.tear();
+    pub fn reset_connections(&self) {
+        self.proxy.reset_connections();
     }
 
     /// Sets the conditions of all links.
-    pub fn weather(&self, conditions: Weather) {
+    pub fn set_all_links(&self, conditions: LinkConditions) {
         for from in 0..self.size() {
-            (0..self.size()).filter(|to| *to != from).for_each(|to| self.set_way(from, to, conditions));
+            (0..self.size()).filter(|to| *to != from).for_each(|to| self.set_link(from, to, conditions));
         }
     }
 
     /// A member's status, or `None` if the request fails.
     pub fn status(&self, member: Id) -> Option<StatusResponse> {
-        self.ask(member, &StatusRequest {}).ok()
+        self.try_call(member, &StatusRequest {}).ok()
     }
 
     /// Waits until a majority agrees on a running leader, and returns it.
     #[track_caller]
     pub fn leader(&self) -> Id {
-        patiently("a majority to agree on a leader", || self.elected())
+        until_slowly("a majority to agree on a leader", || self.elected())
     }
 
     /// The running member that a majority currently reports as leader, if any.
     pub fn elected(&self) -> Option<Id> {
         let leaders: Vec<u64> = self.running().into_iter().filter_map(|member| Some(self.status(member)?.leader)).collect();
-        let quorum = self.belonging().len() / 2 + 1;
+        let quorum = self.current_members().len() / 2 + 1;
         let is_elected = |id: u64| leaders.iter().filter(|leaders| **leaders == id).count() >= quorum;
         self.running().into_iter().find(|member| self.members[*member].id.is_some_and(is_elected))
     }
@@ -416,9 +416,9 @@ impl Cluster {
     /// Transfers leadership to a member.
     pub fn move_leader(&self, to: Id) {
         let target_id = self.id(to);
-        patiently("the leadership transfer", || {
+        until_slowly("the leadership transfer", || {
             let leader = self.leader();
-            (leader == to || self.ask(leader, &MoveLeaderRequest { target_id }).is_ok() && self.leader() == to).then_some(())
+            (leader == to || self.try_call(leader, &MoveLeaderRequest { target_id }).is_ok() && self.leader() == to).then_some(())
         });
     }
 
@@ -430,12 +430,12 @@ impl Cluster {
         let request = MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner };
         // The cluster rejects the change until all members are connected. A request that timed out
         // may still have been applied.
-        let id = patiently("the member to be added", || {
-            let listed = self.insist(via, &MemberListRequest { linearizable: true }).members;
+        let id = until_slowly("the member to be added", || {
+            let listed = self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
             let known = listed.iter().find(|member| member.peer_ur_ls.contains(&url)).map(|member| member.id);
-            known.or_else(|| self.ask(via, &request).ok()?.member.map(|member| member.id))
+            known.or_else(|| self.try_call(via, &request).ok()?.member.map(|member| member.id))
         });
-        let mut initial = self.belonging();
+        let mut initial = self.current_members();
         initial.push(member);
         let initial = self.initial_cluster(&initial);
         let slot = &mut self.members[member];
@@ -449,10 +449,10 @@ impl Cluster {
     #[track_caller]
     pub fn promote(&self, member: Id) {
         let (id, via) = (self.id(member), self.leader());
-        patiently("the learner to catch up", || {
+        until_slowly("the learner to catch up", || {
             let is_voter = |listed: &Member| listed.id == id && !listed.is_learner;
-            let _ = self.ask(via, &MemberPromoteRequest { id });
-            let listed = self.insist(via, &MemberListRequest { linearizable: true }).members;
+            let _ = self.try_call(via, &MemberPromoteRequest { id });
+            let listed = self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
             listed.iter().any(is_voter).then_some(())
         });
     }
@@ -463,9 +463,9 @@ impl Cluster {
     pub fn remove(&mut self, member: Id) {
         let id = self.id(member);
         let via = self.running().into_iter().find(|other| *other != member).expect("another member is running");
-        patiently("the member to be removed", || {
-            let _ = self.ask(via, &MemberRemoveRequest { id });
-            let listed = self.insist(via, &MemberListRequest { linearizable: true }).members;
+        until_slowly("the member to be removed", || {
+            let _ = self.try_call(via, &MemberRemoveRequest { id });
+            let listed = self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
             (!listed.iter().any(|listed| listed.id == id)).then_some(())
         });
         self.members[member].id = None;
@@ -473,9 +473,9 @@ impl Cluster {
 
     /// Waits until a removed member's process has exited.
     #[track_caller]
-    pub fn wait_gone(&mut self, member: Id) {
+    pub fn wait_exited(&mut self, member: Id) {
         let slot = &mut self.members[member];
-        until("the removed member to exit", || slot.server.has_ended().then_some(()));
+        until("the removed member to exit", || slot.server.has_exited().then_some(()));
         self.kill(member);
     }
 
@@ -491,17 +491,17 @@ impl Cluster {
     /// Waits until all running members have the same hash and revisions, and returns the revision.
     /// No client may write meanwhile.
     #[track_caller]
-    pub fn agree(&self) -> i64 {
+    pub fn wait_converged(&self) -> i64 {
         let members = self.running();
         for member in &members {
             // A linearizable read makes the member catch up with all acknowledged writes.
-            self.insist(*member, &bramble::pb::etcdserverpb::RangeRequest { limit: 1, ..everything() });
+            self.call_with_retry(*member, &bramble::pb::etcdserverpb::RangeRequest { limit: 1, ..everything() });
         }
         let mut hashes = Vec::new();
         for _ in 0..200 {
             hashes = members
                 .iter()
-                .map(|member| self.insist(*member, &HashKvRequest { revision: 0 }))
+                .map(|member| self.call_with_retry(*member, &HashKvRequest { revision: 0 }))
                 .collect::<Vec<HashKvResponse>>();
             let revision = |response: &HashKvResponse| response.header.as_ref().map_or(0, |header| header.revision);
             if hashes.windows(2).all(|two| {
@@ -537,7 +537,7 @@ impl Drop for Cluster {
 /// Polls `condition` at a low rate, because each request opens a connection that stays in TIME_WAIT
 /// for a minute.
 #[track_caller]
-pub fn patiently<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+pub fn until_slowly<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     until_within(what, DEADLINE, Duration::from_millis(50), condition)
 }
 

@@ -29,7 +29,7 @@ pub const MAX_MEMBERS: usize = 64;
 
 /// The conditions of the link from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct LinkConditions {
     /// Nothing arrives. Data is delivered when the link is restored, unless the connection was
     /// closed first.
     pub is_cut: bool,
@@ -42,11 +42,12 @@ pub struct Weather {
     pub bytes_per_sec: Option<u64>,
 }
 
-impl Weather {
+impl LinkConditions {
     /// A link that delivers nothing.
-    pub const CUT: Weather = Weather { is_cut: true, ..Weather::CLEAR };
+    pub const CUT: LinkConditions = LinkConditions { is_cut: true, ..LinkConditions::HEALTHY };
     /// A link without faults.
-    pub const CLEAR: Weather = Weather { is_cut: false, delay: Duration::ZERO, lost_percent: 0, bytes_per_sec: None };
+    pub const HEALTHY: LinkConditions =
+        LinkConditions { is_cut: false, delay: Duration::ZERO, lost_percent: 0, bytes_per_sec: None };
 }
 
 /// TCP's minimum retransmission timeout.
@@ -76,7 +77,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Links {
-    conditions: HashMap<(Id, Id), Weather>,
+    conditions: HashMap<(Id, Id), LinkConditions>,
     /// The number of times that all connections were closed.
     resets: u64,
 }
@@ -136,7 +137,7 @@ impl Proxy {
     }
 
     /// Sets the conditions of one link.
-    pub fn set(&self, from: Id, to: Id, conditions: Weather) {
+    pub fn set(&self, from: Id, to: Id, conditions: LinkConditions) {
         self.shared.links.lock().unwrap().conditions.insert((from, to), conditions);
         self.shared.changed.notify(usize::MAX);
     }
@@ -148,7 +149,7 @@ impl Proxy {
     }
 
     /// Closes all connections. Data in flight is lost.
-    pub fn tear(&self) {
+    pub fn reset_connections(&self) {
         self.shared.links.lock().unwrap().resets += 1;
         self.shared.changed.notify(usize::MAX);
     }
@@ -225,7 +226,7 @@ impl Shared {
     /// The arrival time of a chunk that is sent now. It is never before `earlier`, the previous
     /// chunk's.
     fn arrival(&self, link: (Id, Id), length: usize, earlier: Instant) -> Instant {
-        let Weather { delay, lost_percent, bytes_per_sec, .. } = self.conditions(link);
+        let LinkConditions { delay, lost_percent, bytes_per_sec, .. } = self.conditions(link);
         let mut due = Instant::now() + delay;
         if lost_percent > 0 && self.random.lock().unwrap().below(100) < lost_percent {
             due += MIN_RTO + 2 * delay;
@@ -234,7 +235,7 @@ impl Shared {
         due.max(earlier) + transmit_time
     }
 
-    fn conditions(&self, link: (Id, Id)) -> Weather {
+    fn conditions(&self, link: (Id, Id)) -> LinkConditions {
         self.links.lock().unwrap().conditions.get(&link).copied().unwrap_or_default()
     }
 

@@ -91,7 +91,7 @@ impl ControlPlane {
 
     /// Restarts the components that exited because they could not renew their lease in time, as a
     /// kubelet does.
-    pub fn revive(&mut self) {
+    pub fn restart_exited(&mut self) {
         for at in 0..self.components.len() {
             let Component { name, child, .. } = &mut self.components[at];
             if CONTROLLERS.contains(name) && child.try_wait().unwrap().is_some() {

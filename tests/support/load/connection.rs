@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use crate::support::wire::{
-    CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, WIDE, WINDOW_UPDATE,
-    again, call,
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, MAX_WINDOW, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE,
+    call, indexed_call,
 };
 
 use super::fields::Fields;
@@ -128,7 +128,7 @@ impl Connection {
         let stream = self.streams.begin(client, self.initial_window);
         let block = std::mem::take(&mut self.block);
         self.frame(HEADERS, END_HEADERS, stream, &block);
-        self.block = if block.len() > again().len() { again() } else { block };
+        self.block = if block.len() > indexed_call().len() { indexed_call() } else { block };
         Ok(stream)
     }
 
@@ -245,7 +245,7 @@ impl Connection {
                 return Err(protocol_error("frame exceeds the maximum frame size"));
             }
             let Some(payload) = input.get(at + FRAME..at + FRAME + length) else { break };
-            let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & WIDE;
+            let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & MAX_WINDOW;
             self.one_frame(header[3], header[4], stream, payload, handler)?;
             at += FRAME + length;
         }

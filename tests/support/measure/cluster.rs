@@ -160,7 +160,7 @@ fn measure_recovery(cluster: &mut Cluster, scale: &Scale, figures: &mut Figures)
     cluster.join(member, false);
     cluster.wait_ready();
     figures.insert("recovery".into(), start.elapsed().as_secs_f64());
-    cluster.agree();
+    cluster.wait_converged();
 }
 
 /// Starts a cluster and measures the figures that `LOADS` selects.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::tests::sample;
 use super::{MemberRow, MemberStatus, html};
-use crate::metrics::Written;
+use crate::metrics::WriteStats;
 
 /// A script that records any overflow in an attribute of the page.
 const MEASURE: &str = "<script>addEventListener('load', () => {
@@ -61,7 +61,7 @@ fn home_cluster() -> MemberStatus {
         members: vec![row(1, "pi1"), row(2, "pi2"), row(3, "pi3")],
         revision: 81_460,
         keys: 1217,
-        written: Written {
+        written: WriteStats {
             time: Duration::from_secs(70_500),
             bytes: megabytes.map(|megabytes| megabytes * 1_000_000).to_vec(),
             writes: writes.map(|(prefix, count)| (prefix.to_owned(), count)).to_vec(),

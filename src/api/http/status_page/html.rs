@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{MemberRow, MemberStatus, milliseconds, span, yearly_estimate};
-use crate::config::value::show_bytes;
+use crate::config::value::format_bytes;
 
 /// Most key prefixes shown.
 const PREFIXES: usize = 8;
@@ -72,13 +72,13 @@ fn members_count(status: &MemberStatus) -> String {
 fn totals(status: &MemberStatus, page: &mut String) {
     let quota = match status.quota_bytes {
         0 => "no quota".to_owned(),
-        quota => format!("{}% of {}", status.db_in_use_bytes * 100 / quota, show_bytes(quota)),
+        quota => format!("{}% of {}", status.db_in_use_bytes * 100 / quota, format_bytes(quota)),
     };
     let revision = grouped(status.revision.unsigned_abs());
     let totals = [
         ("Keys", grouped(status.keys), format!("at revision {revision}")),
-        ("Database", show_bytes(status.db_in_use_bytes), quota),
-        ("WAL", show_bytes(status.wal_bytes), "segments are recycled".to_owned()),
+        ("Database", format_bytes(status.db_in_use_bytes), quota),
+        ("WAL", format_bytes(status.wal_bytes), "segments are recycled".to_owned()),
     ];
     page.push_str("<section class=\"figures\">\n");
     for (name, value, more) in totals {
@@ -99,14 +99,14 @@ fn bars(values: &[(String, u64)], page: &mut String) {
 }
 
 fn flash(status: &MemberStatus, page: &mut String) {
-    let (written, time) = (show_bytes(status.written_bytes()), span(status.written.time));
+    let (written, time) = (format_bytes(status.written_bytes()), span(status.written.time));
     _ = writeln!(page, "<section><h2>Written to flash</h2>\n<p><strong>{written}</strong> in the last {time}</p>");
     _ = writeln!(page, "<small>{}</small>", yearly_estimate(status));
     let hours = status.written.bytes.len();
     let named = status.written.bytes.iter().enumerate().map(|(at, bytes)| {
         let ago = hours - at - 1;
         let when = if ago == 0 { "this hour".to_owned() } else { format!("{ago} h ago") };
-        (format!("{when}: {}", show_bytes(*bytes)), *bytes)
+        (format!("{when}: {}", format_bytes(*bytes)), *bytes)
     });
     // Pad to 24 hours, so that the bars always have the same width.
     let missing = (hours..24).map(|_| (String::new(), 0));

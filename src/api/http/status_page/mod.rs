@@ -13,8 +13,8 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
 use super::{HttpEndpoints, PLAIN_TEXT, respond};
-use crate::config::value::show_bytes;
-use crate::metrics::{self, BackupStatus, Summed, Written};
+use crate::config::value::format_bytes;
+use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::rpc::service::Body;
 use crate::server::Handle;
 
@@ -49,7 +49,7 @@ pub struct MemberStatus {
     /// Active alarms and other errors, with etcd's texts.
     pub errors: Vec<String>,
     /// Writes during the last 24 hours.
-    pub written: Written,
+    pub written: WriteStats,
     /// WAL sync latency: each bucket's upper bound in seconds and its non-cumulative count.
     pub syncs: Vec<(String, u64)>,
     /// The health of scheduled backups; `None` if there are none.
@@ -91,7 +91,7 @@ impl MemberStatus {
             keys: stats.keys as u64,
             wal_bytes: server.wal_bytes(),
             written: server.written(),
-            syncs: bucket_counts(&metrics::WAL_FSYNC.summed()),
+            syncs: bucket_counts(&metrics::WAL_FSYNC.values()),
             backups: metrics::BACKUPS.status(),
             ..MemberStatus::default()
         };
@@ -152,7 +152,7 @@ impl MemberStatus {
 }
 
 /// Converts cumulative buckets to individual counts, and trims empty buckets at both ends.
-fn bucket_counts(summed: &Summed) -> Vec<(String, u64)> {
+fn bucket_counts(summed: &HistogramValues) -> Vec<(String, u64)> {
     let mut before = 0;
     let own = summed.buckets.iter().map(|(bound, count)| (bound.clone(), count - std::mem::replace(&mut before, *count)));
     let mut own: Vec<(String, u64)> = own.skip_while(|(_, count)| *count == 0).collect();
@@ -174,7 +174,7 @@ fn span(time: Duration) -> String {
 fn yearly_estimate(status: &MemberStatus) -> String {
     match status.written.time.as_secs() {
         0..3600 => "yearly estimate available after one hour".to_owned(),
-        _ => format!("{} per year at this rate", show_bytes(status.bytes_per_year())),
+        _ => format!("{} per year at this rate", format_bytes(status.bytes_per_year())),
     }
 }
 
@@ -243,7 +243,7 @@ pub mod tests {
             quota_bytes: 2_147_483_648,
             wal_bytes: 8_400_000,
             errors: Vec::new(),
-            written: Written {
+            written: WriteStats {
                 time: Duration::from_secs(7200),
                 bytes: vec![30_000_000, 20_000_000],
                 writes: vec![("/registry/leases/".into(), 7200), ("/registry/pods/".into(), 12), (String::new(), 1)],
@@ -265,10 +265,12 @@ pub mod tests {
     #[test]
     fn buckets_are_not_cumulative() {
         let bucket = |bound: &str, count| (bound.to_owned(), count);
-        let summed =
-            Summed { buckets: vec![bucket("1", 0), bucket("2", 3), bucket("4", 3), bucket("8", 4), bucket("+Inf", 4)], sum: 0.0 };
+        let summed = HistogramValues {
+            buckets: vec![bucket("1", 0), bucket("2", 3), bucket("4", 3), bucket("8", 4), bucket("+Inf", 4)],
+            sum: 0.0,
+        };
         assert_eq!(bucket_counts(&summed), [bucket("2", 3), bucket("4", 0), bucket("8", 1)]);
-        assert!(bucket_counts(&Summed { buckets: vec![bucket("+Inf", 0)], sum: 0.0 }).is_empty());
+        assert!(bucket_counts(&HistogramValues { buckets: vec![bucket("+Inf", 0)], sum: 0.0 }).is_empty());
     }
 
     #[test]

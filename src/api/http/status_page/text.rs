@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{MemberStatus, milliseconds, span, yearly_estimate};
-use crate::config::value::show_bytes;
+use crate::config::value::format_bytes;
 
 /// Most key prefixes shown.
 const PREFIXES: usize = 10;
@@ -22,13 +22,14 @@ pub fn write(status: &MemberStatus) -> String {
         line("", format!("{role:<9}{} ({:x}) {}", row.name, row.id, row.urls.join(",")));
     }
     line("store", format!("{} keys at revision {}", status.keys, status.revision));
-    let quota = if status.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", show_bytes(status.quota_bytes)) };
-    let (all, in_use) = (show_bytes(status.db_bytes), show_bytes(status.db_in_use_bytes));
-    line("disk", format!("{all} database ({in_use} in use, {quota}), {} WAL", show_bytes(status.wal_bytes)));
+    let quota =
+        if status.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", format_bytes(status.quota_bytes)) };
+    let (all, in_use) = (format_bytes(status.db_bytes), format_bytes(status.db_in_use_bytes));
+    line("disk", format!("{all} database ({in_use} in use, {quota}), {} WAL", format_bytes(status.wal_bytes)));
     if let Some(summary) = status.backup_summary() {
         line("backups", summary);
     }
-    let (written, time) = (show_bytes(status.written_bytes()), span(status.written.time));
+    let (written, time) = (format_bytes(status.written_bytes()), span(status.written.time));
     line("flash", format!("{written} written in {time}; {}", yearly_estimate(status)));
     let syncs = status.sync_percentile(50).zip(status.sync_percentile(99));
     let syncs = syncs.map(|(p50, p99)| format!("p50 <= {}, p99 <= {}", milliseconds(p50), milliseconds(p99)));

@@ -197,10 +197,10 @@ fn keep_alive_responses_keep_request_order() {
     // The first renewal of these leases waits for the WAL, and the others do not. There are many,
     // because the WAL may be faster than the next request.
     for id in (1..98).step_by(2) {
-        smol::block_on(fixture.api.server.note_remaining(id, 50)).unwrap();
+        smol::block_on(fixture.api.server.checkpoint_lease(id, 50)).unwrap();
     }
     // Before the first tick, every renewal would wait.
-    while fixture.api.server.renew_at_once(2).is_none() {
+    while fixture.api.server.try_renew(2).is_none() {
         std::thread::yield_now();
     }
     over_http2(&fixture, "etcdserverpb.Lease/LeaseKeepAlive", async |exchange| {

@@ -205,7 +205,7 @@ impl Parts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::{Prev, Revision, RowHead, encode_delete, encode_row};
+    use crate::mvcc::{Prev, Revision, RowFields, encode_delete, encode_row};
     use crate::pb::etcdserverpb::WatchResponse;
     use crate::pb::mvccpb;
     use prost::Message;
@@ -216,7 +216,7 @@ mod tests {
 
     fn row(key: &str, main: i64, value: &[u8]) -> Bytes {
         let key = key.as_bytes();
-        encode_row(&RowHead { key, create_revision: main, mod_revision: main, version: 1, value, lease: 0 })
+        encode_row(&RowFields { key, create_revision: main, mod_revision: main, version: 1, value, lease: 0 })
     }
 
     fn event(key: &str, main: i64, kind: EventKind, value: &[u8], prev: Option<Bytes>) -> Arc<Event> {

@@ -16,7 +16,7 @@ use super::{WatchServer, Work};
 use crate::error::Fault;
 use crate::grpc::{Code, Status};
 use crate::host::Random;
-use crate::mvcc::watch::Hub;
+use crate::mvcc::watch::WatchHub;
 use crate::mvcc::watch::testing::FakeHistory;
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
@@ -117,7 +117,7 @@ impl Wake for Woken {
 /// One stream with its fake dependencies.
 struct Fixture {
     history: Arc<FakeHistory>,
-    hub: Arc<Hub>,
+    hub: Arc<WatchHub>,
     wire: Side,
     sleeps: Arc<Sleeps>,
     /// Offloaded work that has not run yet.
@@ -131,7 +131,7 @@ const MAX_REQUEST_BYTES: usize = 400;
 impl Fixture {
     fn new() -> Fixture {
         let history = FakeHistory::new();
-        let hub = Hub::new(history.clone(), 1);
+        let hub = WatchHub::new(history.clone(), 1);
         let wire = Side(Arc::new(Mutex::new(Wire { window: usize::MAX, ..Wire::default() })));
         let (sleeps, work) = (Arc::new(Sleeps::default()), Arc::new(Mutex::new(Vec::new())));
         let driver = {
@@ -470,7 +470,7 @@ fn in_memory_prev_kv_is_not_offloaded() {
 fn unreadable_store_is_a_fault() {
     let mut fixture = Fixture::new();
     fixture.put("a", b"v");
-    fixture.history.break_down();
+    fixture.history.fail_reads();
     fixture.create(WatchCreateRequest { start_revision: 2, ..on("a") });
     assert!(fixture.run().is_none());
     let work = std::mem::take(&mut *fixture.work.lock().unwrap());

@@ -44,7 +44,7 @@ fn filtered_events_produce_no_response() {
 #[test]
 fn compaction_cancels_an_unsynced_watcher() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let mut stream = hub.open_stream();
     stream.create(&watch("a", 0));
     for _ in 2..=100 {
@@ -71,7 +71,7 @@ fn compaction_cancels_only_watchers_below_it() {
     queued(&mut stream);
     history.compact(5);
     let page = stream.catch_up().unwrap().read();
-    stream.caught_up(page).unwrap();
+    stream.finish_catch_up(page).unwrap();
     assert_eq!(queued(&mut stream), ["0 compacted at 5", "1 compacted at 5"]);
     assert_eq!(drain(&mut stream), ["3 +a@6 rev=6", "2 +a@5 +a@6 rev=6"]);
 }
@@ -80,7 +80,7 @@ fn compaction_cancels_only_watchers_below_it() {
 fn long_catch_up_does_not_delay_a_short_one() {
     let history = FakeHistory::new();
     history.set_page_rows(10);
-    let hub = Hub::new(history.clone(), 1);
+    let hub = WatchHub::new(history.clone(), 1);
     for _ in 2..=1000 {
         history.commit(&hub, &[put("a")]);
     }
@@ -141,7 +141,7 @@ impl std::task::Wake for WakeCounter {
 #[test]
 fn concurrent_publish_preserves_order() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let mut streams: Vec<WatchStream> = (0..4).map(|_| hub.open_stream()).collect();
     for stream in &mut streams {
         stream.create(&NewWatch { range_end: vec![0].into(), ..watch("a", 0) });
@@ -184,7 +184,7 @@ async fn deliver(stream: &mut WatchStream) -> Delivery {
                 return Poll::Ready(delivery);
             }
             let Some(catch_up) = stream.catch_up() else { return Poll::Pending };
-            stream.caught_up(catch_up.read()).unwrap();
+            stream.finish_catch_up(catch_up.read()).unwrap();
         }
     })
     .await

@@ -103,7 +103,7 @@ fn cancel_responds_once_and_stops_events() {
 #[test]
 fn dropping_a_stream_removes_its_watches() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let mut stream = hub.open_stream();
     let mut other = hub.open_stream();
     other.create(&watch("a", 0));

@@ -8,7 +8,7 @@ use crate::mvcc::{Prev, Revision};
 #[test]
 fn page_for_many_watches_respects_queue_capacity() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     for _ in 2..=11 {
         history.commit(&hub, &[("a", Some(&[7; 1000][..]))]);
     }
@@ -19,7 +19,7 @@ fn page_for_many_watches_respects_queue_capacity() {
     queued(&mut stream);
     let mut events = 0;
     while let Some(catch_up) = stream.catch_up() {
-        stream.caught_up(catch_up.read()).unwrap();
+        stream.finish_catch_up(catch_up.read()).unwrap();
         let bound = SMALL.queue + 20 * SMALL.per_watch;
         assert!(stream.queued_bytes() <= bound, "{} bytes and not {bound}", stream.queued_bytes());
         while let Some(delivery) = stream.pop() {
@@ -34,7 +34,7 @@ fn page_for_many_watches_respects_queue_capacity() {
 #[test]
 fn previous_rows_are_charged_to_the_queue() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history, 1, SMALL);
+    let hub = WatchHub::with_limits(history, 1, SMALL);
     let mut stream = hub.open_stream();
     stream.create(&watch("a", 0));
     queued(&mut stream);
@@ -64,7 +64,7 @@ fn match_buffer_shrinks_after_a_large_transaction() {
 #[test]
 fn stalled_stream_is_bounded_and_loses_nothing() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let (mut slow, mut fast) = (hub.open_stream(), hub.open_stream());
     let mut fast_responses = Vec::new();
     for stream in [&mut slow, &mut fast] {
@@ -87,7 +87,7 @@ fn stalled_stream_is_bounded_and_loses_nothing() {
 #[test]
 fn queue_capacity_scales_with_watch_count() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let mut stream = hub.open_stream();
     for _ in 0..1000 {
         stream.create(&watch("a", 0));
@@ -108,7 +108,7 @@ fn queue_capacity_scales_with_watch_count() {
 #[test]
 fn watch_budget_is_enforced_and_released() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, Limits { watches: 2 * (WATCH_OVERHEAD + 1), ..SMALL });
+    let hub = WatchHub::with_limits(history.clone(), 1, Limits { watches: 2 * (WATCH_OVERHEAD + 1), ..SMALL });
     let (mut first, mut second) = (hub.open_stream(), hub.open_stream());
     first.create(&watch("a", 0));
     second.create(&watch("b", 0));
@@ -141,7 +141,7 @@ fn watch_budget_is_enforced_and_released() {
 #[test]
 fn stalled_streams_share_one_budget() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, Limits { queues: 6000, low_memory_page: 500, ..SMALL });
+    let hub = WatchHub::with_limits(history.clone(), 1, Limits { queues: 6000, low_memory_page: 500, ..SMALL });
     let mut streams: Vec<WatchStream> = (0..20).map(|_| hub.open_stream()).collect();
     for (n, stream) in streams.iter_mut().enumerate() {
         stream.create(&watch("a", 0));
@@ -165,7 +165,7 @@ fn stalled_streams_share_one_budget() {
 #[test]
 fn oversized_transaction_is_delivered_whole() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let mut stream = hub.open_stream();
     stream.create(&NewWatch { range_end: vec![0].into(), ..watch("a", 0) });
     history.commit(&hub, &[put("a")]);
@@ -180,7 +180,7 @@ fn oversized_transaction_is_delivered_whole() {
 #[test]
 fn queued_control_responses_cause_backpressure() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history, 1, SMALL);
+    let hub = WatchHub::with_limits(history, 1, SMALL);
     let mut stream = hub.open_stream();
     for _ in 0..SMALL.control_responses {
         assert!(!stream.is_congested());

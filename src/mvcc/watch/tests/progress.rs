@@ -74,14 +74,14 @@ fn progress_is_never_below_a_delivered_revision() {
 }
 
 /// Fills the queue with one oversized transaction, which an empty queue accepts.
-fn fill(history: &FakeHistory, hub: &Hub) {
+fn fill(history: &FakeHistory, hub: &WatchHub) {
     history.commit(hub, &[("a", Some(&[7; 10_000][..]))]);
 }
 
 #[test]
 fn full_queue_gets_no_progress_notification() {
     let history = FakeHistory::new();
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let mut stream = hub.open_stream();
     let options = WatchOptions { progress_notify: true, ..WatchOptions::default() };
     stream.create(&NewWatch { options, ..watch("a", 0) });

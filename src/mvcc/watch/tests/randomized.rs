@@ -130,7 +130,7 @@ impl Client {
 
     fn read(&mut self) -> bool {
         let Some(catch_up) = self.reading.take().or_else(|| self.stream.catch_up()) else { return false };
-        self.stream.caught_up(catch_up.read()).unwrap();
+        self.stream.finish_catch_up(catch_up.read()).unwrap();
         true
     }
 }
@@ -139,7 +139,7 @@ fn run_model(seed: u64) {
     let mut rng = Rng::new(seed);
     let history = FakeHistory::new();
     history.set_page_rows(1 + rng.below(20));
-    let hub = Hub::with_limits(history.clone(), 1, SMALL);
+    let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
     let mut clients: Vec<Client> = Vec::new();
     // Events that are in history but not yet published.
     let mut unpublished: Vec<Arc<Event>> = Vec::new();

@@ -16,9 +16,9 @@
 mod receive;
 mod send;
 
-pub use receive::Incoming;
+pub use receive::SnapshotReceiver;
 pub(crate) use receive::{ReceivedSnapshot, SnapshotCommit};
-pub use send::Outgoing;
+pub use send::SnapshotReader;
 
 const MAGIC: &[u8; 12] = b"BRMBLCPY\x01\0\0\0";
 /// Size of a row's table and length fields.

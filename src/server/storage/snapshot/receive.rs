@@ -20,7 +20,7 @@ const BATCH_BYTES: usize = 1 << 20;
 const MAX_VALUE_BYTES: u32 = 1 << 30;
 
 /// A snapshot that is being received. Dropping it deletes the partial file.
-pub struct Incoming {
+pub struct SnapshotReceiver {
     storage: Arc<Storage>,
     announced: LogId,
     conf: ConfState,
@@ -36,7 +36,7 @@ pub struct Incoming {
     permit: ReceivePermit,
 }
 
-impl Incoming {
+impl SnapshotReceiver {
     /// Starts to receive a snapshot that ends at `announced`.
     ///
     /// # Errors
@@ -46,11 +46,11 @@ impl Incoming {
         announced: LogId,
         conf: ConfState,
         lease_config: lease::Config,
-    ) -> Result<Incoming, Fault> {
+    ) -> Result<SnapshotReceiver, Fault> {
         let permit = storage.start_receiving()?;
-        let backend = Backend::beside(&storage.paths.db, storage.db_options).map_err(WriteError::into_fault)?;
+        let backend = Backend::create_staged(&storage.paths.db, storage.db_options).map_err(WriteError::into_fault)?;
         log::info!(applied:% = announced; "receiving snapshot");
-        Ok(Incoming {
+        Ok(SnapshotReceiver {
             storage: storage.clone(),
             lease_config,
             announced,
@@ -210,7 +210,7 @@ impl SnapshotCommit {
 
     /// Renames the snapshot over the checkpoint and deletes the old WAL.
     pub fn run(self, storage: &Storage) -> Result<LogId, Fault> {
-        self.backend.take_place()?;
+        self.backend.install()?;
         storage.set_wal_number(self.log);
         if let Err(fault) = Wal::remove(&storage.host, &wal_dir(&storage.paths.wal, self.old_log)) {
             log::warn!(error:% = fault; "cannot delete the old WAL: the next start will retry");

@@ -7,7 +7,7 @@ use crc32c::crc32c_append;
 use super::MAGIC;
 use crate::backend::Table;
 use crate::error::Fault;
-use crate::mvcc::StoreCopy;
+use crate::mvcc::StoreSnapshot;
 use crate::server::state::StateView;
 use crate::server::state::tables::write_lease;
 
@@ -15,8 +15,8 @@ use crate::server::state::tables::write_lease;
 const PAGE_BYTES: usize = 128 << 10;
 
 /// Reads a point-in-time view of the state as a snapshot stream. Reading blocks on the disk.
-pub struct Outgoing {
-    store: StoreCopy,
+pub struct SnapshotReader {
+    store: StoreSnapshot,
     page: Vec<u8>,
     read: usize,
     crc: u32,
@@ -30,8 +30,8 @@ enum Stage {
     Done,
 }
 
-impl Outgoing {
-    pub(crate) fn new(view: StateView) -> Outgoing {
+impl SnapshotReader {
+    pub(crate) fn new(view: StateView) -> SnapshotReader {
         let StateView { keyspace, leases, tables } = view;
         let mut page = MAGIC.to_vec();
         let mut put = |table: Table, key: &[u8], value: &[u8]| {
@@ -40,7 +40,7 @@ impl Outgoing {
         };
         let written = leases.iter().try_for_each(|lease| write_lease(lease, &mut put));
         written.and_then(|()| tables.write(&mut put)).expect("writing to memory cannot fail");
-        Outgoing { store: keyspace, page, read: 0, crc: 0, stage: Stage::Rows }
+        SnapshotReader { store: keyspace, page, read: 0, crc: 0, stage: Stage::Rows }
     }
 
     /// Encodes the next page. An empty page marks the end of the stream.
@@ -59,7 +59,7 @@ impl Outgoing {
                 if self.page.is_empty() { self.next_page() } else { Ok(()) }
             }
             Stage::Metadata => {
-                for (name, number) in self.store.numbers() {
+                for (name, number) in self.store.meta_entries() {
                     add_row(&mut self.page, Table::Meta, name, &number.to_be_bytes());
                 }
                 self.page.push(0);
@@ -81,7 +81,7 @@ fn add_row(page: &mut Vec<u8>, table: Table, key: &[u8], value: &[u8]) {
     page.extend_from_slice(value);
 }
 
-impl Read for Outgoing {
+impl Read for SnapshotReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.read == self.page.len() {
             self.next_page().map_err(|fault| io::Error::other(fault.to_string()))?;

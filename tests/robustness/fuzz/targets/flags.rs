@@ -2,7 +2,7 @@
 //!
 //! Input: text. Lines before the first empty line are arguments, and lines after it are variables.
 
-use bramble::config::{self, Cause, Command, Config, Program, Refusal};
+use bramble::config::{self, Command, Config, ConfigError, ConfigErrorKind, Program};
 
 pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
@@ -32,7 +32,7 @@ fn names_a_file(args: &[String]) -> bool {
     args.iter().any(|arg| arg.trim_start_matches('-').starts_with("config-file"))
 }
 
-fn shown(outcome: &Result<Command, Box<Refusal>>) -> String {
+fn shown(outcome: &Result<Command, Box<ConfigError>>) -> String {
     format!("{outcome:?}")
 }
 
@@ -49,14 +49,14 @@ pub fn check_config(config: &Config) {
 }
 
 /// Asserts that a configuration error identifies its cause.
-fn check_refusal(refusal: &Refusal, args: &[String], env: &[(String, String)]) {
+fn check_refusal(refusal: &ConfigError, args: &[String], env: &[(String, String)]) {
     match &refusal.cause {
-        Cause::Usage(text) => {
+        ConfigErrorKind::Usage(text) => {
             let named = args.iter().any(|arg| text.contains(arg.split('=').next().unwrap_or(arg).trim_start_matches('-')));
             assert!(named, "{text:?} names none of {args:?}");
         }
-        Cause::Flags(text) => assert!(!text.is_empty()),
-        Cause::Conflict(variable) => assert!(env.iter().any(|(key, _)| key == variable), "{variable} is not set"),
+        ConfigErrorKind::Flags(text) => assert!(!text.is_empty()),
+        ConfigErrorKind::Conflict(variable) => assert!(env.iter().any(|(key, _)| key == variable), "{variable} is not set"),
     }
 }
 

@@ -5,7 +5,8 @@
 
 use std::io::Write;
 
-use bramble::rpc::frame::{Encoding, Reader, Segment};
+use bramble::grpc::frame::{Encoding, Reader};
+use bramble::rpc::stream::Segment;
 use bytes::{Buf, Bytes};
 use flate2::write::MultiGzDecoder;
 

@@ -10,19 +10,21 @@ use std::task::{Poll, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bramble::api::http::HttpEndpoints;
+use bramble::api::v3::{Api, Limits};
 use bramble::config::{self, Command, Config, Program};
+use bramble::grpc::Status;
 use bramble::host::Host;
 use bramble::net::BoxFuture;
 use bramble::net::timers::Timers;
 use bramble::net::tls::Protocol;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{AlarmRequest, HashKvRequest, HashKvResponse, PutRequest, RangeRequest, RangeResponse};
-use bramble::rpc::allowance::Allowance;
-use bramble::rpc::endpoints;
-use bramble::rpc::front::{Front, Offer, Settings};
-use bramble::rpc::grpc::{Call, MethodId, Peer, PeerAddr, Replies, Reply, Requests, Route, Services};
-use bramble::rpc::services::{Api, Limits, Method};
-use bramble::rpc::status::Status;
+use bramble::rpc::budget::Budget;
+use bramble::rpc::conn::{ConnectionServer, ListenerServices, Settings};
+use bramble::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
+use bramble::rpc::services::Method;
+use bramble::rpc::stream::{RequestStream, ResponseSender};
 use bramble::server::Server;
 use bramble::wal::NoObserver;
 use bytes::Bytes;
@@ -128,7 +130,7 @@ impl Services for Counted {
         self.api.find(service, method)
     }
 
-    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<Reply, Status>> {
+    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<UnaryResponse, Status>> {
         let in_flight = InFlight::new(&self.in_flight);
         Box::pin(async move {
             let response = self.api.clone().unary(method, call, message).await;
@@ -141,8 +143,8 @@ impl Services for Counted {
         self: Arc<Self>,
         method: MethodId,
         call: Call,
-        requests: Requests,
-        replies: Replies,
+        requests: RequestStream,
+        replies: ResponseSender,
     ) -> BoxFuture<Result<(), Status>> {
         self.api.clone().stream(method, call, requests, replies)
     }
@@ -153,10 +155,10 @@ pub struct Harness {
     inputs: std::cell::Cell<usize>,
     executor: Arc<Executor<'static>>,
     timers: ManualTimers,
-    front: Arc<Front>,
+    front: Arc<ConnectionServer>,
     api: Arc<Api>,
     in_flight: Arc<AtomicUsize>,
-    offer: Offer,
+    offer: ListenerServices,
     server: Server,
     _dir: TempDir,
 }
@@ -169,12 +171,12 @@ impl Harness {
         let server = Server::start(&config, host.clone(), Arc::new(NoObserver)).expect("a fresh directory");
         let (executor, timers) = (Arc::new(Executor::new()), ManualTimers::default());
         let shared: Arc<dyn Timers> = Arc::new(timers.clone());
-        let front = Front::new(Settings::of(&config), vec![executor.clone()], shared.clone());
+        let front = ConnectionServer::new(Settings::of(&config), vec![executor.clone()], shared.clone());
         let api = Api::new(server.handle(), Limits::of(&config), shared.clone(), &host);
         let in_flight = Arc::<AtomicUsize>::default();
-        let offer = Offer {
+        let offer = ListenerServices {
             services: Some(Arc::new(Counted { api: api.clone(), in_flight: in_flight.clone() })),
-            endpoints: Some(endpoints::Served::clients(&config, server.handle(), shared)),
+            endpoints: Some(HttpEndpoints::clients(&config, server.handle(), shared)),
             besides: None,
         };
         Harness { inputs: 0.into(), executor, timers, front, api, in_flight, offer, server, _dir: dir }
@@ -192,13 +194,13 @@ impl Harness {
             head: Arc::default(),
             peer: Arc::new(peer()),
             deadline: None,
-            replies: Allowance::new(usize::MAX),
-            lists: Allowance::new(usize::MAX),
+            replies: Budget::new(usize::MAX),
+            lists: Budget::new(usize::MAX),
         };
         future::block_on(async {
             match self.api.clone().unary(method.id(), call, message).await? {
-                Reply::Whole(message) => Ok(message),
-                Reply::Pieces { total, pieces, .. } => {
+                UnaryResponse::Whole(message) => Ok(message),
+                UnaryResponse::Pieces { total, pieces, .. } => {
                     let whole: Bytes = pieces.collect::<Vec<Bytes>>().await.concat().into();
                     assert_eq!(whole.len(), total as usize, "the chunks add up to the announced length");
                     Ok(whole)

@@ -40,7 +40,7 @@ fn start(dir: &DataDir, disk: &SimDisk) -> Option<(i64, u32)> {
     let server = dir.start(&disk).ok()?;
     let handle = server.handle();
     // If the log lists other members, startup returns before the whole log is applied.
-    block_on(handle.loop_answers());
+    block_on(handle.ping());
     let state = handle.hash_kv(0).ok().map(|hash| (hash.current, hash.hash));
     data_dir::serve(&handle);
     server.stop();

@@ -12,7 +12,7 @@ use bramble::net::BoxFuture;
 use bramble::net::stream::Stream;
 use bramble::net::timers::Timers;
 use bramble::raft::{Body, MemberId, Message};
-use bramble::transport::{CopySink, Identity, Links, Network, Owner, PREFACE, Surroundings};
+use bramble::transport::{Identity, Links, Network, PREFACE, PeerHandler, SnapshotSink, TransportContext};
 use bytes::Bytes;
 use futures_lite::future::{block_on, pending};
 use smol::Executor;
@@ -27,7 +27,7 @@ const LIMIT: usize = 32 * 1024;
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let executor = Arc::new(Executor::new());
-    let around = Surroundings {
+    let around = TransportContext {
         executor: executor.clone(),
         timers: Arc::new(FrozenTimers),
         dial: Network::new(&Tls::default()).expect("the default configuration reads no files"),
@@ -51,7 +51,7 @@ pub fn run(data: &[u8]) {
     }
     client.write(&bytes);
     client.finish();
-    block_on(executor.run(links.welcome(Stream::new(server_end), "the fuzzer".into(), || ())));
+    block_on(executor.run(links.serve_connection(Stream::new(server_end), "the fuzzer".into(), || ())));
 }
 
 fn frame(bytes: &mut Vec<u8>, kind: u8, body: &[u8]) {
@@ -66,7 +66,7 @@ fn frame(bytes: &mut Vec<u8>, kind: u8, body: &[u8]) {
 /// Stands in for the server and checks everything that the transport delivers.
 struct CheckingOwner;
 
-impl Owner for CheckingOwner {
+impl PeerHandler for CheckingOwner {
     fn receive(&self, message: Message) {
         assert_eq!((message.from, message.to), (OTHER, OWN.member));
         if let Body::Append { prev, entries, .. } = message.body {
@@ -80,7 +80,7 @@ impl Owner for CheckingOwner {
         Box::pin(async move { question })
     }
 
-    fn copy(&self, announced: Message) -> Result<Box<dyn CopySink>, String> {
+    fn copy(&self, announced: Message) -> Result<Box<dyn SnapshotSink>, String> {
         assert!(matches!(announced.body, Body::Snapshot { .. }));
         Ok(Box::new(Sink(0)))
     }
@@ -96,7 +96,7 @@ impl Owner for CheckingOwner {
 
 struct Sink(usize);
 
-impl CopySink for Sink {
+impl SnapshotSink for Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0 += bytes.len();
         Ok(())

@@ -3,7 +3,7 @@
 //! Input: a sequence of requests, each a method and either raw bytes or field values.
 
 use bramble::config::Url;
-use bramble::mvcc::RowHead;
+use bramble::mvcc::RowFields;
 use bramble::pb::etcdserverpb::*;
 use bramble::pb::health::HealthCheckResponse;
 use bramble::pb::mvccpb::KeyValue;
@@ -162,7 +162,7 @@ fn decode_canonical<M: Message + Default + std::fmt::Debug>(response: Bytes) -> 
 
 /// Asserts that the store's row parser agrees with prost on arbitrary bytes.
 fn check_row_parser(bytes: &[u8]) {
-    let (ours, theirs) = (RowHead::parse(bytes), KeyValue::decode(bytes).ok());
+    let (ours, theirs) = (RowFields::parse(bytes), KeyValue::decode(bytes).ok());
     assert_eq!(ours.is_some(), theirs.is_some(), "{ours:?} {theirs:?}");
     if let (Some(ours), Some(theirs)) = (ours, theirs) {
         let numbers = (ours.create_revision, ours.mod_revision, ours.version, ours.lease);

@@ -9,7 +9,7 @@ use bramble::backup::{RestoreOptions, SnapshotStatus, prepare_data_dir, restore}
 use bramble::config::{self, Command, Config, Program};
 use bramble::host::Host;
 use bramble::server::Tuning;
-use bramble::server::stepped::{Outside, Stepped};
+use bramble::server::stepped::{Discovery, Stepped};
 
 use super::input::Input;
 
@@ -32,7 +32,7 @@ pub fn run(bytes: &[u8]) {
         _ => convert(&framed(&mut input), &config),
     };
     if is_restored {
-        Stepped::start(&config, &Host::real(), Tuning::default(), Outside::EMPTY).expect("a restored member starts");
+        Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY).expect("a restored member starts");
     }
 }
 

@@ -71,8 +71,8 @@ impl Written {
                     wal.release(up_to);
                 }
                 2 => {
-                    if let Some(job) = wal.next_chore() {
-                        wal.finish_chore(job.run()).expect("no I/O error is injected");
+                    if let Some(job) = wal.next_file_job() {
+                        wal.finish_file_job(job.run()).expect("no I/O error is injected");
                     }
                 }
                 3 => drop(wal.sync().expect("no I/O error is injected")),
@@ -92,7 +92,7 @@ impl Written {
         let mut kept = self.states.len() - 1;
         let acknowledged = wal.last().index;
         match input.byte() % 3 {
-            0 => wal.end().expect("no I/O error is injected"),
+            0 => wal.mark_clean_shutdown().expect("no I/O error is injected"),
             1 => self.disk.kill(),
             _ => {
                 self.disk.power_cut();

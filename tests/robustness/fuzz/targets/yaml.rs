@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use bramble::config::{self, Cause, Command, Program};
+use bramble::config::{self, Command, ConfigErrorKind, Program};
 use tempfile::TempDir;
 
 use super::flags;
@@ -23,12 +23,12 @@ pub fn run(data: &[u8]) {
             }
         }
         Ok(other) => panic!("unexpected command from a configuration file: {other:?}"),
-        Err(Cause::Flags(text)) => assert!(!text.is_empty()),
+        Err(ConfigErrorKind::Flags(text)) => assert!(!text.is_empty()),
         Err(other) => panic!("unexpected error kind for a configuration file: {other:?}"),
     }
 }
 
-fn read(path: &PathBuf, data: &[u8]) -> Result<Command, Cause> {
+fn read(path: &PathBuf, data: &[u8]) -> Result<Command, ConfigErrorKind> {
     fs::write(path, data).expect("write the temporary file");
     let args = [format!("--config-file={}", path.display())];
     config::read(Program::Bramble, &args, &[]).map_err(|refusal| refusal.cause)

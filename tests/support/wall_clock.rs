@@ -10,21 +10,21 @@ use tempfile::TempDir;
 const TODAY: i64 = 20_000;
 
 /// A fake wall clock for one process and its restarts.
-pub struct Calendar {
+pub struct WallClock {
     library: PathBuf,
     dir: TempDir,
 }
 
-impl Calendar {
+impl WallClock {
     /// Creates a clock that starts at the real time. Reports a skipped test and returns `None` if
     /// libfaketime is missing.
-    pub fn new() -> Option<Calendar> {
+    pub fn new() -> Option<WallClock> {
         let candidates = std::fs::read_dir("/usr/lib").ok()?.flatten().map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
         let Some(library) = candidates.into_iter().find(|path| path.exists()) else {
             super::skipped("cannot move the wall clock: libfaketime is not installed");
             return None;
         };
-        let clock = Calendar { library, dir: tempfile::Builder::new().prefix("bramble-calendar-").tempdir().unwrap() };
+        let clock = WallClock { library, dir: tempfile::Builder::new().prefix("bramble-calendar-").tempdir().unwrap() };
         clock.set(0);
         Some(clock)
     }
@@ -56,7 +56,7 @@ impl Calendar {
 
 /// Removes the shared memory objects, named by pid, that libfaketime leaves behind when a process
 /// is killed.
-impl Drop for Calendar {
+impl Drop for WallClock {
     fn drop(&mut self) {
         let names = std::fs::read_dir("/dev/shm").into_iter().flatten().flatten();
         for path in names.map(|entry| entry.path()).filter(|path| path.to_string_lossy().contains("faketime_")) {
