@@ -4,4 +4,5 @@ mod differential;
 mod etcdctl;
 mod kubernetes;
 mod kubernetes_load;
+mod public_api;
 pub mod released_formats;
