@@ -1,6 +1,6 @@
 # An image with nothing but the binary, under the names that etcd's image has: for kubeadm's static pod, docker and podman.
 #   make dist && docker build -f package/Dockerfile -t bramble target/dist/image
-# Docker needs BuildKit for it, which tells the board's architecture.
+# Docker needs BuildKit for it, which sets TARGETARCH.
 FROM scratch
 ARG TARGETARCH
 ARG TARGETVARIANT

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus, with limits that suit SD cards. alerts_test.yml plays each of them.
+# Alert rules for Prometheus, with thresholds that suit SD cards. alerts_test.yml tests each of them.
 groups:
   - name: bramble
     rules:
@@ -7,20 +7,20 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
           description: "On the board: systemctl status bramble; journalctl -u bramble -n 50"
       - alert: BrambleNoLeader
         expr: etcd_server_has_leader{job=~"bramble.*"} == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader: nothing can be written"
+          summary: "{{ $labels.instance }} has no leader, so writes fail"
       - alert: BrambleRestarts
         expr: changes(process_start_time_seconds{job=~"bramble.*"}[1h]) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has started {{ $value }} times within an hour"
-          description: "journalctl -u bramble names the reason. Does the power supply hold?"
+          description: "journalctl -u bramble names the reason. Also check the power supply."
       - alert: BrambleNearQuota
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job=~"bramble.*"} / etcd_server_quota_backend_bytes > 0.8
         for: 10m
@@ -34,13 +34,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}"
-          description: "Kubernetes loses its leases at about ten seconds. A card that becomes slow may be worn: docs/board.md."
+          description: "Kubernetes loses its leases at about ten seconds. A card that becomes slow may be worn: docs/durability.md."
       - alert: BrambleWritesMuch
         expr: increase(etcd_disk_wal_write_bytes_total{job=~"bramble.*"}[1d]) > 5e9
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} has written {{ $value | humanize1024 }}B of log within a day"
-          description: "An idle Kubernetes writes about 0.1 GB. Who writes so much wears the flash."
+          summary: "{{ $labels.instance }} has written {{ $value | humanize1024 }}B to its WAL within a day"
+          description: "An idle Kubernetes writes about 0.1 GB. bramble registry top shows the most written objects."
       - alert: BrambleFailingRequests
         expr: sum by (job, instance) (rate(grpc_server_handled_total{job=~"bramble.*", grpc_code=~"ResourceExhausted|Unavailable"}[15m])) > 0.1
         for: 15m

@@ -17,13 +17,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: bramble-etcd, instance: pi1}
             exp_annotations:
-              summary: "pi1 does not answer"
+              summary: "pi1 is unreachable"
               description: "On the board: systemctl status bramble; journalctl -u bramble -n 50"
       - alertname: BrambleNoLeader
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: critical, job: bramble-etcd, instance: pi1}
-            exp_annotations: {summary: "pi1 knows no leader: nothing can be written"}
+            exp_annotations: {summary: "pi1 has no leader, so writes fail"}
   - interval: 10m
     input_series:
       - {series: 'process_start_time_seconds{job="bramble-etcd", instance="pi1"}', values: "1 2 3 4 5 6 7"}
@@ -35,7 +35,7 @@ tests:
           - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1}
             exp_annotations:
               summary: "pi1 has started 6 times within an hour"
-              description: "journalctl -u bramble names the reason. Does the power supply hold?"
+              description: "journalctl -u bramble names the reason. Also check the power supply."
   - interval: 1m
     input_series:
       - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="bramble-etcd", instance="pi1"}', values: "90x40"}
@@ -66,7 +66,7 @@ tests:
           - exp_labels: {severity: warning, instance: pi1}
             exp_annotations:
               summary: "Syncs of pi1 take 2.038s"
-              description: "Kubernetes loses its leases at about ten seconds. A card that becomes slow may be worn: docs/board.md."
+              description: "Kubernetes loses its leases at about ten seconds. A card that becomes slow may be worn: docs/durability.md."
       - alertname: BrambleFailingRequests
         eval_time: 30m
         exp_alerts:
@@ -82,8 +82,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, job: bramble-etcd, instance: pi1}
             exp_annotations:
-              summary: "pi1 has written 5.588GiB of log within a day"
-              description: "An idle Kubernetes writes about 0.1 GB. Who writes so much wears the flash."
+              summary: "pi1 has written 5.588GiB to its WAL within a day"
+              description: "An idle Kubernetes writes about 0.1 GB. bramble registry top shows the most written objects."
   - interval: 1m
     input_series:
       - {series: 'bramble_backup_failing{job="bramble-etcd", instance="pi1"}', values: "1x30"}
