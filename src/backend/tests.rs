@@ -330,7 +330,7 @@ fn corrupt_page_is_rejected_or_harmless() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes minutes: make soak SUITE=crash-disk"]
 fn soak_bit_flips_are_rejected_or_harmless() {
     run_corruption_child(60);
 }

@@ -1,7 +1,7 @@
 //! Runs the static board binaries under CPU emulation, to catch bugs that depend on the word size,
 //! the C library or the implementation of atomics.
 //!
-//! `BOARDS` lists the binaries, which `cross/emulate.sh` prepares. `make dist-test` covers all of
+//! `BOARDS` lists the binaries, which `cross/emulate.sh` prepares. `make test-dist` covers all of
 //! them.
 
 use std::path::PathBuf;

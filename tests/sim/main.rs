@@ -172,13 +172,13 @@ fn same_seed_replays_the_same_run() {
 
 /// `SEED` is the first seed and `SEEDS` the number of runs.
 #[test]
-#[ignore = "long-running; set SEED and SEEDS"]
+#[ignore = "long-running: make soak SUITE=sim SEED= SEEDS="]
 fn soak_raft() {
     soak::<World>(REQUIRED);
 }
 
 #[test]
-#[ignore = "long-running; set SEED and SEEDS"]
+#[ignore = "long-running: make soak SUITE=sim SEED= SEEDS="]
 fn soak_servers() {
     soak::<servers::World>(&REQUIRED_OF_SERVERS);
 }

@@ -127,7 +127,7 @@ fn sampled_bit_flips_are_detected() {
 }
 
 #[test]
-#[ignore = "minutes; make crash-disk"]
+#[ignore = "minutes; make soak SUITE=crash-disk"]
 fn all_bit_flips_are_detected() {
     corrupt_every(1);
 }

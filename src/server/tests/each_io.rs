@@ -390,19 +390,19 @@ fn sampled_io_faults_lose_nothing() {
 }
 
 #[test]
-#[ignore = "minutes; make crash-disk"]
+#[ignore = "minutes; make soak SUITE=crash-disk"]
 fn all_io_faults_lose_nothing() {
     inject_everywhere(|_| CRASHES.to_vec(), 1);
 }
 
 #[test]
-#[ignore = "many minutes; make crash-disk"]
+#[ignore = "many minutes; make soak SUITE=crash-disk"]
 fn crash_during_recovery_loses_nothing() {
     inject_everywhere(|_| (0..10).map(Injected::Twice).collect(), 1);
 }
 
 #[test]
-#[ignore = "minutes, because of disk-full retries; make crash-disk"]
+#[ignore = "minutes, because of disk-full retries; make soak SUITE=crash-disk"]
 fn temporarily_full_disk_loses_nothing() {
     inject_everywhere(|_| vec![Injected::Full], 1);
 }

@@ -588,7 +588,7 @@ fn sampled_power_cuts_lose_only_a_relaxed_suffix() {
 }
 
 #[test]
-#[ignore = "minutes; make crash-disk"]
+#[ignore = "minutes; make soak SUITE=crash-disk"]
 fn all_power_cuts_lose_only_a_relaxed_suffix() {
     crash_at(0..1500);
 }

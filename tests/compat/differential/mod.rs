@@ -5,7 +5,7 @@
 //! dropping and simplifying steps. The result is a text file that can be saved in `kept/` as a
 //! regression case, which `make test` replays.
 //!
-//! `make diff SEED=1 N=200000` runs the soak test with `N` requests.
+//! `make soak SUITE=diff SEED=1 N=200000` runs the soak test with `N` requests.
 //!
 //! ```text
 //! step.rs       client operations and their text form
@@ -294,7 +294,7 @@ fn follower_matches_etcd_follower() {
 /// Runs cases from seed `SEED` on, until `N` requests were sent. Continues after a failure to
 /// report as many as possible.
 #[test]
-#[ignore = "soak test: make diff SEED= N="]
+#[ignore = "soak test: make soak SUITE=diff SEED= N="]
 fn soak_random_requests_match_etcd() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let (first, total) = (number("SEED", 1), number("N", 200_000));

@@ -10,7 +10,7 @@ use crate::support::cluster::members::{Cluster, name};
 use crate::support::kubernetes::control_plane::ControlPlane;
 
 #[test]
-#[ignore = "takes several minutes and needs the Kubernetes binaries: make test-kube"]
+#[ignore = "takes several minutes and needs the Kubernetes binaries: make soak SUITE=kube"]
 fn kubernetes_survives_leader_failures() {
     let mut cluster = Cluster::start(3);
     let mut plane = ControlPlane::start(&cluster);

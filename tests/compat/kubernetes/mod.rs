@@ -1,5 +1,5 @@
 //! Runs the Kubernetes 1.37 control plane against the server, with mutual TLS and kubeadm's flags:
-//! `make test-kube`.
+//! `make soak SUITE=kube`.
 //!
 //! The apiserver has both of its self-checks enabled. It panics if a watch cache differs from the
 //! store (`KUBE_WATCHCACHE_CONSISTENCY_CHECKER`) or if it cannot decode an event
@@ -159,7 +159,7 @@ fn assert_gone(server: &Server, kubectl: &Kubectl, namespace: &str) {
 }
 
 #[test]
-#[ignore = "takes eight minutes and needs the Kubernetes binaries: make test-kube"]
+#[ignore = "takes eight minutes and needs the Kubernetes binaries: make soak SUITE=kube"]
 fn control_plane_runs_and_survives_crashes() {
     let mut server = Server::builder().kubeadm().start();
     let mut plane = ControlPlane::start(&server);

@@ -5,7 +5,7 @@ use crate::support::wait::until;
 use crate::support::{Etcdctl, Server, Version};
 
 #[test]
-#[ignore = "takes a minute and needs the Kubernetes binaries: make test-kube"]
+#[ignore = "takes a minute and needs the Kubernetes binaries: make soak SUITE=kube"]
 fn registry_diff_shows_new_pod() {
     let server = Server::builder().kubeadm().start();
     let plane = ControlPlane::start(&server);

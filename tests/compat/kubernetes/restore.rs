@@ -9,7 +9,7 @@ use crate::support::kubernetes::kubectl::{items, name};
 use crate::support::{Etcdctl, Server, Version, under_test};
 
 #[test]
-#[ignore = "takes several minutes and needs the Kubernetes binaries: make test-kube"]
+#[ignore = "takes several minutes and needs the Kubernetes binaries: make soak SUITE=kube"]
 fn kubernetes_recovers_from_backup() {
     let mut server = Server::builder().kubeadm().start();
     let mut plane = ControlPlane::start(&server);

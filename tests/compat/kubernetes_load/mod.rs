@@ -10,8 +10,8 @@
 //! - [`apiserver`], [`cluster`] and [`disruptions`] decide which requests are sent and when.
 //!
 //! With `BRAMBLE_BIN` set to etcd, a run validates the model and yields measurements for
-//! comparison. `make kube-shaped SEED= MINUTES= RATE= RESTARTS=` runs for any duration. The seed
-//! determines the random choices, but not the timing.
+//! comparison. `make soak SUITE=kube-load SEED= MINUTES= RATE= RESTARTS=` runs for any duration.
+//! The seed determines the random choices, but not the timing.
 
 mod apiserver;
 mod cache;
@@ -185,7 +185,7 @@ fn plain() -> Server {
 /// Reads `SEED`, `MINUTES`, `RATE` (a multiple of Kubernetes' rate), `RESTARTS`, `NODES`, `PODS`
 /// (per node) and `COMPACTION` (interval in seconds) from the environment.
 #[test]
-#[ignore = "soak test: make kube-shaped SEED= MINUTES= RATE= RESTARTS="]
+#[ignore = "soak test: make soak SUITE=kube-load SEED= MINUTES= RATE= RESTARTS="]
 fn soak_responses_match_model() {
     let compaction = env_or("COMPACTION", 60);
     let settings = Settings {

@@ -134,7 +134,7 @@ fn relaxed_writes_survive_sigkill() {
 }
 
 #[test]
-#[ignore = "hundreds of kills"]
+#[ignore = "hundreds of kills: make soak SUITE=crash"]
 fn soak_acknowledged_writes_survive_sigkill() {
     let count = std::env::var("N").map_or(500, |count| count.parse().expect("N is a number"));
     let mut random = Random::from_env();

@@ -11,8 +11,8 @@
 //!
 //! [`watch_guarantees`] checks the watches.
 //!
-//! `make linear SEED=1 N=20` runs 20 long rounds. A seed reproduces the random choices but not the
-//! timing.
+//! `make soak SUITE=linear SEED=1 N=20` runs 20 long rounds. A seed reproduces the random choices
+//! but not the timing.
 
 mod checker;
 pub mod clients;
@@ -54,7 +54,7 @@ fn history_is_linearizable_across_kills() {
 
 /// Runs `N` long rounds with consecutive seeds, starting at `SEED`.
 #[test]
-#[ignore = "long run: make linear SEED= N="]
+#[ignore = "long run: make soak SUITE=linear SEED= N="]
 fn soak_history_is_linearizable_across_kills() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = number("SEED", 1);

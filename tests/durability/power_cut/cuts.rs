@@ -103,13 +103,13 @@ fn system_power_cuts_lose_only_relaxed_suffix() {
 }
 
 #[test]
-#[ignore = "hundreds of power cuts; needs FUSE"]
+#[ignore = "hundreds of power cuts; needs FUSE: make soak SUITE=power-cut"]
 fn soak_acknowledged_writes_survive_power_cuts() {
     power_cuts(count(300), &mut Random::from_env(), setup);
 }
 
 #[test]
-#[ignore = "hundreds of power cuts; needs FUSE"]
+#[ignore = "hundreds of power cuts; needs FUSE: make soak SUITE=power-cut"]
 fn soak_power_cuts_lose_only_relaxed_suffix() {
     power_cuts(count(300), &mut Random::from_env(), setup_relaxed);
 }
@@ -150,7 +150,7 @@ fn system_first_startup_survives_power_cut() {
 }
 
 #[test]
-#[ignore = "cuts at every operation of the first startup; needs FUSE"]
+#[ignore = "cuts at every operation of the first startup; needs FUSE: make soak SUITE=power-cut"]
 fn soak_first_startup_survives_power_cut() {
     let mut random = Random::from_env();
     for (operation, step) in [(Operation::Name, 1), (Operation::Sync, 1), (Operation::Write, 40), (Operation::Truncate, 1)] {

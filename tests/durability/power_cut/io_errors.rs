@@ -71,7 +71,7 @@ fn system_failed_sync_is_fatal_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "many injected faults; needs FUSE"]
+#[ignore = "many injected faults; needs FUSE: make soak SUITE=power-cut"]
 fn soak_failed_syncs_lose_nothing() {
     failed_syncs(count(300) / 3, &mut Random::from_env());
 }
@@ -125,7 +125,7 @@ fn system_failed_write_loses_nothing() {
 }
 
 #[test]
-#[ignore = "many injected faults; needs FUSE"]
+#[ignore = "many injected faults; needs FUSE: make soak SUITE=power-cut"]
 fn soak_failed_writes_lose_nothing() {
     failed_writes(count(300) / 3, &mut Random::from_env());
 }
@@ -160,7 +160,7 @@ fn system_failed_read_loses_nothing() {
 }
 
 #[test]
-#[ignore = "many injected faults; needs FUSE"]
+#[ignore = "many injected faults; needs FUSE: make soak SUITE=power-cut"]
 fn soak_failed_reads_lose_nothing() {
     failed_reads(count(300) / 3, &mut Random::from_env());
 }

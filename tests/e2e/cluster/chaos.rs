@@ -1,4 +1,4 @@
-//! Rounds of random, sometimes overlapping faults: `make chaos SEED= N=`.
+//! Rounds of random, sometimes overlapping faults: `make soak SUITE=chaos SEED= N=`.
 //!
 //! Disk faults need root and clock jumps need libfaketime. Cluster setup reports a missing
 //! prerequisite through [`crate::support::skipped`].
@@ -58,7 +58,7 @@ fn run_round(seed: u64) {
 
 /// Runs `N` rounds with consecutive seeds, starting at `SEED`.
 #[test]
-#[ignore = "soak test: make chaos SEED= N="]
+#[ignore = "soak test: make soak SUITE=chaos SEED= N="]
 fn soak_linearizable_under_random_faults() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = number("SEED", 1);

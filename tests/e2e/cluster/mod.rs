@@ -4,8 +4,8 @@
 //! must form a linearizable history. The checker is [`crate::durability::linearizability`].
 //!
 //! `BRAMBLE_BIN=tests/oracle/bin/etcd` validates the tests themselves against real etcd members.
-//! `make chaos SEED=1 N=20` runs rounds of random faults. A seed replays the requests and the
-//! faults, but not their timing.
+//! `make soak SUITE=chaos SEED=1 N=20` runs rounds of random faults. A seed replays the requests
+//! and the faults, but not their timing.
 //!
 //! The processes and the network are in [`crate::support::cluster`].
 

@@ -7,7 +7,7 @@ use crate::support::random::Random;
 use crate::support::{released, under_test};
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time() {
     // With so short a log, a restarted member needs a Raft snapshot.
     let mut cluster = Cluster::of(released(), 3, &["--snapshot-catchup-entries=10"]);

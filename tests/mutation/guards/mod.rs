@@ -2,9 +2,9 @@
 //! tests that must then fail.
 //!
 //! The entries are in the `*.guards` files in this directory, and `entry.rs` describes their
-//! syntax. The default test run checks that every entry still matches the source. `make guards`
-//! applies each mutation to a copy of the tree and runs its tests. `GUARD=` selects the guards
-//! whose title, location, file or test names contain the given text.
+//! syntax. The default test run checks that every entry still matches the source.
+//! `make soak SUITE=guards` applies each mutation to a copy of the tree and runs its tests.
+//! `GUARD=` selects the guards whose title, location, file or test names contain the given text.
 
 mod entry;
 mod sandbox;
@@ -70,7 +70,7 @@ fn guards_match_the_source() {
 
 /// A mutation may make a test hang, so a timeout counts as a failure. The report marks those.
 #[test]
-#[ignore = "builds a copy of the tree, and runs hundreds of tests one by one: make guards"]
+#[ignore = "builds a copy of the tree, and runs hundreds of tests one by one: make soak SUITE=guards"]
 fn soak_mutations_fail_their_tests() {
     let wanted = std::env::var("GUARD").unwrap_or_default();
     let chosen: Vec<Guard> = guards().into_iter().filter(|guard| guard.matches(&wanted)).collect();

@@ -86,7 +86,7 @@ fn tls_listener_withstands_random_bytes() {
 }
 
 #[test]
-#[ignore = "waits for the handshake timeout: make hostile"]
+#[ignore = "waits for the handshake timeout: make soak SUITE=hostile"]
 fn soak_stalled_handshake_times_out() {
     let server = super::server(Security::Tls);
     let mut stream = dial(server.addr(), 0).unwrap();

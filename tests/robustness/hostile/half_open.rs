@@ -152,7 +152,7 @@ fn system_dead_peers_are_dropped() {
 }
 
 #[test]
-#[ignore = "large, and needs a network namespace: make hostile"]
+#[ignore = "large, and needs a network namespace: make soak SUITE=hostile"]
 fn system_soak_dead_peers_are_dropped() {
     let Some(network) = Network::create_namespace() else { return };
     for security in [Security::Plain, Security::Tls] {

@@ -5,8 +5,8 @@
 //! must stay within a bound, and a bystander's puts, reads and watch events must be correct.
 //! Afterwards the server must release the sockets and threads.
 //!
-//! Latencies are printed but never asserted. `make test` runs the short sizes. `make hostile` runs
-//! the full sizes on the release binary, with and without TLS.
+//! Latencies are printed but never asserted. `make test` runs the short sizes.
+//! `make soak SUITE=hostile` runs the full sizes on the release binary, with and without TLS.
 
 mod bystander;
 mod calls;
@@ -52,7 +52,7 @@ struct Victim<'a> {
     target: Target,
 }
 
-/// The scale of a test: short for `make test`, full for `make hostile`.
+/// The scale of a test: short for `make test`, full for `make soak SUITE=hostile`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Size {
     Short,
@@ -145,7 +145,7 @@ macro_rules! attacks {
         }
         mod full {
             $(#[test]
-            #[ignore = "large: make hostile"]
+            #[ignore = "large: make soak SUITE=hostile"]
             fn $name() {
                 for security in [crate::support::Security::Plain, crate::support::Security::Tls] {
                     println!("{security:?}");

@@ -51,7 +51,7 @@ fn expect_all_deleted(deletions: &mut Watch) {
 }
 
 #[test]
-#[ignore = "takes about a minute"]
+#[ignore = "takes about a minute: make soak SUITE=limits"]
 fn soak_many_leases_are_renewed_and_expire_together() {
     const TTL: i64 = 20;
     let mut server = Server::start();

@@ -131,19 +131,19 @@ fn same_prefix_on_many_streams() {
 }
 
 #[test]
-#[ignore = "takes long"]
+#[ignore = "slow: make soak SUITE=limits"]
 fn soak_nested_prefixes() {
     check_watches(Shape::Nested, 100, 100);
 }
 
 #[test]
-#[ignore = "takes long"]
+#[ignore = "slow: make soak SUITE=limits"]
 fn soak_distinct_keys_on_many_streams() {
     check_watches(Shape::Distinct, 1, WATCHES);
 }
 
 #[test]
-#[ignore = "takes long"]
+#[ignore = "slow: make soak SUITE=limits"]
 fn soak_same_prefix_on_one_stream() {
     check_watches(Shape::Same, 1, 1);
 }
