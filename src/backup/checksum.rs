@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_trailer_is_found_at_any_chunk_size() {
+    fn trailer_is_found_at_any_chunk_size() {
         let database: Vec<u8> = (0..1024).map(|n| (n % 251) as u8).collect();
         let digest = ring::digest::digest(&SHA256, &database);
         let mut file = [&database, digest.as_ref()].concat();

@@ -40,8 +40,8 @@ pub fn prepare_data_dir(config: &Config) -> Result<(), Fault> {
 }
 
 fn is_bbolt(file: &File) -> bool {
-    let mut head = [0; 32];
-    file.read_exact_at(&mut head, 0).is_ok() && bbolt::has_magic(&head)
+    let mut header = [0; 32];
+    file.read_exact_at(&mut header, 0).is_ok() && bbolt::has_magic(&header)
 }
 
 fn convert(db: &Path, wal_dir: &Path) -> Result<(), Fault> {

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_backups_survive_when_clock_and_revision_go_back() {
+    fn retention_ignores_clock_and_revision() {
         let dir = tempfile::tempdir().unwrap();
         let directory = BackupDirectory::new(dir.path(), "pi");
         for (unix_secs, revision) in [(2_000_000_000, 90), (1_800_000_000, 95), (61, 7)] {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_members_own_files_are_removed() {
+    fn only_own_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         for other in ["pi-2", "pi2", "../pi", "p/i", "p:i"] {
             add(&BackupDirectory::new(dir.path(), other), 0, 2);

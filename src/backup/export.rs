@@ -72,8 +72,9 @@ fn write_buckets(
     builder: &mut Builder<'_>,
     pause: &mut dyn FnMut() -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    // Membership is left out: a restore founds a new cluster, and etcd 3.4 would keep the old members beside the new ones.
-    // The cluster and storage versions are left out too, because an older etcd refuses to start on a newer one.
+    // Membership is omitted: a restore bootstraps a new cluster, and etcd 3.4 would keep the old
+    // members beside the new ones. The cluster and storage versions are omitted too, because an
+    // older etcd refuses to start on a newer one.
     let StateView { keyspace, leases, tables: Tables { alarms, membership: _ } } = view;
 
     let mut alarms: Vec<Vec<u8>> = alarms.list().iter().map(Message::encode_to_vec).collect();

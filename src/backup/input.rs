@@ -1,4 +1,5 @@
-//! Opens a snapshot file: plain, gzipped, or a zip archive of one file as k3s writes it. The contents decide, not the name.
+//! Opens a snapshot file: plain, gzipped, or a zip archive of one file as k3s writes it. The format
+//! is detected from the contents, not from the file name.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, Write};
@@ -14,11 +15,14 @@ use crate::host::free_bytes;
 /// How far a file may extend past its database. etcd grows its own `db` file 16 MiB ahead.
 const MAX_SLACK_BYTES: u64 = 64 << 20;
 
-/// What to do about the SHA-256 trailer.
+/// The policy for verifying the SHA-256 trailer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum HashCheck {
+    /// The trailer must be present and correct.
     Required,
+    /// The trailer is verified if the file has one.
     IfPresent,
+    /// The trailer is ignored.
     Skip,
 }
 

@@ -100,7 +100,7 @@ pub fn parent(path: &Path) -> &Path {
 /// Makes the entries of `dir` durable.
 pub fn sync_dir(dir: &Path) -> Result<(), Fault> {
     match File::open(dir).and_then(|dir| dir.sync_all()) {
-        // Some network file systems cannot sync a directory, and say so with EINVAL.
+        // Some network file systems cannot sync a directory, and return EINVAL.
         Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(Fault::io("sync", dir, &error)),
         _ => Ok(()),
     }

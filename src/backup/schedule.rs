@@ -37,7 +37,7 @@ const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Free space that a backup leaves on a file system it shares with the member's data, well above the point where writes stop.
 const RESERVED_BYTES: u64 = 64 << 20;
 
-/// Starts scheduled backups if `config` asks for them.
+/// Starts scheduled backups if `config` enables them.
 pub fn start_schedule(config: &Config, server: Handle) -> Result<(), Fault> {
     let Some(settings) = config.backups.clone() else { return Ok(()) };
     log::info!(dir:% = settings.dir.display(), interval:? = settings.interval, retention = settings.retention; "backups are scheduled");

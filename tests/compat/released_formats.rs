@@ -46,7 +46,7 @@ pub fn assert_fixtures_open(builder: impl Fn() -> Builder, bits: u32) {
 }
 
 #[test]
-fn released_data_directories_open_whole() {
+fn released_data_directories_open_intact() {
     assert_fixtures_open(Server::builder, usize::BITS);
 }
 

@@ -29,7 +29,7 @@ fn zip(files: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn save_and_status_print_what_etcds_tools_print() {
+fn save_and_status_output_matches_etcd() {
     for server in [Server::start(), populated(under_test()), populated(oracle("etcd"))] {
         let snapshot = Snapshot::unwritten();
         let save = ["--endpoints", &server.url(), "snapshot", "save", &snapshot.path];
@@ -44,7 +44,7 @@ fn save_and_status_print_what_etcds_tools_print() {
 }
 
 #[test]
-fn named_etcdutl_it_accepts_etcdutls_command_lines() {
+fn etcdutl_alias_accepts_etcdutl_arguments() {
     let snapshot = Snapshot::of(&populated(under_test()));
     let [etcdutl, data] = ["etcdutl", "data"].map(|name| snapshot.dir.path().join(name));
     symlink(under_test(), &etcdutl).unwrap();
@@ -85,7 +85,7 @@ fn compressed_snapshots_and_etcds_own_db_file_are_restored() {
 }
 
 #[test]
-fn a_bad_file_is_named_and_leaves_nothing_behind() {
+fn bad_file_is_reported_and_leaves_no_files() {
     let source = populated(under_test());
     let snapshot = Snapshot::of(&source);
     let good = snapshot.bytes();
@@ -127,7 +127,7 @@ fn a_bad_file_is_named_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_snapshot_with_auth_enabled_is_refused() {
+fn snapshot_with_auth_enabled_is_refused() {
     let etcd = populated(oracle("etcd"));
     let etcdctl = Etcdctl::new(Version::V37, &etcd);
     etcdctl.stdout(&["user", "add", "root:secret"]);
@@ -173,7 +173,7 @@ fn existing_data_is_never_overwritten() {
 }
 
 #[test]
-fn an_interrupted_restore_does_not_start_and_can_be_repeated() {
+fn interrupted_restore_does_not_start_and_can_be_repeated() {
     let source = populated(under_test());
     let snapshot = Snapshot::of(&source);
     // SIGXFSZ kills the restore while it writes the checkpoint, or the WAL. The limits are in blocks of 512 bytes.

@@ -34,7 +34,7 @@ fn dump_and_hash(client: &Client) -> String {
 }
 
 #[test]
-fn an_empty_store_round_trips() {
+fn empty_store_round_trips() {
     assert_round_trip(&Server::start(), dump_and_hash);
 }
 
@@ -48,7 +48,7 @@ fn history_leases_and_the_largest_values_round_trip() {
 }
 
 #[test]
-fn a_tree_of_three_levels_round_trips() {
+fn tree_of_three_levels_round_trips() {
     let server = Server::start();
     let puts: Vec<_> = (0..2500).map(|n| put(format!("{}", n % 300), vec![n as u8; 2000])).collect();
     assert!(server.client().call_all(&puts, 100).iter().all(Result::is_ok));
@@ -56,14 +56,14 @@ fn a_tree_of_three_levels_round_trips() {
 }
 
 #[test]
-fn a_store_compacted_at_a_deletion_round_trips() {
+fn store_compacted_at_a_deletion_round_trips() {
     let server = populated(under_test());
     server.client().call(&compact(server.client().call(&delete("a")).revision()));
     assert_round_trip(&server, dump);
 }
 
 #[test]
-fn a_revision_that_no_row_carries_round_trips() {
+fn revision_without_row_round_trips() {
     let mut server = Server::builder().flag("--relaxed-prefixes=/relaxed/").start();
     server.client().call(&put("/relaxed/key", "value"));
     server.kill();
@@ -73,7 +73,7 @@ fn a_revision_that_no_row_carries_round_trips() {
 }
 
 #[test]
-fn every_way_to_restore_etcds_snapshot_gives_the_same_store() {
+fn all_restore_methods_give_the_same_store() {
     let snapshot = Snapshot::of(&populated(oracle("etcd")));
     for flags in [&[][..], &BUMP] {
         let expected = dump(&snapshot.serve_with(&oracle("etcdutl"), oracle("etcd"), flags).client());
@@ -90,7 +90,7 @@ fn every_way_to_restore_etcds_snapshot_gives_the_same_store() {
 }
 
 #[test]
-fn a_bumped_store_round_trips() {
+fn bumped_store_round_trips() {
     assert_round_trip(&Snapshot::of(&populated(under_test())).serve_with(&under_test(), under_test(), &BUMP), dump);
 }
 
@@ -152,7 +152,7 @@ fn write_fixtures() {
 }
 
 #[test]
-fn a_download_is_unaffected_by_writes_compaction_and_defragmentation() {
+fn download_is_unaffected_by_writes_compaction_and_defragmentation() {
     let server = populated(under_test());
     let client = server.client();
     let overwrite = |byte| (0..60).map(|n| client.call(&put(format!("{n}"), vec![byte; 100_000])).revision()).max().unwrap();
@@ -201,7 +201,7 @@ fn three_members_are_restored_from_the_snapshot_of_any_member() {
 }
 
 #[test]
-fn a_directory_that_etcd_has_served_from_is_refused_and_unchanged() {
+fn directory_used_by_etcd_is_rejected_unchanged() {
     let mut server = Snapshot::of(&populated(under_test())).on_etcd();
     server.client().call(&put("only", "in etcd's WAL"));
     server.kill();
@@ -212,7 +212,7 @@ fn a_directory_that_etcd_has_served_from_is_refused_and_unchanged() {
 }
 
 #[test]
-fn a_conversion_interrupted_before_its_rename_is_repeated() {
+fn conversion_interrupted_before_its_rename_is_repeated() {
     let source = populated(under_test());
     let mut server = Snapshot::of(&source).serve_with(&oracle("etcdutl"), under_test(), &[]);
     server.kill();

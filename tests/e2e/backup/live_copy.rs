@@ -7,7 +7,7 @@ use crate::support::dataset::hash;
 use crate::support::requests::put;
 
 #[test]
-fn a_copy_starts_although_checkpoints_released_segments_meanwhile() {
+fn live_copy_starts_despite_released_segments() {
     let server = populated(under_test());
     let mut copy = Server::builder().prepare();
     let (from, to) = (server.data_dir().join("member"), copy.data_dir().join("member"));

@@ -52,7 +52,7 @@ fn backups_follow_changes_and_rotate() {
     server.restart();
     wait_until_current(&server);
     assert_eq!(files(dir.path()), first, "a restart changes nothing");
-    // Neither a lease nor a damaged backup changes the revision.
+    // Neither a lease nor a corrupt backup changes the revision.
     server.client().call(&grant(600, 99));
     wait_until_current(&server);
     let second = files(dir.path()).pop().unwrap();
@@ -68,7 +68,7 @@ fn backups_follow_changes_and_rotate() {
 }
 
 #[test]
-fn a_missing_directory_is_reported_and_not_created() {
+fn missing_directory_is_reported_and_not_created() {
     let mount = TempDir::new().unwrap();
     let dir = mount.path().join("backups");
     let server = start(&dir);
@@ -79,7 +79,7 @@ fn a_missing_directory_is_reported_and_not_created() {
 }
 
 #[test]
-fn a_full_destination_keeps_the_old_backups() {
+fn full_destination_keeps_the_old_backups() {
     let Some(volume) = Volume::mount(16 << 20) else { return };
     let server = start(volume.path());
     server.client().call(&put("a", "1"));
@@ -96,7 +96,7 @@ fn a_full_destination_keeps_the_old_backups() {
 }
 
 #[test]
-fn a_hung_destination_blocks_neither_requests_nor_shutdown() {
+fn hung_destination_blocks_neither_requests_nor_shutdown() {
     let dir = TempDir::new().unwrap();
     // Opening a FIFO blocks like a dead network mount.
     run(Path::new("mkfifo"), &[text(&dir.path().join("m1-000001-19700101T000000Z-rev2.db.gz"))]).success();

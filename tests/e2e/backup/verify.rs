@@ -52,7 +52,7 @@ fn long_running() -> Server {
 }
 
 #[test]
-fn a_stopped_member_is_verified_and_saved_with_its_wal() {
+fn stopped_member_is_verified_and_saved_with_its_wal() {
     let no_checkpoint = Server::start();
     no_checkpoint.client().call(&put("a", "1"));
     for (mut server, is_killed) in [(no_checkpoint, true), (populated(under_test()), true), (populated(under_test()), false)] {
@@ -72,7 +72,7 @@ fn a_stopped_member_is_verified_and_saved_with_its_wal() {
 }
 
 #[test]
-fn a_corrupt_wal_is_salvaged_up_to_the_corruption() {
+fn corrupt_wal_is_salvaged_up_to_the_corruption() {
     let mut server = populated(under_test());
     let expected = dump(&server.client());
     ["MARKER", "later", "last"].iter().for_each(|value| drop(server.client().call(&put("key", value))));
@@ -84,7 +84,7 @@ fn a_corrupt_wal_is_salvaged_up_to_the_corruption() {
 }
 
 #[test]
-fn a_destroyed_checkpoint_is_rebuilt_only_from_a_complete_wal() {
+fn destroyed_checkpoint_is_rebuilt_only_from_a_complete_wal() {
     let (mut young, mut old) = (populated(under_test()), long_running());
     let expected = dump(&young.client());
     for server in [&mut young, &mut old] {
@@ -114,7 +114,7 @@ fn corruption_in_the_last_commit_is_repaired_from_the_previous_one() {
 }
 
 #[test]
-fn an_old_corrupt_row_needs_a_rollback_or_gaps() {
+fn old_corrupt_row_needs_a_rollback_or_gaps() {
     for is_compacted in [false, true] {
         let mut server = long_running();
         let client = server.client();
