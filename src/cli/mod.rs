@@ -56,7 +56,7 @@ pub fn run(
         }
         Ok(Command::Version) => print(&version(program)),
         Ok(Command::Serve(config)) => start(*config, serve),
-        Err(refusal) => report_config_error(name, &refusal),
+        Err(error) => report_config_error(name, &error),
     }
 }
 
@@ -88,15 +88,15 @@ fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> Exi
     ExitCode::from(if result.is_ok() { 0 } else { FAILURE })
 }
 
-fn report_config_error(name: &str, refusal: &ConfigError) -> ExitCode {
-    if let ConfigErrorKind::Usage(text) = &refusal.cause {
+fn report_config_error(name: &str, error: &ConfigError) -> ExitCode {
+    if let ConfigErrorKind::Usage(text) = &error.cause {
         return usage_error(name, text);
     }
-    if let Err(fault) = logging::install(&refusal.log) {
+    if let Err(fault) = logging::install(&error.log) {
         print_error(&format!("{fault}\n"));
     }
-    log_notices(&refusal.notices);
-    match &refusal.cause {
+    log_notices(&error.notices);
+    match &error.cause {
         ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) => {
             log::error!(error = text.as_str(); "failed to verify flags")
         }

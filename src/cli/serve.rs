@@ -73,8 +73,8 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     let Some(server) = start(&config, &host, &mut signals, acceptor)? else { return Ok(()) };
     metrics::DAILY_WRITES.start();
     let executors = start_executors()?;
-    let front = ConnectionServer::new(Settings::of(&config), executors.clone(), timers.clone());
-    let monitors = front.for_monitors();
+    let connection_server = ConnectionServer::new(Settings::of(&config), executors.clone(), timers.clone());
+    let monitors = connection_server.for_monitors();
     let clients = HttpEndpoints::clients(&config, server.handle(), timers.clone());
     let metrics = HttpEndpoints::metrics(&config, server.handle(), timers.clone());
     let api = Api::new(server.handle(), Limits::of(&config), timers, &host);
@@ -85,9 +85,9 @@ pub fn serve(config: Config) -> Result<(), Fault> {
             ListenerKind::Metrics => Some(metrics.clone()),
             ListenerKind::GrpcOnly => None,
         };
-        let offer = ListenerServices { services, endpoints, besides: None };
-        let front = if matches!(kind, ListenerKind::Metrics) { &monitors } else { &front };
-        executors[0].spawn(front.clone().accept(listener, offer)).detach();
+        let listener_services = ListenerServices { services, endpoints, besides: None };
+        let connection_server = if matches!(kind, ListenerKind::Metrics) { &monitors } else { &connection_server };
+        executors[0].spawn(connection_server.clone().accept(listener, listener_services)).detach();
     }
     backup::start_schedule(&config, server.handle())?;
     log::info!("ready to serve client requests");
@@ -105,7 +105,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     systemd::stopping();
     server.transfer_leadership();
     server.begin_stop();
-    future::block_on(future::zip(front.shutdown(DRAIN_TIMEOUT), monitors.shutdown(DRAIN_TIMEOUT)));
+    future::block_on(future::zip(connection_server.shutdown(DRAIN_TIMEOUT), monitors.shutdown(DRAIN_TIMEOUT)));
     server.stop();
     future::block_on(members.shutdown(Duration::ZERO));
     server.wait()?;
@@ -122,7 +122,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
 fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcceptor) -> Result<Option<Server>, Fault> {
     let (result_sender, result) = channel::bounded(1);
     let (owned_config, host) = (config.clone(), host.clone());
-    let around = TransportContext {
+    let transport_context = TransportContext {
         executor: acceptor.executor.clone(),
         timers: acceptor.timers.clone(),
         dial: Network::new(&peer_tls(config)?)?,
@@ -131,7 +131,9 @@ fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcce
     };
     let work = move || {
         let started = backup::prepare_data_dir(&owned_config).and_then(|()| {
-            Server::start_linked(&owned_config, host, Arc::new(Metered), &around, |own, links| acceptor.open(own, links))
+            Server::start_linked(&owned_config, host, Arc::new(Metered), &transport_context, |own, links| {
+                acceptor.open(own, links)
+            })
         });
         // The receiver is gone if a signal arrived first.
         let _ = result_sender.send_blocking(started);
@@ -217,7 +219,7 @@ struct PeerAcceptor {
 impl PeerAcceptor {
     fn new(
         listeners: Vec<Listener>,
-        front: &Arc<ConnectionServer>,
+        connection_server: &Arc<ConnectionServer>,
         executor: Arc<Executor<'static>>,
         timers: Arc<dyn Timers>,
     ) -> PeerAcceptor {
@@ -234,8 +236,9 @@ impl PeerAcceptor {
         };
         let besides = ExtraProtocol { preface: PREFACE, serve: Arc::new(serve) };
         for listener in listeners {
-            let offer = ListenerServices { services: None, endpoints: Some(endpoints.clone()), besides: Some(besides.clone()) };
-            executor.spawn(front.clone().accept(listener, offer)).detach();
+            let listener_services =
+                ListenerServices { services: None, endpoints: Some(endpoints.clone()), besides: Some(besides.clone()) };
+            executor.spawn(connection_server.clone().accept(listener, listener_services)).detach();
         }
         PeerAcceptor { executor, timers, endpoints, links, is_new }
     }

@@ -7,8 +7,9 @@
 //!
 //! # Why not the `h2` crate
 //! Under etcd's benchmark a put took 51,900 instructions with `h2` and 18,700 with this module
-//! (`docs/profiles/README.md`). A repeated header block costs one comparison instead of a decode, a
-//! body is copied once, and the responses to all requests from one read go out in one write.
+//! (`docs/internals/dependencies.md`). A repeated header block costs one comparison instead of a
+//! decode, a body is copied once, and the responses to all requests from one read go out in one
+//! write.
 //!
 //! # Invariants
 //! - A protocol violation by the client causes a stream error (RST_STREAM) or a connection error

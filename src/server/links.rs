@@ -21,10 +21,10 @@ pub(super) struct PeerLinks {
 }
 
 impl PeerLinks {
-    pub fn new(own: &Handle, around: TransportContext) -> PeerLinks {
+    pub fn new(own: &Handle, context: TransportContext) -> PeerLinks {
         let header = own.header(0);
         let identity = Identity { cluster: header.cluster_id, member: own.member_id() };
-        PeerLinks { links: Links::new(identity, around, Arc::new(Inbound(own.clone()))), own: own.clone() }
+        PeerLinks { links: Links::new(identity, context, Arc::new(Inbound(own.clone()))), own: own.clone() }
     }
 
     /// The transport, which also serves inbound peer connections.

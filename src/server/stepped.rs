@@ -60,13 +60,13 @@ struct PendingIo {
     is_clean_shutdown: AtomicBool,
 }
 
-/// A peer request. Pass its response to [`Stepped::answered`].
+/// A peer request. Pass its response to [`Stepped::on_peer_response`].
 pub struct PeerRequest {
     /// The recipient.
     pub to: MemberId,
     /// Identifies the request in its response.
     pub number: u64,
-    /// The encoded request, for the recipient's [`Handle::answer_peer`].
+    /// The encoded request, for the recipient's [`Handle::handle_peer_request`].
     pub question: Bytes,
 }
 
@@ -75,8 +75,8 @@ impl Stepped {
     ///
     /// # Errors
     /// As [`super::Server::start`].
-    pub fn start(config: &Config, host: &Host, tuning: Tuning, outside: Discovery<'_>) -> Result<Stepped, Fault> {
-        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, host, tuning, outside)?;
+    pub fn start(config: &Config, host: &Host, tuning: Tuning, discovery: Discovery<'_>) -> Result<Stepped, Fault> {
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, host, tuning, discovery)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
         let (writer, log) = wal::Writer::stepped(wal, Arc::new(NoObserver), report);
@@ -180,7 +180,7 @@ impl Stepped {
     }
 
     /// Whether this member rejects messages from `member` because it was removed. The caller
-    /// reports that to the sender through [`Stepped::is_refused`].
+    /// reports that to the sender through [`Stepped::on_removed`].
     pub fn rejects_as_removed(&self, member: MemberId) -> bool {
         lock(&self.pending.removed).contains(&member)
     }
@@ -191,8 +191,8 @@ impl Stepped {
     }
 
     /// Takes the outgoing snapshots and their Raft messages, for the recipient's
-    /// [`Handle::receive_copy`] and [`Handle::has_received`]. Report each outcome to
-    /// [`Stepped::copy_sent`].
+    /// [`Handle::receive_snapshot`] and [`Handle::finish_snapshot`]. Report each outcome to
+    /// [`Stepped::on_snapshot_sent`].
     pub fn take_snapshots(&mut self) -> Vec<(Message, Box<SnapshotReader>)> {
         std::mem::take(&mut lock(&self.pending.snapshots))
     }

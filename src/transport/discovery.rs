@@ -18,7 +18,7 @@ use crate::metrics::PeerCounts;
 use crate::net::timers::{Timers, with_timeout};
 use crate::raft::MemberId;
 
-/// Why peers did not respond to [`ask_cluster`].
+/// Why peers did not respond to [`query_cluster`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiscoveryFailure {
     /// The failure of each URL, joined for logging.
@@ -35,9 +35,9 @@ impl From<String> for DiscoveryFailure {
     }
 }
 
-/// Sends `request` to all `urls` concurrently. The peers' [`super::Owner::question`] receives it
-/// from member 0. Returns the responses up to the first for which `suffices` is true, and the
-/// failures seen until then.
+/// Sends `request` to all `urls` concurrently. Each peer's [`super::PeerHandler::question`]
+/// receives it from member 0. Returns the responses up to the first for which `suffices` is true,
+/// and the failures seen until then.
 pub async fn query_cluster<'a>(
     dial: &Arc<dyn Dial>,
     timers: &dyn Timers,

@@ -1,6 +1,6 @@
 //! The peer transport. It carries Raft messages, peer requests and snapshots to other members, and
-//! passes incoming ones to an [`Owner`]. A link reconnects by itself, and may drop, duplicate or
-//! delay messages; Raft tolerates that.
+//! passes incoming ones to a [`PeerHandler`]. A link reconnects by itself, and may drop, duplicate
+//! or delay messages; Raft tolerates that.
 //!
 //! ```text
 //! mod.rs         API for the server             frame.rs      length, kind, body, checksum
@@ -137,7 +137,7 @@ pub struct TransportContext {
     /// fit.
     pub frame_limit: usize,
     /// Set while this member has no state and queries its peers to bootstrap. Peers that query it
-    /// at the same time learn this through [`put_off`].
+    /// at the same time learn this through [`refuse_while_starting`].
     pub is_new: Arc<AtomicBool>,
 }
 

@@ -95,7 +95,7 @@ impl frame::Body for Outbound {
     }
 }
 
-/// What a full queue does with a new message.
+/// The policy of a full queue for a new message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overflow {
     /// Drop the oldest messages. Suits heartbeats and votes, where only the latest matters.

@@ -16,7 +16,7 @@ use crate::raft::{Body, ConfState, Entry, EntryKind, Index, LogId, Term};
 
 const CLUSTER: u64 = 0xc1;
 
-/// An [`Owner`] that records its calls.
+/// A [`PeerHandler`] that records its calls.
 #[derive(Default)]
 struct Recorder {
     messages: Mutex<Vec<Message>>,
@@ -239,16 +239,16 @@ fn heartbeat_is_not_blocked_by_entries() {
 #[test]
 fn unknown_member_gets_the_return_route() {
     let world = World::default();
-    let (new, new_told) = world.member(1, Recorder::default());
-    let (old, old_told) = world.member(2, Recorder::default());
+    let (new, new_received) = world.member(1, Recorder::default());
+    let (old, old_received) = world.member(2, Recorder::default());
     new.set_members(&[known(2)], &[]);
     world.settle();
     new.send(vec![heartbeat(1, 2, 1)]);
     world.settle();
-    assert_eq!(messages(&old_told), [heartbeat(1, 2, 1)]);
+    assert_eq!(messages(&old_received), [heartbeat(1, 2, 1)]);
     old.send(vec![heartbeat(2, 1, 2)]);
     world.settle();
-    assert_eq!(messages(&new_told), [heartbeat(2, 1, 2)]);
+    assert_eq!(messages(&new_received), [heartbeat(2, 1, 2)]);
 }
 
 /// Only a working cluster can correct the URLs.
@@ -449,14 +449,14 @@ fn discovery_stops_at_a_sufficient_response() {
     let world = World::default();
     let (_, _) = world.member(1, Recorder::default());
     let context = world.context();
-    let ask = |urls: &[&str], suffices: bool| {
+    let query = |urls: &[&str], suffices: bool| {
         let urls: Vec<String> = urls.iter().map(|url| url.to_string()).collect();
         world.run(query_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| suffices))
     };
-    let (responses, failure) = ask(&["gone", "url-1", "url-1"], false);
+    let (responses, failure) = query(&["gone", "url-1", "url-1"], false);
     assert_eq!((responses, failure), (vec!["0:who?".into(); 2], "gone: connection refused".to_owned().into()));
-    assert_eq!(ask(&["url-1", "url-1"], true).0.len(), 1);
-    let (responses, failure) = ask(&["gone", "lost"], false);
+    assert_eq!(query(&["url-1", "url-1"], true).0.len(), 1);
+    let (responses, failure) = query(&["gone", "lost"], false);
     assert_eq!((responses, failure), (Vec::new(), "gone: connection refused; lost: connection refused".to_owned().into()));
 }
 

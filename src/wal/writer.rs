@@ -26,7 +26,7 @@ use worker::Worker;
 /// The durable state of the WAL after a sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Synced {
-    /// Every batch up to this sequence number is durable.
+    /// The highest durable sequence number: every batch up to it is durable.
     pub ticket: u64,
     /// The log's last entry on disk.
     pub last: LogId,

@@ -55,6 +55,7 @@ async fn run_stream(shared: &CallResources, open_call: OpenCall) -> Result<(), C
     Ok(())
 }
 
+/// Abandons the response queue when the call ends or its task is cancelled.
 struct AbandonOnDrop<'a>(&'a ResponseQueue);
 
 impl Drop for AbandonOnDrop<'_> {

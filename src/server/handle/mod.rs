@@ -118,7 +118,7 @@ impl Handle {
     /// Reads a range. The read is linearizable unless the request is serializable.
     ///
     /// # Errors
-    /// As [`Handle::read_index`] and [`Handle::range_here`].
+    /// As [`Handle::read_index`] and [`Handle::range_local`].
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResult, Error> {
         if !request.serializable {
             self.read_index().await?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::server::storage::relaxed::RelaxedPolicy;
 
+/// The event loop's settings, fixed at startup.
 pub(crate) struct Settings {
     /// The Raft tick, which is also the heartbeat interval.
     pub tick: Duration,
@@ -24,7 +25,9 @@ pub(crate) struct Settings {
     pub catchup_entries: u64,
     /// Bytes of entries that the Raft log keeps while a follower receives a snapshot.
     pub snapshot_catchup_bytes: usize,
+    /// `--strict-reconfig-check`: rejects membership changes that would risk the quorum.
     pub strict_reconfig_check: bool,
+    /// `--max-learners`: the most learners that the cluster may have.
     pub max_learners: usize,
     /// This member starts empty in a running cluster, and may have voted before it lost its disk.
     pub may_have_voted: bool,

@@ -62,7 +62,7 @@ pub fn merge_cluster_views(mut views: Vec<ClusterState>) -> Result<Option<Cluste
 /// Determines the member's [`Origin`] on demand, if this turns out to be its first start.
 pub(super) struct FirstStart<'a> {
     config: &'a Config,
-    outside: Discovery<'a>,
+    discovery: Discovery<'a>,
     origin: OnceCell<Origin>,
 }
 
@@ -82,8 +82,8 @@ fn may_have_voted(cluster: &ClusterState) -> bool {
 }
 
 impl FirstStart<'_> {
-    pub fn new<'a>(config: &'a Config, outside: Discovery<'a>) -> FirstStart<'a> {
-        FirstStart { config, outside, origin: OnceCell::new() }
+    pub fn new<'a>(config: &'a Config, discovery: Discovery<'a>) -> FirstStart<'a> {
+        FirstStart { config, discovery, origin: OnceCell::new() }
     }
 
     /// Derives the origin from the flags and the other members' responses.
@@ -111,10 +111,10 @@ impl FirstStart<'_> {
         Ok(urls)
     }
 
-    fn ask_others(&self) -> Option<ClusterState> {
+    fn query_peers(&self) -> Option<ClusterState> {
         let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
         let urls: Vec<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
-        if urls.is_empty() { None } else { (self.outside.ask)(&urls) }
+        if urls.is_empty() { None } else { (self.discovery.ask)(&urls) }
     }
 
     /// Bootstraps a new cluster. Usually no other member is running yet.
@@ -127,7 +127,7 @@ impl FirstStart<'_> {
             return Err(Fault::new("--initial-cluster gives two members the same URLs"));
         }
         let identity = Identity { cluster_id: cluster_id(members.iter().map(|member| member.id)), member_id: own.0 };
-        let cluster = self.ask_others();
+        let cluster = self.query_peers();
         if let Some(cluster) = &cluster {
             if cluster.cluster_id != identity.cluster_id {
                 return Err(Fault::new(format!(
@@ -146,7 +146,7 @@ impl FirstStart<'_> {
     fn join(&self) -> Result<Origin, Fault> {
         let mut urls = self.own_urls()?.to_vec();
         urls.sort_unstable();
-        let cluster = self.ask_others().ok_or_else(|| {
+        let cluster = self.query_peers().ok_or_else(|| {
             Fault::new(
                 "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs. With \
                  --initial-cluster-state=existing, --initial-cluster must name a running member",
@@ -159,7 +159,7 @@ impl FirstStart<'_> {
         };
         let members: Vec<Member> = cluster.members.iter().cloned().map(Member::from).collect();
         // The member may have been added with an IP address where the flags have a host name.
-        let resolves_to_own = |member: &Member| same_urls(&urls, &known_as(member), self.outside.resolve).is_ok();
+        let resolves_to_own = |member: &Member| same_urls(&urls, &known_as(member), self.discovery.resolve).is_ok();
         let own = members.iter().find(|member| known_as(member) == urls);
         let Some(own) = own.or_else(|| members.iter().find(|member| resolves_to_own(member))) else {
             let known: Vec<String> = members.iter().map(|member| member.peer_urls.join(",")).collect();

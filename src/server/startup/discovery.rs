@@ -23,15 +23,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// `is_bootstrap` is set if this member is to form a new cluster with them. It can do nothing alone and
 /// may merely have lost its disk, so it waits until a peer is reachable. It also waits for peers that
 /// have state until they are ready to respond.
-pub(super) fn discover_cluster(around: &TransportContext, urls: &[String], is_bootstrap: bool) -> Option<ClusterState> {
-    around.is_new.store(true, Ordering::Relaxed);
+pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], is_bootstrap: bool) -> Option<ClusterState> {
+    context.is_new.store(true, Ordering::Relaxed);
     let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
     let mut pause = RETRY_DELAY;
     let complaints = LogThrottle::default();
     loop {
         let is_certain = |response: &Bytes| read_cluster(response.clone()).is_some_and(|cluster| cluster.is_certain);
         let pending =
-            transport::query_cluster(&around.dial, &*around.timers, urls, request.clone(), around.frame_limit, is_certain);
+            transport::query_cluster(&context.dial, &*context.timers, urls, request.clone(), context.frame_limit, is_certain);
         let (responses, mut silence) = block_on(pending);
         match merge_cluster_views(responses.into_iter().filter_map(read_cluster).collect()) {
             Ok(Some(cluster)) if cluster.is_certain || !silence.may_know => return Some(cluster),
@@ -42,10 +42,10 @@ pub(super) fn discover_cluster(around: &TransportContext, urls: &[String], is_bo
             log::info!(reason:% = silence.why; "no peer reported an existing cluster");
             return None;
         }
-        if complaints.should_log(&silence.why, LOG_INTERVAL, around.timers.now()) {
+        if complaints.should_log(&silence.why, LOG_INTERVAL, context.timers.now()) {
             log::info!(reason:% = silence.why; "waiting for another member of the cluster");
         }
-        block_on(around.timers.sleep(pause));
+        block_on(context.timers.sleep(pause));
         pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
 }

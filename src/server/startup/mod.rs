@@ -54,17 +54,17 @@ impl Server {
         config: &Config,
         host: Host,
         observer: Arc<dyn wal::Observer>,
-        around: &TransportContext,
+        context: &TransportContext,
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
         let connect = |own: &Handle| {
-            let linked = PeerLinks::new(own, around.clone());
+            let linked = PeerLinks::new(own, context.clone());
             on_links(own, linked.links());
             Ok(Box::new(linked) as Box<dyn PeerIo>)
         };
-        let ask = |urls: &[String]| discover_cluster(around, urls, !config.join_existing);
-        let outside = Discovery { ask: &ask, resolve: &addresses };
-        Server::start_tuned(config, host, observer, Tuning::default(), outside, connect)
+        let ask = |urls: &[String]| discover_cluster(context, urls, !config.join_existing);
+        let discovery = Discovery { ask: &ask, resolve: &addresses };
+        Server::start_tuned(config, host, observer, Tuning::default(), discovery, connect)
     }
 
     /// Starts a member without a peer transport.
@@ -77,17 +77,17 @@ impl Server {
         Server::start_tuned(config, host, observer, tuning, Discovery::EMPTY, |_| Ok(Box::new(NoPeers)))
     }
 
-    /// Starts a member. `outside` is queried if it has no state yet, and `connect` creates its
+    /// Starts a member. `discovery` is queried if it has no state yet, and `connect` creates its
     /// transport.
     pub(super) fn start_tuned(
         config: &Config,
         host: Host,
         observer: Arc<dyn wal::Observer>,
         tuning: Tuning,
-        outside: Discovery<'_>,
+        discovery: Discovery<'_>,
         connect: impl FnOnce(&Handle) -> Result<Box<dyn PeerIo>, Fault>,
     ) -> Result<Server, Fault> {
-        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, &host, tuning, outside)?;
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, &host, tuning, discovery)?;
         let handle = Handle::new(shared.clone());
         let reports = shared.clone();
         let wal = wal::Writer::start(wal, observer, Box::new(move |report| reports.inbox.push(Input::Wal(report))))?;

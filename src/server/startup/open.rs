@@ -56,9 +56,9 @@ pub(crate) struct Opened {
 }
 
 /// Recovers from the data directory, or bootstraps a new one.
-pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, outside: Discovery<'_>) -> Result<Opened, Fault> {
+pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Discovery<'_>) -> Result<Opened, Fault> {
     let dirs = Dirs::of(config);
-    let first = FirstStart::new(config, outside);
+    let first = FirstStart::new(config, discovery);
     if !dirs.member.exists() {
         // Validate before creating anything, so that a rejected start leaves no files behind.
         if config.wal_dir.is_some() {

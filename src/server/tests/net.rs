@@ -202,8 +202,8 @@ impl Board {
         let tuning = Tuning { wal_segment_bytes: 256 << 10, ..Tuning::default() };
         let config = config(self.dir.path(), &flags);
         let host = Host { disk: Arc::new(FakeFreeSpace(self.free.clone())), ..Host::real() };
-        let outside = Discovery { ask: &|urls| net.cluster(urls), ..Discovery::EMPTY };
-        Server::start_tuned(&config, host, Arc::new(NoObserver), tuning, outside, connect)
+        let discovery = Discovery { ask: &|urls| net.cluster(urls), ..Discovery::EMPTY };
+        Server::start_tuned(&config, host, Arc::new(NoObserver), tuning, discovery, connect)
     }
 
     pub fn wal_dir(&self) -> PathBuf {

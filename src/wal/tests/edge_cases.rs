@@ -103,14 +103,14 @@ fn failed_preallocation_is_not_fatal() {
 
 #[test]
 fn no_preallocation_without_disk_space() {
-    for (missing, begun) in [(1, false), (0, true)] {
+    for (missing, is_started) in [(1, false), (0, true)] {
         let (host, disk) = sim::host(1);
         let mut wal = create(&host, SMALL);
         wal.append(None, &[sectors(1, 4)]).unwrap();
         disk.set_capacity(Some(1 << 30));
         let used = (1 << 30) - host.disk.free_bytes(dir()).unwrap();
         disk.set_capacity(Some(used + SMALL.segment_bytes - missing));
-        assert_eq!(wal.next_file_job().is_some(), begun);
+        assert_eq!(wal.next_file_job().is_some(), is_started);
     }
 }
 

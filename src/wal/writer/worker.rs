@@ -43,7 +43,7 @@ struct InFlight {
     sync: bool,
 }
 
-/// What the thread waits for after a step.
+/// The event that the WAL thread waits for after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     /// Nothing: the next step can run at once.

@@ -9,13 +9,14 @@ use crate::config::value::format_bytes;
 const PREFIXES: usize = 8;
 const STYLE: &str = include_str!("style.css");
 
+/// Renders the complete status page.
 pub fn write(status: &MemberStatus) -> String {
     let name = escaped(&status.name());
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
          <meta http-equiv=\"refresh\" content=\"15\">\n<title>{name} · Bramble</title>\n<style>\n{STYLE}</style>\n<main>\n"
     );
-    head(status, &name, &mut page);
+    header(status, &name, &mut page);
     totals(status, &mut page);
     if let Some(summary) = status.backup_summary() {
         _ = writeln!(page, "<section><h2>Backups</h2><p>{summary}</p></section>");
@@ -49,7 +50,7 @@ fn grouped(number: u64) -> String {
     digits.char_indices().map(|(at, digit)| format!("{}{digit}", separator(at))).collect()
 }
 
-fn head(status: &MemberStatus, name: &str, page: &mut String) {
+fn header(status: &MemberStatus, name: &str, page: &mut String) {
     let role = if status.leader == status.member { "leader" } else { "member" };
     let (class, health) = if status.errors.is_empty() { ("good", "healthy") } else { ("bad", "unhealthy") };
     _ = writeln!(

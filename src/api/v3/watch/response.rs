@@ -1,6 +1,6 @@
 //! Encodes events as `WatchResponse` messages.
 //!
-//! Rows are already encoded (see [`crate::mvcc::RowHead`]). Small ones are copied into the message,
+//! Rows are already encoded (see [`crate::mvcc::RowFields`]). Small ones are copied into the message,
 //! and large ones become parts of it without copying.
 
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Raft snapshots, for followers that need entries the leader has compacted (Raft paper §7).
 //!
-//! The leader streams a point-in-time view page by page while it keeps serving ([`Outgoing`]). The
-//! follower writes it to a new checkpoint file, builds the key index, and creates an empty WAL that
-//! continues it ([`Incoming`], [`ReceivedSnapshot`]). The event loop then switches to the new state.
+//! The leader streams a point-in-time view page by page while it keeps serving
+//! ([`SnapshotReader`]). The follower writes it to a new checkpoint file, builds the key index, and
+//! creates an empty WAL that continues it ([`SnapshotReceiver`], [`ReceivedSnapshot`]). The event
+//! loop then switches to the new state.
 //!
 //! On disk, renaming the file is the commit point ([`SnapshotCommit`]), because each checkpoint names
 //! its WAL. After a crash, recovery finds either the old state and WAL or the new ones.
