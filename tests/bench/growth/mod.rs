@@ -117,9 +117,9 @@ impl Quantity {
             let factor = |(first, last): (f64, f64)| last / first;
             let increase = |(first, last): (f64, f64)| last - first;
             // A cost that decreases meets the target, however etcd's changes.
-            let slower = ours.1 <= ours.0 || factor(ours) <= factor(etcd) || increase(ours) <= increase(etcd);
-            let verdict = if slower { "met" } else { "**MISSED**" };
-            if !slower {
+            let is_met = ours.1 <= ours.0 || factor(ours) <= factor(etcd) || increase(ours) <= increase(etcd);
+            let verdict = if is_met { "met" } else { "**MISSED**" };
+            if !is_met {
                 missed.push(format!("{title}: grows faster with {} than etcd's", self.label));
             }
             let ends = |(first, last): (f64, f64)| format!("{} -> {}", show(first), show(last));
@@ -175,8 +175,8 @@ fn puts_and_ranges(server: &Server, keys: Keys, value: usize, puts: LoadSpec, ra
 fn values(server: &mut Server, size: u64) -> Figures {
     let (keys, value) = (Keys::at_random(1000), size as usize);
     fill_for(server.addr(), &Workload::Range { keys, value, serializable: false });
-    let fewer = 1 + size / 4096;
-    puts_and_ranges(server, keys, value, spec(100, 30_000 / fewer), spec(100, 60_000 / fewer))
+    let divisor = 1 + size / 4096;
+    puts_and_ranges(server, keys, value, spec(100, 30_000 / divisor), spec(100, 60_000 / divisor))
 }
 
 fn clients(server: &mut Server, clients: u64) -> Figures {

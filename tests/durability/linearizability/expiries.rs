@@ -28,7 +28,7 @@ struct Observations {
     /// be attributed to a particular grant.
     grants: usize,
     /// For each grant with a short TTL, the earliest time at which the TTL ends.
-    due: Vec<Time>,
+    ttl_end: Vec<Time>,
     is_revoked: bool,
     /// Call and return times of the operations that found the lease present, and absent.
     present: Vec<(Time, Time)>,
@@ -42,15 +42,15 @@ impl Observations {
         observations.push((call, returned));
     }
 
-    /// The expiry window of the grant whose TTL ends at `due`, or `None` if a client revoked it.
-    fn window(&self, due: Time) -> Option<Window> {
+    /// The expiry window of the grant whose TTL ends at `ttl_end`, or `None` if a client revoked it.
+    fn window(&self, ttl_end: Time) -> Option<Window> {
         if self.grants > 1 {
-            return Some(Window { from: due, until: Time::MAX });
+            return Some(Window { from: ttl_end, until: Time::MAX });
         }
         if self.is_revoked {
             return None;
         }
-        let from = self.present.iter().map(|(call, _)| *call).max().unwrap_or(0).max(due);
+        let from = self.present.iter().map(|(call, _)| *call).max().unwrap_or(0).max(ttl_end);
         let first_present = self.present.iter().map(|(_, returned)| *returned).min().unwrap_or(Time::MAX);
         let after_that = self.absent.iter().filter(|(call, _)| *call > first_present);
         Some(Window { from, until: after_that.map(|(_, returned)| *returned).min().unwrap_or(Time::MAX) })
@@ -68,7 +68,7 @@ pub fn windows(history: &[Operation]) -> Vec<(i64, Window)> {
             let observations = leases.entry(grant.id).or_default();
             observations.grants += 1;
             if grant.ttl == SHORT_TTL_SECS {
-                observations.due.push(operation.call + SHORT_TTL_SECS as u64 * 1_000_000_000);
+                observations.ttl_end.push(operation.call + SHORT_TTL_SECS as u64 * 1_000_000_000);
             }
         }
     }
@@ -101,7 +101,9 @@ pub fn windows(history: &[Operation]) -> Vec<(i64, Window)> {
     }
     leases
         .iter()
-        .flat_map(|(id, observations)| observations.due.iter().filter_map(|due| Some((*id, observations.window(*due)?))))
+        .flat_map(|(id, observations)| {
+            observations.ttl_end.iter().filter_map(|ttl_end| Some((*id, observations.window(*ttl_end)?)))
+        })
         .collect()
 }
 

@@ -53,7 +53,7 @@ impl Record {
         self.check_within(name, MAX_STEPS, true);
     }
 
-    /// Like [`Record::prove`], for runs with so many unknown outcomes that the search may not
+    /// Like [`Record::check`], for runs with so many unknown outcomes that the search may not
     /// finish. Reaching the step limit is then only reported, and the revision order check decides.
     ///
     /// # Panics

@@ -78,7 +78,7 @@ pub fn check(watch: &Watch, timeline: &Timeline, compactions: &Compactions, goal
                 watch.session
             );
             let shown = [about].into_iter().chain(before).chain([line("offending response", &watch.received[index])]);
-            Violation::new(claim, shown.chain(checker.due()))
+            Violation::new(claim, shown.chain(checker.next_due()))
         })?;
     }
     match goal {
@@ -86,7 +86,7 @@ pub fn check(watch: &Watch, timeline: &Timeline, compactions: &Compactions, goal
             format!("a watch never reached the final revision {goal}"),
             [format!("the watch: {:?}", watch.request), format!("it reached {}", checker.delivered)]
                 .into_iter()
-                .chain(checker.due()),
+                .chain(checker.next_due()),
         )),
         _ => Ok(()),
     }
@@ -136,7 +136,7 @@ impl<'a> WatchChecker<'a> {
     }
 
     /// Describes the next expected events, for the failure report.
-    fn due(&mut self) -> Option<String> {
+    fn next_due(&mut self) -> Option<String> {
         self.expected_events.peek().map(|(revision, events)| format!("expected next is revision {revision}: {events:?}"))
     }
 
@@ -207,8 +207,8 @@ impl<'a> WatchChecker<'a> {
     /// Checks a progress notification: all events up to `revision` must have been delivered.
     fn progress(&mut self, revision: i64) -> Result<(), String> {
         match self.expected_events.peek() {
-            Some((due, _)) if *due <= revision => {
-                return Err(format!("progress to {revision} precedes the events of revision {due}"));
+            Some((next_due, _)) if *next_due <= revision => {
+                return Err(format!("progress to {revision} precedes the events of revision {next_due}"));
             }
             _ if revision < self.delivered => return Err(format!("progress goes back from {} to {revision}", self.delivered)),
             _ => {}
@@ -233,8 +233,10 @@ impl<'a> WatchChecker<'a> {
                 return Err(format!("an event of revision {at} has header revision {revision}"));
             }
             match self.expected_events.next() {
-                Some((due, expected)) if due == at => self.compare(time, received, &expected)?,
-                Some((due, _)) if due < at => return Err(format!("revision {due} is missing, or was split across responses")),
+                Some((next_due, expected)) if next_due == at => self.compare(time, received, &expected)?,
+                Some((next_due, _)) if next_due < at => {
+                    return Err(format!("revision {next_due} is missing, or was split across responses"));
+                }
                 _ => return Err(format!("revision {at} is duplicated, out of order, or does not match this watch")),
             }
             self.delivered = at;

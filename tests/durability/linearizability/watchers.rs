@@ -106,7 +106,7 @@ impl TargetRevision {
         self.set(0);
     }
 
-    /// Whether [`Goal::abort`] was called.
+    /// Whether [`TargetRevision::abort`] was called.
     pub fn is_aborted(&self) -> bool {
         self.get() == Some(0)
     }

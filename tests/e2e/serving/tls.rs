@@ -145,11 +145,11 @@ fn auto_tls_covers_all_listen_hosts() {
 /// A board without a clock battery may generate the certificate in 1970 and set its clock later.
 #[test]
 fn system_auto_tls_survives_an_unset_clock() {
-    let Some(calendar) = WallClock::new() else { return };
-    calendar.set(-19_999);
+    let Some(wall_clock) = WallClock::new() else { return };
+    wall_clock.set(-19_999);
     let http = format!("--listen-client-http-urls=https://127.0.0.2:{}", free_port());
     let builder = Server::builder().flag("--auto-tls").flag(http);
-    let server = calendar.env().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
+    let server = wall_clock.env().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
     let generated = CertificateDer::from_pem_file(server.data_dir().join("fixtures/client/cert.pem")).unwrap();
     assert!(X509Certificate::from_der(&generated).unwrap().1.validity().is_valid(), "{}", server.log());
 }

@@ -341,8 +341,8 @@ impl Request {
     }
 }
 
-fn into_response<R>(answered: BudgetedResponse<R>) -> R {
-    answered.response
+fn into_response<R>(budgeted: BudgetedResponse<R>) -> R {
+    budgeted.response
 }
 
 /// Maximum time between two requests of a client.

@@ -172,8 +172,8 @@ impl Machine {
             wal_segment_bytes: 8 << 10,
             ..Tuning::default()
         };
-        let outside = Discovery { ask: &|_| reported.clone(), ..Discovery::EMPTY };
-        let server = Stepped::start(&self.config, &self.host, tuning, outside).map_err(|fault| fault.to_string())?;
+        let discovery = Discovery { ask: &|_| reported.clone(), ..Discovery::EMPTY };
+        let server = Stepped::start(&self.config, &self.host, tuning, discovery).map_err(|fault| fault.to_string())?;
         // The WAL's creation is synced, so a restart does not query the peers.
         self.has_state = true;
         let full_watch = Watcher::new(&server.handle(), "", next);

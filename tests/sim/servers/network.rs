@@ -67,10 +67,10 @@ impl World {
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let from = Instance { id, incarnation: machine.incarnation };
         let Some(running) = &mut machine.running else { return Ok(()) };
-        let (messages, questions, snapshots) =
+        let (messages, peer_requests, snapshots) =
             (running.server.take_messages(), running.server.take_peer_requests(), running.server.take_snapshots());
         messages.into_iter().try_for_each(|message| self.send(message))?;
-        questions.into_iter().for_each(|question| self.send_peer_request(from, question));
+        peer_requests.into_iter().for_each(|question| self.send_peer_request(from, question));
         snapshots.into_iter().for_each(|(announced, source)| self.start_snapshot(from, announced, source));
         Ok(())
     }
@@ -248,7 +248,7 @@ impl World {
 
     /// Polls the bootstrap query of a member without state. Resolves to `None` if no reachable peer
     /// knows the cluster.
-    pub fn ask_cluster(&mut self, id: u64) -> Poll<Option<ClusterState>> {
+    pub fn query_cluster(&mut self, id: u64) -> Poll<Option<ClusterState>> {
         if self.machines[&id].bootstrap_query.is_none() {
             let urls = self.machines[&id].others(id);
             let is_reached = |other: &u64| urls.contains(&url(*other)) && !self.cuts.contains(&(*other, id));

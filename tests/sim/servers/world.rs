@@ -350,7 +350,7 @@ impl World {
         if machine.running.is_some() || machine.gone {
             return Ok(());
         }
-        let reported = match if machine.has_state { Poll::Ready(None) } else { self.ask_cluster(id) } {
+        let reported = match if machine.has_state { Poll::Ready(None) } else { self.query_cluster(id) } {
             // With too few peers reachable, none can be sure that the member ran before. The
             // operator must then keep it from starting.
             Poll::Ready(reported) if is_wiped && !self.machines[&id].is_conclusive(reported.as_ref()) => {

@@ -92,7 +92,7 @@ impl Directory {
     /// Connects to a random member and takes a permit. `None` if the connection fails or the
     /// directory is closed.
     pub fn connect_with_permit(&self, random: &mut Random) -> Option<(MemberConnection, Permit<'_>)> {
-        let visit = {
+        let permit = {
             let mut entries = self.0.lock().unwrap();
             if entries.is_closed {
                 return None;
@@ -100,7 +100,7 @@ impl Directory {
             entries.permits += 1;
             Permit(self)
         };
-        Some((self.connect(random, None)?, visit))
+        Some((self.connect(random, None)?, permit))
     }
 
     /// Connects to a random member, optionally with a receive window of `window` bytes. `None` if

@@ -129,7 +129,7 @@ impl Cluster {
     /// Adds a slot for a server that is not started and not yet a member.
     pub fn prepare(&mut self, address: Address) -> Id {
         let id = self.members.len();
-        let Address { ports, proxy_port, disk, fake_clock: jumps } = address;
+        let Address { ports, proxy_port, disk, fake_clock: has_fake_clock } = address;
         let peer_url = format!("http://127.0.0.1:{proxy_port}");
         let mut builder = Server::builder()
             .binary(self.binary.clone())
@@ -146,8 +146,8 @@ impl Cluster {
         if let Some(disk) = &disk {
             builder = builder.data_dir(disk.path().join("data"));
         }
-        let calendar = if jumps { WallClock::new() } else { None };
-        for (name, value) in calendar.iter().flat_map(WallClock::env) {
+        let wall_clock = if has_fake_clock { WallClock::new() } else { None };
+        for (name, value) in wall_clock.iter().flat_map(WallClock::env) {
             builder = builder.env(name, value);
         }
         let server = builder.prepare();
@@ -156,7 +156,7 @@ impl Cluster {
             disk,
             filler: None,
             stall: None,
-            clock: calendar,
+            clock: wall_clock,
             peer_url,
             proxy_port,
             is_running: false,
@@ -326,9 +326,9 @@ impl Cluster {
 
     /// Offsets a member's wall clock by `days`. Returns false if the member has no fake clock.
     pub fn set_clock_offset(&self, member: Id, days: i64) -> bool {
-        let calendar = &self.members[member].clock;
-        calendar.iter().for_each(|calendar| calendar.set(days));
-        calendar.is_some()
+        let wall_clock = &self.members[member].clock;
+        wall_clock.iter().for_each(|wall_clock| wall_clock.set(days));
+        wall_clock.is_some()
     }
 
     /// Removes all injected faults, and resumes or restarts every member.
@@ -341,7 +341,7 @@ impl Cluster {
             if let Some(stall) = slot.stall.take() {
                 stall.wait();
             }
-            slot.clock.iter().for_each(|calendar| calendar.set(0));
+            slot.clock.iter().for_each(|wall_clock| wall_clock.set(0));
             // etcd exits when its disk is full.
             if slot.is_running && slot.server.has_exited() {
                 self.directory.remove(id);

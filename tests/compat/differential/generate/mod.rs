@@ -207,6 +207,7 @@ impl Generator {
         }
     }
 
+    /// Returns true with a probability of one in `of`.
     fn chance(&mut self, of: u64) -> bool {
         self.random.below(of) == 0
     }

@@ -155,10 +155,10 @@ pub struct Harness {
     inputs: std::cell::Cell<usize>,
     executor: Arc<Executor<'static>>,
     timers: ManualTimers,
-    front: Arc<ConnectionServer>,
+    connection_server: Arc<ConnectionServer>,
     api: Arc<Api>,
     in_flight: Arc<AtomicUsize>,
-    offer: ListenerServices,
+    listener_services: ListenerServices,
     server: Server,
     _dir: TempDir,
 }
@@ -171,15 +171,15 @@ impl Harness {
         let server = Server::start(&config, host.clone(), Arc::new(NoObserver)).expect("a fresh directory");
         let (executor, timers) = (Arc::new(Executor::new()), ManualTimers::default());
         let shared: Arc<dyn Timers> = Arc::new(timers.clone());
-        let front = ConnectionServer::new(Settings::of(&config), vec![executor.clone()], shared.clone());
+        let connection_server = ConnectionServer::new(Settings::of(&config), vec![executor.clone()], shared.clone());
         let api = Api::new(server.handle(), Limits::of(&config), shared.clone(), &host);
         let in_flight = Arc::<AtomicUsize>::default();
-        let offer = ListenerServices {
+        let listener_services = ListenerServices {
             services: Some(Arc::new(Counted { api: api.clone(), in_flight: in_flight.clone() })),
             endpoints: Some(HttpEndpoints::clients(&config, server.handle(), shared)),
             besides: None,
         };
-        Harness { inputs: 0.into(), executor, timers, front, api, in_flight, offer, server, _dir: dir }
+        Harness { inputs: 0.into(), executor, timers, connection_server, api, in_flight, listener_services, server, _dir: dir }
     }
 
     fn stop(self) {
@@ -253,8 +253,10 @@ impl Harness {
     /// Opens an in-memory client connection.
     pub fn connect(&self) -> Connection<'_> {
         let (client, server_end) = pipe();
-        let (front, offer) = (self.front.clone(), self.offer.clone());
-        let task = self.executor.spawn(async move { front.serve(server_end, Protocol::Unsaid, peer(), offer).await });
+        let (connection_server, listener_services) = (self.connection_server.clone(), self.listener_services.clone());
+        let task = self
+            .executor
+            .spawn(async move { connection_server.serve(server_end, Protocol::Unsaid, peer(), listener_services).await });
         Connection { harness: self, client: Some(client), task: Some(task), reads: true, received: Vec::new() }
     }
 }

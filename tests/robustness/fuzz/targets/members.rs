@@ -27,14 +27,14 @@ const LIMIT: usize = 32 * 1024;
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let executor = Arc::new(Executor::new());
-    let around = TransportContext {
+    let context = TransportContext {
         executor: executor.clone(),
         timers: Arc::new(FrozenTimers),
         dial: Network::new(&Tls::default()).expect("the default configuration reads no files"),
         frame_limit: LIMIT,
         is_new: Arc::default(),
     };
-    let links = Links::new(OWN, around, Arc::new(CheckingOwner));
+    let links = Links::new(OWN, context, Arc::new(CheckingOwner));
     let (client, server_end) = pipe();
     let mut bytes = Vec::new();
     let lane = input.byte() % 8;
@@ -75,9 +75,9 @@ impl PeerHandler for CheckingOwner {
         }
     }
 
-    fn question(&self, from: MemberId, question: Bytes) -> BoxFuture<Bytes> {
+    fn question(&self, from: MemberId, request: Bytes) -> BoxFuture<Bytes> {
         assert!(from == OTHER || from == MemberId(0));
-        Box::pin(async move { question })
+        Box::pin(async move { request })
     }
 
     fn copy(&self, announced: Message) -> Result<Box<dyn SnapshotSink>, String> {
