@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`schema`] | etcd's buckets and their encodings |
 //! | [`export`], [`stream`] | Turn the replicated state into a snapshot; do so on a thread while the member serves |
+//! | [`throttle`] | Slow that thread down while clients write |
 //! | [`input`], [`output`], [`checksum`] | Open, create and check snapshot files |
 //! | [`status`] | The figures of `snapshot status` |
 //! | [`import`], [`mod@restore`] | Turn a snapshot into a checkpoint; create a data directory around it |
@@ -26,6 +27,7 @@ mod schedule;
 mod schema;
 mod status;
 mod stream;
+mod throttle;
 
 pub(crate) use checksum::Verifier;
 #[doc(hidden)] // for the fuzz target

@@ -11,6 +11,7 @@ use futures_lite::future;
 use smol::channel::{self, Receiver, Sender};
 
 use super::export::Export;
+use super::throttle::{Throttle, cpu_time};
 use crate::error::Fault;
 use crate::metrics;
 use crate::server::StateView;
@@ -56,9 +57,9 @@ impl SnapshotStream {
 
 fn export(view: StateView, sender: &Sender<Item>) -> Result<(), Fault> {
     let started = Instant::now();
+    let (store_revision, mut throttle) = (view.keyspace.store_revision(), Throttle::new(view.keyspace.revision()));
     let mut pause = || {
-        // Threads that serve requests go first.
-        thread::yield_now();
+        thread::sleep(throttle.pause(store_revision(), cpu_time()));
         if sender.is_closed() { Err(abandoned()) } else { Ok(()) }
     };
     let export = Export::new(view, &mut pause)?;

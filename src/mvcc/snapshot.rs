@@ -74,6 +74,12 @@ impl StoreSnapshot {
         self.at
     }
 
+    /// Returns a function that reads the store's current revision without locking.
+    pub(crate) fn store_revision(&self) -> impl Fn() -> i64 + use<> {
+        let store = self.store.clone();
+        move || store.current.load(Ordering::Relaxed)
+    }
+
     /// The compacted revision; -1 before the first compaction.
     pub(crate) fn compacted(&self) -> i64 {
         self.compacted

@@ -1,5 +1,7 @@
 //! Compares snapshot save and restore with etcd's, at two store sizes.
 
+use std::env::temp_dir;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,11 +12,22 @@ use crate::support::measure::background::{FULL, Job, measure_job, rows};
 use crate::support::measure::{Pair, Side, milliseconds};
 use crate::support::process::Memory;
 use crate::support::snapshot::Snapshot;
-use crate::support::{Server, oracle, under_test};
+use crate::support::{Etcdctl, Server, Version, oracle, under_test};
 
 const VALUE_BYTES: usize = 2000;
-const ROUNDS: usize = 5;
-const SAVE: Job = Job { name: "snapshot save", once: false, run: |server, _| drop(Snapshot::of(server)) };
+const ROUNDS: usize = 3;
+/// The ways to save under load. tmpfs stands in for another device. etcdctl syncs the whole file at
+/// its end, and Bramble's client every 4 MiB.
+const JOBS: &[Job] = &[
+    Job { name: "etcdctl to tmpfs", once: false, run: |server, _| save_in(Path::new("/dev/shm"), Version::V37, server) },
+    Job { name: "bramble to the store's disk", once: false, run: |server, _| save_in(&temp_dir(), Version::Own, server) },
+    Job { name: "etcdctl to the store's disk", once: false, run: |server, _| save_in(&temp_dir(), Version::V37, server) },
+];
+
+fn save_in(parent: &Path, client: Version, server: &Server) {
+    let dir = tempfile::tempdir_in(parent).unwrap();
+    Etcdctl::new(client, server).stdout(&["snapshot", "save", dir.path().join("snapshot.db").to_str().unwrap()]);
+}
 
 /// Returns the save time in seconds, the extra anonymous memory during the save in MB, the file
 /// size in MB, and the restore time in seconds.
@@ -36,15 +49,16 @@ fn save_and_restore(server: &Server, side: Side) -> [f64; 4] {
     [save.as_secs_f64(), (peak - before) as f64 / 1e6, file as f64 / 1e6, restore.as_secs_f64()]
 }
 
-/// The 99th percentile of put latency in milliseconds, before and during back-to-back saves.
-fn put_latency(server: &Server, _: Side) -> [f64; 2] {
-    let latencies = measure_job(server, &FULL, &SAVE);
+/// The 99th percentile of put latency in milliseconds, before and during back-to-back saves, and the
+/// duration of one save in seconds.
+fn put_latency(server: &Server, save: &Job) -> [f64; 3] {
+    let latencies = measure_job(server, &FULL, save);
     assert_eq!(latencies.failed, 0);
-    [&latencies.baseline, &latencies.during].map(|puts| milliseconds(puts.at(0.99)))
+    [milliseconds(latencies.baseline.at(0.99)), milliseconds(latencies.during.at(0.99)), latencies.job.as_secs_f64()]
 }
 
 /// The sorted samples of each figure, from interleaved rounds.
-fn sample<const N: usize>(servers: &Pair<Server>, measure: fn(&Server, Side) -> [f64; N]) -> [Pair<Vec<f64>>; N] {
+fn sample<const N: usize>(servers: &Pair<Server>, measure: impl Fn(&Server, Side) -> [f64; N]) -> [Pair<Vec<f64>>; N] {
     let mut figures = [(); N].map(|()| Pair { ours: Vec::new(), etcd: Vec::new() });
     for (_, side) in Side::interleaved(ROUNDS) {
         let server = if side == Side::Etcd { &servers.etcd } else { &servers.ours };
@@ -61,7 +75,7 @@ fn sample<const N: usize>(servers: &Pair<Server>, measure: fn(&Server, Side) -> 
 pub fn run() -> Missed {
     let mut report = Report::new("backup", "shared by both servers and the snapshot files");
     report.note(&format!(
-        "Medians of {ROUNDS} rounds; memory is the maximum. Values of {VALUE_BYTES} bytes. Both are saved with etcdctl."
+        "Medians of {ROUNDS} rounds; memory is the maximum. Values of {VALUE_BYTES} bytes. The idle saves use etcdctl."
     ));
     report.note(&format!("Latency: {} puts a second during {:?} of back-to-back saves.", FULL.rate, FULL.duration));
     let median = |figure: &Pair<Vec<f64>>| figure.map(|samples| samples[ROUNDS / 2]);
@@ -75,10 +89,16 @@ pub fn run() -> Missed {
         report.row("  extra anonymous memory, MB", memory.map(|samples| samples[ROUNDS - 1]), Some(16.0));
         report.row("  snapshot file, MB", median(&file), None);
         report.row("  restore, s", median(&restore), None);
-        let [idle, saving] = sample(&servers, put_latency);
-        report.row("  put p99 before, ms", median(&idle), None);
-        report.row("  put p99 while saving, ms", median(&saving), limit(2.0 * median(&idle).ours));
-        for (name, figure) in [("save", save), ("restore", restore), ("p99 before", idle), ("p99 while saving", saving)] {
+        let mut figures = vec![("save".to_owned(), save), ("restore".to_owned(), restore)];
+        // A small file hardly delays the WAL, wherever it goes.
+        for job in if megabytes == 50 { &JOBS[..1] } else { JOBS } {
+            let [idle, saving, seconds] = sample(&servers, |server, _| put_latency(server, job));
+            report.row(&format!("  {}: save, s", job.name), median(&seconds), None);
+            report.row("    put p99 before, ms", median(&idle), None);
+            report.row("    put p99 meanwhile, ms", median(&saving), limit(2.0 * median(&idle).ours));
+            figures.extend([(format!("{}, p99 before", job.name), idle), (format!("{}, p99 meanwhile", job.name), saving)]);
+        }
+        for (name, figure) in figures {
             report.raw(&format!("{megabytes} MB, {name}"), &figure.map(|samples| format!("{samples:.2?}")));
         }
     }

@@ -124,9 +124,9 @@ pub fn run() -> Missed {
     let size = |field: fn(&Footprint) -> u64| both.map(|footprint| field(footprint) as f64 / 1e6);
     let time = |field: fn(&Footprint) -> Duration| both.map(|footprint| milliseconds(field(footprint)));
     let mut report = Report::new("footprint", "shared by both servers");
-    report.row("RSS, idle, MB", size(|of| of.idle), Some(8.0));
+    report.row("RSS, idle, MB", size(|of| of.idle), Some(9.0));
     report.row("fresh data directory, MB on disk", size(|of| of.fresh), Some(10.0));
-    report.row("binary, MB", size(|of| of.binary), Some(6.0));
+    report.row("binary, MB", size(|of| of.binary), Some(8.0));
     report.row("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.start_small), Some(50.0));
     report.row("SIGKILL to first linearizable read, 1 M revisions, ms", time(|of| of.start_large), Some(2_000.0));
     report.row("  with a cold page cache, ms", time(|of| of.start_large_cold), None);

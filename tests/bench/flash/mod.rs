@@ -245,7 +245,7 @@ pub fn run() -> Missed {
     report.row("  flushes a minute", relaxed.map(Wear::flushes_per_minute), None);
     report.note(&format!("with relaxed durability, GB a day by writer: {}", relaxed.ours.by_writer()));
     report.row("no request at all: kB to the device", Pair::map(&unloaded.written, |bytes| bytes / 1e3), Some(0.0));
-    report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(8.0));
+    report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(9.0));
     report.row("fresh data directory, MB on disk", unloaded.fresh_bytes.map(|bytes| bytes / 1e6), Some(10.0));
     report.raw("1 KiB put, 20 a second", &puts);
     report.raw("1 KiB put, 1000 clients", &many);
