@@ -135,7 +135,7 @@ macro_rules! flags {
         pub struct RawArgs {
             $($(
                 #[doc = $help]
-                #[argh(option, long = $name, from_str_fn(Value::parse))]
+                #[argh(option, hidden_help, long = $name, from_str_fn(Value::parse))]
                 pub $field: Option<$type>,
             )*)*
         }
