@@ -170,7 +170,7 @@ impl Store {
     }
 
     /// Sets the memory budget, in bytes, for buffered write and transaction responses. The default
-    /// is [`DEFAULT_RESPONSE_BUDGET`](super::DEFAULT_RESPONSE_BUDGET).
+    /// is [`DEFAULT_RESPONSE_BUDGET`].
     pub fn set_response_budget(&mut self, bytes: usize) {
         self.budget = ResponseBudget::new(bytes);
     }

@@ -434,7 +434,7 @@ impl Core {
     }
 
     /// Starts a persist if the term, vote or log changed, a snapshot is being installed, or a
-    /// configuration change was committed (see [`Log::safe_commit`](super::log::Log::certain)). Any
+    /// configuration change was committed (see [`Log::safe_commit`](super::log::Log::safe_commit)). Any
     /// other advance of the commit index is not worth an fsync.
     ///
     /// Safety: every persist includes the commit index. A leader appends a configuration change
