@@ -79,7 +79,7 @@ fn missing_directory_is_reported_and_not_created() {
 }
 
 #[test]
-fn full_destination_keeps_the_old_backups() {
+fn system_full_destination_keeps_the_old_backups() {
     let Some(volume) = Volume::mount(16 << 20) else { return };
     let server = start(volume.path());
     server.client().call(&put("a", "1"));

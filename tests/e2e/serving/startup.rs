@@ -96,7 +96,7 @@ fn locked_data_dir_reports_the_owner() {
     let data = format!("--data-dir={}", server.data_dir().display());
     let (code, log) = failed_startup(dir.path(), &[listen_flags("http"), vec![data]].concat());
     assert_eq!(code, Some(1));
-    assert!(log.iter().any(|line| line.contains("waiting for another process to leave the data directory")), "{log:?}");
+    assert!(log.iter().any(|line| line.contains("waiting for another process to release the data directory")), "{log:?}");
     assert!(log.last().unwrap().contains("the data directory is in use by process "), "{log:?}");
     server.client().call(&put("a", "1"));
 }
@@ -191,7 +191,7 @@ fn etcd_data_dir_is_rejected_and_untouched() {
     let dir = tempfile::tempdir().unwrap();
     let data = format!("--data-dir={}", etcd.data_dir().display());
     let error = only_error(dir.path(), &[listen_flags("http"), vec![data]].concat());
-    assert!(error.contains("is a database of etcd") && error.contains("make-mirror"), "{error}");
+    assert!(error.contains("is a database of etcd") && error.contains("bramble snapshot restore"), "{error}");
     etcd.restart();
     assert_eq!(etcd.client().call(&crate::support::requests::everything()).count, 1);
 }
