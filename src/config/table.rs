@@ -166,7 +166,7 @@ flags! {
         "name" name: String = "default", "name of this member. Must be unique in the cluster and match its entry in --initial-cluster.";
         "data-dir" data_dir: String = "${name}.etcd", "directory for the database and the write-ahead log (WAL). Created if it does not exist.";
         "wal-dir" wal_dir: String = "", "separate directory for the WAL, for example on another disk. Defaults to member/wal in the data directory.";
-        "snapshot-count" snapshot_count: u64 = "10000", "maximum number of applied Raft entries between checkpoints, which write the state to the database file.";
+        "snapshot-count" snapshot_count: u64 = "10000", "a checkpoint writes the state to the database file after at most 10 times this many applied Raft entries.";
         "snapshot-catchup-entries" snapshot_catchup_entries: u64 = "5000", "number of Raft entries kept after a checkpoint, so that a lagging follower can catch up without a snapshot.";
         "heartbeat-interval" heartbeat_interval: u64 = "500", "time between the leader's heartbeats, in milliseconds. The default suits SD cards; etcd's is 100.";
         "election-timeout" election_timeout: u64 = "5000", "time without a heartbeat before a follower starts an election, in milliseconds. Must be at least 5 times --heartbeat-interval, and at most 50000. The default suits SD cards; etcd's is 1000.";
@@ -272,7 +272,7 @@ flags! {
         "log-format" log_format: String = "json", "log line format: json (one object per line) or console. If unset, it is json when the binary is named etcd or --logger is set, and console otherwise.";
         "enable-log-rotation" enable_log_rotation: bool = "false", "rotate the log file.", no_effect "log rotation is not built in; use logrotate or the systemd journal";
         "log-rotation-config-json" log_rotation_config_json: String = "", "log rotation settings, as JSON.", no_effect "log rotation is not built in; use logrotate or the systemd journal";
-        "warning-unary-request-duration" warning_unary_request_duration: Nanos = "300ms", "log a warning for unary requests that take longer than this.", no_effect "slow applies and slow syncs are logged instead";
+        "warning-unary-request-duration" warning_unary_request_duration: Nanos = "300ms", "log a warning for unary requests that take longer than this.", no_effect "slow applies are logged instead";
         "warning-apply-duration" warning_apply_duration: Nanos = "100ms", "log a warning when applying a request takes longer than this.";
     }
     "Distributed tracing" {

@@ -212,7 +212,7 @@ fn error(status: StatusCode, text: &str) -> Response<Body> {
 
 /// An error in the JSON gateway's format, with gRPC's code `Unimplemented`.
 fn gateway_not_implemented() -> Response<Body> {
-    const BODY: &str = r#"{"code":12,"message":"the JSON gateway is not offered yet: use gRPC","details":[]}"#;
+    const BODY: &str = r#"{"code":12,"message":"the JSON gateway is not supported: use gRPC","details":[]}"#;
     respond(StatusCode::NOT_IMPLEMENTED, Some("application/json"), BODY)
 }
 
