@@ -32,7 +32,7 @@ fill() {
 
 # guides FOLDER: what README.md links to, and what these tell to run or import.
 guides() {
-    for guide in docs/*.md docs/img/* docs/moving.sh docs/monitoring/alerts.yml docs/monitoring/dashboard.json; do
+    for guide in ARCHITECTURE.md cross/README.md docs/*.md docs/internals/*.md docs/img/* docs/moving.sh docs/monitoring/alerts.yml docs/monitoring/dashboard.json; do
         put 644 "$guide" "$1/$guide"
     done
 }
