@@ -28,8 +28,10 @@ check: toolchain ## Check formatting, lints and documentation
 unit: toolchain ## Run the unit tests, which need no Go
 	$(TEST) --lib -- --skip ::system_
 
+# Many tests mostly wait, so more of them run at once than a small machine has cores.
+THREADS ?= 6
 test: toolchain oracle ## Run all tests that need only Rust, a C compiler and Go
-	$(TEST) --no-fail-fast -- --skip ::system_
+	$(TEST) --no-fail-fast -- --skip ::system_ --test-threads=$(THREADS)
 
 # One at a time: these tests count instructions and system calls, or stall disks.
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
