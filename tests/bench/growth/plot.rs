@@ -56,6 +56,7 @@ impl Panel {
             .build_cartesian_2d((x.start / 1.1..x.end * 1.1).log_scale(), y.log_scale())?;
         chart
             .configure_mesh()
+            .y_labels(5)
             .x_desc(self.x_label)
             .x_label_formatter(&|x| if *x < 1000.0 { format!("{x:.0}") } else { show(*x) })
             .y_label_formatter(&|y| show(*y))
