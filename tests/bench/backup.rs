@@ -1,7 +1,8 @@
 //! Compares snapshot save and restore with etcd's, at two store sizes.
 
 use std::env::temp_dir;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,21 +13,25 @@ use crate::support::measure::background::{FULL, Job, measure_job, rows};
 use crate::support::measure::{Pair, Side, milliseconds};
 use crate::support::process::Memory;
 use crate::support::snapshot::Snapshot;
-use crate::support::{Etcdctl, Server, Version, oracle, under_test};
+use crate::support::{Server, oracle, under_test};
 
 const VALUE_BYTES: usize = 2000;
 const ROUNDS: usize = 3;
 /// The ways to save under load. tmpfs stands in for another device. etcdctl syncs the whole file at
 /// its end, and Bramble's client every 4 MiB.
 const JOBS: &[Job] = &[
-    Job { name: "etcdctl to tmpfs", once: false, run: |server, _| save_in(Path::new("/dev/shm"), Version::V37, server) },
-    Job { name: "bramble to the store's disk", once: false, run: |server, _| save_in(&temp_dir(), Version::Own, server) },
-    Job { name: "etcdctl to the store's disk", once: false, run: |server, _| save_in(&temp_dir(), Version::V37, server) },
+    Job { name: "etcdctl to tmpfs", once: false, run: |server, _| save_in(Path::new("/dev/shm"), oracle("etcdctl"), server) },
+    Job { name: "bramble to the store's disk", once: false, run: |server, _| save_in(&temp_dir(), under_test(), server) },
+    Job { name: "etcdctl to the store's disk", once: false, run: |server, _| save_in(&temp_dir(), oracle("etcdctl"), server) },
 ];
 
-fn save_in(parent: &Path, client: Version, server: &Server) {
+/// Runs `client` directly, because a throttled save may outlast the deadline of the test helpers.
+fn save_in(parent: &Path, client: PathBuf, server: &Server) {
     let dir = tempfile::tempdir_in(parent).unwrap();
-    Etcdctl::new(client, server).stdout(&["snapshot", "save", dir.path().join("snapshot.db").to_str().unwrap()]);
+    let mut save = Command::new(client);
+    save.args(["snapshot", "save", "snapshot.db", "--endpoints", &server.url()]).current_dir(dir.path());
+    let output = save.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Returns the save time in seconds, the extra anonymous memory during the save in MB, the file
