@@ -52,7 +52,7 @@ soak: ## Run a long suite: SUITE=sim, diff, crash, ... (without SUITE: list them
 	@$(if $(filter $(SUITE),$(SUITES)),$(MAKE) --no-print-directory soak-$(SUITE),echo "SUITE is one of: $(SUITES)"; test -z "$(SUITE)")
 
 soak-sim: toolchain
-	SEED=$(SEED) SEEDS=$(or $(SEEDS),10000) $(TEST) --profile load --test sim -- --ignored --nocapture --test-threads=1
+	SEED=$(SEED) SEEDS=$(or $(SEEDS),10000) $(TEST) --test sim -- --ignored --nocapture --test-threads=1
 soak-diff: toolchain oracle
 	N=$(or $(N),200000) $(SOAK) compat::differential::
 soak-crash: toolchain
