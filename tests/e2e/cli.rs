@@ -116,7 +116,11 @@ fn config_errors_match_etcd() {
     let oracle = crate::support::oracle("etcd");
     let dir = tempfile::tempdir().unwrap();
     let etcd = linked(dir.path(), "etcd");
-    type Case = (&'static [&'static str], &'static [(&'static str, &'static str)]);
+    type Case<'a> = (&'a [&'a str], &'a [(&'a str, &'a str)]);
+    // etcd binds the port before it checks the TLS settings.
+    let port = crate::support::server::free_port();
+    let [metrics, peer, client] =
+        ["metrics", "peer", "client"].map(|kind| format!("--listen-{kind}-urls=https://127.0.0.1:{port}"));
     let cases: &[Case] = &[
         (&["--nope"], &[]),
         (&["--name"], &[]),
@@ -175,9 +179,9 @@ fn config_errors_match_etcd() {
         (&[], &[("ETCD_LISTEN_PEER_URLS", "x")]),
         (&[], &[("ETCD_CONFIG_FILE", "/nonexistent"), ("ETCD_NAME", "x")]),
         (&["--auth-token=x"], &[]),
-        (&["--listen-metrics-urls=https://127.0.0.1:1"], &[]),
-        (&["--listen-peer-urls=https://127.0.0.1:1"], &[]),
-        (&["--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://a:1"], &[]),
+        (&[&metrics], &[]),
+        (&[&peer], &[]),
+        (&[&client, "--advertise-client-urls=https://a:1"], &[]),
     ];
     for (args, env) in cases {
         let (ours, theirs) = (run(&etcd, dir.path(), args, env), run(&oracle, dir.path(), args, env));
