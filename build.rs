@@ -2,7 +2,15 @@
 
 use std::error::Error;
 
-const FILES: [&str; 3] = ["src/pb/kv.proto", "src/pb/rpc.proto", "src/pb/health.proto"];
+const FILES: [&str; 7] = [
+    "src/pb/kv.proto",
+    "src/pb/rpc.proto",
+    "src/pb/auth.proto",
+    "src/pb/auth_rpc.proto",
+    "src/pb/lock.proto",
+    "src/pb/election.proto",
+    "src/pb/health.proto",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     for file in FILES {

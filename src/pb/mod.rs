@@ -6,10 +6,25 @@ pub mod mvccpb {
     include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
 }
 
-/// Requests and responses of the KV, Watch, Lease, Cluster and Maintenance services, Raft log
-/// entries and peer requests.
+/// Requests and responses of the KV, Watch, Lease, Cluster, Maintenance and Auth services, Raft
+/// log entries and peer requests.
 pub mod etcdserverpb {
     include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+}
+
+/// Users, roles and permissions.
+pub mod authpb {
+    include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
+}
+
+/// Requests and responses of the Lock service.
+pub mod v3lockpb {
+    include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+}
+
+/// Requests and responses of the Election service.
+pub mod v3electionpb {
+    include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
 }
 
 /// `grpc.health.v1`.
