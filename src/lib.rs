@@ -11,18 +11,20 @@
 //! | Module | Job | May use |
 //! |---|---|---|
 //! | `main` | The binary's entry point | [`cli`] |
-//! | [`cli`] | Picks the command; starts and stops a server | [`ctl`], [`api`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`] |
-//! | [`ctl`] | Operator commands, compatible with etcdctl | [`client`], [`backup`], [`grpc`], [`pb`] |
+//! | [`cli`] | Picks the command; starts and stops a server | [`ctl`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`] |
+//! | [`ctl`] | Operator commands, compatible with etcdctl | [`client`], [`migrate`], [`backup`], [`grpc`], [`pb`] |
 //! | [`client`] | The gRPC client of those commands | [`grpc`], [`http2`], [`pb`] |
-//! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`raft`], [`grpc`], [`pb`] |
-//! | [`backup`] | Backups in etcd's snapshot format, and restore | [`server`], [`wal`], [`mvcc`], [`bbolt`], [`raft`], [`lease`], [`pb`] |
+//! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |
+//! | [`migrate`] | Converts etcd's data directory and kine's SQLite file | [`backup`], [`server`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
+//! | [`backup`] | Backups in etcd's snapshot format, and restore | [`server`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
 //! | [`rpc`] | A gRPC and HTTP server, independent of etcd's API | [`grpc`], [`http2`] |
-//! | [`server`] | The event loop: proposes, applies, checkpoints, recovers | [`transport`], [`wal`], [`mvcc`], [`backend`], [`raft`], [`lease`], [`pb`] |
+//! | [`server`] | The event loop: proposes, applies, checkpoints, recovers | [`transport`], [`wal`], [`mvcc`], [`backend`], [`auth`], [`raft`], [`lease`], [`pb`] |
 //! | [`transport`] | Connections between members | [`raft`] |
 //! | [`wal`] | The write-ahead log | [`raft`] |
 //! | [`mvcc`] | The revisioned key-value store and the watch hub | [`backend`], [`pb`] |
 //! | [`backend`] | The LMDB checkpoint file | |
 //! | [`bbolt`] | etcd's database file format | |
+//! | [`auth`] | Users, roles and permission checks (sans-I/O) | [`pb`], [`error`] |
 //! | [`raft`] | Consensus (sans-I/O) | [`error`] |
 //! | [`lease`] | Lease expiry (sans-I/O) | [`error`] |
 //! | [`grpc`] | gRPC status codes, framing and metadata (sans-I/O) | |
@@ -49,6 +51,7 @@
 
 mod aliases;
 pub mod api;
+pub mod auth;
 pub mod backend;
 pub mod backup;
 pub mod bbolt;
@@ -64,6 +67,7 @@ pub mod json;
 pub mod lease;
 pub mod logging;
 pub mod metrics;
+pub mod migrate;
 pub mod mvcc;
 pub mod net;
 pub mod outgoing;

@@ -12,13 +12,17 @@ const EXEMPT: &[&str] = &["lib", "aliases", "testing"];
 const ACYCLIC: &[&str] = &["rpc", "api", "server"];
 
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
-const PURE: &[&str] = &["raft", "lease", "http2", "grpc"];
+const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];
 const IMPURE: &[&str] =
     &["std::fs", "std::net", "std::thread", "Instant::now", "SystemTime", "async fn", "smol::", "rand::", "std::env"];
 
 /// Layer boundaries that no edit of the map may open, directly or through another module.
-const FORBIDDEN: &[(&str, &[&str])] =
-    &[("rpc", &["api", "server", "mvcc", "raft", "pb"]), ("client", &["rpc", "api", "server"]), ("server", &["rpc", "api"])];
+const FORBIDDEN: &[(&str, &[&str])] = &[
+    ("rpc", &["api", "server", "mvcc", "raft", "pb"]),
+    ("client", &["rpc", "api", "server"]),
+    ("server", &["rpc", "api"]),
+    ("api", &["migrate"]),
+];
 
 /// For each module, the modules that it uses.
 type Graph = BTreeMap<String, BTreeSet<String>>;

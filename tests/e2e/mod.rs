@@ -1,10 +1,14 @@
 //! End-to-end tests of the binary: its API, commands, startup and clusters of processes.
 
 mod api;
+mod auth;
 pub mod backup;
 mod boards;
 mod cli;
 mod cluster;
 mod commands;
+mod concurrency;
+pub mod etcd_directory;
+mod migrate;
 mod seed;
 mod serving;

@@ -1,0 +1,1 @@
+//! Converts kine's SQLite file.

@@ -1,0 +1,1 @@
+//! Certificate chains get the same verdict as from etcd.

@@ -1,0 +1,1 @@
+//! The JSON gateway, compared with etcd's.

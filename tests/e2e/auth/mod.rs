@@ -1,0 +1,1 @@
+//! Auth across restarts, snapshots and backups, with each kind of credential.

@@ -1,0 +1,1 @@
+//! Startup on a data directory that etcd wrote.
