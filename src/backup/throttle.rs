@@ -17,25 +17,23 @@ const MAX_SLEEP: Duration = Duration::from_millis(20);
 /// Decides how long the export sleeps between two batches.
 pub struct Throttle {
     revision: i64,
-    /// The thread's CPU time at the previous batch.
-    cpu_time: Duration,
-    /// CPU time spent since the last sleep.
-    unpaid: Duration,
+    /// The thread's CPU time at the last sleep.
+    slept_at: Duration,
 }
 
 impl Throttle {
     /// Starts at the store's `revision`, on a new thread.
     pub fn new(revision: i64) -> Throttle {
-        Throttle { revision, cpu_time: Duration::ZERO, unpaid: Duration::ZERO }
+        Throttle { revision, slept_at: Duration::ZERO }
     }
 
     /// Returns the time to sleep, given the store's current revision and the thread's CPU time.
     pub fn pause(&mut self, revision: i64, cpu_time: Duration) -> Duration {
-        self.unpaid += cpu_time.saturating_sub(std::mem::replace(&mut self.cpu_time, cpu_time));
         if std::mem::replace(&mut self.revision, revision) == revision {
             return Duration::ZERO;
         }
-        (std::mem::take(&mut self.unpaid) * SLEEP_FACTOR).min(MAX_SLEEP)
+        let worked = cpu_time.saturating_sub(std::mem::replace(&mut self.slept_at, cpu_time));
+        (worked * SLEEP_FACTOR).min(MAX_SLEEP)
     }
 }
 
