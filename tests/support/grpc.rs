@@ -20,7 +20,7 @@ use smol::io::{AsyncRead, AsyncWrite};
 use smol::net::TcpStream;
 use tokio::io::ReadBuf;
 
-use super::requests::Unary;
+use super::requests::{Unary, authenticate};
 use super::server::Target;
 use super::wait::{DEADLINE, block_on};
 
@@ -158,6 +158,8 @@ pub struct Client {
     scheme: &'static str,
     /// Time after which a call is cancelled. If `None`, a call without a response fails the test.
     timeout: Option<Duration>,
+    /// The auth token that every call carries.
+    token: Option<String>,
 }
 
 const WINDOW: u32 = 16 << 20;
@@ -181,13 +183,29 @@ impl Client {
                     (handshake(session, window).await?, "https")
                 }
             };
-            Ok(Client { send, authority: target.addr.to_string(), scheme, timeout: None })
+            Ok(Client { send, authority: target.addr.to_string(), scheme, timeout: None, token: None })
         })
     }
 
     /// Returns a client on the same connection that cancels calls after `timeout`.
     pub fn with_timeout(self, timeout: Duration) -> Client {
         Client { timeout: Some(timeout), ..self }
+    }
+
+    /// Returns a client on the same connection whose calls carry `token`, or no token.
+    pub fn with_token(&self, token: Option<&str>) -> Client {
+        Client { token: token.map(str::to_owned), ..self.clone() }
+    }
+
+    /// Authenticates, and returns a client on the same connection whose calls carry the new token.
+    #[track_caller]
+    pub fn login(&self, user: &str, password: &str) -> Client {
+        self.with_token(Some(&self.with_token(None).call(&authenticate(user, password)).token))
+    }
+
+    /// The auth token that this client's calls carry.
+    pub fn token(&self) -> Option<&str> {
+        self.token.as_deref()
     }
 
     #[track_caller]
@@ -324,6 +342,9 @@ impl Client {
             request = request.header("content-type", "application/grpc");
         }
         request = request.header("te", "trailers");
+        if let Some(token) = &self.token {
+            request = request.header("token", token);
+        }
         for (name, value) in fields {
             request = request.header(*name, *value);
         }

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use bramble::pb::authpb::{Permission, permission};
 use bramble::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, Compare, DefragmentRequest, DefragmentResponse,
     DeleteRangeRequest, DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
@@ -13,6 +14,7 @@ use bramble::pb::etcdserverpb::{
     TxnResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, compare, request_op,
     watch_request,
 };
+use bramble::pb::{etcdserverpb, v3electionpb, v3lockpb};
 use bytes::Bytes;
 use prost::Message;
 
@@ -27,15 +29,15 @@ pub trait Unary: Message {
 }
 
 macro_rules! unary {
-    ($($request:ty, $path:literal, $response:ty;)*) => {
+    ($package:literal: $($request:ty, $path:literal, $response:ty;)*) => {
         $(impl Unary for $request {
-            const PATH: &'static str = concat!("/etcdserverpb.", $path);
+            const PATH: &'static str = concat!("/", $package, ".", $path);
             type Response = $response;
         })*
     };
 }
 
-unary! {
+unary! { "etcdserverpb":
     RangeRequest, "KV/Range", RangeResponse;
     PutRequest, "KV/Put", PutResponse;
     DeleteRangeRequest, "KV/DeleteRange", DeleteRangeResponse;
@@ -57,6 +59,35 @@ unary! {
     HashKvRequest, "Maintenance/HashKV", HashKvResponse;
     MoveLeaderRequest, "Maintenance/MoveLeader", MoveLeaderResponse;
     DowngradeRequest, "Maintenance/Downgrade", DowngradeResponse;
+    etcdserverpb::AuthEnableRequest, "Auth/AuthEnable", etcdserverpb::AuthEnableResponse;
+    etcdserverpb::AuthDisableRequest, "Auth/AuthDisable", etcdserverpb::AuthDisableResponse;
+    etcdserverpb::AuthStatusRequest, "Auth/AuthStatus", etcdserverpb::AuthStatusResponse;
+    etcdserverpb::AuthenticateRequest, "Auth/Authenticate", etcdserverpb::AuthenticateResponse;
+    etcdserverpb::AuthUserAddRequest, "Auth/UserAdd", etcdserverpb::AuthUserAddResponse;
+    etcdserverpb::AuthUserGetRequest, "Auth/UserGet", etcdserverpb::AuthUserGetResponse;
+    etcdserverpb::AuthUserListRequest, "Auth/UserList", etcdserverpb::AuthUserListResponse;
+    etcdserverpb::AuthUserDeleteRequest, "Auth/UserDelete", etcdserverpb::AuthUserDeleteResponse;
+    etcdserverpb::AuthUserChangePasswordRequest, "Auth/UserChangePassword", etcdserverpb::AuthUserChangePasswordResponse;
+    etcdserverpb::AuthUserGrantRoleRequest, "Auth/UserGrantRole", etcdserverpb::AuthUserGrantRoleResponse;
+    etcdserverpb::AuthUserRevokeRoleRequest, "Auth/UserRevokeRole", etcdserverpb::AuthUserRevokeRoleResponse;
+    etcdserverpb::AuthRoleAddRequest, "Auth/RoleAdd", etcdserverpb::AuthRoleAddResponse;
+    etcdserverpb::AuthRoleGetRequest, "Auth/RoleGet", etcdserverpb::AuthRoleGetResponse;
+    etcdserverpb::AuthRoleListRequest, "Auth/RoleList", etcdserverpb::AuthRoleListResponse;
+    etcdserverpb::AuthRoleDeleteRequest, "Auth/RoleDelete", etcdserverpb::AuthRoleDeleteResponse;
+    etcdserverpb::AuthRoleGrantPermissionRequest, "Auth/RoleGrantPermission", etcdserverpb::AuthRoleGrantPermissionResponse;
+    etcdserverpb::AuthRoleRevokePermissionRequest, "Auth/RoleRevokePermission", etcdserverpb::AuthRoleRevokePermissionResponse;
+}
+
+unary! { "v3lockpb":
+    v3lockpb::LockRequest, "Lock/Lock", v3lockpb::LockResponse;
+    v3lockpb::UnlockRequest, "Lock/Unlock", v3lockpb::UnlockResponse;
+}
+
+unary! { "v3electionpb":
+    v3electionpb::CampaignRequest, "Election/Campaign", v3electionpb::CampaignResponse;
+    v3electionpb::ProclaimRequest, "Election/Proclaim", v3electionpb::ProclaimResponse;
+    v3electionpb::LeaderRequest, "Election/Leader", v3electionpb::LeaderResponse;
+    v3electionpb::ResignRequest, "Election/Resign", v3electionpb::ResignResponse;
 }
 
 /// The path of RangeStream, which takes a [`RangeRequest`] too.
@@ -65,6 +96,8 @@ pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// The path of LeaseKeepAlive.
 pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+/// The path of Observe, which takes a `LeaderRequest` too.
+pub const OBSERVE: &str = "/v3electionpb.Election/Observe";
 
 /// Copies a key or a value into `Bytes`.
 pub fn bytes(text: impl AsRef<[u8]>) -> Bytes {
@@ -131,6 +164,57 @@ pub fn compact(revision: i64) -> CompactionRequest {
 /// A lease grant.
 pub fn grant(ttl: i64, id: i64) -> LeaseGrantRequest {
     LeaseGrantRequest { ttl, id }
+}
+
+/// A request for an auth token.
+pub fn authenticate(user: &str, password: &str) -> etcdserverpb::AuthenticateRequest {
+    etcdserverpb::AuthenticateRequest { name: user.into(), password: password.into() }
+}
+
+/// Adds a user with a password.
+pub fn user_add(user: &str, password: &str) -> etcdserverpb::AuthUserAddRequest {
+    etcdserverpb::AuthUserAddRequest { name: user.into(), password: password.into(), ..Default::default() }
+}
+
+/// Adds a role.
+pub fn role_add(role: &str) -> etcdserverpb::AuthRoleAddRequest {
+    etcdserverpb::AuthRoleAddRequest { name: role.into() }
+}
+
+/// Grants a role to a user.
+pub fn grant_role(user: &str, role: &str) -> etcdserverpb::AuthUserGrantRoleRequest {
+    etcdserverpb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() }
+}
+
+/// Grants a role access to `[key, end)`, or to one key if `end` is empty.
+pub fn grant_permission(
+    role: &str,
+    access: permission::Type,
+    key: impl AsRef<[u8]>,
+    end: impl AsRef<[u8]>,
+) -> etcdserverpb::AuthRoleGrantPermissionRequest {
+    let perm = Permission { perm_type: access as i32, key: bytes(key), range_end: bytes(end) };
+    etcdserverpb::AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) }
+}
+
+/// Adds a user and a role of the same name with `access` to the keys that begin with `prefix`. The
+/// password equals the name.
+#[track_caller]
+pub fn add_user_with_prefix(root: &Client, name: &str, access: permission::Type, prefix: &str) {
+    root.call(&user_add(name, name));
+    root.call(&role_add(name));
+    root.call(&grant_permission(name, access, prefix, prefix_end(prefix)));
+    root.call(&grant_role(name, name));
+}
+
+/// Adds the user `root` with the password `root`, enables auth, and returns a client logged in as
+/// that user.
+#[track_caller]
+pub fn enable_auth(client: &Client) -> Client {
+    client.call(&user_add("root", "root"));
+    client.call(&grant_role("root", "root"));
+    client.call(&etcdserverpb::AuthEnableRequest {});
+    client.login("root", "root")
 }
 
 /// A request that can be part of a transaction.
