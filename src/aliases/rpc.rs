@@ -138,7 +138,7 @@ pub mod services {
             let rpc = Rpc::of(self.id());
             let (service, name) = rpc.path();
             let kind = match rpc.mode() {
-                Mode::Unary | Mode::UnaryEncoded => Kind::Unary,
+                Mode::Unary | Mode::UnaryEncoded | Mode::LongUnary => Kind::Unary,
                 Mode::Download | Mode::Subscription => Kind::ServerStream,
                 Mode::Bidi | Mode::InlineBidi => Kind::BidiStream,
             };
@@ -147,6 +147,9 @@ pub mod services {
 
         /// Routes a request path to one of these methods. Newer methods are unknown.
         pub fn find(service: &str, method: &str) -> Route {
+            if !Method::ALL.iter().any(|released| released.path().0 == service) {
+                return Route::UnknownService;
+            }
             let is_newer = Rpc::ALL[Method::ALL.len()..].iter().any(|rpc| rpc.path() == (service, method));
             if is_newer { Route::UnknownMethod } else { Rpc::find(service, method) }
         }

@@ -1,7 +1,7 @@
 //! The context of one request: who sent it, its metadata and its memory budgets.
 //!
 //! Every gRPC handler takes a [`RequestContext`]. It names no transport type, so any transport can
-//! build one. It is also where the caller's identity is resolved.
+//! build one.
 
 use std::fmt::{self, Display};
 use std::sync::Arc;
@@ -23,12 +23,21 @@ pub(crate) struct RequestContext<'a> {
     /// Budget for memory that an unfinished response retains besides its chunks, such as the list
     /// of rows still to send.
     pub retained_budget: &'a Arc<Budget>,
+    /// Whether the common name of the client's certificate identifies a caller without a token. The
+    /// JSON gateway clears this, as etcd's does: a browser sends its certificate with cross-site requests.
+    pub common_name_is_user: bool,
 }
 
 impl<'a> RequestContext<'a> {
     /// The context of a gRPC call.
     pub fn of(call: &'a Call) -> RequestContext<'a> {
-        RequestContext { peer: &call.peer, metadata: &*call.head, response_budget: &call.replies, retained_budget: &call.lists }
+        RequestContext {
+            peer: &call.peer,
+            metadata: &*call.head,
+            response_budget: &call.replies,
+            retained_budget: &call.lists,
+            common_name_is_user: true,
+        }
     }
 
     /// Names the client in a log field: its address, and its certificate's common name if it has one.

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use futures_lite::future;
 use prost::Message;
 
-use super::{Api, cluster, decode_streamed, health, kv, lease, maintenance, snapshot, watch};
+use super::{Api, auth, cluster, concurrency, decode_streamed, health, kv, lease, maintenance, snapshot, watch};
 use crate::api::context::{RequestContext, requires_leader};
-use crate::api::methods::{Mode, OnLearner, Rpc, method_table};
+use crate::api::methods::{Mode, OnLearner, Permission, Rpc, method_table};
 use crate::api::metrics::{self, CallType};
 use crate::error::Error;
 use crate::grpc::{Code, Status};
@@ -21,14 +21,25 @@ use crate::pb::etcdserverpb::RangeRequest;
 use crate::rpc::service::{Call, MethodId, Route, Services, UnaryResponse};
 use crate::rpc::stream::{self, Inbound, Outbound, RequestStream, ResponseSender};
 
+/// Enforces a [`Permission`]. It expands to nothing for the frequent methods, whose handlers check keys.
+macro_rules! authorize {
+    (Keys, $api:ident, $ctx:ident) => {};
+    ($permission:ident, $api:ident, $ctx:ident) => {
+        $api.authorize($ctx, Permission::$permission).await?
+    };
+}
+
 /// Calls a handler with the arguments of its unary [`Mode`].
 macro_rules! call_unary_handler {
-    (Unary, $handler:path, $api:ident, $ctx:ident, $message:ident) => {
-        $handler($api, $ctx, $api.decode_and_check($ctx, $message)?).await
-    };
-    (UnaryEncoded, $handler:path, $api:ident, $ctx:ident, $message:ident) => {
+    (Unary, $permission:ident, $handler:path, $api:ident, $ctx:ident, $message:ident) => {{
+        let request = $api.decode_and_check($ctx, $message)?;
+        authorize!($permission, $api, $ctx);
+        $handler($api, $ctx, request).await
+    }};
+    (UnaryEncoded, $permission:ident, $handler:path, $api:ident, $ctx:ident, $message:ident) => {{
+        authorize!($permission, $api, $ctx);
         $handler($api, $ctx, $message).await
-    };
+    }};
     ($streaming:ident, $($unused:tt)*) => {
         unreachable!("a streaming method was routed as unary")
     };
@@ -39,6 +50,10 @@ macro_rules! call_stream_handler {
     (Download, $handler:path, $api:ident, $ctx:ident, $requests:ident, $responses:ident) => {
         $handler($api, $ctx, single_request(&mut $requests).await?, &mut $responses).await
     };
+    (LongUnary, $handler:path, $api:ident, $ctx:ident, $requests:ident, $responses:ident) => {{
+        let response = $handler($api, $ctx, single_request(&mut $requests).await?).await?;
+        Ok(stream::send(&mut $responses, response).await?)
+    }};
     (Subscription, $($arguments:tt)*) => {
         call_stream_handler!(Download, $($arguments)*)
     };
@@ -54,7 +69,9 @@ macro_rules! call_stream_handler {
 }
 
 macro_rules! define_dispatch {
-    ($($variant:ident: $service:ident, $name:literal, $mode:ident, $learner:ident, $handler:path;)*) => {
+    ($(
+        $variant:ident: $service:ident, $name:literal, $mode:ident, $learner:ident, $permission:ident, $handler:path, $paths:tt;
+    )*) => {
         impl Api {
             /// Runs a unary method on an encoded request. Panics if `method` is a streaming one.
             pub(crate) async fn call_unary(
@@ -67,7 +84,7 @@ macro_rules! define_dispatch {
                     return Err(Error::LearnerNotSupported.into());
                 }
                 match method {
-                    $(Rpc::$variant => call_unary_handler!($mode, $handler, self, ctx, message),)*
+                    $(Rpc::$variant => call_unary_handler!($mode, $permission, $handler, self, ctx, message),)*
                 }
             }
 
@@ -81,7 +98,8 @@ macro_rules! define_dispatch {
                 if self.server.is_learner() && method.on_learner() != OnLearner::Allow {
                     return Err(Error::LearnerNotSupported.into());
                 }
-                self.check_metadata(ctx, CallType::Stream)?;
+                self.check_metadata(ctx, if method.mode() == Mode::LongUnary { CallType::Unary } else { CallType::Stream })?;
+                self.authorize(ctx, method.permission()).await?;
                 match method {
                     $(Rpc::$variant => call_stream_handler!($mode, $handler, self, ctx, requests, responses),)*
                 }

@@ -3,7 +3,10 @@
 //! [`dispatch`] decodes each request and checks its metadata before it calls a handler. The other
 //! modules hold the handlers, one module per service.
 
+mod access;
+mod auth;
 mod cluster;
+mod concurrency;
 mod dispatch;
 mod encode;
 mod health;

@@ -46,7 +46,13 @@ fn exchange<M: Message + Default>(fixture: &Fixture, method: Rpc, requests: &[im
     }
     drop(request_tx);
     let (peer, budget) = (Peer { addr: PeerAddr::Local, tls: false, common_name: None }, Budget::new(usize::MAX));
-    let ctx = RequestContext { peer: &peer, metadata: &NoMetadata, response_budget: &budget, retained_budget: &budget };
+    let ctx = RequestContext {
+        peer: &peer,
+        metadata: &NoMetadata,
+        response_budget: &budget,
+        retained_budget: &budget,
+        common_name_is_user: true,
+    };
     smol::block_on(fixture.api.call_stream(method, &ctx, RequestChannel(Box::pin(request_rx)), ResponseChannel(response_tx)))?;
     Ok(std::iter::from_fn(|| response_rx.try_recv().ok()).map(|message| M::decode(message).unwrap()).collect())
 }
