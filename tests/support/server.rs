@@ -16,7 +16,7 @@ use rustix::process::Signal;
 use rustls::ClientConfig;
 use tempfile::TempDir;
 
-use super::grpc::Client;
+use super::grpc::{Client, Code, Status};
 use super::requests::key;
 use super::wait::{DEADLINE, until};
 use super::{Certs, under_test};
@@ -326,11 +326,14 @@ impl Server {
         self.child.as_mut().is_none_or(|child| child.try_wait().unwrap().is_some())
     }
 
-    /// Whether the server currently serves a linearizable read.
+    /// Whether the server currently serves a linearizable read, or rejects it only for lack of credentials.
     pub fn is_serving(&self) -> bool {
         Client::connect(&self.target()).is_ok_and(|client| {
             let request = RangeRequest { limit: 1, ..key("ready?") };
-            client.try_call(&request).is_ok()
+            // etcd checks permissions after it has obtained the read index.
+            let is_denied =
+                |status: Status| status.message == "etcdserver: user name is empty" || status.code == Code::PermissionDenied;
+            client.try_call(&request).err().is_none_or(is_denied)
         })
     }
 
