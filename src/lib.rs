@@ -15,7 +15,7 @@
 //! | [`ctl`] | Operator commands, compatible with etcdctl | [`client`], [`migrate`], [`backup`], [`grpc`], [`pb`] |
 //! | [`client`] | The gRPC client of those commands | [`grpc`], [`http2`], [`pb`] |
 //! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |
-//! | [`migrate`] | Converts etcd's data directory and kine's SQLite file | [`backup`], [`server`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
+//! | [`migrate`] | Converts etcd's data directory and kine's SQLite file | [`backup`], [`server`], [`transport`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
 //! | [`backup`] | Backups in etcd's snapshot format, and restore | [`server`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
 //! | [`rpc`] | A gRPC and HTTP server, independent of etcd's API | [`grpc`], [`http2`] |
 //! | [`server`] | The event loop: proposes, applies, checkpoints, recovers | [`transport`], [`wal`], [`mvcc`], [`backend`], [`auth`], [`raft`], [`lease`], [`pb`] |
