@@ -120,9 +120,9 @@ impl Connection {
         self.call(&request, None).await.map(|response| response.token)
     }
 
-    /// Sets the authentication token for subsequent calls.
+    /// Sets the authentication token for subsequent calls. An empty token is not sent.
     pub fn set_token(&mut self, token: String) {
-        self.token = Some(token);
+        self.token = Some(token).filter(|token| !token.is_empty());
     }
 
     /// Whether the server has sent GOAWAY and accepts no new calls.
@@ -150,7 +150,8 @@ impl Connection {
     pub async fn get(&mut self, path: &str, accept: &str) -> Result<(u16, Bytes), Failure> {
         let headers =
             [(":method", "GET"), (":scheme", self.scheme), (":path", path), (":authority", &self.authority), ("accept", accept)];
-        let stream = self.http2.open_stream(headers);
+        let authorization = self.token.as_deref().map(|token| ("authorization", token));
+        let stream = self.http2.open_stream(headers.into_iter().chain(authorization));
         self.http2.send(stream, Bytes::new(), true);
         self.calls.insert(stream, CallState { is_plain_http: true, ..CallState::default() });
         while self.calls[&stream].end.is_none() {
@@ -200,6 +201,18 @@ impl Connection {
     /// Waits for the call's next response. Returns `None` once the call has ended with status OK.
     pub async fn next<R: Message + Default>(&mut self, call: CallId) -> Result<Option<R>, Failure> {
         self.next_message(call).await?.map(decode).transpose()
+    }
+
+    /// Waits until the call's first response starts to arrive or the call ends. Fails if the call
+    /// ended with an error and no response.
+    pub(super) async fn accepted(&mut self, call: CallId) -> Result<(), Failure> {
+        while let Some(state) = self.calls.get(&call.0).filter(|state| state.bytes.is_empty()) {
+            if state.end.is_some() {
+                return self.next_message(call).await.map(drop);
+            }
+            self.drive().await?;
+        }
+        Ok(())
     }
 
     async fn next_message(&mut self, call: CallId) -> Result<Option<Bytes>, Failure> {

@@ -63,6 +63,22 @@ unary! {
     HashKvRequest, "Maintenance/HashKV", HashKvResponse, true;
     MoveLeaderRequest, "Maintenance/MoveLeader", MoveLeaderResponse, false;
     AuthenticateRequest, "Auth/Authenticate", AuthenticateResponse, true;
+    AuthEnableRequest, "Auth/AuthEnable", AuthEnableResponse, false;
+    AuthDisableRequest, "Auth/AuthDisable", AuthDisableResponse, false;
+    AuthStatusRequest, "Auth/AuthStatus", AuthStatusResponse, true;
+    AuthUserAddRequest, "Auth/UserAdd", AuthUserAddResponse, false;
+    AuthUserGetRequest, "Auth/UserGet", AuthUserGetResponse, true;
+    AuthUserListRequest, "Auth/UserList", AuthUserListResponse, true;
+    AuthUserDeleteRequest, "Auth/UserDelete", AuthUserDeleteResponse, false;
+    AuthUserChangePasswordRequest, "Auth/UserChangePassword", AuthUserChangePasswordResponse, false;
+    AuthUserGrantRoleRequest, "Auth/UserGrantRole", AuthUserGrantRoleResponse, false;
+    AuthUserRevokeRoleRequest, "Auth/UserRevokeRole", AuthUserRevokeRoleResponse, false;
+    AuthRoleAddRequest, "Auth/RoleAdd", AuthRoleAddResponse, false;
+    AuthRoleGetRequest, "Auth/RoleGet", AuthRoleGetResponse, true;
+    AuthRoleListRequest, "Auth/RoleList", AuthRoleListResponse, true;
+    AuthRoleDeleteRequest, "Auth/RoleDelete", AuthRoleDeleteResponse, false;
+    AuthRoleGrantPermissionRequest, "Auth/RoleGrantPermission", AuthRoleGrantPermissionResponse, false;
+    AuthRoleRevokePermissionRequest, "Auth/RoleRevokePermission", AuthRoleRevokePermissionResponse, false;
 }
 
 /// The path of `RangeStream`, which takes a [`RangeRequest`] and streams the response in chunks.

@@ -4,10 +4,12 @@
 //! endpoint.rs    parses the addresses in `--endpoints`
 //! connection.rs  gRPC calls on one HTTP/2 connection: TCP or a Unix socket, with optional TLS
 //! methods.rs     maps each request type to its gRPC method and response type
+//! token.rs       obtains the authentication token, and decides when to renew it
 //! ```
 //!
 //! A call returns a response or a [`Failure`], which is worded like the errors of etcd's Go client.
-//! A request that a server may have received is retried only if it is read-only.
+//! A request that a server may have received is retried only if it is read-only, or if the
+//! server rejected its token.
 //!
 //! All I/O runs in the caller's task; there are no background threads or tasks. Dropping a future
 //! loses no data that has already arrived.
@@ -15,6 +17,7 @@
 mod connection;
 mod endpoint;
 mod methods;
+mod token;
 
 use std::fmt;
 use std::pin::{Pin, pin};
@@ -24,6 +27,9 @@ use bytes::Bytes;
 pub use connection::{CallId, Connection, REQUIRE_LEADER};
 pub use endpoint::Endpoint;
 pub use methods::{Method, RANGE_STREAM, Unary};
+use prost::Message;
+pub(crate) use token::Renewals;
+use token::Token;
 
 use crate::config::Tls;
 use crate::grpc::Code;
@@ -122,17 +128,22 @@ pub struct Client {
     next: usize,
     /// The error that ended the previous connection.
     last_error: Option<String>,
-    token: Option<String>,
+    token: Token,
 }
 
 impl Client {
     /// Creates a client. It connects on first use.
     pub fn new(options: Options) -> Client {
-        let token = match &options.credentials {
-            Credentials::Token(token) => Some(token.clone()),
-            Credentials::None | Credentials::User(..) => None,
-        };
+        let token = Token::new(&options.credentials);
         Client { options, connection: None, next: 0, last_error: None, token }
+    }
+
+    /// Creates a client with its own connection that starts with this client's token, which spares
+    /// the server a password check. It tries the endpoint at index `first` (modulo their number)
+    /// first.
+    pub(crate) fn sibling(&self, first: usize) -> Client {
+        let next = first % self.options.endpoints.len().max(1);
+        Client { token: self.token.clone(), next, ..Client::new(self.options.clone()) }
     }
 
     /// The settings that the client was created with.
@@ -148,9 +159,10 @@ impl Client {
 
     async fn exchange(&mut self, path: &str, read_only: bool, request: Bytes, limit: Option<Duration>) -> Result<Bytes, Failure> {
         let deadline = limit.map(|limit| Instant::now() + limit);
+        let mut renewals = Renewals::default();
         loop {
-            let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let connection = self.connection(deadline).await?;
+            let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let failure = match timeout_after(remaining, connection.exchange(path, request.clone(), remaining)).await {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(failure)) => failure,
@@ -163,9 +175,39 @@ impl Client {
                     self.connection = None;
                     return Err(failure);
                 }
+                Failure::Status { message, .. } if self.renew_token(&message, &mut renewals) => {}
                 failure => return Err(failure),
             }
         }
+    }
+
+    /// Starts a server-streaming call and waits until the server accepts it, renewing a rejected
+    /// token. The caller reads the responses with [`Connection::next`]. `limit` is sent as
+    /// `grpc-timeout`.
+    pub(crate) async fn start_stream(
+        &mut self,
+        path: &str,
+        request: &impl Message,
+        limit: Option<Duration>,
+    ) -> Result<(&mut Connection, CallId), Failure> {
+        let mut renewals = Renewals::default();
+        loop {
+            let connection = self.connection(None).await?;
+            let call = connection.start_call(path, limit, None);
+            connection.send(call, request, true)?;
+            match connection.accepted(call).await {
+                Ok(()) => return Ok((self.connection.as_mut().expect("connected above"), call)),
+                Err(Failure::Status { message, .. }) if self.renew_token(&message, &mut renewals) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Handles the error `message` of a request or a watch. Returns true if the server rejected the
+    /// token and the caller should send the request again: [`Client::connection`] then logs in
+    /// first.
+    pub(crate) fn renew_token(&mut self, message: &str, renewals: &mut Renewals) -> bool {
+        self.token.on_error(&self.options.credentials, message, renewals)
     }
 
     /// Returns the current connection, or tries the endpoints in turn until one connects. Fails
@@ -175,7 +217,7 @@ impl Client {
         if self.connection.as_ref().is_some_and(Connection::is_draining) {
             self.connection = None;
         }
-        if self.connection.is_none() {
+        if self.connection.is_none() || self.token == Token::Needed {
             let remaining = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let mut because = self.last_error.take();
             self.connection = Some(loop {
@@ -203,8 +245,18 @@ impl Client {
         self.connection.as_mut()
     }
 
-    /// Connects to the next endpoint and authenticates.
+    /// Logs in if a token is needed, on the current connection or else on a new one.
     async fn connect(&mut self) -> Result<Connection, Failure> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.dial().await?,
+        };
+        self.token.attach(&self.options.credentials, &mut connection).await?;
+        Ok(connection)
+    }
+
+    /// Connects to the next endpoint.
+    async fn dial(&mut self) -> Result<Connection, Failure> {
         let Some(endpoint) = self.options.endpoints.get(self.next) else {
             return Err(Failure::Options("no endpoints to connect to: set --endpoints".into()));
         };
@@ -212,16 +264,7 @@ impl Client {
         // An endpoint that drops packets would otherwise delay the others by minutes.
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero() && self.options.endpoints.len() > 1);
         let timed_out = || Err(Failure::Lost(format!("cannot reach {}: connection timed out", endpoint.text)));
-        let mut connection = timeout_after(limit, Connection::open(endpoint, &self.options)).await.unwrap_or_else(timed_out)?;
-        if let Credentials::User(name, password) = &self.options.credentials
-            && self.token.is_none()
-        {
-            self.token = Some(connection.authenticate(name, password).await?);
-        }
-        if let Some(token) = &self.token {
-            connection.set_token(token.clone());
-        }
-        Ok(connection)
+        timeout_after(limit, Connection::open(endpoint, &self.options)).await.unwrap_or_else(timed_out)
     }
 
     /// Drops the connection. `why` is reported if reconnecting times out.

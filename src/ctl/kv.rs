@@ -164,9 +164,7 @@ pub fn get(line: &CommandLine) -> Result<(), Exit> {
 fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeResponse, Exit> {
     let limit = session.timeout;
     let receive = async {
-        let connection = session.client.connection(None).await?;
-        let call = connection.start_call(RANGE_STREAM, Some(limit), None);
-        connection.send(call, request, true)?;
+        let (connection, call) = session.client.start_stream(RANGE_STREAM, request, Some(limit)).await?;
         let mut merged = RangeResponse::default();
         while let Some(chunk) = connection.next::<RangeStreamResponse>(call).await? {
             let chunk = chunk.range_response.unwrap_or_default();

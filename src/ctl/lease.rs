@@ -10,7 +10,7 @@ use super::flags::{CommandLine, Flag, integer, lease_id, switch};
 use super::format::{self, Revoked, TimeToLive};
 use super::output::Format;
 use super::session::Session;
-use crate::client::{Client, Connection, Failure, Method, block_on, timeout_after};
+use crate::client::{Client, Connection, Failure, Method, Renewals, block_on, timeout_after};
 use crate::grpc::Code;
 use crate::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
@@ -124,11 +124,13 @@ impl KeepAlive {
 /// response arrives within `attempt_timeout`. The timeout is needed because a connection to a
 /// machine that lost power reports no error for a long time.
 async fn renew(client: &mut Client, id: i64, attempt_timeout: Option<Duration>) -> Result<LeaseKeepAliveResponse, Failure> {
+    let mut renewals = Renewals::default();
     loop {
         let connection = client.connection(None).await?;
         let result = timeout_after(attempt_timeout, renew_on(connection, id)).await;
         match result.unwrap_or_else(|| Err(Failure::Lost("the keep-alive request timed out".into()))) {
             Err(Failure::Lost(why) | Failure::Status { code: Code::Unavailable, message: why }) => client.disconnect(why),
+            Err(Failure::Status { message, .. }) if client.renew_token(&message, &mut renewals) => {}
             outcome => return outcome,
         }
     }

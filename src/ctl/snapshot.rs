@@ -85,9 +85,9 @@ fn save_running(line: &CommandLine, session: &mut Session, path: &Path) -> Resul
 }
 
 async fn download(session: &mut Session, file: &mut PendingFile, progress: Progress<'_>) -> Result<String, Exit> {
-    let connection = session.client.connection(Some(Instant::now() + session.timeout)).await?;
-    let call = connection.start_call(SnapshotRequest::PATH, None, None);
-    connection.send(call, &SnapshotRequest {}, true)?;
+    // The transfer may have no time limit, but connecting has one.
+    session.client.connection(Some(Instant::now() + session.timeout)).await?;
+    let (connection, call) = session.client.start_stream(SnapshotRequest::PATH, &SnapshotRequest {}, None).await?;
     let (mut verifier, mut version, mut done) = (Verifier::new(), String::new(), 0);
     while let Some(response) = connection.next::<SnapshotResponse>(call).await? {
         verifier.update(&response.blob);

@@ -1,7 +1,7 @@
 //! Watches on one gRPC stream. After a reconnect, each watch resumes after the last revision that
 //! it received.
 
-use crate::client::{CallId, Client, Failure, Method, REQUIRE_LEADER};
+use crate::client::{CallId, Client, Failure, Method, REQUIRE_LEADER, Renewals};
 use crate::grpc::Code;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
@@ -15,6 +15,8 @@ pub struct WatchStream {
     count: usize,
     /// Whether progress was requested while no stream was open.
     wants_progress: bool,
+    /// The token renewals since the server last accepted a watch.
+    renewals: Renewals,
 }
 
 struct OpenWatch {
@@ -96,14 +98,19 @@ impl WatchStream {
                     *self.call.insert(call)
                 }
             };
-            match connection.next(call).await {
+            match connection.next::<WatchResponse>(call).await {
+                Ok(Some(response)) if response.canceled && client.renew_token(&response.cancel_reason, &mut self.renewals) => {
+                    // A stream keeps the token that it started with.
+                    client.connected().expect("the response came from it").cancel(call);
+                    self.call = None;
+                }
                 Ok(Some(response)) => {
                     if let Some(notification) = self.track(response) {
                         if notification.response.canceled {
                             // The server keeps the watch until the client cancels it too, and sends
                             // no progress while that watch lags.
                             let cancel = WatchCancelRequest { watch_id: notification.response.watch_id };
-                            connection.send(call, &request(RequestUnion::CancelRequest(cancel)), false)?;
+                            self.send(client, request(RequestUnion::CancelRequest(cancel)))?;
                         }
                         return Ok(notification);
                     }
@@ -112,6 +119,7 @@ impl WatchStream {
                     client.disconnect("the server closed the watch stream".into());
                     self.call = None;
                 }
+                Err(Failure::Status { message, .. }) if client.renew_token(&message, &mut self.renewals) => self.call = None,
                 Err(failure) => return Err(failure),
             }
         }
@@ -129,6 +137,7 @@ impl WatchStream {
                 watch.create.start_revision = revision + 1;
             }
             if !response.canceled {
+                self.renewals = Renewals::default();
                 return None;
             }
         }
