@@ -7,7 +7,9 @@ use super::native::Native;
 use super::registry::Registry;
 use super::status::Status;
 use super::verify::Verify;
-use super::{endpoint, kv, lease, lock, maintenance, member, mirror, session, snapshot, txn, watch};
+use super::{
+    auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, role, session, snapshot, txn, user, watch,
+};
 use crate::config::ETCD_VERSION;
 use crate::config::value::{Form, quote};
 
@@ -61,11 +63,73 @@ const SNAPSHOT: Command = group(
 );
 const VERIFY: Command =
     native("verify", "Check a stopped member's data directory, or salvage a corrupt one", Native::of::<Verify>());
+const AUTH: Command = group(
+    "auth",
+    "Turn authentication on or off",
+    &[],
+    &[
+        command("enable", "", "Require clients to log in; the user root must exist", &[], auth::enable),
+        command("disable", "", "Let every client do everything; users and roles are kept", &[], auth::disable),
+        command("status", "", "Show whether authentication is enabled", &[], auth::status),
+    ],
+);
+const USER: Command = group(
+    "user",
+    "Manage users, their passwords and their roles",
+    &[],
+    &[
+        command("add", "NAME[:PASSWORD]", "Create a user; asks for the password if none is given", user::ADD, user::add),
+        command("delete", "NAME", "Delete a user", &[], user::delete),
+        command("get", "NAME", "Show a user's roles", user::GET, user::get),
+        command("list", "", "List the names of all users", &[], user::list),
+        command("passwd", "NAME", "Change a user's password", user::PASSWD, user::passwd),
+        command("grant-role", "NAME ROLE", "Give a role to a user", &[], user::grant_role),
+        command("revoke-role", "NAME ROLE", "Take a role from a user", &[], user::revoke_role),
+    ],
+);
+const ROLE: Command = group(
+    "role",
+    "Manage roles, which permit reading and writing ranges of keys",
+    &[],
+    &[
+        command("add", "ROLE", "Create a role without permissions", &[], role::add),
+        command("delete", "ROLE", "Delete a role and take it from all users", &[], role::delete),
+        command("get", "ROLE", "Show a role's permissions", &[], role::get),
+        command("list", "", "List the names of all roles", &[], role::list),
+        command(
+            "grant-permission",
+            "ROLE read|write|readwrite KEY [END]",
+            "Permit access to a key, or to the keys from KEY up to but excluding END",
+            role::RANGE,
+            role::grant_permission,
+        ),
+        command(
+            "revoke-permission",
+            "ROLE KEY [END]",
+            "Remove the permission that was granted for exactly this key or range",
+            role::RANGE,
+            role::revoke_permission,
+        ),
+    ],
+);
+const CHECK: Command = group(
+    "check",
+    "Test a cluster under load",
+    &[],
+    &[command("perf", "", "Write keys at a fixed rate, and check the throughput and latency", check::PERF, check::perf)],
+);
+const COMPLETION: Command = command(
+    "completion",
+    "bash|zsh|fish|powershell",
+    "Print a script that makes the shell complete commands and flags",
+    completion::FLAGS,
+    completion::completion,
+);
 const OPTIONS: Command = command("options", "", "List the global flags, such as --endpoints and --cacert", &[], global_flags);
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
-const LOW_PRIORITY: [&str; 2] = [SNAPSHOT.name, VERIFY.name];
+const LOW_PRIORITY: [&str; 6] = [SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
 
 /// The commands when the binary is named `etcdutl`.
 static ETCDUTL: Command = group(
@@ -75,7 +139,8 @@ static ETCDUTL: Command = group(
     &[SNAPSHOT, VERIFY, command("version", "", "Print the version", &[], |_| version("etcdutl")), OPTIONS],
 );
 
-static ROOT: Command = group(
+/// The commands of `bramble` and `etcdctl`.
+pub static ROOT: Command = group(
     "",
     "Read and write keys, and operate a Bramble or etcd cluster. Accepts etcdctl's syntax.",
     &[],
@@ -169,6 +234,9 @@ static ROOT: Command = group(
                 command("disarm", "", "Clear all alarms; fix their cause first", &[], maintenance::alarm_disarm),
             ],
         ),
+        AUTH,
+        USER,
+        ROLE,
         native("registry", "Inspect the objects that Kubernetes stores, and its writes", Native::of::<Registry>()),
         native("status", "Show a summary of a Bramble member's health, cluster and storage", Native::of::<Status>()),
         command(
@@ -180,6 +248,8 @@ static ROOT: Command = group(
         ),
         SNAPSHOT,
         VERIFY,
+        CHECK,
+        COMPLETION,
         command("version", "", "Print the version", &[], |_| version("etcdctl")),
         OPTIONS,
     ],
@@ -198,6 +268,7 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
     // etcdutl reads no environment variables.
     let (root, env) = if name == "etcdutl" { (&ETCDUTL, &[][..]) } else { (&ROOT, env) };
     let mut line = initial_line(root, args);
+    name.clone_into(&mut line.program);
     let mut words = args.iter().map(String::as_str);
     let mut path = vec![root];
     loop {
@@ -295,6 +366,13 @@ mod tests {
 
     fn names_command(line: &str) -> bool {
         is_command(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn abbreviations_prefer_common_commands() {
+        for (word, name) in [("a", "alarm"), ("au", "auth"), ("comp", "compaction"), ("ch", "check"), ("r", "registry")] {
+            assert_eq!(ROOT.find(word).map(|command| command.name), Some(name));
+        }
     }
 
     #[test]

@@ -36,7 +36,8 @@ pub fn took(start: Instant) -> String {
 
 /// `endpoint health`: checks all endpoints concurrently and reports them in completion order.
 pub fn health(line: &CommandLine) -> Result<(), Exit> {
-    let mut session = Session::open(line)?;
+    // A failed login is reported as the error of its endpoint.
+    let mut session = Session::new(line)?;
     let limit = session.timeout;
     let endpoints = endpoints(line, &mut session)?;
     let checks: FuturesUnordered<_> = endpoints

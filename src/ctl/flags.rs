@@ -39,6 +39,8 @@ pub const fn switch(name: &'static str, about: &'static str) -> Flag {
 pub struct CommandLine {
     flags: Vec<Flag>,
     given: Vec<(&'static str, String)>,
+    /// The name under which the program runs.
+    pub program: String,
     /// The positional arguments.
     pub args: Vec<String>,
     /// The number of positional arguments before `--`, if `--` is present.

@@ -71,7 +71,7 @@ fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
 }
 
 /// Returns a stream of SIGTERM and SIGINT.
-fn signals() -> Result<Signals, Exit> {
+pub fn signals() -> Result<Signals, Exit> {
     Signals::new([Signal::Term, Signal::Int]).map_err(|error| Exit::error(format!("cannot wait for signals: {error}")))
 }
 
@@ -79,7 +79,7 @@ fn signals() -> Result<Signals, Exit> {
 fn campaign(line: &CommandLine, name: &str, value: &str, ttl: i64, command: &[String]) -> Result<(), Exit> {
     let mut queue = Queue::open(line, name)?;
     // The lease is renewed on a second connection, because the first is busy waiting.
-    let mut lease_client = queue.session.client_for(&line.list("endpoints"));
+    let mut lease_client = queue.session.client.sibling(0);
     let limit = Some(queue.session.timeout);
     let lease = block_on(lease_client.call(&LeaseGrantRequest { ttl, id: 0 }, limit))?;
     let outcome = queue.acquire_and_hold(value, &lease, &mut lease_client, command);

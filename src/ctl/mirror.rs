@@ -10,7 +10,7 @@ use smol::Timer;
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::kv::prefix_end;
-use super::session::{Session, TlsFlags, credentials, tls};
+use super::session::{Session, TlsFlags, log_in, login, tls};
 use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, Endpoint, Failure, Options, block_on};
 use crate::config::value::Form;
@@ -30,7 +30,7 @@ pub const FLAGS: &[Flag] = &[
     flag("dest-cert", Form::Text, "", "PEM file with the client certificate for the destination"),
     flag("dest-key", Form::Text, "", "PEM file with the private key of --dest-cert"),
     flag("dest-insecure-transport", Form::Bool, "true", "like --insecure-transport, for the destination"),
-    flag("dest-user", Form::Text, "", "log in to the destination as NAME or NAME:PASSWORD"),
+    flag("dest-user", Form::Text, "", "log in to the destination as NAME:PASSWORD, or as NAME with a password prompt"),
     flag("dest-password", Form::Text, "", "password for --dest-user, which is then taken as the name only"),
 ];
 
@@ -95,6 +95,8 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
         let why = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(Exit::bad_args(why));
     }
+    // etcdctl asks for the destination's password first.
+    let credentials = login(line.text("dest-user"), line.text("dest-password"), "Destination Password: ")?;
     let mut session = Session::open(line)?;
     let prefix = line.text("prefix");
     let new_prefix = match line.text("dest-prefix") {
@@ -106,7 +108,7 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
         endpoints: vec![Endpoint::parse(endpoint)],
         tls: tls(line, &TlsFlags { ca: "dest-cacert", cert: "dest-cert", key: "dest-key" })?,
         always_tls: !line.is_on("dest-insecure-transport"),
-        credentials: credentials("", line.text("dest-user"), line.text("dest-password"))?,
+        credentials,
         ..session.client.options().clone()
     };
     let mut mirror = Mirror {
@@ -119,6 +121,7 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
         count: 0,
         reported: Instant::now(),
     };
+    log_in(&mut mirror.destination, session.timeout)?;
     let since = line.number("rev");
     block_on(async {
         let revision = if since > 0 { since - 1 } else { copy_existing(&mut session.client, &mut mirror).await? };

@@ -7,6 +7,7 @@
 //! flags.rs         the parser for etcdctl's command-line syntax
 //! native.rs        the adapter from that syntax to argh, for Bramble's own commands
 //! session.rs       global flags, and the client and output that they configure
+//! password.rs      password prompts
 //! output.rs        buffered stdout and tables
 //! format/          each response type in each output format
 //! watch_stream.rs  watches that resume after a reconnect
@@ -32,7 +33,10 @@ macro_rules! eprintln_lossy {
     }};
 }
 
+mod auth;
+mod check;
 mod commands;
+mod completion;
 mod endpoint;
 mod flags;
 mod format;
@@ -45,13 +49,16 @@ mod member;
 mod mirror;
 mod native;
 mod output;
+mod password;
 mod progress;
 mod registry;
+mod role;
 mod session;
 mod snapshot;
 mod status;
 mod tokenize;
 mod txn;
+mod user;
 mod verify;
 mod watch;
 mod watch_stream;

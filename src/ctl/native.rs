@@ -23,7 +23,8 @@ type ParseAndRun = fn(&[&str], &[&str], &CommandLine) -> Result<Result<(), Exit>
 
 /// A type-erased [`Run`], for the command table.
 pub struct Native {
-    info: fn() -> CommandInfoWithArgs,
+    /// Returns the command's flags and subcommands.
+    pub info: fn() -> CommandInfoWithArgs,
     parse_and_run: ParseAndRun,
 }
 

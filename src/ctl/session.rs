@@ -1,12 +1,13 @@
 //! The global flags, and the client and output that they configure.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::format::Printable;
 use super::output::{Format, Output};
+use super::password;
 use crate::client::{Client, Credentials, Endpoint, Options, Unary, block_on};
 use crate::config::value::Form;
 use crate::config::{Tls, TlsVersion};
@@ -43,7 +44,7 @@ pub const FLAGS: &[Flag] = &[
         "set to false to use TLS for endpoints without a scheme, even with no PEM files",
     ),
     switch("insecure-skip-tls-verify", "accept any server certificate; use only for testing"),
-    flag("user", Form::Text, "", "log in as NAME or NAME:PASSWORD, if the cluster has authentication enabled"),
+    flag("user", Form::Text, "", "log in as NAME:PASSWORD, or as NAME with a password prompt"),
     flag("password", Form::Text, "", "password for --user, which is then taken as the name only"),
     flag("auth-jwt-token", Form::Text, "", "authenticate with this token instead of --user"),
     switch("debug", "ignored; accepted for compatibility with etcdctl"),
@@ -65,8 +66,15 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates a session from the global flags. It does not connect yet.
+    /// Creates a session from the global flags, and logs in if they name a user.
     pub fn open(line: &CommandLine) -> Result<Session, Exit> {
+        let mut session = Session::new(line)?;
+        log_in(&mut session.client, session.timeout)?;
+        Ok(session)
+    }
+
+    /// Creates a session from the global flags without connecting.
+    pub fn new(line: &CommandLine) -> Result<Session, Exit> {
         let format = Format::requested(line)?;
         let out = Output::new(line.is_on("hex"));
         Ok(Session { client: Client::new(options(line)?), out, format, timeout: line.duration("command-timeout") })
@@ -92,6 +100,16 @@ impl Session {
     pub fn show(&mut self, response: &dyn Printable) -> Result<(), Exit> {
         show(response, self.format, &mut self.out)
     }
+}
+
+/// Logs in within `timeout`, if the client has a user name and a password. As in etcdctl, a failure
+/// has the exit code of a connection error, whatever the command.
+pub fn log_in(client: &mut Client, timeout: Duration) -> Result<(), Exit> {
+    if matches!(client.options().credentials, Credentials::User(..)) {
+        block_on(client.connection(Some(Instant::now() + timeout)))
+            .map_err(|failure| Exit::bad_connection(Exit::from(failure).text))?;
+    }
+    Ok(())
 }
 
 /// Prints a response in `format` and flushes it.
@@ -160,15 +178,19 @@ pub fn credentials(token: &str, user: &str, password: &str) -> Result<Credential
     if !token.is_empty() {
         return Ok(Credentials::Token(token.to_owned()));
     }
-    if user.is_empty() {
-        return Ok(Credentials::None);
-    }
+    login(user, password, "Password: ")
+}
+
+/// Builds the credentials from the values of a user flag and a password flag. If neither holds a
+/// password, it asks for one with `prompt`.
+pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, Exit> {
     let (name, password) = match user.split_once(':') {
-        _ if !password.is_empty() => (user, password),
-        Some(both) => both,
-        None => {
-            return Err(Exit::bad_args(format!("no password for user {user}: use --password or --user {user}:PASSWORD")));
-        }
+        _ if user.is_empty() => return Ok(Credentials::None),
+        _ if !password.is_empty() => (user, password.to_owned()),
+        Some((name, password)) => (name, password.to_owned()),
+        None => (user, password::ask(prompt).map_err(Exit::error)?),
     };
-    Ok(Credentials::User(name.to_owned(), password.to_owned()))
+    // etcd's Go client then sends no token either, which leaves the certificate as the identity.
+    let is_incomplete = name.is_empty() || password.is_empty();
+    Ok(if is_incomplete { Credentials::None } else { Credentials::User(name.to_owned(), password) })
 }

@@ -25,7 +25,7 @@ impl Run for Status {
 }
 
 fn status(line: &CommandLine) -> Result<(), Exit> {
-    let mut session = Session::open(line)?;
+    let mut session = Session::new(line)?;
     let accept = match session.format {
         Format::Simple => "text/plain",
         Format::Json => "application/json",

@@ -157,6 +157,31 @@ omitempty! {
         compact_revision: i64,
         hash_revision: i64,
     }
+
+    #[serde(rename_all = "camelCase")]
+    struct AuthStatus {
+        header: Option<Header>,
+        enabled: bool,
+        auth_revision: u64,
+    }
+
+    struct Names<'a> {
+        header: Option<Header>,
+        users: &'a [String],
+        roles: &'a [String],
+    }
+
+    struct Permission<'a> {
+        #[serde(rename = "permType")]
+        perm_type: i32,
+        key: Base64<'a>,
+        range_end: Base64<'a>,
+    }
+
+    struct Role<'a> {
+        header: Option<Header>,
+        perm: Vec<Permission<'a>>,
+    }
 }
 
 /// One result of a transaction. Go wraps a protobuf `oneof` in an object named after it.
@@ -357,6 +382,24 @@ pub fn hashes(responses: &[(String, pb::HashKvResponse)]) -> String {
         EndpointHash { endpoint, hash: HashKv { header: header(&response.header), hash, compact_revision, hash_revision } }
     });
     list(&items.collect::<Vec<_>>())
+}
+
+pub fn auth_status(response: &pb::AuthStatusResponse) -> String {
+    to_string(&AuthStatus { header: header(&response.header), enabled: response.enabled, auth_revision: response.auth_revision })
+}
+
+/// Encodes a response that lists either users or roles.
+pub fn names(response_header: &Option<pb::ResponseHeader>, users: &[String], roles: &[String]) -> String {
+    to_string(&Names { header: header(response_header), users, roles })
+}
+
+pub fn role(response: &pb::AuthRoleGetResponse) -> String {
+    let permissions = response.perm.iter().map(|permission| Permission {
+        perm_type: permission.perm_type,
+        key: Base64(&permission.key),
+        range_end: Base64(&permission.range_end),
+    });
+    to_string(&Role { header: header(&response.header), perm: permissions.collect() })
 }
 
 // The Go client's lease responses embed the header, so its fields appear at the top level.

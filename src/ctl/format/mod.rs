@@ -1,6 +1,7 @@
 //! Prints responses in each of etcdctl's output formats. As in etcdctl, an unsupported format is
 //! reported only after the request was made.
 
+mod auth;
 mod cluster;
 mod json;
 mod kv;
@@ -10,6 +11,7 @@ mod snapshot;
 
 use prost::Message;
 
+pub use auth::{Acknowledged, RoleDetails, UserDetails};
 pub use cluster::{HashReport, Health, HealthReport, LeaderTransfer, MembershipChange, StatusReport};
 pub use lease::{Revoked, TimeToLive};
 pub use listing::Listing;

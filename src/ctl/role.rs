@@ -1,0 +1,109 @@
+//! `role add|delete|get|list|grant-permission|revoke-permission`
+
+use bytes::Bytes;
+
+use super::Exit;
+use super::flags::{CommandLine, Flag, switch};
+use super::format::{Acknowledged, RoleDetails};
+use super::kv::prefix_end;
+use super::session::Session;
+use crate::pb::authpb::{Permission, permission};
+use crate::pb::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
+    AuthRoleRevokePermissionRequest,
+};
+
+/// Flags of `role grant-permission` and `role revoke-permission`.
+pub const RANGE: &[Flag] =
+    &[switch("prefix", "select all keys that start with KEY"), switch("from-key", "select KEY and all keys that sort after it")];
+
+/// The only argument of the subcommand `command`.
+fn role_name<'a>(line: &'a CommandLine, command: &str) -> Result<&'a str, Exit> {
+    let [name] = &line.args[..] else {
+        return Err(Exit::bad_args(format!("role {command} command requires role name as its argument")));
+    };
+    Ok(name)
+}
+
+/// `role add ROLE`
+pub fn add(line: &CommandLine) -> Result<(), Exit> {
+    let role = role_name(line, "add")?;
+    let mut session = Session::open(line)?;
+    let response = session.call(&AuthRoleAddRequest { name: role.into() })?;
+    session.show(&Acknowledged::new(response.header, format!("Role {role} created")))
+}
+
+/// `role delete ROLE`
+pub fn delete(line: &CommandLine) -> Result<(), Exit> {
+    let role = role_name(line, "delete")?;
+    let mut session = Session::open(line)?;
+    let response = session.call(&AuthRoleDeleteRequest { role: role.into() })?;
+    session.show(&Acknowledged::new(response.header, format!("Role {role} deleted")))
+}
+
+/// `role get ROLE`
+pub fn get(line: &CommandLine) -> Result<(), Exit> {
+    let role = role_name(line, "get")?;
+    let mut session = Session::open(line)?;
+    let response = session.call(&AuthRoleGetRequest { role: role.into() })?;
+    session.show(&RoleDetails(role, response))
+}
+
+/// `role list`
+pub fn list(line: &CommandLine) -> Result<(), Exit> {
+    if !line.args.is_empty() {
+        return Err(Exit::bad_args("role list command requires no arguments"));
+    }
+    let mut session = Session::open(line)?;
+    let response = session.call(&AuthRoleListRequest {})?;
+    session.show(&response)
+}
+
+/// `role grant-permission ROLE TYPE KEY [END]`
+pub fn grant_permission(line: &CommandLine) -> Result<(), Exit> {
+    let [role, kind, key, rest @ ..] = &line.args[..] else {
+        return Err(Exit::bad_args("role grant command requires role name, permission type, and key [endkey] as its argument"));
+    };
+    let kind = permission::Type::from_str_name(&kind.to_uppercase())
+        .ok_or_else(|| Exit::bad_args(format!("invalid permission type: {kind}")))?;
+    let (key, range_end) = range(line, key, rest.first())?;
+    let perm = Some(Permission { perm_type: kind.into(), key, range_end });
+    let mut session = Session::open(line)?;
+    let response = session.call(&AuthRoleGrantPermissionRequest { name: role.clone(), perm })?;
+    session.show(&Acknowledged::new(response.header, format!("Role {role} updated")))
+}
+
+/// `role revoke-permission ROLE KEY [END]`
+pub fn revoke_permission(line: &CommandLine) -> Result<(), Exit> {
+    let [role, start, rest @ ..] = &line.args[..] else {
+        return Err(Exit::bad_args("role revoke-permission command requires role name and key [endkey] as its argument"));
+    };
+    let (key, range_end) = range(line, start, rest.first())?;
+    // The end of a prefix need not be UTF-8.
+    let keys = match &range_end[..] {
+        [] => format!("key {start}").into_bytes(),
+        [0] => format!("range [{start}, <open ended>").into_bytes(),
+        end => [b"range [", start.as_bytes(), b", ", end, b")"].concat(),
+    };
+    let mut session = Session::open(line)?;
+    let response = session.call(&AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end })?;
+    let text = [&b"Permission of "[..], &keys, b" is revoked from role ", role.as_bytes()].concat();
+    session.show(&Acknowledged::new(response.header, text))
+}
+
+/// The key and the range end of a permission.
+fn range(line: &CommandLine, key: &str, end: Option<&String>) -> Result<(Bytes, Bytes), Exit> {
+    // A permission cannot start at the empty key, so that stands for the smallest key. etcdctl
+    // ignores END in this case.
+    let (start, end) = if key.is_empty() { ("\0", None) } else { (key, end) };
+    let range_end = match (end, line.is_on("prefix"), line.is_on("from-key")) {
+        (None, false, false) => Vec::new(),
+        (None, true, false) => prefix_end(key.as_bytes()),
+        (None, false, true) => vec![0],
+        (None, true, true) => return Err(Exit::bad_args("--from-key and --prefix flags are mutually exclusive")),
+        (Some(end), false, false) => end.clone().into_bytes(),
+        (Some(_), true, _) => return Err(Exit::bad_args("unexpected endkey argument with --prefix flag")),
+        (Some(_), false, true) => return Err(Exit::bad_args("unexpected endkey argument with --from-key flag")),
+    };
+    Ok((Bytes::copy_from_slice(start.as_bytes()), range_end.into()))
+}
