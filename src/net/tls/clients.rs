@@ -1,9 +1,9 @@
 //! Verifies client certificates: signed by a trusted CA, not revoked, and with an allowed name.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -11,15 +11,16 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use super::names::{AllowedNames, TrustedCertificates};
+use super::names::AllowedNames;
+use super::x509::{Purpose, TrustStore};
 
-/// rustls's client verification, extended by etcd's rules.
+/// Verifies clients by etcd's rules.
 #[derive(Debug)]
 pub struct ClientVerifier {
-    /// rustls's chain verification.
-    pub inner: Arc<dyn ClientCertVerifier>,
-    /// Certificates that are trusted directly.
-    pub trusted: TrustedCertificates,
+    /// The trusted CAs.
+    pub trusted: TrustStore,
+    /// The subjects of `trusted`.
+    pub subjects: Vec<DistinguishedName>,
     /// Serial numbers of revoked certificates.
     pub revoked: HashSet<Vec<u8>>,
     /// The names of which a client must have one.
@@ -33,21 +34,18 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = match self.inner.verify_client_cert(end_entity, intermediates, now) {
-            Err(_) if self.trusted.contains_valid(end_entity, now) => ClientCertVerified::assertion(),
-            verified => verified?,
-        };
+        self.trusted.verify(end_entity, intermediates, Purpose::Client, now)?;
         for certificate in std::iter::once(end_entity).chain(intermediates) {
             if !self.revoked.is_empty() && self.revoked.contains(&serial(certificate)?) {
                 return Err(CertificateError::Revoked.into());
             }
         }
         self.names.check(end_entity)?;
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        &self.subjects
     }
 
     fn client_auth_mandatory(&self) -> bool {
@@ -60,7 +58,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, certificate, signed)
+        verify_tls12_signature(message, certificate, signed, &self.trusted.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -69,11 +67,11 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.trusted.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.trusted.algorithms.supported_schemes()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::net::stream::Stream;
 
 /// Performs the client side of TLS handshakes.
 pub struct TlsConnector {
-    files: Reloadable<ClientConfig>,
+    files: Arc<Reloadable<ClientConfig>>,
 }
 
 impl TlsConnector {

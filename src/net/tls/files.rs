@@ -4,20 +4,20 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
+use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
-use rustls::{
-    CertificateError, CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
-};
+use rustls::{CertificateError, CipherSuite, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::clients::{ClientVerifier, revoked_serials};
 use super::explain_certificate_error;
-use super::names::{AllowedNames, TrustedCertificates};
+use super::names::AllowedNames;
 use super::servers::{ServerVerifier, TrustAll, system_cas};
+use super::x509::TrustStore;
 use crate::config::{Tls, TlsVersion};
 
 /// Builds the configuration of a listener. The error is a complete log message.
@@ -31,7 +31,7 @@ pub fn server_config(tls: &Tls) -> Result<Arc<ServerConfig>, String> {
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&versions(tls)?)
         .map_err(|error| format!("the TLS versions and --cipher-suites are incompatible: {error}"))?;
-    let builder = match client_verifier(tls, provider)? {
+    let builder = match client_verifier(tls, &provider)? {
         Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
         None => builder.with_no_client_auth(),
     };
@@ -40,8 +40,8 @@ pub fn server_config(tls: &Tls) -> Result<Arc<ServerConfig>, String> {
     // A client orders suites for its own CPU. Without AES instructions, AES costs this server far
     // more than ChaCha20 costs any client.
     config.ignore_client_order = !has_aes();
-    // Session resumption would skip verifying the client's certificate, which may have been
-    // revoked.
+    // Session resumption would skip verifying the client's certificate, which may have expired
+    // or been revoked.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -53,18 +53,16 @@ pub fn client_config(tls: &Tls) -> Result<Arc<ClientConfig>, String> {
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&versions(tls)?)
         .map_err(|error| format!("the TLS versions and --cipher-suites are incompatible: {error}"))?;
-    let builder = match &tls.trusted_ca_file {
-        Some(file) => builder.dangerous().with_custom_certificate_verifier(Arc::new(server_verifier(tls, file, provider)?)),
-        None if tls.auto_tls => builder.dangerous().with_custom_certificate_verifier(Arc::new(TrustAll(provider))),
-        None => builder.with_root_certificates(system_cas()),
-    };
+    let builder = builder.dangerous().with_custom_certificate_verifier(server_verifier(tls, provider)?);
     let own = [(&tls.client_cert_file, &tls.client_key_file), (&tls.cert_file, &tls.key_file)];
-    let config = match own.into_iter().find_map(|(cert, key)| cert.as_ref().zip(key.as_ref())) {
+    let mut config = match own.into_iter().find_map(|(cert, key)| cert.as_ref().zip(key.as_ref())) {
         Some((cert_file, key_file)) => builder
             .with_client_auth_cert(certificates("certificate", cert_file)?, private_key(key_file)?)
             .map_err(|error| key_pair_error(error, cert_file, key_file))?,
         None => builder.with_no_client_auth(),
     };
+    // Session resumption would skip verifying the server's chain, which may have expired.
+    config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }
 
@@ -80,26 +78,24 @@ fn key_pair_error(error: rustls::Error, cert_file: &Path, key_file: &Path) -> St
     }
 }
 
-/// Loads a CA file, both as trust anchors and as directly trusted certificates.
-fn load_ca_file(ca_file: &Path) -> Result<(Arc<RootCertStore>, TrustedCertificates), String> {
-    let mut roots = RootCertStore::empty();
-    let certificates = certificates("CA", ca_file)?;
-    for ca in &certificates {
-        let added = roots.add(ca.clone());
-        added.map_err(|error| format!("cannot use a CA certificate in {}: {error}", ca_file.display()))?;
+fn load_ca_file(ca_file: &Path, provider: &CryptoProvider) -> Result<TrustStore, String> {
+    let mut trusted = TrustStore::new(provider.signature_verification_algorithms);
+    for ca in certificates("CA", ca_file)? {
+        trusted.add(ca).map_err(|error| format!("cannot use a CA certificate in {}: {error}", ca_file.display()))?;
     }
-    Ok((Arc::new(roots), TrustedCertificates(certificates)))
+    Ok(trusted)
 }
 
-fn server_verifier(tls: &Tls, ca_file: &Path, provider: Arc<CryptoProvider>) -> Result<ServerVerifier, String> {
-    let (roots, trusted) = load_ca_file(ca_file)?;
-    let inner = WebPkiServerVerifier::builder_with_provider(roots, provider)
-        .build()
-        .map_err(|error| format!("cannot use the CA certificates in {}: {error}", ca_file.display()))?;
-    Ok(ServerVerifier { inner, trusted, names: AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames)? })
+fn server_verifier(tls: &Tls, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let trusted = match &tls.trusted_ca_file {
+        Some(file) => load_ca_file(file, &provider)?,
+        None if tls.auto_tls => return Ok(Arc::new(TrustAll(provider))),
+        None => system_cas(&provider),
+    };
+    Ok(Arc::new(ServerVerifier { trusted, names: AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames)? }))
 }
 
-fn client_verifier(tls: &Tls, provider: Arc<CryptoProvider>) -> Result<Option<ClientVerifier>, String> {
+fn client_verifier(tls: &Tls, provider: &CryptoProvider) -> Result<Option<ClientVerifier>, String> {
     // As in etcd, a CA file alone makes client certificates mandatory.
     let Some(ca_file) = &tls.trusted_ca_file else {
         if tls.client_cert_auth {
@@ -107,17 +103,14 @@ fn client_verifier(tls: &Tls, provider: Arc<CryptoProvider>) -> Result<Option<Cl
         }
         return Ok(None);
     };
-    let (roots, trusted) = load_ca_file(ca_file)?;
-    let inner = WebPkiClientVerifier::builder_with_provider(roots, provider)
-        .build()
-        .map_err(|error| format!("cannot use the CA certificates in {}: {error}", ca_file.display()))?;
+    let trusted = load_ca_file(ca_file, provider)?;
     let revoked = match &tls.crl_file {
         Some(file) => revoked_serials(&read("revocation list", file)?)
             .map_err(|why| format!("{} is not a certificate revocation list: {why}", file.display()))?,
         None => Default::default(),
     };
     let names = AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames)?;
-    Ok(Some(ClientVerifier { inner, trusted, revoked, names }))
+    Ok(Some(ClientVerifier { subjects: trusted.subjects(), trusted, revoked, names }))
 }
 
 /// Reads all certificates of a PEM file, at least one. `kind` describes the file in errors.

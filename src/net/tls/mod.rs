@@ -10,9 +10,11 @@ mod address;
 mod auto;
 mod clients;
 mod connector;
+mod expiry;
 mod files;
 mod names;
 mod servers;
+mod x509;
 
 use std::fs;
 use std::io;
@@ -23,12 +25,14 @@ use std::sync::{Arc, Mutex};
 
 use rustls::{CertificateError, InvalidMessage, OtherError, ServerConfig};
 
+use self::expiry::Expiry;
 use super::stream::Stream;
 use crate::config::Tls;
 use crate::error::Fault;
 
 pub use auto::with_auto_certificate;
 pub use connector::{TlsConnector, explain_connect_error};
+pub(crate) use expiry::{expiries, expiry_warnings, monitor_expiry};
 pub use files::client_config;
 
 // Names from the first release.
@@ -37,7 +41,7 @@ pub use self::{Negotiated as Secured, explain_accept_error as reason, explain_co
 
 /// Performs the server side of TLS handshakes.
 pub struct TlsAcceptor {
-    files: Reloadable<ServerConfig>,
+    files: Arc<Reloadable<ServerConfig>>,
     /// Whether a client's certificate must match the address from which it connects.
     checks_address: bool,
 }
@@ -47,6 +51,8 @@ struct Reloadable<C> {
     tls: Tls,
     build: fn(&Tls) -> Result<Arc<C>, String>,
     loaded: Mutex<Loaded<C>>,
+    /// The certificates of `loaded`, under their own lock because a reload may block on the disk.
+    expiries: Mutex<Vec<Expiry>>,
 }
 
 struct Loaded<C> {
@@ -122,11 +128,14 @@ impl TlsAcceptor {
     }
 }
 
-impl<C> Reloadable<C> {
-    fn new(tls: &Tls, build: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Reloadable<C>, Fault> {
+impl<C: Send + Sync + 'static> Reloadable<C> {
+    fn new(tls: &Tls, build: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Arc<Reloadable<C>>, Fault> {
         let file_versions = file_versions(tls);
         let config = build(tls).map_err(Fault::new)?;
-        Ok(Reloadable { tls: tls.clone(), build, loaded: Mutex::new(Loaded { file_versions, config }) })
+        let loaded = Mutex::new(Loaded { file_versions, config });
+        let files = Arc::new(Reloadable { tls: tls.clone(), build, loaded, expiries: Mutex::new(expiry::read(tls)) });
+        expiry::register(Arc::<Self>::downgrade(&files));
+        Ok(files)
     }
 
     /// Reloads the files if they have changed, and returns the latest valid configuration. Blocks.
@@ -138,12 +147,25 @@ impl<C> Reloadable<C> {
                 Ok(config) => {
                     log::info!("reloaded TLS files");
                     loaded.config = config;
+                    let expiries = expiry::read(&self.tls);
+                    *self.expiries.lock().expect("a panic aborts the process") = expiries;
+                    expiry::log_warnings();
                 }
                 Err(why) => log::error!(error:% = why; "cannot reload TLS files; keeping the previous ones"),
             }
             loaded.file_versions = file_versions;
         }
         loaded.config.clone()
+    }
+}
+
+impl<C: Send + Sync + 'static> expiry::Source for Reloadable<C> {
+    fn reload(&self) {
+        self.current();
+    }
+
+    fn expiries(&self) -> Vec<Expiry> {
+        self.expiries.lock().expect("a panic aborts the process").clone()
     }
 }
 

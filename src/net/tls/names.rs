@@ -1,28 +1,12 @@
-//! Certificate checks besides chain verification: allowed names, and directly trusted certificates.
+//! The names that a certificate must have, by `--client-cert-allowed-hostname` and similar flags.
 
 use std::sync::Arc;
 
 use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, OtherError};
-use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
-
-/// The certificates in the CA file. As in Go, the remote side may present one of them as its own.
-///
-/// This supports a single certificate from `openssl req -x509` that all members share. It is marked
-/// as a CA, so rustls alone would reject it as an end-entity certificate.
-#[derive(Debug)]
-pub struct TrustedCertificates(pub Vec<CertificateDer<'static>>);
-
-impl TrustedCertificates {
-    /// Whether exactly this certificate is in the CA file and is valid at `now`.
-    pub fn contains_valid(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let moment = i64::try_from(now.as_secs()).ok().and_then(|secs| ASN1Time::from_timestamp(secs).ok());
-        let is_valid = |(_, parsed): (&[u8], X509Certificate<'_>)| moment.is_some_and(|now| parsed.validity().is_valid_at(now));
-        self.0.contains(certificate) && X509Certificate::from_der(certificate).is_ok_and(is_valid)
-    }
-}
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The names of which a certificate must have one. If there are none, any name is allowed.
 #[derive(Debug)]

@@ -5,14 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use super::names::{AllowedNames, TrustedCertificates};
+use super::names::AllowedNames;
+use super::x509::{Purpose, TrustStore};
 
 /// Locations of the system's CA bundle on common distributions.
 const SYSTEM_CA_BUNDLES: [&str; 4] = [
@@ -23,22 +24,21 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
 ];
 
 /// The system's trusted CAs, or none if there is no bundle. Unusable certificates are skipped.
-pub fn system_cas() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    if let Some(text) = SYSTEM_CA_BUNDLES.iter().find_map(|path| fs::read(Path::new(path)).ok()) {
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&text).flatten());
+pub fn system_cas(provider: &CryptoProvider) -> TrustStore {
+    let mut trusted = TrustStore::new(provider.signature_verification_algorithms);
+    let text = SYSTEM_CA_BUNDLES.iter().find_map(|path| fs::read(Path::new(path)).ok()).unwrap_or_default();
+    for certificate in CertificateDer::pem_slice_iter(&text).flatten() {
+        let _ = trusted.add(certificate);
     }
-    roots
+    trusted
 }
 
 /// Accepts a server whose certificate is signed by a trusted CA or is trusted directly, and is
 /// valid for the host that was dialled.
 #[derive(Debug)]
 pub struct ServerVerifier {
-    /// rustls's chain verification.
-    pub inner: Arc<WebPkiServerVerifier>,
-    /// Certificates that are trusted directly.
-    pub trusted: TrustedCertificates,
+    /// The trusted CAs.
+    pub trusted: TrustStore,
     /// The names of which a server must have one.
     pub names: AllowedNames,
 }
@@ -49,18 +49,13 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = match self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(_) if self.trusted.contains_valid(end_entity, now) => {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-                ServerCertVerified::assertion()
-            }
-            verified => verified?,
-        };
+        self.trusted.verify(end_entity, intermediates, Purpose::Server, now)?;
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         self.names.check(end_entity)?;
-        Ok(verified)
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -69,7 +64,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, certificate, signed)
+        verify_tls12_signature(message, certificate, signed, &self.trusted.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -78,11 +73,11 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.trusted.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.trusted.algorithms.supported_schemes()
     }
 }
 
