@@ -324,6 +324,50 @@ fn sessions_are_not_resumed() {
 }
 
 #[test]
+fn outbound_sessions_are_not_resumed() {
+    let files = Files::new();
+    let client = files::client_config(&files.mutual()).unwrap();
+    // A server that would resume sessions, as etcd does.
+    let mut server = ServerConfig::clone(&files::server_config(&files.server()).unwrap());
+    server.session_storage = rustls::server::ServerSessionMemoryCache::new(16);
+    server.send_tls13_tickets = 2;
+    let server = futures_rustls::TlsAcceptor::from(Arc::new(server));
+    for _ in 0..2 {
+        let (near, far) = pipe();
+        let accept = async {
+            let mut stream = server.accept(far).await.unwrap();
+            stream.write_all(b"!").await.unwrap();
+            stream.flush().await.unwrap();
+        };
+        let connect = async {
+            let mut stream = Connector::from(client.clone()).connect("localhost".try_into().unwrap(), near).await.unwrap();
+            stream.read_exact(&mut [0]).await.unwrap();
+            stream.get_ref().1.handshake_kind()
+        };
+        assert_eq!(smol::block_on(futures_lite::future::zip(accept, connect)).1, Some(rustls::HandshakeKind::Full));
+    }
+}
+
+#[test]
+fn ca_expires_without_a_reload() {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "ca\u{1b}[2J");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.not_after = date_time_ymd(2030, 1, 1);
+    let (last_second, key) = (params.not_after.unix_timestamp().unsigned_abs(), KeyPair::generate().unwrap());
+    let mut trusted = x509::TrustStore::new(ring::default_provider().signature_verification_algorithms);
+    trusted.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
+    let leaf = CertificateParams::default().signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key)).unwrap();
+    let verify = |secs| {
+        let now = rustls::pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
+        trusted.verify(leaf.der(), &[], x509::Purpose::Client, now).map_err(|why| explain_accept_error(&io::Error::other(why)))
+    };
+    assert_eq!(verify(last_second), Ok(()));
+    let why = verify(last_second + 1).unwrap_err();
+    assert!(why.starts_with(r#"x509: certificate "CN=ca\u{1b}[2J" expired at 2030-01-01T00:00:00Z: renew it"#), "{why}");
+}
+
+#[test]
 fn only_allowed_names_are_accepted() {
     let files = Files::new();
     let alice = files.authority.sign("alice", 3, &["alice.example.com", "10.0.0.1"]);

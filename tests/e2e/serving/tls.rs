@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     CertificateParams, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber,
@@ -18,7 +19,7 @@ use crate::support::requests::{Watch, put, watch};
 use crate::support::server::{Target, free_port};
 use crate::support::wait::until;
 use crate::support::wall_clock::WallClock;
-use crate::support::{Certs, Client, Security, Server, oracle};
+use crate::support::{Certs, Client, Security, Server, http, oracle};
 
 fn target(server: &Server, tls: Arc<rustls::ClientConfig>) -> Target {
     Target { tls: Some(tls), ..server.target() }
@@ -133,6 +134,54 @@ fn certificate_rotation_keeps_connections() {
     assert_eq!(watched.events().events.len(), 1);
     let reloads = server.log().matches("reloaded TLS files").count();
     assert!((1..=2).contains(&reloads), "{}", server.log());
+}
+
+/// A CA certificate in PEM that expires `days` from now.
+fn ca_expiring_in(days: i32, name: &str, key: &KeyPair) -> String {
+    let mut ca = CertificateParams::default();
+    ca.distinguished_name.push(rcgen::DnType::CommonName, name);
+    ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let (now, offset) = (SystemTime::now(), Duration::from_secs(24 * 3600) * days.unsigned_abs());
+    ca.not_after = if days < 0 { now - offset } else { now + offset }.into();
+    ca.self_signed(key).unwrap().pem()
+}
+
+#[test]
+fn expiry_warnings_follow_the_files() {
+    let mut server = Server::builder().security(Security::Mutual).prepare();
+    let ca_file = server.certs().unwrap().ca();
+    let (original, key) = (fs::read_to_string(&ca_file).unwrap(), KeyPair::generate().unwrap());
+    let trust_also = |cas: &[(i32, &str)]| {
+        let more: String = cas.iter().map(|(days, name)| ca_expiring_in(*days, name, &key)).collect();
+        fs::write(&ca_file, original.clone() + &more).unwrap();
+    };
+    trust_also(&[(29, "soon"), (31, "later"), (-1, "renewed"), (365, "renewed")]);
+    server.restart();
+    let logged = |message: &str, subject: &str| {
+        let count = || server.log().lines().filter(|line| line.contains(message) && line.contains(subject)).count();
+        assert_eq!(until(message, || Some(count()).filter(|count| *count > 0)), 1, "{}", server.log());
+    };
+    let days_left = |subject: &str| {
+        let metrics = http::get(&server, "/metrics").body;
+        let mut lines = metrics.lines().filter(|line| line.starts_with("bramble_certificate_expiry_timestamp_seconds{"));
+        let expiry: f64 = lines.find(|line| line.contains(subject))?.rsplit(' ').next()?.parse().unwrap();
+        Some(((expiry - SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64()) / 86_400.0).round())
+    };
+    logged("certificate expires within 30 days", "CN=soon");
+    assert_eq!(["CN=soon", "CN=later", "CN=renewed"].map(days_left), [Some(29.0), Some(31.0), Some(365.0)]);
+    assert!(days_left("CN=server").is_some());
+    let status = http::get(&server, "/status").body;
+    assert!(status.contains("CN=soon"), "{status}");
+    for text in [status, server.log()] {
+        assert!(!text.contains("CN=later") && !text.contains("CN=renewed"), "{text}");
+    }
+
+    // The handshake of the next request reloads the file.
+    trust_also(&[(-1, "past")]);
+    let status = http::get(&server, "/status").body;
+    assert!(status.contains("CN=past") && !status.contains("CN=soon"), "{status}");
+    assert_eq!(["CN=soon", "CN=past"].map(days_left), [None, Some(-1.0)]);
+    logged("certificate has expired", "CN=past");
 }
 
 #[test]
