@@ -1,6 +1,8 @@
 //! A blocking gRPC client that exposes headers, trailers, frames and status as received. Every wait
 //! has a deadline.
 
+pub mod gateway;
+
 use std::fmt;
 use std::io::{self, Read};
 use std::marker::PhantomData;
@@ -290,6 +292,22 @@ impl Client {
             let (mut send, response) = self.request(path, fields).await?;
             send_whole(&mut send, body);
             Inbound::Waiting(response).collect().await
+        })
+    }
+
+    /// Sends one encoded request to a method of any kind. Returns the first response message, or the
+    /// status if there is none, without waiting for a stream to end.
+    #[track_caller]
+    pub fn first_message(&self, path: &str, request: &[u8]) -> Result<Bytes, Status> {
+        self.wait(path, async {
+            let (mut send, response) = self.request(path, &[]).await?;
+            send_whole(&mut send, frame(false, request));
+            let mut inbound = Inbound::Waiting(response);
+            match (inbound.message().await?, inbound) {
+                (Some(message), _) => Ok(message),
+                (None, Inbound::Ended(status)) => Err(status),
+                (None, _) => unreachable!("no message means the end"),
+            }
         })
     }
 
