@@ -1,20 +1,24 @@
 //! The gRPC methods under test, and the text form of their requests.
 
-use std::sync::LazyLock;
-
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, DowngradeRequest, HashKvRequest, HashRequest,
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberAddRequest,
-    MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest,
-    RangeRequest, StatusRequest, TxnRequest, WatchRequest,
+    AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest,
+    AuthUserRevokeRoleRequest, AuthenticateRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, DowngradeRequest,
+    HashKvRequest, HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    MoveLeaderRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest, WatchRequest,
 };
 use bramble::pb::health::HealthCheckRequest;
+use bramble::pb::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
+use bramble::pb::v3lockpb::{LockRequest, UnlockRequest};
 use bytes::Bytes;
 use prost::{DecodeError, Message};
 use prost_reflect::text_format::FormatOptions;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DynamicMessage, MessageDescriptor};
 
 use super::outcome::{self, Outcome};
+use crate::support::grpc::gateway::descriptor;
 
 /// A gRPC method.
 pub struct Method {
@@ -43,7 +47,6 @@ macro_rules! methods {
     };
 }
 
-// prost spells `HashKVRequest` as `HashKvRequest`, so descriptors are looked up ignoring case.
 methods! {
     "etcdserverpb" "KV/Range" RangeRequest outcome::unary::<RangeRequest>;
     "etcdserverpb" "KV/RangeStream" RangeRequest outcome::range_stream;
@@ -70,6 +73,29 @@ methods! {
     "etcdserverpb" "Maintenance/MoveLeader" MoveLeaderRequest outcome::unary::<MoveLeaderRequest>;
     "etcdserverpb" "Maintenance/Downgrade" DowngradeRequest outcome::unary::<DowngradeRequest>;
     "grpc.health.v1" "Health/Check" HealthCheckRequest outcome::health;
+    "etcdserverpb" "Auth/AuthEnable" AuthEnableRequest outcome::verbatim::<AuthEnableRequest>;
+    "etcdserverpb" "Auth/AuthDisable" AuthDisableRequest outcome::verbatim::<AuthDisableRequest>;
+    "etcdserverpb" "Auth/AuthStatus" AuthStatusRequest outcome::verbatim::<AuthStatusRequest>;
+    "etcdserverpb" "Auth/Authenticate" AuthenticateRequest outcome::authenticate;
+    "etcdserverpb" "Auth/UserAdd" AuthUserAddRequest outcome::verbatim::<AuthUserAddRequest>;
+    "etcdserverpb" "Auth/UserGet" AuthUserGetRequest outcome::verbatim::<AuthUserGetRequest>;
+    "etcdserverpb" "Auth/UserList" AuthUserListRequest outcome::verbatim::<AuthUserListRequest>;
+    "etcdserverpb" "Auth/UserDelete" AuthUserDeleteRequest outcome::verbatim::<AuthUserDeleteRequest>;
+    "etcdserverpb" "Auth/UserChangePassword" AuthUserChangePasswordRequest outcome::verbatim::<AuthUserChangePasswordRequest>;
+    "etcdserverpb" "Auth/UserGrantRole" AuthUserGrantRoleRequest outcome::verbatim::<AuthUserGrantRoleRequest>;
+    "etcdserverpb" "Auth/UserRevokeRole" AuthUserRevokeRoleRequest outcome::verbatim::<AuthUserRevokeRoleRequest>;
+    "etcdserverpb" "Auth/RoleAdd" AuthRoleAddRequest outcome::verbatim::<AuthRoleAddRequest>;
+    "etcdserverpb" "Auth/RoleGet" AuthRoleGetRequest outcome::verbatim::<AuthRoleGetRequest>;
+    "etcdserverpb" "Auth/RoleList" AuthRoleListRequest outcome::verbatim::<AuthRoleListRequest>;
+    "etcdserverpb" "Auth/RoleDelete" AuthRoleDeleteRequest outcome::verbatim::<AuthRoleDeleteRequest>;
+    "etcdserverpb" "Auth/RoleGrantPermission" AuthRoleGrantPermissionRequest outcome::verbatim::<AuthRoleGrantPermissionRequest>;
+    "etcdserverpb" "Auth/RoleRevokePermission" AuthRoleRevokePermissionRequest outcome::verbatim::<AuthRoleRevokePermissionRequest>;
+    "v3lockpb" "Lock/Lock" LockRequest outcome::verbatim::<LockRequest>;
+    "v3lockpb" "Lock/Unlock" UnlockRequest outcome::verbatim::<UnlockRequest>;
+    "v3electionpb" "Election/Campaign" CampaignRequest outcome::verbatim::<CampaignRequest>;
+    "v3electionpb" "Election/Proclaim" ProclaimRequest outcome::verbatim::<ProclaimRequest>;
+    "v3electionpb" "Election/Leader" LeaderRequest outcome::verbatim::<LeaderRequest>;
+    "v3electionpb" "Election/Resign" ResignRequest outcome::verbatim::<ResignRequest>;
 }
 
 /// Looks up a method by name.
@@ -95,13 +121,7 @@ impl std::fmt::Debug for Method {
 impl Method {
     /// The descriptor of the request message.
     pub fn request(&self) -> MessageDescriptor {
-        static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-            let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/pb");
-            let files = protox::compile(["rpc.proto", "health.proto"], [folder]).expect("the build compiled the same files");
-            DescriptorPool::from_file_descriptor_set(files).expect("the descriptor set is complete")
-        });
-        let find = |name: &str| POOL.all_messages().find(|message| message.full_name().eq_ignore_ascii_case(name));
-        find(self.message).unwrap_or_else(|| panic!("{} is in no .proto file", self.message))
+        descriptor(self.message)
     }
 
     /// Formats a request in protobuf's text format if that round-trips, and in hexadecimal

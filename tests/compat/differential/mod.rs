@@ -12,6 +12,8 @@
 //! method.rs     gRPC methods by name
 //! generate/     random steps
 //! side.rs       runs a step against one server
+//! deployment.rs a server or cluster, and waits for etcd's background work
+//! callers.rs    tokens and the current caller
 //! watches.rs    records and checks a watch stream
 //! outcome.rs    renders responses as text
 //! normalise.rs  the permitted differences, with reasons
@@ -19,6 +21,8 @@
 //! kept/         regression cases
 //! ```
 
+mod callers;
+mod deployment;
 mod generate;
 mod method;
 mod normalise;
@@ -32,8 +36,9 @@ use std::fmt::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+use deployment::Deployment;
 use generate::{Generator, Profile};
-use side::{Deployment, Implementation, Side, Tally};
+use side::{Implementation, Side, Tally};
 use step::{End, Step};
 
 use crate::support::cluster::members::Cluster;
@@ -45,7 +50,7 @@ const STEPS: usize = 500;
 
 /// The replay budget for shrinking one case. Each replay starts two servers and takes about a
 /// second.
-const REPLAYS: usize = 400;
+const REPLAYS: u64 = 400;
 
 struct Pair {
     etcd: Side,
@@ -87,10 +92,7 @@ impl Pair {
         let flags = [&["--advertise-client-urls=http://127.0.0.1:2"], profile.flags(), &timeouts].concat();
         let ours = Cluster::of(under_test(), 3, &flags);
         let etcd = ours.twin(oracle("etcd"), &[&flags[..], &["--unsafe-no-fsync=true"]].concat());
-        let side = |implementation, cluster: Cluster| {
-            cluster.move_leader(2);
-            Side::new(implementation, Deployment::Follower(cluster, 0))
-        };
+        let side = |implementation, cluster| Side::new(implementation, Deployment::follower_of(cluster), profile);
         Pair { etcd: side(Implementation::Etcd, etcd), ours: side(Implementation::Ours, ours) }
     }
 
@@ -116,8 +118,8 @@ impl Pair {
         etcd.wait_ready();
         ours.wait_ready();
         Pair {
-            etcd: Side::new(Implementation::Etcd, Deployment::Single(etcd)),
-            ours: Side::new(Implementation::Ours, Deployment::Single(ours)),
+            etcd: Side::new(Implementation::Etcd, Deployment::Single(etcd), profile),
+            ours: Side::new(Implementation::Ours, Deployment::Single(ours), profile),
         }
     }
 
@@ -179,8 +181,7 @@ fn run(profile: Profile, topology: Topology, mut next: impl FnMut(&Side, usize) 
     (pair.etcd.tally, failure)
 }
 
-fn run_seed(seed: u64, count: usize, topology: Topology) -> (Tally, Option<Failure>) {
-    let profile = Profile::of(seed);
+fn run_seed(seed: u64, profile: Profile, count: usize, topology: Topology) -> (Tally, Option<Failure>) {
     let mut generator = Generator::new(Random::from_seed(seed), profile);
     run(profile, topology, |etcd, at| match at.cmp(&count) {
         std::cmp::Ordering::Less => Some(match generator.next(etcd) {
@@ -201,11 +202,11 @@ fn replay(profile: Profile, topology: Topology, steps: &[Step]) -> (Tally, Optio
     run(profile, topology, |_, at| if at == steps.len() { Some(Step::EndWatches) } else { steps.get(at).cloned() })
 }
 
-fn minimise(failure: Failure) -> Failure {
+fn minimise(failure: Failure, replays: usize) -> Failure {
     let mut last = None;
     let Failure { profile, topology, steps, .. } = &failure;
     // A step that hangs would cost a full timeout in every replay.
-    let replays = if failure.etcd.starts_with(PANIC) || failure.ours.starts_with(PANIC) { REPLAYS / 20 } else { REPLAYS };
+    let replays = if failure.etcd.starts_with(PANIC) || failure.ours.starts_with(PANIC) { replays / 20 } else { replays };
     shrink::minimise(steps.clone(), replays, |steps| {
         let failure = replay(*profile, *topology, steps).1?;
         let steps = failure.steps.clone();
@@ -263,8 +264,8 @@ fn regression_cases_match_etcd() {
 
 #[test]
 fn random_requests_match_etcd() {
-    for seed in 0..Profile::ALL.len() as u64 {
-        if let (_, Some(failure)) = run_seed(seed, STEPS / 2, Topology::Single(&[])) {
+    for seed in 0..Profile::BASIC.len() as u64 {
+        if let (_, Some(failure)) = run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Single(&[])) {
             panic!("{}", failure.report(&format!("the case with SEED={seed}")));
         }
     }
@@ -272,8 +273,8 @@ fn random_requests_match_etcd() {
 
 #[test]
 fn relaxed_durability_matches_etcd() {
-    for seed in 100..102 + Profile::ALL.len() as u64 {
-        if let (_, Some(failure)) = run_seed(seed, STEPS / 2, Topology::Single(RELAXED)) {
+    for seed in 100..102 + Profile::BASIC.len() as u64 {
+        if let (_, Some(failure)) = run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Single(RELAXED)) {
             panic!("{}", failure.report(&format!("the case with SEED={seed} and {RELAXED:?}")));
         }
     }
@@ -284,10 +285,36 @@ fn follower_matches_etcd_follower() {
     // The other profiles test request validation, which is the same on every member.
     let depends =
         |seed: &u64| matches!(Profile::of(*seed), Profile::Plain | Profile::Restarts | Profile::Leases | Profile::Operator);
-    for seed in (200..200 + Profile::ALL.len() as u64).filter(depends) {
-        if let (_, Some(failure)) = run_seed(seed, STEPS / 2, Topology::Follower) {
+    for seed in (200..200 + Profile::BASIC.len() as u64).filter(depends) {
+        if let (_, Some(failure)) = run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Follower) {
             panic!("{}", failure.report(&format!("the case with SEED={seed} at followers")));
         }
+    }
+}
+
+#[test]
+fn json_requests_match_etcd() {
+    assert_matches(300, Profile::Gateway, Topology::Single(&[]));
+}
+
+#[test]
+fn auth_with_simple_tokens_matches_etcd() {
+    assert_matches(301, Profile::Auth, Topology::Single(&[]));
+}
+
+#[test]
+fn auth_with_jwt_matches_etcd() {
+    assert_matches(302, Profile::Jwt, Topology::Single(&[]));
+}
+
+#[test]
+fn auth_at_a_follower_matches_etcd() {
+    assert_matches(303, Profile::Auth, Topology::Follower);
+}
+
+fn assert_matches(seed: u64, profile: Profile, topology: Topology) {
+    if let (_, Some(failure)) = run_seed(seed, profile, STEPS, topology) {
+        panic!("{}", failure.report(&format!("the {profile:?} case with SEED={seed}")));
     }
 }
 
@@ -296,16 +323,36 @@ fn follower_matches_etcd_follower() {
 #[test]
 #[ignore = "soak test: make soak SUITE=diff SEED= N="]
 fn soak_random_requests_match_etcd() {
+    soak(|seed| (Profile::of(seed), Topology::Single(if seed % 4 == 3 { RELAXED } else { &[] })));
+}
+
+/// Like [`soak_random_requests_match_etcd`], with auth and through the JSON gateway.
+#[test]
+#[ignore = "soak test: make soak SUITE=diff SEED= N="]
+fn soak_auth_and_gateway_match_etcd() {
+    soak(|seed| {
+        let topology = match seed % 8 {
+            3 => Topology::Single(RELAXED),
+            7 => Topology::Follower,
+            _ => Topology::Single(&[]),
+        };
+        (Profile::EXTENDED[(seed % Profile::EXTENDED.len() as u64) as usize], topology)
+    });
+}
+
+/// `case` gives each seed's profile and topology. `REPLAYS` overrides the budget for shrinking.
+fn soak(case: fn(u64) -> (Profile, Topology)) {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let (first, total) = (number("SEED", 1), number("N", 200_000));
     let mut failed = Vec::new();
     let mut all = Tally::default();
     for seed in first.. {
-        let (tally, failure) = run_seed(seed, STEPS, Topology::Single(if seed % 4 == 3 { RELAXED } else { &[] }));
+        let (profile, topology) = case(seed);
+        let (tally, failure) = run_seed(seed, profile, STEPS, topology);
         all = all + tally;
         if let Some(failure) = failure {
             println!("SEED={seed} differs after {} steps; shrinking\n{}", failure.steps.len(), failure.difference());
-            let small = minimise(failure);
+            let small = minimise(failure, number("REPLAYS", REPLAYS) as usize);
             let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("differs-{seed}.txt"));
             std::fs::write(&file, small.to_case_file()).expect("the case file is writable");
             println!(

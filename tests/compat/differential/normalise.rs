@@ -86,11 +86,10 @@ pub fn is_misordered_stream(method: &Method, request: &Bytes) -> bool {
     method.name == "KV/RangeStream" && RangeRequest::decode(request.clone()).is_ok_and(is_affected)
 }
 
-/// The status that Bramble returns for a service that only etcd implements.
-pub fn unimplemented_status(path: &str) -> Option<Status> {
-    let (service, _) = path.strip_prefix('/')?.rsplit_once('/')?;
-    let is_missing = matches!(service, "etcdserverpb.Auth" | "v3lockpb.Lock" | "v3electionpb.Election");
-    is_missing.then(|| Status::new(Code::Unimplemented, format!("unknown service {service}")))
+/// etcd validates the peer URLs of these methods before it checks the caller. Bramble tells a caller
+/// without the root role only that permission is denied, so the suite sends them as its administrator.
+pub fn validates_before_permission(method: &Method) -> bool {
+    matches!(method.name, "Cluster/MemberAdd" | "Cluster/MemberUpdate")
 }
 
 /// Masks the leader and the term, which depend on election timing.
@@ -232,7 +231,7 @@ fn range(response: &mut RangeResponse, request: &RangeRequest) {
 }
 
 /// Go uses insertion sort up to this many rows, which keeps ties in key order.
-const MAX_STABLE_SORT: i64 = 12;
+pub const MAX_STABLE_SORT: i64 = 12;
 
 fn txn(response: &mut TxnResponse, request: &TxnRequest) {
     let branch = if response.succeeded { &request.success } else { &request.failure };
@@ -252,7 +251,8 @@ pub fn compaction_survives_kill(compacted: i64) -> bool {
 }
 
 /// Sorts a lease list by id. Leases are listed by expiry, and after a restart etcd renews them in
-/// arbitrary order, whereas Bramble keeps the expiries recorded in its log.
+/// arbitrary order, whereas Bramble keeps the expiries recorded in its log. etcd's Lock and
+/// Election services also renew a lease in the background.
 pub fn sort_leases(messages: &[Bytes]) -> Vec<Bytes> {
     let ordered = |message: &Bytes| {
         let mut response = LeaseLeasesResponse::decode(message.clone()).expect("the response decodes");
@@ -270,9 +270,10 @@ fn lease_id(response: &mut LeaseGrantResponse, request: Option<&LeaseGrantReques
     }
 }
 
-/// The remaining TTL depends on timing, and etcd lists a lease's keys in arbitrary order.
+/// The remaining TTL depends on timing, and a new leader extends it by an election timeout. etcd
+/// lists a lease's keys in arbitrary order.
 fn time_to_live(response: &mut LeaseTimeToLiveResponse) {
-    if response.ttl > 0 && (0..600).contains(&(response.granted_ttl - response.ttl)) {
+    if response.ttl > 0 && (-10..600).contains(&(response.granted_ttl - response.ttl)) {
         response.ttl = response.granted_ttl;
     }
     response.keys.sort();

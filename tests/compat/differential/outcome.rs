@@ -1,7 +1,8 @@
 //! Renders responses as normalised text.
 
 use bramble::pb::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, RangeStreamResponse, WatchResponse,
+    AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+    WatchResponse,
 };
 use bramble::pb::health::HealthCheckResponse;
 use bytes::Bytes;
@@ -36,6 +37,23 @@ pub fn unary<Q: Unary<Response: Normalise<Q>> + Default>(request: &Bytes, messag
     let revision = response.revision();
     response.normalise(Q::decode(request.clone()).ok().as_ref());
     Outcome { text: text + &format!("{response:#?}\n"), revision }
+}
+
+/// Renders the responses of a method in which no field may differ.
+pub fn verbatim<Q: Unary>(_: &Bytes, messages: &[Bytes]) -> Outcome {
+    let mut text = String::new();
+    let responses: Vec<Q::Response> = messages.iter().map(|message| read(message, &mut text)).collect();
+    Outcome { text: text + &format!("{responses:#?}\n"), revision: 0 }
+}
+
+/// Renders the response to `Authenticate` without its token, which is random.
+pub fn authenticate(_: &Bytes, messages: &[Bytes]) -> Outcome {
+    let mut text = String::new();
+    for message in messages {
+        let AuthenticateResponse { header, token } = read(message, &mut text);
+        text += &format!("{header:?}, has a token: {}\n", !token.is_empty());
+    }
+    Outcome { text, revision: 0 }
 }
 
 /// Merges the chunks of a `RangeStream`. Chunk boundaries are unspecified, but only the last chunk

@@ -90,6 +90,9 @@ fn simpler(step: &Step) -> Vec<Step> {
             }
             all
         }
+        Step::Json(method, request) => {
+            simpler_message(method.request(), request).into_iter().map(|request| Step::Json(method, request)).collect()
+        }
         Step::PutOf(length, put) => {
             simpler_message(method("KV/Put").request(), put).into_iter().map(|put| Step::PutOf(*length, put)).collect()
         }
@@ -102,7 +105,7 @@ fn simpler(step: &Step) -> Vec<Step> {
         Step::LeaseAndExpiry(keys, request) => {
             keys.checked_sub(1).map(|fewer| Step::LeaseAndExpiry(fewer, request.clone())).into_iter().collect()
         }
-        Step::EndWatches | Step::Http { .. } | Step::LeaseAndRevoke(_) | Step::Restart(_) => Vec::new(),
+        Step::As(_) | Step::EndWatches | Step::Http { .. } | Step::LeaseAndRevoke(_) | Step::Restart(_) => Vec::new(),
     }
 }
 

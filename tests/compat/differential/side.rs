@@ -13,16 +13,18 @@ use bytes::Bytes;
 use http::HeaderMap;
 use prost::Message;
 
-use super::generate::KEYS;
+use super::callers::Callers;
+use super::deployment::Deployment;
+use super::generate::{KEYS, Profile};
 use super::method::{METHODS, Method, method};
 use super::normalise;
 use super::step::{End, Step};
 use super::watches::Watches;
-use crate::support::cluster::members::Cluster;
+use crate::support::grpc::gateway::Route;
 use crate::support::grpc::{RawResponse, Stream, frame};
 use crate::support::requests::{WATCH, everything, key};
 use crate::support::wait::{DEADLINE, until_within};
-use crate::support::{Client, Code, Server, Status, http as http1, is_etcd};
+use crate::support::{Client, Code, Status, http as http1, is_etcd};
 
 /// The implementation behind a [`Side`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,49 +52,15 @@ pub struct Tally {
     pub cut_short: u64,
 }
 
-/// The deployment of a server.
-pub enum Deployment {
-    /// A single member.
-    Single(Server),
-    /// A cluster, and the index of the follower that receives the requests.
-    Follower(Cluster, usize),
-}
-
-impl Deployment {
-    fn server(&self) -> &Server {
-        match self {
-            Deployment::Single(server) => server,
-            Deployment::Follower(cluster, member) => cluster.server(*member),
-        }
-    }
-
-    /// Stops the server and starts it again.
-    fn restart(&mut self, end: End) {
-        match (self, end) {
-            (Deployment::Single(server), end) => {
-                match end {
-                    End::Kill => server.kill(),
-                    End::Terminate => drop(server.terminate()),
-                }
-                server.restart();
-            }
-            (Deployment::Follower(cluster, member), end) => {
-                match end {
-                    End::Kill => cluster.kill(*member),
-                    End::Terminate => cluster.terminate(*member),
-                }
-                cluster.spawn(*member);
-                cluster.wait_ready();
-            }
-        }
-    }
-}
-
 /// A server, a client for it, and the state that the client tracks.
 pub struct Side {
     implementation: Implementation,
     deployment: Deployment,
+    profile: Profile,
+    /// The connection, without a token.
     client: Client,
+    /// The tokens and the current caller.
+    pub callers: Callers,
     /// The member id.
     pub member: u64,
     /// The highest revision seen in a response header.
@@ -110,13 +78,18 @@ pub struct Side {
 
 impl Side {
     /// Connects to a fresh server.
-    pub fn new(implementation: Implementation, deployment: Deployment) -> Side {
+    pub fn new(implementation: Implementation, deployment: Deployment, profile: Profile) -> Side {
         let client = deployment.server().client();
         let member = client.call(&StatusRequest {}).header.expect("a header").member_id;
+        if profile.has_auth() {
+            Callers::add_admin(&client);
+        }
         Side {
             implementation,
             deployment,
+            profile,
             client,
+            callers: Callers::default(),
             member,
             revision: 1,
             compactions: BTreeSet::new(),
@@ -149,6 +122,11 @@ impl Side {
     fn run_step(&mut self, step: &Step) -> String {
         match step {
             Step::Call(method, messages) => self.call(method, messages),
+            Step::Json(method, request) => self.json(method, request),
+            Step::As(caller) => {
+                self.callers.current = caller.clone();
+                String::new()
+            }
             Step::PutOf(length, put) => self.call(method("KV/Put"), &[Step::put_of(*length, put).encode_to_vec().into()]),
             Step::Body { path, body, fields } => self.body(path, body, fields),
             Step::Watch(request) => self.watch(request),
@@ -160,12 +138,38 @@ impl Side {
         }
     }
 
+    /// A client with the current caller's token.
+    fn caller(&self) -> Client {
+        self.client.with_token(self.callers.token())
+    }
+
+    fn caller_of(&self, method: &Method) -> Client {
+        if normalise::validates_before_permission(method) { self.admin() } else { self.caller() }
+    }
+
+    /// A client for the suite's own calls, which must succeed.
+    fn admin(&self) -> Client {
+        self.callers.admin(&self.client)
+    }
+
+    /// Waits for the background work on which the response to a method depends.
+    fn prepare(&mut self, method: &Method) {
+        match method.name {
+            "KV/Compact" => self.settle(),
+            "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive" => self.deployment.wait_applied(),
+            "Maintenance/Downgrade" => self.deployment.wait_for_versions(),
+            _ => {}
+        }
+    }
+
     /// Reads all keys at the compaction revision. If etcd lost a row in that compaction, this read
     /// makes it crash with [`normalise::LOST_ROW`]. After a restart the key would be missing
     /// silently.
     fn oldest_rows(&mut self) -> String {
         let request = RangeRequest { revision: self.compacted(), ..everything() };
-        self.call(method("KV/Range"), &[request.encode_to_vec().into()])
+        let (range, request) = (method("KV/Range"), Bytes::from(request.encode_to_vec()));
+        let response = self.admin().raw(range.path, &[], frame(false, &request));
+        response.map_or_else(|status| refused(&status), |response| self.render(range, &request, &response))
     }
 
     fn call(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
@@ -179,15 +183,24 @@ impl Side {
         if method.path == WATCH {
             return self.watch_exchange(method, messages);
         }
-        if method.name == "KV/Compact" {
-            self.settle();
-        }
+        self.prepare(method);
         self.tally.requests += messages.len() as u64;
         let body: Vec<u8> = messages.iter().flat_map(|message| frame(false, message)).collect();
-        match self.client.raw(method.path, &[], body.into()) {
+        match self.caller_of(method).raw(method.path, &[], body.into()) {
             Ok(response) => self.render(method, &first, &response),
             Err(status) => refused(&status),
         }
+    }
+
+    fn json(&mut self, method: &'static Method, request: &Bytes) -> String {
+        if self.is_stale_hash(method, request) {
+            return String::new();
+        }
+        self.prepare(method);
+        self.tally.requests += 1;
+        let route = Route::of(method.path).expect("the gateway serves the method");
+        let response = route.call(self.deployment.server().addr(), self.caller_of(method).token(), request);
+        self.render(method, request, &response)
     }
 
     fn render(&mut self, method: &'static Method, request: &Bytes, response: &RawResponse) -> String {
@@ -198,7 +211,8 @@ impl Side {
         // Compare the messages that a stream delivered before it failed, too.
         if response.status.code == Code::Ok || !response.messages.is_empty() {
             let is_follower = matches!(self.deployment, Deployment::Follower(..));
-            let is_unordered = method.name == "Lease/LeaseLeases" && (is_follower || self.tally.restarts > 0);
+            let is_unordered =
+                method.name == "Lease/LeaseLeases" && (is_follower || self.tally.restarts > 0 || self.profile.has_auth());
             let messages = if is_unordered { normalise::sort_leases(&response.messages) } else { response.messages.clone() };
             let outcome = (method.render)(request, &messages);
             self.revision = self.revision.max(outcome.revision);
@@ -206,6 +220,7 @@ impl Side {
         }
         if response.status.code == Code::Ok {
             self.track(method, request);
+            self.callers.track(&self.client, method.name, request, &response.messages);
         }
         text
     }
@@ -242,7 +257,7 @@ impl Side {
             return String::new();
         }
         let body: Vec<u8> = messages.iter().flat_map(|message| frame(false, message)).collect();
-        let status = match self.client.raw(method.path, &[], body.into()) {
+        let status = match self.admin().raw(method.path, &[], body.into()) {
             Ok(response) => response.status,
             Err(status) => status,
         };
@@ -250,9 +265,6 @@ impl Side {
     }
 
     fn body(&mut self, path: &str, body: &Bytes, fields: &[(String, String)]) -> String {
-        if let Some(expected) = normalise::unimplemented_status(path) {
-            return self.expect_unimplemented(&expected, path, body);
-        }
         let known = METHODS.iter().find(|method| method.path == path);
         let first = first_message(body);
         let is_skipped = |method: &Method| {
@@ -263,12 +275,12 @@ impl Side {
         if known.is_some_and(is_skipped) {
             return String::new();
         }
-        if known.is_some_and(|method| method.name == "KV/Compact") {
-            self.settle();
+        if let Some(method) = known {
+            self.prepare(method);
         }
         self.tally.requests += 1;
         let fields: Vec<(&str, &str)> = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        match self.client.raw(path, &fields, body.clone()) {
+        match self.caller().raw(path, &fields, body.clone()) {
             Ok(response) => match known {
                 Some(method) => self.render(method, &first, &response),
                 None => wire(&response) + &refused(&response.status),
@@ -277,22 +289,12 @@ impl Side {
         }
     }
 
-    /// Checks that the server under test rejects a service that only etcd implements. etcd is
-    /// skipped.
-    fn expect_unimplemented(&mut self, expected: &Status, path: &str, body: &Bytes) -> String {
-        if self.implementation == Implementation::Etcd || is_etcd() {
-            return String::new();
-        }
-        let status = self.client.raw(path, &[], body.clone()).map_or_else(|status| status, |response| response.status);
-        if status == *expected { String::new() } else { format!("{status:?} instead of {expected:?}\n") }
-    }
-
     /// Sends `messages` on a dedicated watch stream. Each is followed by a marker watch, whose
     /// creation response comes after all responses to the message.
     fn watch_exchange(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
         const MARKERS: i64 = 10_000;
         self.tally.streams += 1;
-        let mut stream: Stream<WatchRequest, WatchResponse> = self.client.open(WATCH, &[]);
+        let mut stream: Stream<WatchRequest, WatchResponse> = self.admin().open(WATCH, &[]);
         let mut responses: Vec<Bytes> = Vec::new();
         for (at, message) in (MARKERS..).zip(messages) {
             self.tally.requests += 1;
@@ -323,10 +325,10 @@ impl Side {
     }
 
     fn watches(&mut self) -> &mut Watches {
-        let (client, streams) = (&self.client, &mut self.tally.streams);
+        let (client, streams) = (self.caller(), &mut self.tally.streams);
         self.watches.get_or_insert_with(|| {
             *streams += 1;
-            Watches::open(client)
+            Watches::open(&client)
         })
     }
 
@@ -337,15 +339,16 @@ impl Side {
             self.disarm();
         }
         if let Some(watches) = &mut self.watches {
-            self.revision = self.revision.max(watches.settle(&self.client));
+            self.revision = self.revision.max(watches.settle(&self.callers.admin(&self.client)));
         }
     }
 
     fn disarm(&mut self) {
         if std::mem::take(&mut self.alarmed) {
-            for active in self.client.call(&AlarmRequest::default()).alarms {
+            let admin = self.admin();
+            for active in admin.call(&AlarmRequest::default()).alarms {
                 let (member_id, alarm, action) = (active.member_id, active.alarm, AlarmAction::Deactivate as i32);
-                self.client.call(&AlarmRequest { action, member_id, alarm });
+                admin.call(&AlarmRequest { action, member_id, alarm });
             }
         }
     }
@@ -360,13 +363,16 @@ impl Side {
 
     fn http(&mut self, method: &str, target: &str) -> String {
         self.tally.requests += 1;
+        if target.contains("version") {
+            self.deployment.wait_for_versions();
+        }
         let text = normalise::http(method, target, http1::request(self.deployment.server(), method, target, &[]));
-        if self.alarmed { normalise::named_alarm(text, target, &self.client.call(&AlarmRequest::default())) } else { text }
+        if self.alarmed { normalise::named_alarm(text, target, &self.admin().call(&AlarmRequest::default())) } else { text }
     }
 
     fn lease_and_revoke(&mut self, request: &Bytes) -> String {
         let id = LeaseGrantRequest::decode(request.clone()).expect("the step holds a valid message").id;
-        let leases = |side: &Side| side.client.call(&LeaseLeasesRequest {}).leases;
+        let leases = |side: &Side| side.admin().call(&LeaseLeasesRequest {}).leases;
         let before = leases(self);
         let granted = self.call(method("Lease/LeaseGrant"), std::slice::from_ref(request));
         // With id 0 the server chooses the id.
@@ -387,7 +393,7 @@ impl Side {
             text += &self.call(method("KV/Put"), &[put.encode_to_vec().into()]);
         }
         self.tally.expiries += 1;
-        let client = &self.client;
+        let client = self.admin();
         let attached = |name: &&[u8]| client.call(&key(name)).kvs.iter().any(|row| row.lease == id);
         until_within("a lease to expire", DEADLINE, Duration::from_millis(20), || {
             let listed = client.call(&LeaseLeasesRequest {}).leases.iter().any(|lease| lease.id == id);
@@ -404,6 +410,7 @@ impl Side {
             End::Kill | End::Terminate => self.deployment.restart(End::Terminate),
         }
         self.client = self.deployment.server().client();
+        self.callers.forget_simple_tokens();
         self.compactions_since_start.clear();
         self.tally.restarts += 1;
         events

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::method::{Method, hex, method, unhex};
+use crate::support::grpc::gateway::Route;
 
 /// One client operation.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,6 +15,10 @@ pub enum Step {
     /// Sends these messages to a method and half-closes: `KV/Range key: "a"`, or each message in
     /// hexadecimal.
     Call(&'static Method, Vec<Bytes>),
+    /// Sends a request through the JSON gateway: `json KV/Range key: "a"`.
+    Json(&'static Method, Bytes),
+    /// Sets the caller of the following requests: `as anonymous`, `as user ann` or `as token x.1`.
+    As(Caller),
     /// Sends the put request with a generated value of this length: `put-of 900000 key: "a"`.
     PutOf(usize, Bytes),
     /// Sends a raw body, which need not be valid gRPC: `body /etcdserverpb.KV/Put 0x01
@@ -47,6 +52,18 @@ pub enum Step {
     Restart(End),
 }
 
+/// The credentials that a request carries.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Caller {
+    /// No token.
+    #[default]
+    Anonymous,
+    /// The latest token that this user received.
+    User(String),
+    /// This text as the token.
+    Token(String),
+}
+
 /// The signal that stops a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
@@ -65,11 +82,23 @@ impl Step {
     /// Whether the step may change the membership or the leader.
     pub fn changes_membership_or_leader(&self) -> bool {
         let path = match self {
-            Step::Call(method, _) => method.path,
+            Step::Call(method, _) | Step::Json(method, _) => method.path,
             Step::Body { path, .. } => path,
             _ => return false,
         };
         path.contains("Cluster/Member") && !path.ends_with("MemberList") || path.ends_with("MoveLeader")
+    }
+
+    /// The same call through the JSON gateway, if it is a well-formed unary call that has a route.
+    pub fn through_gateway(self) -> Step {
+        let is_unary = |method: &Method| !["Watch/Watch", "Lease/LeaseKeepAlive"].contains(&method.name);
+        match &self {
+            Step::Call(method, messages) if is_unary(method) && Route::of(method.path).is_some() => match &messages[..] {
+                [message] if !method.text(message).starts_with("0x") => Step::Json(method, message.clone()),
+                _ => self,
+            },
+            _ => self,
+        }
     }
 
     /// Builds the request of a [`Step::PutOf`].
@@ -89,6 +118,16 @@ impl Step {
             (number.parse().unwrap_or_else(|_| panic!("no number: {line}")), rest.to_owned())
         };
         match word {
+            "json" => {
+                let (name, request) = rest.split_once(' ').unwrap_or((rest, ""));
+                Step::Json(method(name), method(name).parse(request))
+            }
+            "as" => Step::As(match rest.split_once(' ') {
+                None if rest == "anonymous" => Caller::Anonymous,
+                Some(("user", name)) => Caller::User(name.to_owned()),
+                Some(("token", token)) => Caller::Token(token.to_owned()),
+                _ => panic!("no caller: {line}"),
+            }),
             "put-of" => {
                 let (length, put) = number(rest);
                 Step::PutOf(length, method("KV/Put").parse(&put))
@@ -129,6 +168,10 @@ impl fmt::Display for Step {
                 [one] => write!(f, "{} {}", method.name, method.text(one)),
                 all => write!(f, "{} {}", method.name, all.iter().map(|one| hex(one)).collect::<Vec<_>>().join(" ")),
             },
+            Step::Json(method, request) => write!(f, "json {} {}", method.name, method.text(request)),
+            Step::As(Caller::Anonymous) => f.write_str("as anonymous"),
+            Step::As(Caller::User(name)) => write!(f, "as user {name}"),
+            Step::As(Caller::Token(token)) => write!(f, "as token {token}"),
             Step::PutOf(length, put) => write!(f, "put-of {length} {}", method("KV/Put").text(put)),
             Step::Body { path, body, fields } => {
                 let fields: String = fields.iter().map(|(name, value)| format!(" {name}={value}")).collect();
@@ -164,6 +207,10 @@ fn text_form_round_trips() {
         r#"put-of 900000 key:"a""#,
         "body /etcdserverpb.KV/Put 0x01 grpc-encoding=gzip te=none",
         r#"watch create_request{key:"a"}"#,
+        r#"json KV/Range key:"a""#,
+        "as anonymous",
+        "as user ann",
+        "as token Bearer x",
         "end-watches",
         "http GET /health?serializable=true",
         "lease-and-revoke TTL:1,ID:3",

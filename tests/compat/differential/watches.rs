@@ -96,7 +96,8 @@ impl Watches {
         }
     }
 
-    /// Waits until all watches have caught up, and returns the revision that they reached.
+    /// Waits until all watches have caught up, and returns the revision that they reached. `client`
+    /// must be permitted to put keys.
     pub fn settle(&mut self, client: &Client) -> i64 {
         // A watch that the server cancelled keeps its id and blocks progress notifications until
         // the client cancels it too.
@@ -112,6 +113,10 @@ impl Watches {
         if self.live.is_empty() {
             // A stream without watches sends no progress notifications.
             self.create(watch(MARKER), 0);
+        }
+        if self.live.is_empty() {
+            // The stream's user may not watch the marker, so there is nothing to wait for.
+            return revision;
         }
         let start = Instant::now();
         loop {

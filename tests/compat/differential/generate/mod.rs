@@ -1,8 +1,12 @@
 //! Generates random steps, weighted by the profile of the case.
 
+mod auth;
 mod requests;
 mod wire;
 
+use std::collections::VecDeque;
+
+use bramble::pb::authpb::Permission;
 use bramble::pb::etcdserverpb::{
     DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
     LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
@@ -18,6 +22,12 @@ use super::step::{End, Step};
 use crate::support::random::Random;
 
 pub use requests::KEYS;
+
+const JWT: &str = concat!(
+    "--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key=",
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/compat/differential/jwt.key"
+);
 
 /// The kind of step that a case favours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,23 +46,38 @@ pub enum Profile {
     Leases,
     /// Maintenance, membership, alarms, HTTP.
     Operator,
+    /// Requests through the JSON gateway.
+    Gateway,
+    /// Users, roles and permissions, with simple tokens. Some requests use the JSON gateway.
+    Auth,
+    /// Like `Auth`, with JWTs, which every change of a user or role makes stale.
+    Jwt,
 }
 
 impl Profile {
-    /// All profiles.
-    pub const ALL: [Profile; 7] =
+    /// The profiles without auth and the gateway.
+    pub const BASIC: [Profile; 7] =
         [Profile::Plain, Profile::Wire, Profile::Large, Profile::Limits, Profile::Restarts, Profile::Leases, Profile::Operator];
 
-    /// The profile that a seed selects.
+    /// The other profiles.
+    pub const EXTENDED: [Profile; 3] = [Profile::Gateway, Profile::Auth, Profile::Jwt];
+
+    /// The basic profile that a seed selects.
     pub fn of(seed: u64) -> Profile {
-        Profile::ALL[(seed % Profile::ALL.len() as u64) as usize]
+        Profile::BASIC[(seed % Profile::BASIC.len() as u64) as usize]
+    }
+
+    /// Whether a case creates users and enables auth.
+    pub fn has_auth(self) -> bool {
+        matches!(self, Profile::Auth | Profile::Jwt)
     }
 
     /// The profile in the `# profile:` header of a regression case.
     pub fn from_header(text: &str) -> Profile {
         let name = text.lines().find_map(|line| line.strip_prefix("# profile: ")).unwrap_or("Plain");
-        Profile::ALL
+        Profile::BASIC
             .into_iter()
+            .chain(Profile::EXTENDED)
             .find(|profile| format!("{profile:?}") == name)
             .unwrap_or_else(|| panic!("unknown profile {name:?}"))
     }
@@ -63,6 +88,8 @@ impl Profile {
             Profile::Limits => &["--max-request-bytes=2000", "--max-txn-ops=5"],
             // The shortest lease is one and a half election timeouts.
             Profile::Leases => &["--heartbeat-interval=50", "--election-timeout=1000"],
+            Profile::Auth => &["--bcrypt-cost=4", "--auth-token-ttl=3600"],
+            Profile::Jwt => &["--bcrypt-cost=4", JWT],
             _ => &[],
         }
     }
@@ -77,12 +104,21 @@ pub struct Generator {
     member: u64,
     /// Steps until raised alarms are cleared.
     alarmed: Option<u32>,
+    /// Steps that must come next, in order.
+    planned: VecDeque<Step>,
+    /// Every permission that was requested for a role, whether or not the role still has it.
+    grants: Vec<(String, Permission)>,
 }
 
 impl Generator {
     /// Creates a generator. Its steps depend only on `random` and on the state passed to `next`.
     pub fn new(random: Random, profile: Profile) -> Generator {
-        Generator { random, profile, revision: 1, compacted: -1, member: 0, alarmed: None }
+        let (planned, grants) = (VecDeque::new(), Vec::new());
+        let mut generator = Generator { random, profile, revision: 1, compacted: -1, member: 0, alarmed: None, planned, grants };
+        if profile.has_auth() {
+            generator.plan_users();
+        }
+        generator
     }
 
     /// Generates the next step for the current state of `side`.
@@ -96,13 +132,23 @@ impl Generator {
             Some(more) => self.alarmed = Some(more - 1),
             None => {}
         }
+        if self.profile.has_auth() {
+            if self.planned.is_empty() {
+                self.plan_with_auth(side.callers.is_enabled);
+            }
+            let step = self.planned.pop_front().expect("a step was planned");
+            return if self.chance(8) { step.through_gateway() } else { step };
+        }
+        if self.profile == Profile::Gateway {
+            return self.step().through_gateway();
+        }
         if self.chance(4) { self.special() } else { self.step() }
     }
 
     /// A step of the kind that the profile favours.
     fn special(&mut self) -> Step {
         match self.profile {
-            Profile::Plain => self.step(),
+            Profile::Plain | Profile::Gateway | Profile::Auth | Profile::Jwt => self.step(),
             Profile::Wire => self.bytes(),
             Profile::Large => self.large(),
             Profile::Limits => self.near_limit(),

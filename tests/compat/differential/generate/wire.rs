@@ -58,7 +58,8 @@ impl Generator {
             return method(self.one_of(&COMMON));
         }
         let harmless = |method: &&Method| {
-            !["LeaseGrant", "Alarm", "Member", "Downgrade", "MoveLeader"].iter().any(|name| method.name.contains(name))
+            let excluded = ["LeaseGrant", "Alarm", "Member", "Downgrade", "MoveLeader", "Auth/", "Lock/", "Election/"];
+            !excluded.iter().any(|name| method.name.contains(name))
         };
         let all: Vec<&Method> = METHODS.iter().filter(harmless).collect();
         all[self.random.below(all.len() as u64) as usize]
@@ -138,7 +139,7 @@ impl Generator {
         Step::Body { path: method.path.to_owned(), body, fields }
     }
 
-    /// A call to a path that Bramble does not serve.
+    /// A call to a path that neither server serves.
     pub(super) fn unknown_method(&mut self) -> Step {
         let path = self.one_of(&[
             "/etcdserverpb.KV/Nonsense",
@@ -155,16 +156,16 @@ impl Generator {
             "/etcdserverpb.Watch/Progress",
             "/etcdserverpb.KV/Range?x=1",
             "/etcdserverpb.KV/%52ange",
-            "/etcdserverpb.Auth/AuthStatus",
-            "/etcdserverpb.Auth/AuthEnable",
-            "/etcdserverpb.Auth/Authenticate",
-            "/etcdserverpb.Auth/UserAdd",
-            "/etcdserverpb.Auth/UserList",
-            "/etcdserverpb.Auth/RoleGrantPermission",
+            "/etcdserverpb.Auth/Status",
+            "/etcdserverpb.Auth/Enable",
+            "/etcdserverpb.Auth/authenticate",
+            "/etcdserverpb.Auth/AuthUserAdd",
+            "/etcdserverpb.Auth/",
+            "/etcdserverpb.Lock/Lock",
             "/etcdserverpb.Auth/Nonsense",
             "/etcdserverpb.Maintenance/Snapshots",
-            "/v3lockpb.Lock/Lock",
-            "/v3electionpb.Election/Leader",
+            "/v3lockpb.Lock/TryLock",
+            "/v3electionpb.Election/Leaders",
         ]);
         Step::Body { path: path.to_owned(), body: frame(false, &self.random_bytes(8)), fields: Vec::new() }
     }
