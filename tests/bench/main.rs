@@ -6,12 +6,14 @@
 //!
 //! A benchmark prints and saves its [`results`], then exits with status 1 if it missed a target.
 
+mod auth;
 mod background;
 mod backup;
 mod cluster;
 mod costs;
 mod flash;
 mod footprint;
+mod gateway;
 mod growth;
 mod loads;
 mod machine;
@@ -38,6 +40,8 @@ type Benchmark = (&'static str, fn() -> Missed, &'static str);
 const BENCHMARKS: &[Benchmark] = &[
     ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
     ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),
+    ("auth", auth::run, "Rates of authenticated puts and ranges beside unauthenticated ones (LOADS, ROUNDS, TOTAL)"),
+    ("gateway", gateway::run, "Rates of JSON puts and ranges over HTTP/1.1 (LOADS, ROUNDS, TOTAL)"),
     ("growth", growth::run, "Costs by value size and by number of clients, keys and watchers (LOADS, ROUNDS)"),
     ("charts", growth::draw_charts, "Redraw docs/img/growth-*.svg from the stored growth results"),
     ("flash", flash::run, "Writes that reach the block device; needs root (MINUTES, NODES, MOUNT)"),

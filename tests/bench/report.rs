@@ -57,6 +57,13 @@ impl Report {
         self.add_row(title, figures, 0, &format!(">= {factor}x"), is_missed);
     }
 
+    /// Adds a row in which more is better. The target, if there is one, is that Bramble's figure is
+    /// at least `min`.
+    pub fn at_least(&mut self, title: &str, figures: Pair<f64>, min: Option<f64>) {
+        let is_missed = min.is_some_and(|min| figures.ours < min);
+        self.add_row(title, figures, 0, &min.map_or(String::new(), |min| format!(">= {min}")), is_missed);
+    }
+
     /// Adds a note below the table.
     pub fn note(&mut self, note: &str) {
         self.notes.push(note.to_owned());

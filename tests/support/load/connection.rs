@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use crate::support::wire::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, MAX_WINDOW, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE,
-    call, indexed_call,
+    call, field, indexed_call,
 };
 
 use super::fields::Fields;
@@ -59,6 +59,8 @@ pub struct Connection {
     pub number: usize,
     /// The next call's header block: literal fields for the first call, then HPACK indices.
     block: Vec<u8>,
+    /// The header block of every call after the first.
+    indexed_block: Vec<u8>,
     out: Vec<u8>,
     sent: usize,
     input: Vec<u8>,
@@ -86,6 +88,7 @@ impl Connection {
             socket,
             number,
             block: call(path),
+            indexed_block: indexed_call(),
             out: PREFACE.to_vec(),
             sent: 0,
             input: vec![0; INPUT],
@@ -104,6 +107,17 @@ impl Connection {
         connection.frame(SETTINGS, 0, 0, &credit);
         connection.frame(WINDOW_UPDATE, 0, 0, &(CONNECTION_WINDOW - 65_535).to_be_bytes());
         Ok(connection)
+    }
+
+    /// Adds an auth token to every call. It must be set before the first. Like Go's client, the
+    /// connection puts it in the dynamic table.
+    pub fn set_token(&mut self, token: &str) {
+        self.block.extend(field(0x40, "token", token.as_bytes()));
+        // The token takes the first index and moves the other fields back by one. The block begins with
+        // two fields from the static table.
+        let first_index = *self.indexed_block.last().expect("a call has fields");
+        self.indexed_block[2..].iter_mut().for_each(|index| *index += 1);
+        self.indexed_block.push(first_index);
     }
 
     /// The socket, for polling.
@@ -128,7 +142,7 @@ impl Connection {
         let stream = self.streams.begin(client, self.initial_window);
         let block = std::mem::take(&mut self.block);
         self.frame(HEADERS, END_HEADERS, stream, &block);
-        self.block = if block.len() > indexed_call().len() { indexed_call() } else { block };
+        self.block = if block.len() > self.indexed_block.len() { self.indexed_block.clone() } else { block };
         Ok(stream)
     }
 
