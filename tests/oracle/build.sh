@@ -1,9 +1,11 @@
 #!/bin/sh
-# Builds what Bramble is held against into tests/oracle/bin. Usage: build.sh [etcd|etcdctl34|benchmark|kube]... (none: all but kube).
+# Builds what Bramble is held against into tests/oracle/bin. Usage: build.sh [PART]... (none: the first three).
 #   etcd       etcd, etcdctl, etcdutl 3.7.3     (about a minute)
 #   etcdctl34  etcdctl 3.4, as Debian has it    (seconds)
 #   benchmark  etcd's load generator 3.6.8      (about 20 seconds)
 #   kube       kube-apiserver, kube-controller-manager, kube-scheduler, kubectl 1.37.2 (about 10 minutes)
+#   etcd34, etcd35, etcd36   servers 3.4.13, 3.5.36 and 3.6.8, as sources of migrations (about a minute each)
+#   kine       kine 0.17.6, k3s's SQLite datastore; needs a C compiler (about 3 minutes)
 # Nothing is done when the binaries are up to date: a stamp beside them holds what they were built from.
 set -eu
 
@@ -56,7 +58,7 @@ compile() {
     fi
     echo "oracle: building$binaries"
     for pair in "$@"; do
-        (cd "$here/$name" && CGO_ENABLED=0 GOTOOLCHAIN=local go build -trimpath -ldflags="-s -w $ldflags" -o "$bin/${pair%%=*}" "${pair#*=}") ||
+        (cd "$here/$name" && CGO_ENABLED=${cgo:-0} GOTOOLCHAIN=local go build -trimpath -ldflags="-s -w $ldflags" -o "$bin/${pair%%=*}" "${pair#*=}") ||
             fail "${pair#*=} did not build, see above"
     done
     echo "$digest" >"$bin/.$name"
@@ -84,11 +86,30 @@ kube() {
         kubectl=k8s.io/kubernetes/cmd/kubectl
 }
 
+etcd34() {
+    compile etcd34 1.24 "" etcd34=go.etcd.io/etcd
+}
+
+etcd35() {
+    compile etcd35 1.26 "" etcd35=go.etcd.io/etcd/server/v3
+}
+
+etcd36() {
+    compile etcd36 1.24 "" etcd36=go.etcd.io/etcd/server/v3
+}
+
+# With SQLite's C library, as in k3s. A subshell keeps the settings from the other parts.
+kine() (
+    cgo=1
+    export CGO_CFLAGS=-O0 GOFLAGS=-tags=netgo,osusergo
+    compile kine 1.26.5 "" kine=github.com/k3s-io/kine
+)
+
 mkdir -p "$bin"
 [ $# -gt 0 ] || set -- etcd etcdctl34 benchmark
 for part in "$@"; do
     case $part in
-    etcd | etcdctl34 | benchmark | kube) "$part" ;;
-    *) fail "unknown part $part; known are etcd, etcdctl34, benchmark, kube" ;;
+    etcd | etcdctl34 | benchmark | kube | etcd34 | etcd35 | etcd36 | kine) "$part" ;;
+    *) fail "unknown part $part; known are etcd, etcdctl34, benchmark, kube, etcd34, etcd35, etcd36, kine" ;;
     esac
 done
