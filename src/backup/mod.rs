@@ -7,7 +7,7 @@
 //! | [`throttle`] | Slow that thread down while clients write |
 //! | [`input`], [`output`], [`checksum`] | Open, create and check snapshot files |
 //! | [`status`] | The figures of `snapshot status` |
-//! | [`import`], [`mod@restore`] | Turn a snapshot into a checkpoint; create a data directory around it |
+//! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
 //! | [`convert`], [`etcd_wal`] | Start on a directory made by `etcdutl snapshot restore` |
 //! | [`schedule`], [`directory`] | Scheduled backups and their retention |
 //!
@@ -20,11 +20,12 @@ mod directory;
 mod etcd_wal;
 mod export;
 mod import;
-mod input;
+pub(crate) mod input;
 mod output;
 mod restore;
 mod schedule;
-mod schema;
+pub(crate) mod schema;
+mod staging;
 mod status;
 mod stream;
 mod throttle;
@@ -33,10 +34,14 @@ pub(crate) use checksum::Verifier;
 #[doc(hidden)] // for the fuzz target
 pub use convert::prepare_data_dir;
 pub(crate) use export::save;
-pub(crate) use output::{PendingFile, parent};
+pub(crate) use import::{Imported, import};
+pub(crate) use output::{PendingFile, parent, sync_dir};
+pub(crate) use restore::new_cluster;
 pub use restore::{RestoreOptions, Restored, restore};
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
+pub(crate) use staging::Staging;
 pub use status::SnapshotStatus;
+pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
 
 pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified};

@@ -39,7 +39,7 @@ impl SnapshotStatus {
 }
 
 /// `/tmp` is often in memory, and a container may have no temporary directory at all.
-fn scratch_dir(snapshot: &Path) -> PathBuf {
+pub fn scratch_dir(snapshot: &Path) -> PathBuf {
     let mut candidates = std::env::var_os("TMPDIR").into_iter().chain(["/var/tmp".into()]).map(PathBuf::from);
     candidates.find(|dir| dir.is_dir()).unwrap_or_else(|| super::parent(snapshot).to_owned())
 }
