@@ -3,6 +3,7 @@
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag};
 use super::help::{global_flags, usage};
+use super::migrate::Migrate;
 use super::native::Native;
 use super::registry::Registry;
 use super::status::Status;
@@ -248,6 +249,7 @@ pub static ROOT: Command = group(
         ),
         SNAPSHOT,
         VERIFY,
+        native("migrate", "Create a data directory from etcd's, a snapshot or k3s's SQLite file", Native::of::<Migrate>()),
         CHECK,
         COMPLETION,
         command("version", "", "Print the version", &[], |_| version("etcdctl")),

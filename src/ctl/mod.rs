@@ -14,7 +14,7 @@
 //! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
 //!
-//! `registry/`, `status.rs` and `verify.rs` are Bramble's own commands. The remaining files
+//! `migrate.rs`, `registry/`, `status.rs` and `verify.rs` are Bramble's own commands. The remaining files
 //! implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
 
 /// Like `println!`, but ignores write errors instead of panicking.
@@ -46,6 +46,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod member;
+mod migrate;
 mod mirror;
 mod native;
 mod output;

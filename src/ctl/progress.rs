@@ -1,4 +1,4 @@
-//! A progress line on stderr, shown only on a terminal.
+//! Progress on stderr.
 
 use std::cell::Cell;
 use std::io::{IsTerminal, Write, stderr};
@@ -9,7 +9,20 @@ use crate::config::value::format_bytes;
 /// Returns to the start of the line and erases it.
 const ERASE_LINE: &str = "\r\x1b[K";
 
-/// Runs `work` with a progress callback, and erases the line afterwards.
+/// Like [`with_progress`], but without a terminal it prints a line at the start of each step.
+pub fn with_steps<T>(work: impl FnOnce(Progress<'_>) -> T) -> T {
+    if stderr().is_terminal() {
+        return with_progress(work);
+    }
+    let shown = Cell::new(None);
+    work(&|step, _, total| {
+        if shown.replace(Some(step)) != Some(step) {
+            eprintln_lossy!("{step} {}", format_bytes(total));
+        }
+    })
+}
+
+/// Runs `work` with a callback that updates one line on a terminal, and erases the line afterwards.
 pub fn with_progress<T>(work: impl FnOnce(Progress<'_>) -> T) -> T {
     if !stderr().is_terminal() {
         return work(&|_, _, _| {});

@@ -130,10 +130,14 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Validates the flags that a restore shares with the server by the server's own rules.
 fn member_config(line: &CommandLine) -> Result<Box<Config>, Exit> {
     let names = ["name", "data-dir", "wal-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
-    match config::read(Program::Bramble, &names.map(|name| format!("--{name}={}", line.text(name))), &[]) {
+    server_config(&names.map(|name| format!("--{name}={}", line.text(name))))
+}
+
+/// Validates the flags that a command shares with the server by the server's own rules.
+pub fn server_config(flags: &[String]) -> Result<Box<Config>, Exit> {
+    match config::read(Program::Bramble, flags, &[]) {
         Ok(Command::Serve(config)) => Ok(config),
         Ok(Command::Help | Command::Version) => unreachable!("neither flag was passed"),
         Err(refusal) => {

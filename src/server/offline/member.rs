@@ -63,6 +63,12 @@ impl StoppedMember {
         })
     }
 
+    /// A `member` directory that the caller is still building, and has locked.
+    pub fn staged(member: &Path, wal: &Path) -> StoppedMember {
+        let (db, wal) = (member.join("snap/db"), wal.to_owned());
+        StoppedMember { db, wal, scratch_parent: member.to_owned(), scratch: Vec::new(), _lock: None }
+    }
+
     /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and replays the WAL in memory.
     pub fn verify(&mut self) -> Result<Verified, Fault> {
         let backend = self.open_checkpoint()?;

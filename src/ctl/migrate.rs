@@ -1,0 +1,123 @@
+//! `migrate`: creates a data directory from another store's data.
+
+use std::path::{Path, PathBuf};
+
+use argh::{ArgsInfo, FromArgs};
+
+use super::Exit;
+use super::flags::CommandLine;
+use super::native::Run;
+use super::output::Format;
+use super::progress::with_steps;
+use super::snapshot::server_config;
+use crate::config::value::format_bytes;
+use crate::migrate::{Options, Outcome, Report, migrate};
+
+/// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every revision.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    help_triggers("-h", "--help"),
+    example = "{command_name} --from /var/lib/rancher/k3s/server/db/state.db --data-dir /var/lib/bramble\n\
+               {command_name} --from /var/lib/etcd --data-dir /var/lib/bramble --dry-run",
+    note = "Stop the old store first. The source is never changed. If the command is interrupted, run it again.\n\
+            A data directory of etcd keeps its own members, so --name and the --initial flags do not apply to it."
+)]
+pub struct Migrate {
+    /// etcd's data directory, a snapshot, or k3s's state.db or its directory (required)
+    #[argh(option, arg_name = "path", default = "String::new()")]
+    from: String,
+    /// etcd's WAL directory, if it is outside its data directory
+    #[argh(option, arg_name = "dir")]
+    from_wal_dir: Option<PathBuf>,
+    /// data directory to create, which must be missing or empty (required)
+    #[argh(option, arg_name = "dir", default = "String::new()")]
+    data_dir: String,
+    /// the new member's WAL directory, if it is outside the data directory
+    #[argh(option, arg_name = "dir")]
+    wal_dir: Option<String>,
+    /// read the source and check the target, but write nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// name of this member (default: default)
+    #[argh(option, arg_name = "name")]
+    name: Option<String>,
+    /// peer URLs of this member (default: http://localhost:2380)
+    #[argh(option, arg_name = "urls")]
+    #[allow(rustdoc::bare_urls, reason = "this is help text")]
+    initial_advertise_peer_urls: Option<String>,
+    /// all members of the new cluster, as NAME=PEER_URL,... (default: this member alone)
+    #[argh(option, arg_name = "members")]
+    initial_cluster: Option<String>,
+    /// token from which the new cluster's ids are derived (default: etcd-cluster)
+    #[argh(option, arg_name = "token")]
+    initial_cluster_token: Option<String>,
+    /// the server's quota, which the data must fit in (default: 2 GiB)
+    #[argh(option, arg_name = "bytes")]
+    quota_backend_bytes: Option<i64>,
+    // Collected so that the error can point to `--from`.
+    #[argh(positional, hidden_help)]
+    unexpected: Vec<String>,
+}
+
+impl Run for Migrate {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        if !self.unexpected.is_empty() || self.from.is_empty() || self.data_dir.is_empty() {
+            return Err(Exit::bad_args("migrate takes no arguments, and requires --from PATH and --data-dir DIR"));
+        }
+        if Format::requested(line)? != Format::Simple {
+            return Err(Exit::bad_feature("migrate supports only --write-out=simple"));
+        }
+        let config = server_config(&self.server_flags())?;
+        let options = Options { from: self.from.into(), from_wal_dir: self.from_wal_dir, dry_run: self.dry_run };
+        let report = with_steps(|progress| migrate(&options, &config, progress))?;
+        print_source(&report);
+        print_outcome(&report.outcome, &config.data_dir);
+        Ok(())
+    }
+}
+
+impl Migrate {
+    /// The flags that the command shares with the server.
+    fn server_flags(&self) -> Vec<String> {
+        let quota = self.quota_backend_bytes.map(|bytes| bytes.to_string());
+        let flags = [
+            ("data-dir", Some(&self.data_dir)),
+            ("wal-dir", self.wal_dir.as_ref()),
+            ("name", self.name.as_ref()),
+            ("initial-advertise-peer-urls", self.initial_advertise_peer_urls.as_ref()),
+            ("initial-cluster", self.initial_cluster.as_ref()),
+            ("initial-cluster-token", self.initial_cluster_token.as_ref()),
+            ("quota-backend-bytes", quota.as_ref()),
+        ];
+        flags.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?))).collect()
+    }
+}
+
+fn print_source(Report { path, source, .. }: &Report) {
+    println_lossy!("Source: {} {path:?}", source.description);
+    let history = if source.compacted < 0 { "never compacted".to_owned() } else { format!("compacted at {}", source.compacted) };
+    println_lossy!(
+        "Contents: {} keys and {} leases at revision {}, {history}; about {}",
+        source.keys,
+        source.leases,
+        source.revision,
+        format_bytes(source.store_bytes)
+    );
+    source.notes.iter().for_each(|note| println_lossy!("Note: {note}"));
+}
+
+fn print_outcome(outcome: &Outcome, data_dir: &Path) {
+    match outcome {
+        Outcome::Checked => {
+            println_lossy!("Dry run: the data fits into {data_dir:?}. Nothing was written");
+            println_lossy!("Next: run the command again without --dry-run");
+            return;
+        }
+        Outcome::AlreadyMigrated => println_lossy!("Already migrated into {data_dir:?}. Nothing was written"),
+        Outcome::Migrated { identity, revision, keys, leases } => {
+            println_lossy!("Migrated {keys} keys and {leases} leases at revision {revision} into {data_dir:?}, as {identity}");
+            println_lossy!("Verified against the source, which is unchanged");
+        }
+    }
+    println_lossy!("Next: start Bramble with --data-dir {data_dir:?}, and keep the old store stopped");
+}

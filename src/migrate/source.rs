@@ -1,0 +1,137 @@
+//! Detects the kind of a migration's source, and dispatches to its reader.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use super::kine::Kine;
+use super::snapshot::Snapshot;
+use super::survey::Survey;
+use super::{Summary, sqlite};
+use crate::backup::{Progress, Staging, Verified, new_cluster};
+use crate::config::Config;
+use crate::error::Fault;
+use crate::server::offline::CheckpointBuilder;
+
+/// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
+const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
+
+/// The kind of a source, and its path.
+pub(super) enum Location {
+    EtcdDirectory(PathBuf),
+    Snapshot(PathBuf),
+    Sqlite(PathBuf),
+}
+
+impl Location {
+    /// Identifies a file by its contents, and a directory by the files in it.
+    pub fn detect(path: &Path) -> Result<Location, Fault> {
+        let unreadable = |error: std::io::Error| Fault::new(error.to_string());
+        let path = path.canonicalize().map_err(unreadable)?;
+        let metadata = fs::metadata(&path).map_err(unreadable)?;
+        if metadata.is_dir() {
+            // Otherwise a missing permission would look like a missing file.
+            fs::read_dir(&path).map_err(unreadable)?;
+            return Location::in_directory(&path);
+        }
+        if !metadata.is_file() {
+            return Err(Fault::new("it is neither a regular file nor a directory"));
+        }
+        let mut head = Vec::new();
+        File::open(&path).and_then(|file| file.take(sqlite::MAGIC.len() as u64).read_to_end(&mut head)).map_err(unreadable)?;
+        Ok(if head == sqlite::MAGIC { Location::Sqlite(path) } else { Location::Snapshot(path) })
+    }
+
+    fn in_directory(dir: &Path) -> Result<Location, Fault> {
+        let is_etcd = |dir: &Path| dir.join("member/snap").is_dir();
+        if let Some(dir) =
+            [Some(dir), dir.parent().filter(|_| dir.ends_with("member"))].into_iter().flatten().find(|d| is_etcd(d))
+        {
+            return Ok(Location::EtcdDirectory(dir.to_owned()));
+        }
+        for k3s in K3S_DIRS.map(|below| dir.join(below)) {
+            let (sqlite, etcd) = (k3s.join("state.db"), k3s.join("etcd"));
+            match (sqlite.exists(), is_etcd(&etcd)) {
+                (true, true) => {
+                    return Err(Fault::new(format!(
+                        "it holds both {etcd:?} and {sqlite:?}. Name one of them; k3s uses the first while it exists"
+                    )));
+                }
+                (true, false) => return Ok(Location::Sqlite(sqlite)),
+                (false, true) => return Ok(Location::EtcdDirectory(etcd)),
+                (false, false) => {}
+            }
+        }
+        Err(Fault::new("the directory holds neither etcd's member/snap nor k3s's state.db"))
+    }
+
+    pub fn path(&self) -> &Path {
+        match self {
+            Location::EtcdDirectory(path) | Location::Snapshot(path) | Location::Sqlite(path) => path,
+        }
+    }
+}
+
+/// A source that has been read once and found usable.
+pub(super) enum Source {
+    Snapshot(Snapshot, Survey),
+    Kine(Kine, Survey),
+}
+
+impl Source {
+    /// Opens and reads the source. `wal_dir` is etcd's `--wal-dir`; temporary files go into `scratch`.
+    pub fn open(
+        location: &Location,
+        wal_dir: Option<&Path>,
+        _config: &Config,
+        scratch: &Path,
+        progress: Progress<'_>,
+    ) -> Result<(Source, Summary), Fault> {
+        match location {
+            Location::EtcdDirectory(_) => Err(Fault::new("it is a data directory of etcd")),
+            _ if wal_dir.is_some() => Err(Fault::new("--from-wal-dir applies only to a data directory of etcd")),
+            Location::Snapshot(path) => {
+                let snapshot = Snapshot::open(path, scratch, progress)?;
+                let survey = snapshot.survey(progress)?;
+                let note = "a snapshot lacks the writes made after it was taken. If there were any, create the file `restored` \
+                            in the data directory before the first start, so that the server skips their revisions";
+                let summary = survey.summary("etcd snapshot", vec![note.to_owned()]);
+                Ok((Source::Snapshot(snapshot, survey), summary))
+            }
+            Location::Sqlite(path) => {
+                let kine = Kine::open(path, progress)?;
+                let survey = kine.survey(progress)?;
+                kine.check_unchanged()?;
+                let summary = survey.summary("kine SQLite database", kine.notes());
+                Ok((Source::Kine(kine, survey), summary))
+            }
+        }
+    }
+
+    /// Writes the checkpoint and the WAL into `staging`. Returns one sentence for each part that was not carried over.
+    pub fn convert(
+        &self,
+        config: &Config,
+        staging: &Staging,
+        store_bytes: u64,
+        progress: Progress<'_>,
+    ) -> Result<Vec<String>, Fault> {
+        let db = staging.member.join("snap/db");
+        let (identity, members) = new_cluster(config)?;
+        let mut checkpoint = CheckpointBuilder::create(&db, store_bytes)?;
+        let imported = match self {
+            Source::Snapshot(snapshot, _) => snapshot.import(members, &mut checkpoint, progress)?,
+            Source::Kine(kine, _) => kine.import(members, &mut checkpoint, progress)?,
+        };
+        checkpoint.install(imported.state, identity, &staging.wal)?;
+        Ok(imported.warnings)
+    }
+
+    /// Fails unless `converted` has the contents of the source.
+    pub fn compare(&self, converted: &mut Verified, progress: Progress<'_>) -> Result<(), Fault> {
+        match self {
+            Source::Snapshot(_, survey) => survey.compare(converted, progress),
+            Source::Kine(kine, survey) => survey.compare(converted, progress).and_then(|()| kine.check_unchanged()),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Opens a database and its WAL file read-only, and detects other processes that use them.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+
+use crate::error::Fault;
+
+/// The length and modification time of a file; `None` if it does not exist.
+type Stamp = Option<(u64, Option<SystemTime>)>;
+
+/// An open file whose errors name its path.
+pub(super) struct Input {
+    file: File,
+    pub path: PathBuf,
+    pub length: u64,
+}
+
+impl Input {
+    /// Returns `None` if there is no such file.
+    fn open(path: PathBuf) -> Result<Option<Input>, Fault> {
+        // Checked first, because opening a FIFO would block.
+        let length = match fs::metadata(&path) {
+            Ok(metadata) if metadata.is_file() => metadata.len(),
+            Ok(_) => return Err(Fault::new(format!("{path:?} is not a regular file"))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(Fault::io("open", &path, &error)),
+        };
+        let file = File::open(&path).map_err(|error| Fault::io("open", &path, &error))?;
+        Ok(Some(Input { file, path, length }))
+    }
+
+    /// Fills `buffer` from `offset`.
+    pub fn read(&self, buffer: &mut [u8], offset: u64) -> Result<(), Fault> {
+        self.file.read_exact_at(buffer, offset).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => super::corrupt(&format!("{:?} is truncated", self.path)),
+            _ => Fault::io("read", &self.path, &error),
+        })
+    }
+}
+
+/// The files of one database. The `-shm` file is only an index of the WAL, and is not needed.
+pub(super) struct Files {
+    pub main: Input,
+    pub wal: Option<Input>,
+    stamps: [Stamp; 2],
+}
+
+impl Files {
+    /// Fails if the database is in use or has a hot rollback journal.
+    pub fn open(path: &Path) -> Result<Files, Fault> {
+        // SQLite keeps the other files beside the target of a symbolic link.
+        let path = path.canonicalize().map_err(|error| Fault::io("resolve", path, &error))?;
+        let stamps = stamps(&path);
+        let main = Input::open(path.clone())?.ok_or_else(|| Fault::new("the file was removed"))?;
+        check_unlocked(&main)?;
+        check_no_hot_journal(&path)?;
+        Ok(Files { main, wal: Input::open(with_suffix(&path, "-wal"))?, stamps })
+    }
+
+    /// Fails if another process has opened or changed the database. A reader cannot lock out a writer in WAL mode, so the
+    /// caller checks this after its last read.
+    pub fn check_unchanged(&self) -> Result<(), Fault> {
+        check_unlocked(&self.main)?;
+        if stamps(&self.main.path) != self.stamps {
+            return Err(Fault::new("it changed while it was read. Stop k3s or kine, and keep it from restarting"));
+        }
+        Ok(())
+    }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.to_owned();
+    path.as_mut_os_string().push(suffix);
+    path
+}
+
+fn stamps(path: &Path) -> [Stamp; 2] {
+    ["", "-wal"].map(|suffix| fs::metadata(with_suffix(path, suffix)).ok().map(|file| (file.len(), file.modified().ok())))
+}
+
+/// In WAL mode, every connection holds a POSIX read lock on the database for as long as it is open.
+fn check_unlocked(main: &Input) -> Result<(), Fault> {
+    match fcntl_getlk(&main.file, &Flock::from(FlockType::WriteLock)) {
+        Ok(None) => Ok(()),
+        Ok(Some(Flock { pid, .. })) => {
+            // A process in another pid namespace has no pid here.
+            let holder = pid.map_or("another process".to_owned(), |pid| format!("process {}", pid.as_raw_nonzero()));
+            Err(Fault::new(format!("it is in use by {holder}. Stop k3s or kine first")))
+        }
+        Err(error) => Err(Fault::io("check the locks of", &main.path, &error.into())),
+    }
+}
+
+/// A rollback journal is hot unless it is empty or its header is zeroed. The database then holds half a transaction.
+fn check_no_hot_journal(path: &Path) -> Result<(), Fault> {
+    let Some(journal) = Input::open(with_suffix(path, "-journal"))?.filter(|journal| journal.length > 0) else { return Ok(()) };
+    let mut first = [0];
+    journal.read(&mut first, 0)?;
+    if first == [0] {
+        return Ok(());
+    }
+    Err(Fault::new(format!(
+        "it has the hot rollback journal {:?}, so a transaction is unfinished. Start and stop k3s or kine once, which rolls \
+         it back",
+        journal.path
+    )))
+}
