@@ -69,7 +69,7 @@ soak-chaos: toolchain
 soak-hostile soak-limits: soak-%: release oracle
 	BRAMBLE_BIN=$(RELEASE) $(TEST) --test tests -- --include-ignored --nocapture --test-threads=1 robustness::$*::
 soak-kube: toolchain oracle oracle-kube
-	$(SOAK) compat::kubernetes::
+	$(SOAK) compat::kubernetes:: --skip switch::
 soak-kube-load: release oracle
 	BRAMBLE_BIN=$(abspath $(or $(AT),$(RELEASE))) $(SOAK) compat::kubernetes_load::
 soak-upgrade: released
@@ -77,20 +77,21 @@ soak-upgrade: released
 soak-clients: toolchain
 	tests/compat/clients/install.sh $(TARGET_DIR)/clients
 	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
-soak-migrate: toolchain oracle
+soak-migrate: toolchain oracle oracle-kube
 	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
-	$(SOAK) e2e::etcd_directory:: e2e::migrate::
+	$(SOAK) e2e::etcd_directory:: e2e::migrate::soak:: compat::kubernetes::switch::
 soak-guards: toolchain oracle
 	GUARD="$(GUARD)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
 soak-mutants: toolchain
 	tests/mutation/mutants/run.sh $(or $(MODULES),$(ROOMS),lease wal mvcc)
 
-# AT names the binary to measure. The default is the glibc release build; for `backup` it is the static one.
+# AT names the binary to measure. The default is the glibc release build; for these it is the static one.
+ON_STATIC = $(filter backup auth gateway migrate,$(NAME))
 STATIC = $(shell uname -m)-unknown-linux-musl
-BENCH_BIN = $(TARGET_DIR)/$(if $(filter backup,$(NAME)),$(STATIC)/)$(if $(filter profile,$(NAME)),profiled,release)/bramble
+BENCH_BIN = $(TARGET_DIR)/$(if $(ON_STATIC),$(STATIC)/)$(if $(filter profile,$(NAME)),profiled,release)/bramble
 bench: toolchain oracle $(if $(filter flash-kube,$(NAME)),oracle-kube) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
 ifeq ($(AT)$(filter list,$(NAME)),)
-	$(if $(filter backup,$(NAME)),cross/build.sh $(STATIC),$(CARGO) build --locked --profile $(if $(filter profile,$(NAME)),profiled,release))
+	$(if $(ON_STATIC),cross/build.sh $(STATIC),$(CARGO) build --locked --profile $(if $(filter profile,$(NAME)),profiled,release))
 endif
 	BRAMBLE_BIN=$(abspath $(or $(AT),$(BENCH_BIN))) RELEASE_BIN=$(abspath $(or $(AT),$(BENCH_BIN))) \
 		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
@@ -139,7 +140,7 @@ release: toolchain
 	$(CARGO) build --release --locked
 
 oracle: toolchain-go
-	tests/oracle/build.sh etcd etcdctl34 $(if $(filter bench,$(MAKECMDGOALS)),benchmark)
+	tests/oracle/build.sh etcd etcdctl34 $(if $(filter bench,$(MAKECMDGOALS)),benchmark) $(if $(filter migrate,$(NAME)),kine)
 
 oracle-kube: toolchain-go
 	tests/oracle/build.sh kube
