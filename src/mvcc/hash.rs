@@ -10,8 +10,9 @@
 //! below C is included if it is visible to a read at C: in that case etcd hashes every row it has
 //! not removed, and these are the rows that remain once its compaction has finished.
 //!
-//! For its last ten compaction revisions, etcd returns a cached hash that it computed under the
-//! previous compaction. After a restart it returns the same hash as this module.
+//! At the revision of a recent compaction, clients get the hash from [`super::hash_cache`] instead.
+
+use std::sync::RwLockReadGuard;
 
 use crc32c::crc32c_append;
 
@@ -47,7 +48,7 @@ impl Store {
     /// fault if the checkpoint cannot be read.
     pub fn hash_kv(&self, revision: i64) -> StoreResult<HashKv> {
         let state = self.state();
-        let (compacted, current, snapshots_installed) = (state.compacted, state.current, state.snapshots_installed);
+        let (compacted, current) = (state.compacted, state.current);
         if revision > 0 && revision < compacted {
             return Ok(Err(Error::Compacted));
         }
@@ -55,20 +56,31 @@ impl Store {
             return Ok(Err(Error::FutureRevision));
         }
         let upto = if revision == 0 { current } else { revision };
+        // A later compaction prunes index entries that the hash depends on.
+        self.hash_rows(state, compacted, upto, |state, seen_at| state.compacted <= seen_at)
+    }
+
+    /// Hashes the history up to `upto` as it is under the compacted revision `compacted`. Before each
+    /// step, `is_indexed` is asked whether the index still shows the keys as of a revision; if not, the
+    /// result is `Compacted`.
+    pub(super) fn hash_rows(
+        &self,
+        state: RwLockReadGuard<'_, State>,
+        compacted: i64,
+        upto: i64,
+        is_indexed: impl Fn(&State, i64) -> bool,
+    ) -> StoreResult<HashKv> {
+        let (current, snapshots_installed) = (state.current, state.snapshots_installed);
         // The pin keeps later compactions from removing rows that the hash includes.
         let _pin = self.pin(compacted);
         let keep_all = state.index.values().all(|index| index.at(upto).is_none());
         drop(state);
-        let mut hasher = Hasher { hash: crc32c_append(0, b"key"), compacted, upto, keep_all };
+        let seen_at = if keep_all { compacted } else { upto };
+        let mut hasher = Hasher { hash: crc32c_append(0, b"key"), compacted, upto, seen_at };
         // etcd accepts a negative revision and hashes no rows for it.
         let mut from = (upto > 0).then(Revision::default);
-        // A later compaction prunes index entries that the hash depends on, and an installed
-        // snapshot may never have had them.
-        let is_still_valid = |state: &State| {
-            state.snapshots_installed == snapshots_installed
-                && state.compacted <= upto
-                && !(keep_all && state.compacted > compacted)
-        };
+        // An installed snapshot may never have had the rows.
+        let is_still_valid = |state: &State| state.snapshots_installed == snapshots_installed && is_indexed(state, seen_at);
         while let Some(at) = from {
             let state = self.state();
             if !is_still_valid(&state) {
@@ -97,8 +109,8 @@ struct Hasher {
     hash: u32,
     compacted: i64,
     upto: i64,
-    /// No key exists at `upto`.
-    keep_all: bool,
+    /// A row at or below `compacted` is included if it is visible at this revision.
+    seen_at: i64,
 }
 
 impl Hasher {
@@ -128,7 +140,6 @@ impl Hasher {
         if revision.main > self.compacted {
             return true;
         }
-        let seen_at = if self.keep_all { self.compacted } else { self.upto };
-        index.is_some_and(|index| index.at(seen_at) == Some(revision))
+        index.is_some_and(|index| index.at(self.seen_at) == Some(revision))
     }
 }

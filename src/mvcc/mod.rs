@@ -17,6 +17,7 @@
 mod budget;
 mod event;
 mod hash;
+mod hash_cache;
 mod history;
 mod key_index;
 mod key_range;

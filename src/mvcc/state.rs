@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::hash_cache::UnhashedCompaction;
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
 use super::recent::Recent;
@@ -28,6 +29,8 @@ pub(super) struct State {
     pub current: i64,
     /// The compacted revision; -1 before the first compaction. Reads below it are rejected.
     pub compacted: i64,
+    /// The compactions whose hash must be computed before pruning continues, oldest first.
+    pub unhashed: VecDeque<UnhashedCompaction>,
     /// The progress of pruning the index for `compacted`.
     pub pruning: Pruning,
     /// The revisions that the current pruning pass has removed from the index, one list per step.
@@ -108,6 +111,7 @@ impl State {
             recent: Recent::default(),
             current: 1,
             compacted: -1,
+            unhashed: VecDeque::new(),
             pruning: Pruning::Done,
             pruned: Vec::new(),
             garbage: VecDeque::new(),

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::Revision;
 use super::budget::{DEFAULT_RESPONSE_BUDGET, ResponseBudget};
+use super::hash_cache::HashCache;
 use super::row::{RowFields, key_of};
 use super::state::{Garbage, Pruning, State};
 use super::write::Batch;
@@ -41,6 +43,7 @@ pub struct Store {
     /// Every open snapshot holds a clone, so the reference count is their number plus one.
     pub(super) open_snapshots: Arc<()>,
     pub(super) budget: Arc<ResponseBudget>,
+    pub(super) hash_cache: Mutex<HashCache>,
 }
 
 /// Sizes and counts for status and metrics.
@@ -166,7 +169,8 @@ impl Store {
         drop(reader);
         let current = AtomicI64::new(state.current);
         let budget = ResponseBudget::new(DEFAULT_RESPONSE_BUDGET);
-        Ok(Store { state: RwLock::new(state), current, pins: Arc::default(), open_snapshots: Arc::default(), budget })
+        let (pins, open_snapshots, hash_cache) = Default::default();
+        Ok(Store { state: RwLock::new(state), current, pins, open_snapshots, budget, hash_cache })
     }
 
     /// Sets the memory budget, in bytes, for buffered write and transaction responses. The default
@@ -240,13 +244,23 @@ impl Store {
     }
 
     /// Prunes part of the key index for the latest compaction. Returns whether to call again: false
-    /// once pruning is complete, or while an open snapshot suspends it.
+    /// once pruning is complete, or while an open snapshot suspends it. The first step after a
+    /// compaction also hashes the history that it is about to remove, and may block on the disk.
     pub fn prune_step(&self) -> bool {
+        if let Err(fault) = self.hash_compactions() {
+            log::error!(error:% = fault; "cannot hash the history before a compaction");
+        }
         let mut state = self.state_mut();
         if self.has_open_snapshot() {
             return false;
         }
-        if !state.prune(PRUNE_STEP) {
+        if !state.unhashed.is_empty() {
+            return true;
+        }
+        let started = Instant::now();
+        let is_walked = state.prune(PRUNE_STEP);
+        metrics::INDEX_COMPACTION_PAUSE.observe(started.elapsed());
+        if !is_walked {
             return true;
         }
         let (compacted, pruned) = (state.compacted, std::mem::take(&mut state.pruned));

@@ -118,6 +118,7 @@ impl<'s> Batch<'s> {
         if revision > self.state.current {
             return Err(Error::FutureRevision);
         }
+        self.state.schedule_compaction_hash(revision);
         // Restart any unfinished pruning pass: keys it has visited may now have more to drop.
         self.state.compacted = revision;
         self.state.pruning = Pruning::From(Box::default());

@@ -156,3 +156,31 @@ fn hash_overtaken_by_compaction_fails() {
         assert!([before.clone(), after, Err(Error::Compacted)].contains(&hashed), "round {round}: {hashed:?} and not {before:?}");
     }
 }
+
+#[test]
+fn cached_hash_survives_compaction_at_its_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = backend(&dir);
+    let store = open(&backend);
+    let mut expected = Vec::new();
+    for round in 0..12 {
+        write_put(&store, "a", "old");
+        write_put(&store, "a", "new");
+        if round % 3 == 0 {
+            write_delete(&store, "a", "");
+        }
+        expected.push(store.hash_kv(0).unwrap().unwrap());
+        store.batch().compact(store.current()).unwrap();
+        // Some compactions follow each other before the index is pruned.
+        if round % 4 == 3 {
+            checkpoint_fully(&store, &backend);
+        }
+    }
+    let cached = |hash: &HashKv| store.hash_kv_cached(hash.revision).unwrap();
+    assert_eq!(cached(&expected[1]), Err(Error::Compacted), "only ten hashes are kept");
+    for hash in &expected[2..] {
+        assert_eq!(cached(hash), Ok(HashKv { current: store.current(), ..*hash }));
+    }
+    let uncached = store.hash_kv(store.current()).unwrap().unwrap();
+    assert_eq!(uncached.compact_revision, store.current(), "members compare the rows that they hold");
+}

@@ -277,12 +277,13 @@ impl Handle {
     }
 
     /// Hashes the history up to a revision (0 for the current one). This blocks the calling thread
-    /// but not writers; do not call it on an executor.
+    /// but not writers; do not call it on an executor. At the revision of a recent compaction, it returns
+    /// the hash from before that compaction.
     ///
     /// # Errors
     /// `Compacted` or `FutureRevision`.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
-        self.or_fail(self.shared.state.store.hash_kv(revision))
+        self.or_fail(self.shared.state.store.hash_kv_cached(revision))
     }
 
     /// Writes everything applied so far into the checkpoint and rewrites its file without free pages.

@@ -220,7 +220,7 @@ impl Ledger {
 
     fn check_hashes(&mut self, client: &Client, found: &Found) {
         for Hash { revision, compacted, hash } in std::mem::take(&mut self.hashes) {
-            if compacted.max(0) == found.compacted && revision >= found.compacted {
+            if compacted.max(0) == found.compacted && revision > found.compacted {
                 self.tally.hashes += 1;
                 let now = client.call(&HashKvRequest { revision });
                 assert_eq!((now.hash, now.compact_revision), (hash, compacted), "the hash of revision {revision}");
