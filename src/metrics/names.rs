@@ -22,6 +22,16 @@ pub static DAILY_WRITES: DailyWrites = DailyWrites::new();
 pub static DEFRAG: Histogram = Histogram::new(Scale::seconds(100_000, 13));
 /// Exports of a snapshot, for a client or a scheduled backup.
 pub(crate) static SNAPSHOT_EXPORT: Histogram = Histogram::new(Scale::seconds(10_000, 17));
+/// Duration of checkpoints, which take the place of etcd's periodic Raft snapshots.
+pub(crate) static CHECKPOINT_TOTAL: Histogram = Histogram::new(Scale::seconds(1000, 14));
+/// The part of a checkpoint that fills the LMDB transaction.
+pub(crate) static CHECKPOINT_ENCODE: Histogram = Histogram::new(Scale::seconds(1000, 14));
+/// The part of a checkpoint that commits and syncs the LMDB transaction.
+pub(crate) static CHECKPOINT_SYNC: Histogram = Histogram::new(Scale::seconds(1000, 14));
+/// Duration of receiving and saving a Raft snapshot.
+pub(crate) static SNAPSHOT_SAVE: Histogram = Histogram::new(Scale::seconds(100_000, 10));
+/// Latency of the final sync of a received Raft snapshot.
+pub(crate) static SNAPSHOT_SYNC: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Defragmentations in progress.
 pub static DEFRAGS_INFLIGHT: Gauge = Gauge::new();
 /// Open read transactions of LMDB.
@@ -74,6 +84,8 @@ pub static COMPACTION_LAST: Gauge = Gauge::new();
 pub static COMPACTION_TOTAL: Histogram = Histogram::new(Scale::millis(100_000, 14));
 /// Time for which each pruning step holds the store's lock.
 pub static INDEX_COMPACTION_PAUSE: Histogram = Histogram::new(Scale::millis(500, 14));
+/// Duration of each checkpoint that deletes compacted rows.
+pub(crate) static DB_COMPACTION_PAUSE: Histogram = Histogram::new(Scale::millis(1000, 13));
 
 // Leases.
 
@@ -171,6 +183,7 @@ impl<const N: usize> ByOutcome<N> {
 /// Writes the process-wide, per-peer and backup metric families.
 pub fn families(text: &mut Text) {
     disk(text);
+    snapshots(text);
     server(text);
     mvcc(text);
     leases(text);
@@ -187,6 +200,15 @@ fn disk(text: &mut Text) {
     text.histogram("etcd_disk_backend_defrag_duration_seconds", "Time taken to defragment the backend.", &DEFRAG);
     text.gauge("etcd_disk_defrag_inflight", "1 while the backend is being defragmented, else 0.", &DEFRAGS_INFLIGHT);
     text.gauge("etcd_mvcc_db_open_read_transactions", "Open backend read transactions.", &READ_TRANSACTIONS);
+}
+
+fn snapshots(text: &mut Text) {
+    text.histogram("etcd_debugging_snap_save_total_duration_seconds", "Time taken to write a checkpoint.", &CHECKPOINT_TOTAL);
+    let help = "Time taken to prepare a checkpoint's transaction.";
+    text.histogram("etcd_debugging_snap_save_marshalling_duration_seconds", help, &CHECKPOINT_ENCODE);
+    text.histogram("etcd_snap_fsync_duration_seconds", "Time taken to commit and sync a checkpoint.", &CHECKPOINT_SYNC);
+    text.histogram("etcd_snap_db_save_total_duration_seconds", "Time taken to receive and save a Raft snapshot.", &SNAPSHOT_SAVE);
+    text.histogram("etcd_snap_db_fsync_duration_seconds", "Time taken to sync a received Raft snapshot.", &SNAPSHOT_SYNC);
 }
 
 fn server(text: &mut Text) {
@@ -249,6 +271,11 @@ fn mvcc(text: &mut Text) {
         "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
         "Time for which an index compaction step blocks other requests.",
         &INDEX_COMPACTION_PAUSE,
+    );
+    text.histogram(
+        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+        "Time taken by a checkpoint that deletes compacted rows.",
+        &DB_COMPACTION_PAUSE,
     );
 }
 

@@ -10,7 +10,7 @@ use super::io::CheckpointIo;
 use super::message::{Input, Job, Outcome, Responder, respond};
 use super::shared::Shared;
 use super::storage::checkpoint::CheckpointBatch;
-use crate::backend::WriteError;
+use crate::backend::{Backend, WriteError};
 use crate::error::{Error, Fault, is_no_space};
 use crate::host;
 use crate::metrics;
@@ -72,7 +72,7 @@ fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Opti
     let started = shared.host.clock.now();
     // A batch is obsolete if a snapshot has been installed since it was taken.
     let Some(backend) = shared.state.store.backend_for(&batch.rows) else { return Ok(None) };
-    let written = if batch.has_changes() { backend.write(|writer| batch.write(writer)) } else { Ok(()) };
+    let written = if batch.has_changes() { write_timed(&backend, &batch) } else { Ok(()) };
     match written {
         Ok(()) => {
             shared.state.store.on_checkpoint_durable(&batch.rows);
@@ -88,6 +88,20 @@ fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Opti
         }
         Err(WriteError::Fault(fault)) => Err(fault),
     }
+}
+
+/// Writes a batch in one transaction, and records the durations of its phases.
+fn write_timed(backend: &Backend, batch: &CheckpointBatch) -> Result<(), WriteError> {
+    let started = Instant::now();
+    let mut encoded = started;
+    backend.write(|writer| batch.write(writer).inspect(|()| encoded = Instant::now()))?;
+    metrics::CHECKPOINT_ENCODE.observe(encoded - started);
+    metrics::CHECKPOINT_SYNC.observe(encoded.elapsed());
+    metrics::CHECKPOINT_TOTAL.observe(started.elapsed());
+    if batch.rows.removes_rows() {
+        metrics::DB_COMPACTION_PAUSE.observe(started.elapsed());
+    }
+    Ok(())
 }
 
 fn hash(shared: &Shared, revision: i64, responder: Option<Responder<mvcc::HashKv>>) -> Result<Option<Outcome>, Fault> {
@@ -127,13 +141,7 @@ fn prune(shared: &Shared) {
         return;
     }
     let started = Instant::now();
-    loop {
-        let step = Instant::now();
-        let more = shared.state.store.prune_step();
-        metrics::INDEX_COMPACTION_PAUSE.observe(step.elapsed());
-        if !more {
-            break;
-        }
+    while shared.state.store.prune_step() {
         // Readers and the event loop wait for the same lock.
         thread::yield_now();
     }

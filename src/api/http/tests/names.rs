@@ -88,8 +88,11 @@ const GAUGES: &[&str] = &[
 
 const HISTOGRAMS: &[&str] = &[
     "etcd_debugging_lease_ttl_total",
+    "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
     "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
     "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
+    "etcd_debugging_snap_save_marshalling_duration_seconds",
+    "etcd_debugging_snap_save_total_duration_seconds",
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_backend_defrag_duration_seconds",
     "etcd_disk_backend_snapshot_duration_seconds",
@@ -100,6 +103,9 @@ const HISTOGRAMS: &[&str] = &[
     "etcd_server_apply_duration_seconds",
     "etcd_server_range_duration_seconds",
     "etcd_server_request_duration_seconds",
+    "etcd_snap_db_fsync_duration_seconds",
+    "etcd_snap_db_save_total_duration_seconds",
+    "etcd_snap_fsync_duration_seconds",
 ];
 
 /// Exported only with `--metrics=extensive`, which is process-wide and so not enabled here.
@@ -111,10 +117,6 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", "phases of bbolt's commit"),
     ("etcd_debugging_disk_backend_commit_spill_duration_seconds", "phases of bbolt's commit"),
     ("etcd_debugging_disk_backend_commit_write_duration_seconds", "phases of bbolt's commit"),
-    (
-        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-        "rows are removed during a checkpoint, which blocks no request",
-    ),
     (
         "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
         "the driver of a stream hands on what is encoded already: there is no loop to time",
@@ -131,14 +133,6 @@ const LEFT_OUT: &[(&str, &str)] = &[
         "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
         "the driver of a stream hands on what is encoded already: there is no loop to time",
     ),
-    (
-        "etcd_debugging_snap_save_marshalling_duration_seconds",
-        "files of etcd's snapshots: a checkpoint is one file, timed as the backend's commit",
-    ),
-    (
-        "etcd_debugging_snap_save_total_duration_seconds",
-        "files of etcd's snapshots: a checkpoint is one file, timed as the backend's commit",
-    ),
     ("etcd_debugging_store_expires_total", "the store of etcd 2"),
     ("etcd_debugging_store_reads_total", "the store of etcd 2"),
     ("etcd_debugging_store_watch_requests_total", "the store of etcd 2"),
@@ -150,12 +144,6 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ("etcd_grpc_proxy_events_coalescing_total", "the proxy is another program"),
     ("etcd_grpc_proxy_watchers_coalescing_total", "the proxy is another program"),
     ("etcd_server_go_version", "not written in Go"),
-    ("etcd_snap_db_fsync_duration_seconds", "files of etcd's snapshots: a checkpoint is one file, timed as the backend's commit"),
-    (
-        "etcd_snap_db_save_total_duration_seconds",
-        "files of etcd's snapshots: a checkpoint is one file, timed as the backend's commit",
-    ),
-    ("etcd_snap_fsync_duration_seconds", "files of etcd's snapshots: a checkpoint is one file, timed as the backend's commit"),
     ("etcd_network_active_peers", "needs other members"),
     ("etcd_network_disconnected_peers_total", "needs other members"),
     ("etcd_network_peer_sent_bytes_total", "needs other members"),

@@ -1,6 +1,7 @@
 //! Decodes, verifies and commits a received snapshot.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use crc32c::crc32c_append;
 
@@ -8,6 +9,7 @@ use super::{MAGIC, ROW_HEADER_BYTES};
 use crate::backend::{self, Backend, Table, WriteError};
 use crate::error::Fault;
 use crate::lease;
+use crate::metrics;
 use crate::raft::{ConfState, LogId};
 use crate::server::state::LoadedState;
 use crate::server::storage::checkpoint::{Position, Stored};
@@ -34,6 +36,7 @@ pub struct SnapshotReceiver {
     has_magic: bool,
     ended: bool,
     permit: ReceivePermit,
+    started: Instant,
 }
 
 impl SnapshotReceiver {
@@ -63,6 +66,7 @@ impl SnapshotReceiver {
             has_magic: false,
             ended: false,
             permit,
+            started: Instant::now(),
         })
     }
 
@@ -163,7 +167,10 @@ impl SnapshotReceiver {
         self.backend
             .write(|writer| position.write(&mut |table, key, value| writer.put(table, key, value)))
             .map_err(WriteError::into_fault)?;
+        let written = Instant::now();
         self.backend.sync()?;
+        metrics::SNAPSHOT_SYNC.observe(written.elapsed());
+        metrics::SNAPSHOT_SAVE.observe(self.started.elapsed());
         let backend = Arc::new(self.backend);
         let stored = Stored::read(&backend)?;
         if stored.tables.membership.conf_state() != self.conf {
