@@ -366,6 +366,10 @@ impl EventLoop {
 
     /// Validates a membership change that was requested at `at`, and proposes, defers or rejects it.
     fn change_membership(&mut self, change: Change, at: Duration, responder: Responder<Response>) -> Result<(), Fault> {
+        if let Err(error) = self.reconfig.check_connections(&change, &self.shared.state, self.core.id(), self.now()) {
+            respond(responder, Err(error));
+            return Ok(());
+        }
         let leader_age = self.leader.leader_age();
         if let Err(error) = self.reconfig.check(&change, &self.shared.state, &self.core, &self.contacts, leader_age) {
             if error == Error::Unhealthy && leader_age < self.settings.election_timeout {

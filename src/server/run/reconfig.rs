@@ -1,24 +1,31 @@
-//! Validates membership changes on the leader, and queues those that cannot be proposed yet.
+//! Validates membership changes, and queues those that cannot be proposed yet.
+//!
+//! `--strict-reconfig-check` has two parts. As in etcd, the member that receives the request must have been
+//! connected to enough voters for five seconds. The leader also requires that those voters respond to it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::contacts::Contacts;
 use super::settings::Settings;
 use crate::error::Error;
 use crate::raft::{Core, Index, MemberId};
+use crate::server::io::PeerIo;
 use crate::server::message::Responder;
 use crate::server::state::ReplicatedState;
 use crate::server::state::apply::Response;
 use crate::server::state::membership::{Change, Membership};
 
-/// How long a member must have been active to count as healthy under `--strict-reconfig-check` (etcd's
-/// value). A new leader requires only as long as it could have observed.
+/// How long a member must have been connected and active to count as healthy (etcd's value). A new leader
+/// requires only as much activity as it could have observed.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Reconfig {
     strict: bool,
     max_learners: usize,
     election_timeout: Duration,
+    /// When the current connection to each other member was first seen.
+    connected_since: BTreeMap<MemberId, Duration>,
     /// Changes to retry on the next tick, with their start times.
     deferred: Vec<(Duration, Change, Responder<Response>)>,
 }
@@ -29,6 +36,7 @@ impl Reconfig {
             strict: settings.strict_reconfig_check,
             max_learners: settings.max_learners,
             election_timeout: settings.election_timeout,
+            connected_since: BTreeMap::new(),
             deferred: Vec::new(),
         }
     }
@@ -41,7 +49,34 @@ impl Reconfig {
         std::mem::take(&mut self.deferred)
     }
 
-    /// Checks a change in etcd's order: the strict health checks first, then its validity.
+    /// Records which members are connected. Call it on every tick.
+    pub fn sample_connections(&mut self, now: Duration, core: &Core, peers: &dyn PeerIo) {
+        let connected = core.conf().members().filter(|member| *member != core.id() && peers.can_reach(*member));
+        self.connected_since = connected.map(|id| (id, self.connected_since.get(&id).copied().unwrap_or(now))).collect();
+    }
+
+    /// Checks, on any member, that the voters connected for [`HEALTHY_AFTER`] form a quorum after `change`.
+    pub fn check_connections(&self, change: &Change, state: &ReplicatedState, own: MemberId, now: Duration) -> Result<(), Error> {
+        let members = state.members();
+        let is_stable = |id| id == own || self.connected_since.get(&id).is_some_and(|since| *since + HEALTHY_AFTER <= now);
+        let stable = members.voters().filter(|voter| is_stable(voter.id)).count();
+        let voters = members.voters().count();
+        let needs_spare_voter = match change {
+            Change::Add(_) => voters > 1,
+            // The quorum does not depend on a learner or on a disconnected member.
+            Change::Remove(id) => {
+                members.voters().any(|voter| voter.id == *id) && (*id == own || self.connected_since.contains_key(id))
+            }
+            Change::Promote(_) => false,
+        };
+        if !self.strict || !needs_spare_voter || stable > voters.div_ceil(2) {
+            return Ok(());
+        }
+        // etcd reports members that have never started first.
+        members.check_quorum_started(change).and(Err(Error::Unhealthy))
+    }
+
+    /// Checks a change on the leader, in etcd's order: the strict health checks first, then its validity.
     pub fn check(
         &self,
         change: &Change,

@@ -63,6 +63,7 @@ impl EventLoop {
         }
         self.core.step(Event::Tick)?;
         self.time_out_requests(now);
+        self.reconfig.sample_connections(now, &self.core, &*self.io.peers);
         self.retry_membership_changes(now)?;
         self.leader.poll_transfer(now, &self.core);
         self.consistency.tick(now, &self.core, &mut self.forwarding, &mut self.io)?;

@@ -364,23 +364,27 @@ fn founding_member_exits_after_losing_its_disk() {
     stop(second, &net);
 }
 
+/// Retries a membership change until the members have been connected for five seconds.
+fn once_healthy<T>(change: impl Fn() -> Result<T, Error>) -> T {
+    loop {
+        match change() {
+            Err(Error::Unhealthy) => std::thread::sleep(std::time::Duration::from_millis(20)),
+            result => return result.unwrap(),
+        }
+    }
+}
+
 /// Followers do not exchange messages, so a new leader starts without any active contact.
 #[test]
 fn leader_can_be_removed_under_strict_checks() {
     let (net, boards) = (Arc::new(Net::default()), three(&[]));
     let mut servers = leader_first(start_all(&boards, &net));
     let leader = servers.remove(0);
-    // Rejected until all members have been active for five seconds.
-    let added = loop {
-        match block_on(leader.handle().member_add(vec![url("d")], true)) {
-            Err(Error::Unhealthy) => std::thread::yield_now(),
-            added => break added.unwrap().0,
-        }
-    };
+    let (added, _) = once_healthy(|| block_on(leader.handle().member_add(vec![url("d")], true)));
     let taken = block_on(leader.handle().member_add(vec![url("b")], true));
     assert_eq!(taken.err(), Some(Error::PeerUrlExists), "this error takes priority over TooManyLearners");
     block_on(leader.handle().member_remove(added.id)).unwrap();
-    let members = block_on(leader.handle().member_remove(leader.handle().member_id())).unwrap();
+    let members = once_healthy(|| block_on(leader.handle().member_remove(leader.handle().member_id())));
     assert_eq!(members.len(), 2);
     end(leader, &net);
     put(&servers[0].handle(), "k", "v").unwrap();
