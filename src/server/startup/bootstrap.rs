@@ -76,6 +76,25 @@ pub(super) struct Origin {
     pub may_have_voted: bool,
 }
 
+fn initial_members(config: &Config) -> Vec<Member> {
+    let member = |urls: &Vec<String>| Member::new(member_id(urls, &config.initial_cluster_token), urls.clone(), false);
+    Membership::of(config.initial_cluster.iter().map(|(_, urls)| member(urls)), [], None).list()
+}
+
+/// The id of the new cluster that the flags define.
+pub(super) fn new_cluster_id(config: &Config) -> u64 {
+    cluster_id(initial_members(config).iter().map(|member| member.id))
+}
+
+/// Explains that the peers belong to cluster `theirs`, while the flags define the new cluster `ours`.
+pub(super) fn describe_other_cluster(theirs: u64, ours: u64) -> String {
+    format!(
+        "the other members belong to cluster {theirs:x}, but the flags define cluster {ours:x}: --initial-cluster and \
+         --initial-cluster-token must be the same on all members, and their data directories empty. To join an existing \
+         cluster, add this member first and start it with --initial-cluster-state=existing"
+    )
+}
+
 /// With two voters, every election needs both, so withholding a vote would only block the cluster.
 fn may_have_voted(cluster: &ClusterState) -> bool {
     voters_of(cluster).count() > 2
@@ -119,23 +138,16 @@ impl FirstStart<'_> {
 
     /// Bootstraps a new cluster. Usually no other member is running yet.
     fn bootstrap(&self) -> Result<Origin, Fault> {
-        let id = |urls: &[String]| member_id(urls, &self.config.initial_cluster_token);
-        let own = id(self.own_urls()?);
-        let members = self.config.initial_cluster.iter().map(|(_, urls)| Member::new(id(urls), urls.clone(), false));
-        let members = Membership::of(members, [], None).list();
+        let own = member_id(self.own_urls()?, &self.config.initial_cluster_token);
+        let members = initial_members(self.config);
         if members.len() < self.config.initial_cluster.len() {
             return Err(Fault::new("--initial-cluster gives two members the same URLs"));
         }
-        let identity = Identity { cluster_id: cluster_id(members.iter().map(|member| member.id)), member_id: own.0 };
+        let identity = Identity { cluster_id: new_cluster_id(self.config), member_id: own.0 };
         let cluster = self.query_peers();
         if let Some(cluster) = &cluster {
             if cluster.cluster_id != identity.cluster_id {
-                return Err(Fault::new(format!(
-                    "the other members belong to cluster {:x}, but the flags define cluster {:x}: --initial-cluster and \
-                     --initial-cluster-token must be the same on all members. To join an existing cluster, add this member \
-                     first and start it with --initial-cluster-state=existing",
-                    cluster.cluster_id, identity.cluster_id
-                )));
+                return Err(Fault::new(describe_other_cluster(cluster.cluster_id, identity.cluster_id)));
             }
             check_is_new(own, cluster)?;
         }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use smol::block_on;
 
-use super::bootstrap::merge_cluster_views;
+use super::bootstrap::{describe_other_cluster, merge_cluster_views, new_cluster_id};
+use crate::config::Config;
 use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use crate::server::peer::{encode_request, read_cluster};
 use crate::transport::{self, DiscoveryFailure, LogThrottle, TransportContext};
@@ -20,30 +21,38 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Fetches the cluster's state from the members at `urls`. Returns `None` if they are new too, or
 /// unreachable.
 ///
-/// `is_bootstrap` is set if this member is to form a new cluster with them. It can do nothing alone and
-/// may merely have lost its disk, so it waits until a peer is reachable. It also waits for peers that
-/// have state until they are ready to respond.
-pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], is_bootstrap: bool) -> Option<ClusterState> {
+/// A member that is to form a new cluster can do nothing alone and may merely have lost its disk, so it
+/// waits until a peer is reachable. Peers of another cluster do not count: they are about to be wiped if
+/// the cluster is being rebuilt in place. Every member waits for peers that have state until they are
+/// ready to respond.
+pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], config: &Config) -> Option<ClusterState> {
+    let new_id = (!config.join_existing).then(|| new_cluster_id(config));
+    let is_own = |cluster: &ClusterState| new_id.is_none_or(|id| id == cluster.cluster_id);
     context.is_new.store(true, Ordering::Relaxed);
     let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
     let mut pause = RETRY_DELAY;
     let complaints = LogThrottle::default();
     loop {
-        let is_certain = |response: &Bytes| read_cluster(response.clone()).is_some_and(|cluster| cluster.is_certain);
+        let is_certain = |response: &Bytes| read_cluster(response.clone()).is_some_and(|view| view.is_certain && is_own(&view));
         let pending =
             transport::query_cluster(&context.dial, &*context.timers, urls, request.clone(), context.frame_limit, is_certain);
         let (responses, mut silence) = block_on(pending);
-        match merge_cluster_views(responses.into_iter().filter_map(read_cluster).collect()) {
+        let (views, foreign): (Vec<_>, Vec<_>) = responses.into_iter().filter_map(read_cluster).partition(is_own);
+        match merge_cluster_views(views) {
             Ok(Some(cluster)) if cluster.is_certain || !silence.may_know => return Some(cluster),
             Ok(_) => {}
             Err(why) => silence = DiscoveryFailure { why: why.into(), may_know: true, is_new: false },
         }
-        if !silence.may_know && (!is_bootstrap || silence.is_new) {
+        if !silence.may_know && (new_id.is_none() || silence.is_new) {
             log::info!(reason:% = silence.why; "no peer reported an existing cluster");
             return None;
         }
-        if complaints.should_log(&silence.why, LOG_INTERVAL, context.timers.now()) {
-            log::info!(reason:% = silence.why; "waiting for another member of the cluster");
+        let (level, why) = match foreign.first().zip(new_id) {
+            Some((theirs, ours)) => (log::Level::Warn, describe_other_cluster(theirs.cluster_id, ours)),
+            None => (log::Level::Info, silence.why),
+        };
+        if complaints.should_log(&why, LOG_INTERVAL, context.timers.now()) {
+            log::log!(level, reason:% = why; "waiting for another member of the cluster");
         }
         block_on(context.timers.sleep(pause));
         pause = (pause * 2).min(RETRY_DELAY_MAX);

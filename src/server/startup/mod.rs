@@ -62,7 +62,7 @@ impl Server {
             on_links(own, linked.links());
             Ok(Box::new(linked) as Box<dyn PeerIo>)
         };
-        let ask = |urls: &[String]| discover_cluster(context, urls, !config.join_existing);
+        let ask = |urls: &[String]| discover_cluster(context, urls, config);
         let discovery = Discovery { ask: &ask, resolve: &addresses };
         Server::start_tuned(config, host, observer, Tuning::default(), discovery, connect)
     }

@@ -11,7 +11,9 @@
 
 mod chaos;
 mod faults;
+mod hashes;
 mod load;
+mod membership;
 mod scenarios;
 mod upgrade;
 

@@ -258,6 +258,11 @@ impl Cluster {
         self.members[member].server.set_binary(binary);
     }
 
+    /// Adds a flag for a member's later starts.
+    pub fn add_flag(&mut self, member: Id, flag: &str) {
+        self.members[member].server.add_flag(flag);
+    }
+
     /// Sends SIGKILL to a member.
     pub fn kill(&mut self, member: Id) {
         self.directory.remove(member);

@@ -1,0 +1,62 @@
+//! Strict reconfiguration checks, and rebuilding a cluster in place.
+
+use std::time::{Duration, Instant};
+
+use bramble::pb::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
+
+use crate::support::cluster::members::{Cluster, until_slowly};
+use crate::support::requests::{key, put};
+use crate::support::{Code, Status};
+
+/// How long members must have been connected before the membership may change.
+const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+
+/// Only a lower bound on the time is asserted, which a slow machine cannot break.
+#[test]
+fn membership_changes_wait_for_stable_connections() {
+    let started = Instant::now();
+    let cluster = Cluster::start(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let add = MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", crate::support::server::free_port())],
+        is_learner: true,
+    };
+    let remove = MemberRemoveRequest { id: cluster.id(follower) };
+    let results = [
+        cluster.try_call(leader, &add).map(drop),
+        cluster.try_call(follower, &add).map(drop),
+        cluster.try_call(follower, &remove).map(drop),
+    ];
+    if started.elapsed() < HEALTHY_AFTER {
+        let unhealthy = Err(Status::new(Code::Unavailable, "etcdserver: unhealthy cluster"));
+        assert_eq!(results, [(); 3].map(|()| unhealthy.clone()));
+    }
+    // An attempt may take effect without a response.
+    until_slowly("the learner to be added", || {
+        let result = cluster.try_call(leader, &add);
+        result.map_or_else(|status| status.message.contains("already exists"), |_| true).then_some(())
+    });
+    assert!(started.elapsed() >= HEALTHY_AFTER);
+}
+
+#[test]
+fn cluster_can_be_rebuilt_in_place() {
+    let mut cluster = Cluster::start(3);
+    cluster.call_with_retry(0, &put("old", ""));
+    let rebuild = |cluster: &mut Cluster, member| {
+        cluster.kill(member);
+        cluster.wipe(member);
+        cluster.add_flag(member, "--initial-cluster-token=rebuilt");
+        cluster.spawn(member);
+    };
+    rebuild(&mut cluster, 0);
+    // Bramble's text and etcd's.
+    let reasons = ["the other members belong to cluster", "cluster ID mismatch"];
+    until_slowly("the reason to be logged", || reasons.iter().find(|reason| cluster.server(0).log().contains(**reason)));
+    rebuild(&mut cluster, 1);
+    rebuild(&mut cluster, 2);
+    cluster.wait_ready();
+    assert_eq!(cluster.call_with_retry(0, &key("old")).count, 0);
+    cluster.call_with_retry(0, &put("new", ""));
+    assert_eq!(cluster.wait_converged(), cluster.call_with_retry(2, &key("new")).kvs[0].mod_revision);
+}
