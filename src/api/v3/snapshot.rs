@@ -7,6 +7,7 @@ use prost::Message;
 use super::Api;
 use crate::api::STORAGE_VERSION;
 use crate::api::context::RequestContext;
+use crate::api::methods::Permission;
 use crate::backup::{STALL_TIMEOUT, SnapshotStream};
 use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
@@ -35,6 +36,8 @@ pub async fn download(
         // The outcome is ignored, because a backup must also be possible without a quorum.
         with_timeout(&*api.timers, CATCH_UP_TIMEOUT, api.server.read_index()).await;
     }
+    // A lagging member must not use permissions that have been revoked.
+    api.authorize(ctx, Permission::Root).await?;
     let mut export = SnapshotStream::start(api.server.state_view().await?, permit).map_err(failed)?;
     while let Some(mut chunk) = export.next().await.map_err(failed)? {
         let send = async {
