@@ -70,6 +70,7 @@ pub struct Api {
     /// Permits for snapshot downloads.
     downloads: Arc<Semaphore>,
     watches: WatchServer,
+    concurrency: concurrency::Concurrency,
 }
 
 impl Api {
@@ -85,7 +86,8 @@ impl Api {
             WatchServer::new(header, timers.clone(), host.random.clone(), offload, progress_interval, max_request_bytes);
         let [large_reads, large_writes] = [(); 2].map(|()| Arc::new(Semaphore::new(kv::LARGE_TRANSACTIONS)));
         let downloads = Arc::new(Semaphore::new(snapshot::MAX_DOWNLOADS));
-        Arc::new(Api { server, limits, timers, large_reads, large_writes, downloads, watches })
+        let concurrency = concurrency::Concurrency::new(server.clone(), timers.clone());
+        Arc::new(Api { server, limits, timers, large_reads, large_writes, downloads, watches, concurrency })
     }
 
     /// A response header with the current revision.
