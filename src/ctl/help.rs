@@ -1,4 +1,4 @@
-//! Help for the etcdctl-compatible commands. `package/completion.bash` parses its layout.
+//! Help for the etcdctl-compatible commands.
 
 use std::fmt::Write as _;
 
