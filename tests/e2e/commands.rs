@@ -1,6 +1,8 @@
 //! Tests of the operator commands that cannot be compared with etcdctl, because etcdctl lacks the
 //! command or behaves differently.
 
+mod credentials;
+
 use std::process::Command;
 use std::time::Duration;
 
@@ -177,5 +179,45 @@ fn native_commands_print_help() {
         assert!(help.starts_with(&format!("Usage: bramble {command}")) && help.contains(expected), "{help}");
         assert_eq!(bramble(&format!("{command} -h"), &[]).success(), help);
         assert_eq!(bramble(&format!("help {command}"), &[]).success(), help);
+    }
+}
+
+#[test]
+fn check_perf_reports_and_removes_its_keys() {
+    let server = Server::start();
+    let (client, etcdctl) = (server.client(), Etcdctl::new(Version::Own, &server));
+    client.call(&put("kept", "1"));
+    etcdctl.run(&["check", "perf", "--prefix=ke"]).failure(3, "prefix \"ke\" has keys");
+
+    // A signal ends the run early. The verdict depends on the machine.
+    let check = etcdctl.spawn(&["check", "perf", "--duration=1h", "--auto-compact", "--auto-defrag"], "");
+    let written = until("a write", || client.call(&prefix("/etcdctl-check-perf/")).kvs.pop());
+    assert_eq!((written.key.len(), written.value.len()), ("/etcdctl-check-perf/".len() + 256, 1024));
+    let output = check.terminate();
+    let text = output.text();
+    let expected = ["Compacting with", "Compacted with", "Defragmenting", "Defragmented", "Throughput", "Slowest", "Stddev"];
+    assert!(text.lines().zip(expected).all(|(line, expected)| line.contains(expected)), "{text}");
+    assert!(matches!((text.lines().nth(7), output.code), (Some("PASS"), Some(0)) | (Some("FAIL"), Some(1))), "{output:?}");
+
+    let before = client.call(&prefix("kept")).header.unwrap().revision;
+    assert!(etcdctl.run(&["check", "perf", "--duration=200ms"]).text().contains("Throughput"));
+    // At most 31 puts fit in that time at 150 a second, and one deletion follows them.
+    assert!(client.call(&prefix("kept")).header.unwrap().revision <= before + 32);
+    assert_eq!(run(&server, &["get", "", "--prefix"]), "kept\n1\n");
+}
+
+#[test]
+fn bash_completes_commands_flags_and_values() {
+    let script = bramble("completion bash", &[]).success();
+    let complete = "COMP_POINT=${#COMP_LINE}; _bramble_complete; echo \"${COMPREPLY[*]}\"";
+    for (typed, expected) in [
+        ("--endpoints=http://pi1:2379 auth ", "enable disable status\n"),
+        ("user get --det", "--detail\n"),
+        ("get a --write-out=j", "json\n"),
+        ("snapshot save ", "\n"),
+    ] {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &format!("{script}{complete}")]).env("COMP_LINE", format!("{} {typed}", under_test().display()));
+        assert_eq!(Running::start(bash, "").finish().success(), expected, "{typed}");
     }
 }

@@ -59,6 +59,11 @@ impl Running {
         Running { child, out, line }
     }
 
+    /// Writes more text to the command's stdin.
+    pub fn write(&mut self, text: &str) {
+        self.child.stdin.as_mut().unwrap().write_all(text.as_bytes()).unwrap();
+    }
+
     /// The output so far.
     pub fn output_so_far(&self) -> Output {
         let read = |name: &str| std::fs::read(self.out.path().join(name)).unwrap_or_default();

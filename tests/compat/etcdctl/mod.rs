@@ -1,8 +1,8 @@
 //! Runs the same etcdctl scripts against etcd 3.7.3 and the server under test, using etcdctl 3.4
 //! and 3.7.3. Output and exit codes must match, except for the differences listed in [`normalise`].
 //!
-//! The scripts also compare Bramble's own commands with etcdctl 3.7.3, both against the server
-//! under test.
+//! The scripts also compare Bramble's own commands with etcdctl 3.7.3, both against the same
+//! kind of server.
 //!
 //! The two servers run one after the other on the same ports, so their ids, URLs and addresses are
 //! equal. Both transcripts are written to `target/tmp/side_by_side`.
@@ -12,7 +12,7 @@ mod script;
 
 use std::fmt::Write;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bramble::pb::etcdserverpb::AlarmRequest;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -143,13 +143,13 @@ fn compare(name: &str, text: &str, version: Version, security: Security) {
     assert_same(&format!("{name}-{version:?}-{security:?}"), &expected, &actual);
 }
 
-/// Runs a script with etcdctl 3.7.3 and with Bramble's commands, each against a fresh server under
-/// test, and compares the transcripts.
-fn compare_clients(name: &str, text: &str, security: Security) {
+/// Runs a script with etcdctl 3.7.3 and with Bramble's commands, each against a fresh instance of
+/// `server`, and compares the transcripts.
+fn compare_clients(name: &str, text: &str, server: &Path, security: Security) {
     let script = Script::parse(name, text);
     let addresses: Vec<Address> = (0..script.members).map(|_| Address::free()).collect();
     let [expected, actual] = [Version::V37, Version::Own].map(|version| {
-        let transcript = run_script(&script, under_test(), version, security, &addresses);
+        let transcript = run_script(&script, server.to_owned(), version, security, &addresses);
         transcript.into_iter().map(|(source, outcome)| (source, normalise::client_output(&outcome))).collect::<Transcript>()
     });
     // Skip the steps on which etcdctl panics.
@@ -211,6 +211,7 @@ scripts! {
     tour_with_etcdctl_3_7_over_tls: "tour", V37, Tls;
     tour_with_etcdctl_3_4_over_mutual_tls: "tour", V34, Mutual;
     tour_with_etcdctl_3_7_over_mutual_tls: "tour", V37, Mutual;
+    auth_with_etcdctl_3_7: "auth", V37, Plain;
     members_with_etcdctl_3_4: "members", V34, Plain;
     members_with_etcdctl_3_7: "members", V37, Plain;
     check_perf_with_etcdctl_3_4: "perf", V34, Plain;
@@ -222,7 +223,7 @@ macro_rules! clients {
     ($($test:ident: $file:literal, $security:ident;)*) => {
         $(#[test]
         fn $test() {
-            compare_clients($file, include_str!(concat!($file, ".txt")), Security::$security);
+            compare_clients($file, include_str!(concat!($file, ".txt")), &under_test(), Security::$security);
         })*
     };
 }
@@ -239,4 +240,16 @@ clients! {
     errors_with_our_own_commands: "errors", Plain;
     tour_with_our_own_commands_over_tls: "tour", Tls;
     tour_with_our_own_commands_over_mutual_tls: "tour", Mutual;
+}
+
+/// The server is etcd, so that this also shows that the commands can administer an etcd cluster.
+#[test]
+fn auth_with_our_own_commands() {
+    compare_clients("auth", include_str!("auth.txt"), &oracle("etcd"), Security::Plain);
+}
+
+/// The commands reject these before they send a request, so the server makes no difference.
+#[test]
+fn arguments_with_our_own_commands() {
+    compare_clients("arguments", include_str!("arguments.txt"), &under_test(), Security::Plain);
 }

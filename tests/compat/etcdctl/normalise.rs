@@ -49,6 +49,7 @@ const RULES: &[Rule] = &[
     (r"(Compact(ing|ed) with revision) [0-9]+", "$1 <revision>", "the number of puts depends on speed"),
     (r"((PASS|FAIL): )?(Throughput|Slowest request|Stddev) .*", "<verdict>: $3", "time"),
     (r"(?m)^(PASS|FAIL)$", "<verdict>", "time"),
+    (r"(?m)^.*stty: .*\n", "", "etcdctl runs stty for a password prompt, which complains about a pipe"),
     (r"((lock|election)/)[0-9a-f]{6,}", "$1<lease>", "a contender's key ends with its random lease id"),
     (
         r#"\[stderr\]\n\{"level":"warn".*retrying of unary invoker.*etcdserver: leader changed"\}\n$"#,
