@@ -10,7 +10,7 @@ use crate::bbolt::Database;
 use crate::error::Fault;
 use crate::lease::{LeaseId, LeaseRecord, MAX_TTL_SECS};
 use crate::mvcc::{Revision, RowFields, encode_row};
-use crate::pb::etcdserverpb::AlarmMember;
+use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::server::offline::{CheckpointBuilder, InitialState};
 use crate::server::{Alarms, Member, Membership, Tables};
 
@@ -31,6 +31,22 @@ pub fn import(
     checkpoint: &mut CheckpointBuilder,
     progress: Progress<'_>,
 ) -> Result<Imported, Fault> {
+    let Imported { mut state, mut warnings } = import_member(database, Membership::of(members, [], None), checkpoint, progress)?;
+    // Alarms name members of the old cluster and would block writes to the new one.
+    let alarms: BTreeSet<_> = std::mem::take(&mut state.tables.alarms).list().iter().map(AlarmMember::alarm).collect();
+    let describe =
+        |alarm: &AlarmType| format!("the snapshot was taken during a {} alarm, which is not restored", alarm.as_str_name());
+    warnings.splice(..0, alarms.iter().map(describe));
+    Ok(Imported { state, warnings })
+}
+
+/// Like [`import`], for a member that stays in its cluster and therefore keeps the alarms.
+pub fn import_member(
+    database: &Database,
+    membership: Membership,
+    checkpoint: &mut CheckpointBuilder,
+    progress: Progress<'_>,
+) -> Result<Imported, Fault> {
     check_supported(database)?;
     let mut warnings = describe_omissions(database)?;
     let leases = read_leases(database)?;
@@ -46,8 +62,7 @@ pub fn import(
             compacted = compacted.max(RevisionKey::decode(&value)?.revision.main);
         }
     }
-    // Alarms name members of the old cluster and would block writes to the new one.
-    let tables = Tables { alarms: Alarms::default(), membership: Membership::of(members, [], None) };
+    let tables = Tables { alarms: read_alarms(database)?, membership };
     let revision = rows.last_main.max(compacted).max(1);
     Ok(Imported { state: InitialState { revision, compacted, leases, tables }, warnings })
 }
@@ -67,14 +82,17 @@ fn check_supported(database: &Database) -> Result<(), Fault> {
     Ok(())
 }
 
-fn describe_omissions(database: &Database) -> Result<Vec<String>, Fault> {
-    let mut alarms = BTreeSet::new();
+fn read_alarms(database: &Database) -> Result<Alarms, Fault> {
+    let mut alarms = Vec::new();
     database.scan(schema::ALARM, &mut |key, _| {
-        alarms.insert(AlarmMember::decode(key).map_err(|_| corrupt("an alarm cannot be decoded"))?.alarm().as_str_name());
+        alarms.push(AlarmMember::decode(key).map_err(|_| corrupt("an alarm cannot be decoded"))?);
         Ok(())
     })?;
-    let mut warnings: Vec<String> =
-        alarms.iter().map(|alarm| format!("the snapshot was taken during a {alarm} alarm, which is not restored")).collect();
+    Ok(Alarms::of(alarms))
+}
+
+fn describe_omissions(database: &Database) -> Result<Vec<String>, Fault> {
+    let mut warnings = Vec::new();
     for (bucket, noun) in [(schema::AUTH_USERS, "users"), (schema::AUTH_ROLES, "roles")] {
         let mut count = 0_u64;
         database.scan(bucket, &mut |_, _| {

@@ -8,16 +8,13 @@
 //! | [`input`], [`output`], [`checksum`] | Open, create and check snapshot files |
 //! | [`status`] | The figures of `snapshot status` |
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
-//! | [`convert`], [`etcd_wal`] | Start on a directory made by `etcdutl snapshot restore` |
 //! | [`schedule`], [`directory`] | Scheduled backups and their retention |
 //!
 //! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
 //! complete result or the previous state.
 
 mod checksum;
-mod convert;
 mod directory;
-mod etcd_wal;
 mod export;
 mod import;
 pub(crate) mod input;
@@ -31,15 +28,13 @@ mod stream;
 mod throttle;
 
 pub(crate) use checksum::Verifier;
-#[doc(hidden)] // for the fuzz target
-pub use convert::prepare_data_dir;
 pub(crate) use export::save;
-pub(crate) use import::{Imported, import};
+pub(crate) use import::{Imported, import, import_member};
 pub(crate) use output::{PendingFile, parent, sync_dir};
 pub(crate) use restore::new_cluster;
 pub use restore::{RestoreOptions, Restored, restore};
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
-pub(crate) use staging::Staging;
+pub(crate) use staging::{STAGING_DIR, Staging};
 pub use status::SnapshotStatus;
 pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};

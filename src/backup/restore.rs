@@ -5,7 +5,6 @@ use std::path::Path;
 use super::Progress;
 use super::import::{Imported, import};
 use super::input::{self, HashCheck};
-pub(super) use super::staging::STAGING_DIR;
 use super::staging::Staging;
 use crate::config::Config;
 use crate::error::Fault;

@@ -72,12 +72,14 @@ pub fn decode_row<'a>(key: &[u8], value: &'a [u8]) -> Result<(RevisionKey, RowFi
 
 /// The storage version, as major, minor and patch. etcd records it from 3.6 on.
 pub fn storage_version(database: &Database) -> Result<Option<[u32; 3]>, Fault> {
-    let parse = |text: &[u8]| {
-        let numbers: Option<Vec<u32>> = str::from_utf8(text).ok()?.splitn(4, '.').map(|part| part.parse().ok()).collect();
-        numbers?.try_into().ok()
-    };
     let text = database.get(META, STORAGE_VERSION)?;
-    text.map(|text| parse(&text).ok_or_else(|| corrupt("the storage version is malformed"))).transpose()
+    text.map(|text| parse_version(&text).ok_or_else(|| corrupt("the storage version is malformed"))).transpose()
+}
+
+/// Parses a version such as `3.6.0` into major, minor and patch.
+pub fn parse_version(text: &[u8]) -> Option<[u32; 3]> {
+    let numbers: Option<Vec<u32>> = str::from_utf8(text).ok()?.splitn(4, '.').map(|part| part.parse().ok()).collect();
+    numbers?.try_into().ok()
 }
 
 /// Fails for the bbolt database of a program other than etcd.

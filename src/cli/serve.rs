@@ -19,6 +19,7 @@ use crate::config::{Config, ListenAddr, ListenUrl, Tls};
 use crate::error::Fault;
 use crate::host::{self, Host};
 use crate::metrics;
+use crate::migrate;
 use crate::net::BoxFuture;
 use crate::net::poller::Poller;
 use crate::net::reach;
@@ -130,7 +131,7 @@ fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcce
         is_new: acceptor.is_new.clone(),
     };
     let work = move || {
-        let started = backup::prepare_data_dir(&owned_config).and_then(|()| {
+        let started = migrate::prepare_data_dir(&owned_config).and_then(|()| {
             Server::start_linked(&owned_config, host, Arc::new(Metered), &transport_context, |own, links| {
                 acceptor.open(own, links)
             })

@@ -22,6 +22,8 @@ mod sqlite;
 mod survey;
 
 #[doc(hidden)] // for the fuzz target
+pub use etcd::prepare_data_dir;
+#[doc(hidden)] // for the fuzz target
 pub use run::{Options, Outcome, Report, migrate};
 
 /// The contents of a source.

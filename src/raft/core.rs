@@ -385,6 +385,11 @@ impl Core {
         self.log.applied()
     }
 
+    /// Whether an entry of the current leader has been applied, and with it every entry of earlier terms that will ever commit.
+    pub(crate) fn has_applied_current_term(&self) -> bool {
+        self.leader().is_some() && self.log.term_at(self.applied()) == Some(self.term)
+    }
+
     /// The id of the last entry, or the base if the log is empty.
     pub fn last(&self) -> LogId {
         self.log.last()

@@ -1,6 +1,6 @@
 //! Writes a checkpoint file from scratch.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use crate::error::Fault;
 use crate::host::Host;
 use crate::lease::LeaseRecord;
 use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowFields, Stats};
-use crate::raft::{Index, LogId};
+use crate::raft::{HardState, Index, LogId};
 use crate::server::state::LoadedState;
 use crate::server::state::tables::{Tables, write_lease};
 use crate::server::storage::checkpoint::{Position, Stored};
@@ -30,8 +30,47 @@ pub(crate) struct InitialState {
     pub tables: Tables,
 }
 
+/// A member's identity and Raft state.
+#[derive(Clone, Copy)]
+pub(crate) struct LogStart {
+    pub identity: Identity,
+    /// The last entry that the initial state includes.
+    pub applied: LogId,
+    /// The WAL gets the entries after this one, which must be committed.
+    pub kept: LogId,
+    /// The checkpoint will include the entries up to this commit index.
+    pub hard_state: HardState,
+    /// The number of the WAL; see [`wal_dir`].
+    pub wal_number: u64,
+}
+
+impl LogStart {
+    /// The start of an empty log, for a new cluster that has `state`.
+    pub fn of_new_cluster(state: &InitialState, identity: Identity, wal_number: u64) -> LogStart {
+        // An empty member started with the same flags has one entry per member, in the same term. If the restored log ended at
+        // that index, Raft would take the two states for equal. With a higher index, that member receives a Raft snapshot.
+        let index = Index(state.tables.membership.list().len() as u64 + state.revision.unsigned_abs());
+        let (applied, hard_state) =
+            (LogId { term: FIRST_TERM, index }, HardState { term: FIRST_TERM, vote: None, commit: index });
+        LogStart { identity, applied, kept: applied, hard_state, wal_number }
+    }
+
+    pub(super) fn position(&self, applied: LogId) -> Position {
+        Position { identity: self.identity, applied, log: self.wal_number, kept: self.kept.min(applied) }
+    }
+
+    /// Creates the WAL under `wal_root`, in place of any that an interrupted attempt has left.
+    pub(super) fn create_wal(&self, wal_root: &Path) -> Result<Wal, Fault> {
+        let (host, dir) = (Host::real(), wal_dir(wal_root, self.wal_number));
+        Wal::remove(&host, &dir)?;
+        Wal::create(&host, &dir, self.identity, self.kept, wal::Options::default())
+    }
+}
+
 /// A checkpoint under a temporary name. Dropping it removes the file.
 pub(crate) struct CheckpointBuilder {
+    /// The file's final name.
+    pub(super) path: PathBuf,
     backend: Backend,
     rows: Vec<(Revision, Bytes)>,
     row_bytes: usize,
@@ -41,7 +80,8 @@ impl CheckpointBuilder {
     /// Starts a file that can replace `path`, for about `expected_bytes` of rows.
     pub fn create(path: &Path, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
         let options = backend::Options { map_bytes: expected_bytes.saturating_mul(2).max(64 << 20), no_fsync: false };
-        Ok(CheckpointBuilder { backend: Backend::create_replacement(path, options)?, rows: Vec::new(), row_bytes: 0 })
+        let backend = Backend::create_replacement(path, options)?;
+        Ok(CheckpointBuilder { path: path.to_owned(), backend, rows: Vec::new(), row_bytes: 0 })
     }
 
     /// Adds a row that is newer than all previous ones.
@@ -59,39 +99,39 @@ impl CheckpointBuilder {
         self.write(|writer| writer.put(Table::Row, &key, &row))
     }
 
+    /// Calls `visit` for each row that has been appended, as it is read back from the file.
+    pub fn scan_rows(&mut self, visit: &mut dyn FnMut(Revision, &RowFields<'_>)) -> Result<(), Fault> {
+        self.flush()?;
+        self.backend.load(Table::Row, |key, row| {
+            let parsed = Revision::from_key(key).zip(RowFields::parse(row));
+            parsed.map(|(revision, row)| visit(revision, &row)).ok_or_else(|| Fault::new("a row cannot be read back"))
+        })
+    }
+
     /// Verifies the checkpoint, creates an empty WAL after it in `wal_root`, and renames the file into place.
-    pub fn install(self, state: InitialState, identity: Identity, wal_root: &Path) -> Result<Stats, Fault> {
-        self.install_with_log(state, identity, wal_root, 0)
-    }
-
-    /// Like [`CheckpointBuilder::install`], with the WAL in a subdirectory, apart from etcd's segments in `wal_root`.
-    pub fn install_beside_etcd(self, state: InitialState, identity: Identity, wal_root: &Path) -> Result<Stats, Fault> {
-        self.install_with_log(state, identity, wal_root, 1)
-    }
-
-    fn install_with_log(mut self, state: InitialState, identity: Identity, wal_root: &Path, log: u64) -> Result<Stats, Fault> {
-        let InitialState { revision, compacted, leases, tables } = state;
-        // An empty member started with the same flags has one entry per member, in the same term. If the restored log ended at
-        // that index, Raft would take the two states for equal. With a higher index, that member receives a Raft snapshot.
-        let applied = LogId { term: FIRST_TERM, index: Index(tables.membership.list().len() as u64 + revision.unsigned_abs()) };
-        self.write(|writer| {
-            let put = &mut |table, key: &[u8], value: &[u8]| writer.put(table, key, value);
-            Position { identity, applied, log, kept: applied }.write(put)?;
-            put(Table::Meta, META_REVISION, &revision.to_be_bytes())?;
-            put(Table::Meta, META_COMPACTED, &compacted.to_be_bytes())?;
-            leases.iter().try_for_each(|lease| write_lease(lease, put))?;
-            tables.write(put)
-        })?;
+    pub fn install(mut self, state: InitialState, identity: Identity, wal_root: &Path) -> Result<Stats, Fault> {
+        let start = LogStart::of_new_cluster(&state, identity, 0);
+        self.write_state(&state, start.position(start.applied))?;
         let backend = self.into_backend()?;
         backend.sync()?;
         let stored = Stored::read(&backend)?;
         let stats = LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?.check_leases()?.store.stats();
-        let (host, dir) = (Host::real(), wal_dir(wal_root, log));
-        // An interrupted attempt may have come this far.
-        Wal::remove(&host, &dir)?;
-        Wal::create(&host, &dir, identity, applied, wal::Options::default())?;
+        start.create_wal(wal_root)?;
         backend.install()?;
         Ok(stats)
+    }
+
+    /// Writes everything but the rows.
+    pub(super) fn write_state(&mut self, state: &InitialState, position: Position) -> Result<(), Fault> {
+        let InitialState { revision, compacted, leases, tables } = state;
+        self.write(|writer| {
+            let put = &mut |table, key: &[u8], value: &[u8]| writer.put(table, key, value);
+            position.write(put)?;
+            put(Table::Meta, META_REVISION, &revision.to_be_bytes())?;
+            put(Table::Meta, META_COMPACTED, &compacted.to_be_bytes())?;
+            leases.iter().try_for_each(|lease| write_lease(lease, put))?;
+            tables.write(put)
+        })
     }
 
     /// Writes the buffered rows and `fill` in one transaction.

@@ -2,6 +2,7 @@
 
 mod builder;
 mod member;
+mod member_builder;
 mod replay;
 mod salvage;
 
@@ -9,8 +10,10 @@ use std::time::Duration;
 
 use crate::lease;
 
-pub(crate) use builder::{CheckpointBuilder, InitialState};
+pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
 pub(crate) use member::{StoppedMember, Verified};
+pub(super) use member_builder::unverified_marker;
+pub(crate) use member_builder::{MemberBuilder, StagedMember};
 pub(crate) use salvage::Salvage;
 
 /// Leases are neither granted by clients nor expired offline, so these values have no effect.

@@ -1,5 +1,7 @@
 //! Applies WAL entries to a checkpoint in memory, with the server's own state machine.
 
+use bytes::Bytes;
+
 use crate::error::Fault;
 use crate::host::BootClock;
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
@@ -45,6 +47,12 @@ impl Replay {
             return Ok(());
         }
         self.execute(Command::SkipRevisions(SkipRevisionsRequest { count, ..SkipRevisionsRequest::default() }))
+    }
+
+    /// Executes an encoded command outside the log, and returns whether the state machine accepted it.
+    pub fn execute_entry(&self, data: Bytes) -> Result<bool, Fault> {
+        let (clock, mut applier) = (BootClock::new(), Applier::default());
+        Ok(applier.batch(&self.state, &clock).apply(Command::decode(data)?.0, false)?.is_ok())
     }
 
     /// Finishes any pending compaction and takes a view.

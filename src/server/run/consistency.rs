@@ -1,8 +1,11 @@
 //! Corruption checks: members that have applied the same log must hold the same data. Depending on
 //! the flags, the leader periodically compares the members' hashes, and a starting member compares
-//! its hash with the others' before it serves.
+//! its hash with the others' before it serves. A member that was converted from etcd always does, and
+//! does not serve until a majority agrees with it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +15,10 @@ use crate::error::Fault;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, PeerQuestion};
-use crate::raft::{Core, MemberId};
+use crate::raft::{ConfState, Core, MemberId};
 use crate::server::io::Io;
 use crate::server::message::Job;
+use crate::server::offline::unverified_marker;
 use crate::server::peer::encode_request;
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
@@ -28,10 +32,14 @@ pub(super) struct ConsistencyCheck {
     /// When the last check started.
     last: Duration,
     has_compacted: bool,
+    /// The file that marks this member as converted and not yet compared with the others, while it exists.
+    unverified: Option<PathBuf>,
 }
 
 enum Stage {
     Idle,
+    /// A converted member waits until this time, and until an election has settled the end of etcd's log.
+    AwaitingLeader(Duration),
     /// This member is computing its hash.
     Hashing,
     /// The other members are computing theirs.
@@ -51,6 +59,7 @@ impl ConsistencyCheck {
     pub fn new(shared: Arc<Shared>, settings: &Settings, now: Duration) -> ConsistencyCheck {
         let Settings { checks, election_timeout, request_timeout, .. } = *settings;
         ConsistencyCheck {
+            unverified: Some(unverified_marker(shared.storage.db_path())).filter(|marker| marker.exists()),
             shared,
             checks,
             election_timeout,
@@ -68,7 +77,11 @@ impl ConsistencyCheck {
 
     /// Starts the initial check, if it is enabled and there are other members.
     pub fn start_initial_check(&mut self, core: &Core, io: &Io) {
-        if self.checks.at_start && others(core).next().is_some() {
+        if self.unverified.is_some() {
+            log::info!("waiting for a majority of the members, to compare hashes after the conversion from etcd");
+            self.shared.lifecycle.set_in_initial_check(true);
+            self.stage = Stage::AwaitingLeader(Duration::ZERO);
+        } else if self.checks.at_start && others(core).next().is_some() {
             log::info!("starting initial corruption check");
             self.shared.lifecycle.set_in_initial_check(true);
             self.start(io);
@@ -88,7 +101,8 @@ impl ConsistencyCheck {
                     }
                 }
             }
-            Stage::Hashing => {}
+            Stage::AwaitingLeader(until) if now >= *until && core.has_applied_current_term() => self.start(io),
+            Stage::AwaitingLeader(_) | Stage::Hashing => {}
             Stage::Comparing { since, took, unreached, waiting, .. } => {
                 // At startup, give connections a moment but do not wait for unreachable members. A
                 // reachable member hashes as much data as this one, on hardware that may be slower or busy.
@@ -148,6 +162,10 @@ impl ConsistencyCheck {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         let is_initial = self.shared.lifecycle.in_initial_check();
         let Stage::Comparing { own, mut hashes, unreached, waiting, .. } = stage else { return Ok(()) };
+        if self.unverified.is_some() {
+            hashes.insert(core.id(), own);
+            return self.conclude_conversion(core, &own, &hashes);
+        }
         if is_initial && !(unreached.is_empty() && waiting.is_empty()) {
             let silent: Vec<String> = unreached.iter().chain(&waiting).map(ToString::to_string).collect();
             log::warn!(members:% = silent.join(","); "initial corruption check skips members that did not respond");
@@ -174,16 +192,59 @@ impl ConsistencyCheck {
         }
         Ok(())
     }
+
+    /// Lets a converted member serve, fails its startup, or repeats the comparison.
+    fn conclude_conversion(&mut self, core: &Core, own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Result<(), Fault> {
+        let (id, revision) = (core.id(), own.revision);
+        match majority_agrees(core.conf(), own, hashes) {
+            Some(true) => {
+                log::info!(revision = revision; "hash check after the conversion passed");
+                self.shared.lifecycle.set_in_initial_check(false);
+                // If the marker survives, the next start only repeats the check.
+                if let Some(marker) = self.unverified.take()
+                    && let Err(error) = fs::remove_file(&marker)
+                {
+                    log::warn!(path:% = marker.display(), error:% = error; "cannot remove the marker of the conversion");
+                }
+            }
+            Some(false) => {
+                return Err(Fault::new(format!(
+                    "{id} found data inconsistency with peers after its conversion from etcd: its hash at revision {revision} \
+                     differs from theirs. Remove this member, delete its data directory and add it again"
+                )));
+            }
+            None => {
+                log::warn!(revision = revision; "hash check after the conversion: no majority has the same hash yet; will retry");
+                let now = self.shared.host.clock.now();
+                // Hashing reads the whole store, so rest at least as long as this attempt took.
+                self.stage = Stage::AwaitingLeader(now + now.saturating_sub(self.last).max(self.election_timeout / 2));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a majority of the voters has the hash `own`; `None` if that depends on voters without a comparable hash. Any two
+/// majorities intersect, so all members that pass have the same data.
+fn majority_agrees(conf: &ConfState, own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Option<bool> {
+    let comparable = conf.voters.iter().filter_map(|voter| hashes.get(voter)).filter(|hash| is_comparable(hash, own));
+    let (equal, different): (Vec<&HashKv>, Vec<_>) = comparable.partition(|hash| hash.hash == own.hash);
+    let voters = conf.voters.len();
+    if 2 * equal.len() > voters { Some(true) } else { (2 * different.len() >= voters).then_some(false) }
+}
+
+/// Only hashes of the same revision, under the same compaction, are comparable.
+fn is_comparable(a: &HashKv, b: &HashKv) -> bool {
+    (a.revision, a.compact_revision) == (b.revision, b.compact_revision)
 }
 
 fn others(core: &Core) -> impl Iterator<Item = MemberId> + '_ {
     core.conf().members().filter(|member| *member != core.id())
 }
 
-/// The members whose hash differs from the majority's, or member 0 if there is no majority. Only
-/// members that have compacted at the same revision are comparable.
+/// The members whose hash differs from the majority's, or member 0 if there is no majority.
 fn outliers(own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Vec<MemberId> {
-    let comparable = |hash: &&HashKv| (hash.revision, hash.compact_revision) == (own.revision, own.compact_revision);
+    let comparable = |hash: &&HashKv| is_comparable(hash, own);
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     hashes.values().filter(comparable).for_each(|hash| *counts.entry(hash.hash).or_default() += 1);
     let all: usize = counts.values().sum();
@@ -213,5 +274,19 @@ mod tests {
         assert_eq!(wrong(&[hash(2, 3), hash(1, 3), hash(1, 3)]), [1], "the checking member can be the outlier");
         assert_eq!(wrong(&[hash(1, 3), hash(2, 3)]), [0], "there is no majority");
         assert_eq!(wrong(&[hash(1, 3), hash(2, 4)]), [0_u64; 0], "the compacted revisions differ");
+    }
+
+    #[test]
+    fn converted_member_needs_a_majority_of_voters() {
+        let hash = |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
+        let conf = ConfState { voters: [1, 2, 3].map(MemberId).into(), learners: vec![MemberId(4)] };
+        let verdict = |hashes: &[(u64, HashKv)]| {
+            majority_agrees(&conf, &hash(1, 3), &hashes.iter().map(|(id, hash)| (MemberId(*id), *hash)).collect())
+        };
+        assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(1, 3)), (3, hash(2, 3))]), Some(true));
+        assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(2, 3)), (3, hash(3, 3))]), Some(false));
+        assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(2, 3))]), None, "the third voter decides");
+        assert_eq!(verdict(&[(1, hash(1, 3)), (4, hash(1, 3))]), None, "a learner does not count");
+        assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(1, 4))]), None, "the compacted revisions differ");
     }
 }

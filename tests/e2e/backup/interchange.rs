@@ -201,14 +201,14 @@ fn three_members_are_restored_from_the_snapshot_of_any_member() {
 }
 
 #[test]
-fn directory_used_by_etcd_is_rejected_unchanged() {
+fn restored_directory_that_etcd_has_used_is_converted() {
     let mut server = Snapshot::of(&populated(under_test())).on_etcd();
     server.client().call(&put("only", "in etcd's WAL"));
+    let expected = dump(&server.client());
     server.kill();
-    let before = fingerprint(server.data_dir());
     server.set_binary(under_test());
-    assert_refuses_to_start(&mut server, "etcd has run on this directory");
-    assert_eq!(fingerprint(server.data_dir()), before);
+    server.restart();
+    assert_eq!(dump(&server.client()), expected);
 }
 
 #[test]

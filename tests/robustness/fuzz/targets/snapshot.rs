@@ -1,11 +1,11 @@
-//! Snapshot files, and the WAL of a directory restored by etcdutl. A restore either fails cleanly or yields a member that starts.
+//! Snapshot files. A restore either fails cleanly or yields a member that starts.
 
 use std::fs;
 use std::io::Read;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use bramble::backup::{RestoreOptions, SnapshotStatus, prepare_data_dir, restore};
+use bramble::backup::{RestoreOptions, SnapshotStatus, restore};
 use bramble::config::{self, Command, Config, Program};
 use bramble::host::Host;
 use bramble::server::Tuning;
@@ -25,13 +25,8 @@ pub fn run(bytes: &[u8]) {
     let (mut input, dir) = (Input::new(bytes), super::memory_dir());
     let args = [format!("--data-dir={}/data", dir.path().display())];
     let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
-    let is_restored = match input.byte() % 4 {
-        0 => restore_file(input.rest(), dir.path(), &config),
-        1 => restore_file(&patched(&mut input), dir.path(), &config),
-        2 => convert(input.rest(), &config),
-        _ => convert(&framed(&mut input), &config),
-    };
-    if is_restored {
+    let file = if input.bool() { patched(&mut input) } else { input.rest().to_vec() };
+    if restore_file(&file, dir.path(), &config) {
         Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY).expect("a restored member starts");
     }
 }
@@ -46,20 +41,6 @@ fn patched(input: &mut Input<'_>) -> Vec<u8> {
     file
 }
 
-/// WAL records with valid frames and checksums.
-fn framed(input: &mut Input<'_>) -> Vec<u8> {
-    let (mut wal, mut crc) = (Vec::new(), 0);
-    while !input.is_empty() {
-        let (mut record, length) = (vec![0x08, input.byte() % 8], input.byte());
-        let data = input.bytes(length.into()).to_vec();
-        crc = crc32c::crc32c_append(crc, &data);
-        prost::encoding::uint32::encode(2, &crc, &mut record);
-        prost::encoding::bytes::encode(3, &data, &mut record);
-        wal.extend((record.len() as u64).to_le_bytes().into_iter().chain(record));
-    }
-    wal
-}
-
 fn restore_file(bytes: &[u8], dir: &Path, config: &Config) -> bool {
     let path = dir.join("snapshot");
     fs::write(&path, bytes).unwrap();
@@ -71,14 +52,4 @@ fn restore_file(bytes: &[u8], dir: &Path, config: &Config) -> bool {
         assert!(restored.revision >= status.revision && status.keys - restored.keys as u64 <= 1, "{status:?} {restored:?}");
     }
     restored.is_ok()
-}
-
-fn convert(wal: &[u8], config: &Config) -> bool {
-    let member = config.data_dir.join("member");
-    ["snap", "wal"].iter().for_each(|dir| fs::create_dir_all(member.join(dir)).unwrap());
-    fs::write(member.join("snap/db"), &*DATABASE).unwrap();
-    fs::write(member.join("wal/0000000000000000-0000000000000000.wal"), wal).unwrap();
-    let is_converted = prepare_data_dir(config).is_ok();
-    assert_eq!(fs::read(member.join("snap/db")).unwrap() != *DATABASE, is_converted);
-    is_converted
 }

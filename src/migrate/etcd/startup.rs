@@ -1,0 +1,105 @@
+//! Converts etcd's data directory in place when the server starts on it.
+//!
+//! The new checkpoint and WAL are written beside etcd's files, and one rename onto `snap/db` commits the conversion. Before that
+//! rename the directory is still etcd's, and the next start converts it again. After it, etcd refuses the directory.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::{Source, log::list_files};
+use crate::backup::{STAGING_DIR, parent, sync_dir};
+use crate::bbolt;
+use crate::config::Config;
+use crate::error::Fault;
+use crate::host::{Disk, OsDisk};
+use crate::migrate::space::{self, Footprint};
+use crate::net::tls::with_auto_certificate;
+
+/// The number of the new WAL. It is in a subdirectory, apart from etcd's files.
+const WAL_NUMBER: u64 = 1;
+/// LMDB's magic number, which is at byte 12 or 16 of a checkpoint, depending on the word size.
+const CHECKPOINT_MAGIC: &[u8] = b"\xde\xc0\xef\xbe";
+
+/// Converts the data directory if it is etcd's. Call this before the server opens the directory.
+///
+/// # Errors
+/// If a restore into the directory has not finished, or if the directory is etcd's and cannot be converted.
+pub fn prepare_data_dir(config: &Config) -> Result<(), Fault> {
+    let (member, staging) = (config.data_dir.join("member"), config.data_dir.join(STAGING_DIR));
+    if !member.exists() && staging.exists() {
+        return Err(Fault::new(format!(
+            "a restore into {} has not finished. Run `bramble snapshot restore` or `bramble migrate` again, or delete {} to \
+             start with an empty store",
+            config.data_dir.display(),
+            staging.display()
+        )));
+    }
+    let (db, wal_dir) = (member.join("snap/db"), config.wal_dir.clone().unwrap_or_else(|| member.join("wal")));
+    if !belongs_to_etcd(&db, &wal_dir) {
+        return Ok(());
+    }
+    convert(config, &db, &wal_dir).map_err(|fault| {
+        Fault::new(format!("cannot convert etcd's data directory {}: {}", config.data_dir.display(), fault.cause()))
+    })
+}
+
+/// etcd's WAL beside a missing or unrecognisable database counts, or the server would start with an empty store. An I/O error
+/// does not: opening the checkpoint reports it.
+fn belongs_to_etcd(db: &Path, wal_dir: &Path) -> bool {
+    let mut head = Vec::new();
+    match File::open(db).and_then(|file| file.take(32).read_to_end(&mut head)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return false,
+        _ => {}
+    }
+    let has_checkpoint_magic = [12, 16].iter().any(|at| head.get(*at..).is_some_and(|rest| rest.starts_with(CHECKPOINT_MAGIC)));
+    let is_checkpoint = has_checkpoint_magic || !head.is_empty() && db.with_extension("etcd").exists();
+    bbolt::has_magic(&head) || !is_checkpoint && list_files(wal_dir).is_ok_and(|files| !files.is_empty())
+}
+
+fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
+    let source = Source::open(&config.data_dir, Some(wal_dir), config)?;
+    if !config.force_new_cluster {
+        // The server has already created the certificate of `--peer-auto-tls`.
+        source.check_peers(&with_auto_certificate(&config.peer_tls, &config.data_dir.join("fixtures/peer"), &[])?)?;
+    }
+    log::info!(
+        path:% = config.data_dir.display(), version:% = source.rules.version, bytes = source.database.size();
+        "converting etcd's data directory"
+    );
+    let mut footprint = Footprint::default();
+    source.scan_rows(&mut |_, _, bytes| footprint.add_row(bytes))?;
+    remove_unfinished_checkpoints(parent(db))?;
+    space::check(parent(db), footprint.bytes() + source.plan.tail_bytes, config.quota_backend_bytes)?;
+    let (staged, warnings) = source.stage(db, wal_dir, WAL_NUMBER, &|_, _, _| {})?;
+    warnings.iter().for_each(|warning| log::warn!("{warning}"));
+    let original = db.with_extension("etcd");
+    keep_original(db, &original)?;
+    let stats = staged.install()?;
+    log::info!(
+        revision = stats.current, keys = stats.keys, original:% = original.display();
+        "converted etcd's data directory; its original files are kept, and are not used again"
+    );
+    Ok(())
+}
+
+/// Frees the space that an interrupted conversion has taken, so that it counts as available.
+fn remove_unfinished_checkpoints(dir: &Path) -> Result<(), Fault> {
+    let names = OsDisk.list(dir).map_err(|error| Fault::io("list", dir, &error))?;
+    let mut unfinished = names.iter().filter(|name| name.starts_with("db.") && name.ends_with(".new")).map(|name| dir.join(name));
+    unfinished.try_for_each(|path| fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error)))
+}
+
+/// Makes `original` a durable hard link to `db`.
+fn keep_original(db: &Path, original: &Path) -> Result<(), Fault> {
+    let inode = |path: &Path| fs::symlink_metadata(path).map(|metadata| metadata.ino()).ok();
+    if inode(original) != inode(db) {
+        // An earlier link is outdated if etcd has run since and replaced its database, as defragmentation does.
+        if inode(original).is_some() {
+            fs::remove_file(original).map_err(|error| Fault::io("remove", original, &error))?;
+        }
+        fs::hard_link(db, original).map_err(|error| Fault::io("create the hard link", original, &error))?;
+    }
+    sync_dir(parent(db))
+}
