@@ -213,6 +213,13 @@ fn encodings() -> Vec<Case> {
         invalid("repeated extension", |c| (0..2).for_each(|_| extend(&mut c.leaf, &[1, 2, 3], false, sequence(&[])))),
         invalid("malformed key usage", |c| extend(&mut c.leaf, &[2, 5, 29, 15], false, sequence(&[]))),
         invalid("malformed URI", |c| c.leaf.subject_alt_names.push(uri("https://home..test/"))),
+        invalid("URI with a bad port", |c| c.leaf.subject_alt_names.push(uri("https://home.test:x/"))),
+        invalid("URI with a bad escape", |c| c.leaf.subject_alt_names.push(uri("https://home.test/%zz"))),
+        invalid("URI with a bad scheme", |c| c.leaf.subject_alt_names.push(uri("1a://home.test/"))),
+        valid("URIs", |c| {
+            let uris = ["urn:uuid:1", "https://pi@home.test:1/a%20b?c=%#d", "https://[::1]:1", "file:///a", "pi"];
+            c.leaf.subject_alt_names.extend(uris.map(uri));
+        }),
         // The serial number follows five bytes of version and two of tag and length.
         invalid("negative serial", |c| {
             c.leaf.serial_number = Some(1.into());

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
-use super::Cause;
 use super::certificate::{Certificate, extension, printable};
+use super::{Cause, uri};
 
 /// Checks the subject alternative names of the certificates `below` against the constraints of
 /// `issuer`.
@@ -37,9 +37,7 @@ fn bases_of<'a>(subtrees: Option<&'a [GeneralSubtree<'a>]>) -> impl Iterator<Ite
 pub fn is_valid_name(name: &GeneralName<'_>) -> bool {
     match name {
         GeneralName::DNSName(text) | GeneralName::RFC822Name(text) => text.is_ascii(),
-        GeneralName::URI(uri) => {
-            uri.is_ascii() && !uri.contains(|c: char| c.is_ascii_control()) && uri_authority(uri).is_none_or(is_valid_domain)
-        }
+        GeneralName::URI(text) => uri::is_valid(text) && uri::host_and_port(text).is_none_or(is_valid_domain),
         GeneralName::IPAddress(address) => matches!(address.len(), 4 | 16),
         GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6),
         _ => true,
@@ -128,15 +126,9 @@ fn mailbox(address: &str) -> Option<(&str, &str)> {
     (is_dot_string && is_valid_domain(domain)).then_some((local, domain))
 }
 
-/// The host and port of a URI (RFC 3986 §3.2).
-fn uri_authority(uri: &str) -> Option<&str> {
-    let rest = uri.split_once(':')?.1.strip_prefix("//")?;
-    rest.split(['/', '?', '#']).next()?.rsplit('@').next()
-}
-
-/// The host of a URI, if it is a domain name without percent-encoding.
-fn uri_domain(uri: &str) -> Option<&str> {
-    let host = uri_authority(uri)?.split(':').next()?;
-    let is_domain = !host.is_empty() && !host.contains(['[', '%']) && host.parse::<IpAddr>().is_err();
+/// The host of a URI, if it is a domain name.
+fn uri_domain(text: &str) -> Option<&str> {
+    let host = uri::host_and_port(text)?.split(':').next()?;
+    let is_domain = !host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err();
     (is_domain && is_valid_domain(host)).then_some(host)
 }

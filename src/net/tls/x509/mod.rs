@@ -1,5 +1,5 @@
-//! Decides whether a certificate chain is trusted. It never accepts a chain that Go's `crypto/x509`,
-//! and therefore etcd, rejects.
+//! Decides whether a certificate chain is trusted, by the rules of Go's `crypto/x509`, which etcd
+//! uses.
 //!
 //! ```text
 //! trust.rs         the CA file; finds certification paths and verifies their signatures, with webpki
@@ -7,6 +7,7 @@
 //! path.rs          the rules for one path: validity, basic constraints, key usages
 //! constraints.rs   name constraints
 //! policies.rs      policy constraints
+//! uri.rs           the syntax of URIs in subject alternative names
 //! ```
 //!
 //! webpki reduces a trust anchor to its name, key and name constraints, as RFC 5280 §6.1.1 allows.
@@ -18,6 +19,7 @@ mod constraints;
 mod path;
 mod policies;
 mod trust;
+mod uri;
 
 use std::fmt;
 use std::sync::Arc;
