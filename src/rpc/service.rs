@@ -15,6 +15,7 @@ use futures_util::{Stream, stream};
 use http::{Request, Response};
 
 use super::budget::Budget;
+use super::exchange::{Exchange, Payload};
 pub use super::route::{MethodId, Route};
 use super::stream::{MessageObserver, RequestStream, ResponseSender};
 use crate::grpc::metadata::{self, Metadata};
@@ -192,6 +193,17 @@ pub trait Endpoints: Send + Sync + 'static {
     /// Handles one request, whose body has been read in full. The server strips the response body
     /// for `HEAD`. The host is in the URI's authority over HTTP/2, and in `Host` over HTTP/1.1.
     fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>>;
+
+    /// Whether a request goes to [`Endpoints::exchange`] instead.
+    fn is_exchange(&self, _head: &Request<()>) -> bool {
+        false
+    }
+
+    /// Handles a request whose body has not been read. The future and the response's chunks are
+    /// dropped when the client goes away. Implement it together with [`Endpoints::is_exchange`].
+    fn exchange(self: Arc<Self>, _exchange: Exchange) -> BoxFuture<Response<Payload>> {
+        unreachable!("`is_exchange` selected a request that has no handler")
+    }
 }
 
 /// The body of an HTTP response.

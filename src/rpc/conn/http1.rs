@@ -1,163 +1,204 @@
-//! Serves an HTTP/1.1 connection with hyper. Requests go to the [`Endpoints`] with their whole
-//! body.
+//! Serves an HTTP/1.1 connection with hyper, and then the protocol that it may be upgraded to.
+//!
+//! hyper ends the connection when the client closes it, which drops the request's handler.
 
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
-use futures_lite::AsyncWrite;
+use bytes::Bytes;
+use futures_lite::{AsyncWrite, future};
+use futures_util::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
 
-use super::context::{ConnectionContext, overloaded_response, plain_text};
-use super::settings::BUFFER_GROWTH;
+use super::context::{ConnectionContext, plain_text};
+use super::endpoints;
+use super::settings::ConnectionBudgets;
 use super::shutdown::{Phase, Registration};
 use crate::net::BoxFuture;
 use crate::net::stream::{Stream, poll_read_scratch};
-use crate::net::timers::{Timers, with_timeout};
+use crate::net::timers::Timers;
 use crate::rpc::budget::{Budget, Reservation};
-use crate::rpc::service::{Body, Endpoints};
+use crate::rpc::exchange::{Chunks, Payload, Upgrade};
+use crate::rpc::service::RESPONSE_STALL_TIMEOUT;
 
 /// How long a request's headers may take, which also limits the idle time between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a request's body may take.
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of hyper's buffer, which limits a request's headers.
 const MAX_BUFFER_BYTES: usize = 64 * 1024;
 
+/// The state that the requests of one connection share.
+struct Connection {
+    conn: Arc<ConnectionContext>,
+    budgets: ConnectionBudgets,
+    /// Set by a response that switches protocols.
+    upgrade: Mutex<Option<(OnUpgrade, Upgrade)>>,
+}
+
 /// Serves a connection until it closes.
 pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, mut registration: Registration) {
-    let requests = conn.memory.of_connection().requests;
+    let connection = Arc::new(Connection { budgets: conn.memory.of_connection(), conn, upgrade: Mutex::new(None) });
+    if let Err(error) = serve_requests(stream, &connection, &mut registration).await {
+        log::debug!("remote-addr":% = connection.conn.peer.addr, error:% = error; "HTTP/1.1 connection failed");
+        return;
+    }
+    let Some((upgraded, serve)) = connection.upgrade.lock().expect("lock poisoned").take() else { return };
+    let serve_upgraded = async {
+        // This fails if the connection closed before the response was written.
+        let Ok(upgraded) = upgraded.await else { return };
+        let parts = upgraded.downcast::<HyperIo>().expect("hyper returns the stream that it was given");
+        // The inner stream may still hold bytes that protocol detection pushed back.
+        let mut stream = Stream::new(parts.io.stream);
+        stream.unread(parts.read_buf);
+        serve(stream).await;
+    };
+    future::or(serve_upgraded, registration.reached(Phase::Close)).await;
+}
+
+async fn serve_requests(stream: Stream, connection: &Arc<Connection>, registration: &mut Registration) -> hyper::Result<()> {
     let service = service_fn(|request| {
-        let (conn, requests) = (conn.clone(), requests.clone());
-        async move { Ok::<_, Infallible>(respond(&conn, &requests, request).await) }
+        let connection = connection.clone();
+        async move { Ok::<_, Infallible>(connection.respond(request).await) }
     });
+    let timers = &connection.conn.timers;
     let mut settings = http1::Builder::new();
-    settings.timer(HyperTimer(conn.timers.clone())).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
-    let mut connection = pin!(settings.serve_connection(HyperIo(stream), service));
+    settings.timer(HyperTimer(timers.clone())).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
+    let io = HyperIo { stream, timers: timers.clone(), stall: None };
+    let mut served = pin!(settings.serve_connection(io, service).with_upgrades());
     let mut draining = false;
-    let ended = std::future::poll_fn(|cx| {
+    std::future::poll_fn(|cx| {
         match registration.poll_phase(cx) {
             Phase::Drain if !draining => {
                 draining = true;
-                connection.as_mut().graceful_shutdown();
+                served.as_mut().graceful_shutdown();
             }
             Phase::Close => return Poll::Ready(Ok(())),
             Phase::Open | Phase::Drain => {}
         }
-        connection.as_mut().poll(cx)
+        served.as_mut().poll(cx)
     })
-    .await;
-    if let Err(error) = ended {
-        log::debug!("remote-addr":% = conn.peer.addr, error:% = error; "HTTP/1.1 connection failed");
+    .await
+}
+
+impl Connection {
+    async fn respond(&self, request: Request<Incoming>) -> Response<HyperBody> {
+        let (mut parts, body) = request.into_parts();
+        let on_upgrade = parts.extensions.remove::<OnUpgrade>();
+        let response = match &self.conn.offer.endpoints {
+            Some(endpoints) => {
+                let head = Request::from_parts(parts, ());
+                endpoints::respond(&self.conn, &self.budgets, endpoints.clone(), head, chunks_of(body)).await
+            }
+            None => {
+                let text = "this address serves gRPC only, over HTTP/2: use one of --listen-client-http-urls\n";
+                plain_text(StatusCode::NOT_FOUND, text).map(Payload::from)
+            }
+        };
+        response.map(|payload| match payload {
+            Payload::Whole(bytes) => HyperBody::Whole(charged(bytes, &self.budgets.replies)),
+            Payload::Chunked(chunks) => HyperBody::Chunks(chunks, self.budgets.replies.clone()),
+            Payload::Streamed(chunks) => HyperBody::Chunks(chunks, self.budgets.streamed.clone()),
+            Payload::Upgrade(serve) => {
+                *self.upgrade.lock().expect("lock poisoned") = on_upgrade.map(|on_upgrade| (on_upgrade, serve));
+                HyperBody::Whole(Bytes::new())
+            }
+        })
     }
 }
 
-async fn respond(conn: &ConnectionContext, requests: &Arc<Budget>, request: Request<Incoming>) -> Response<HyperBody> {
-    let response = match &conn.offer.endpoints {
-        Some(endpoints) => dispatch(conn, requests, endpoints.clone(), request).await,
-        None => plain_text(
-            StatusCode::NOT_FOUND,
-            "this address serves gRPC only, over HTTP/2: use one of --listen-client-http-urls\n",
-        ),
-    };
-    response.map(HyperBody)
+fn chunks_of(mut body: Incoming) -> Chunks {
+    // Trailers are ignored.
+    let data = |frame: hyper::Result<Frame<Bytes>>| Ok(frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
+    stream::poll_fn(move |cx| Pin::new(&mut body).poll_frame(cx)).map(data).boxed()
 }
 
-async fn dispatch(
-    conn: &ConnectionContext,
-    requests: &Arc<Budget>,
-    endpoints: Arc<dyn Endpoints>,
-    request: Request<Incoming>,
-) -> Response<Body> {
-    let limit = conn.settings.message_limit();
-    let (head, body) = request.into_parts();
-    let mut held = requests.charge(0);
-    match with_timeout(&*conn.timers, BODY_TIMEOUT, read_body(body, limit, &mut held)).await {
-        Some(Ok(body)) => endpoints.answer(conn.peer.clone(), Request::from_parts(head, body)).await,
-        Some(Err(BodyError::TooLong)) => {
-            plain_text(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is larger than {limit} bytes\n"))
-        }
-        Some(Err(BodyError::OverBudget)) => overloaded_response(),
-        Some(Err(BodyError::Broken(error))) => {
-            plain_text(StatusCode::BAD_REQUEST, format!("the body could not be read: {error}\n"))
-        }
-        None => plain_text(StatusCode::REQUEST_TIMEOUT, format!("the body did not arrive in {BODY_TIMEOUT:?}\n")),
+/// Charges `bytes` to `budget` until hyper has written and dropped them.
+fn charged(bytes: Bytes, budget: &Arc<Budget>) -> Bytes {
+    struct Charged {
+        bytes: Bytes,
+        _reservation: Reservation,
     }
-}
 
-/// Why a request body could not be read.
-enum BodyError {
-    TooLong,
-    OverBudget,
-    Broken(hyper::Error),
-}
-
-/// Reads a body of at most `limit` bytes and charges it to `held`.
-async fn read_body(mut body: Incoming, limit: usize, held: &mut Reservation) -> Result<Bytes, BodyError> {
-    let mut whole = BytesMut::new();
-    while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        // Trailers are ignored.
-        let Ok(part) = frame.map_err(BodyError::Broken)?.into_data() else { continue };
-        if whole.len() + part.len() > limit {
-            return Err(BodyError::TooLong);
+    impl AsRef<[u8]> for Charged {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
         }
-        if !held.grow(BUFFER_GROWTH * part.len()) {
-            return Err(BodyError::OverBudget);
-        }
-        whole.extend_from_slice(&part);
     }
-    Ok(whole.freeze())
+
+    Bytes::from_owner(Charged { _reservation: budget.charge(bytes.len()), bytes })
 }
 
-/// Adapts a [`Body`] to hyper.
-struct HyperBody(Body);
+/// Adapts a [`Payload`] to hyper.
+enum HyperBody {
+    Whole(Bytes),
+    Chunks(Chunks, Arc<Budget>),
+}
 
 impl http_body::Body for HyperBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = io::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        match &mut self.0 {
-            Body::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
-            Body::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            Body::Pieces(pieces) => pieces.as_mut().poll_next(cx).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk)))),
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        match &mut *self {
+            HyperBody::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
+            HyperBody::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            HyperBody::Chunks(chunks, budget) => chunks.poll_next_unpin(cx).map_ok(|chunk| Frame::data(charged(chunk, budget))),
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(&self.0, Body::Whole(bytes) if bytes.is_empty())
+        matches!(self, HyperBody::Whole(bytes) if bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.0 {
-            Body::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Body::Pieces(_) => SizeHint::default(),
+        match self {
+            HyperBody::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            HyperBody::Chunks(..) => SizeHint::default(),
         }
     }
 }
 
-/// Adapts a [`Stream`] to hyper.
-struct HyperIo(Stream);
+/// Adapts a [`Stream`] to hyper, and fails a write that makes no progress for
+/// [`RESPONSE_STALL_TIMEOUT`].
+struct HyperIo {
+    stream: Stream,
+    timers: Arc<dyn Timers>,
+    /// Runs while the socket is full.
+    stall: Option<BoxFuture<()>>,
+}
+
+impl HyperIo {
+    fn unless_stalled(&mut self, written: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.stall = None;
+            return written;
+        }
+        ready!(self.stall.get_or_insert_with(|| self.timers.sleep(RESPONSE_STALL_TIMEOUT)).as_mut().poll(cx));
+        self.stall = None;
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
+    }
+}
 
 impl Read for HyperIo {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         let most = buffer.remaining();
-        poll_read_scratch(&mut self.0, cx, most, |bytes| buffer.put_slice(bytes)).map_ok(drop)
+        poll_read_scratch(&mut self.stream, cx, most, |bytes| buffer.put_slice(bytes)).map_ok(drop)
     }
 }
 
 impl Write for HyperIo {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.unless_stalled(written, cx)
     }
 
     fn poll_write_vectored(
@@ -165,7 +206,8 @@ impl Write for HyperIo {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, slices)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.unless_stalled(written, cx)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -173,22 +215,22 @@ impl Write for HyperIo {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_close(cx)
+        Pin::new(&mut self.stream).poll_close(cx)
     }
 }
 
 /// Adapts [`Timers`] to hyper.
 struct HyperTimer(Arc<dyn Timers>);
 
-struct HyperSleep(std::sync::Mutex<BoxFuture<()>>);
+struct HyperSleep(Mutex<BoxFuture<()>>);
 
 impl Timer for HyperTimer {
     fn sleep(&self, time: Duration) -> Pin<Box<dyn Sleep>> {
-        Box::pin(HyperSleep(std::sync::Mutex::new(self.0.sleep(time))))
+        Box::pin(HyperSleep(Mutex::new(self.0.sleep(time))))
     }
 
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {

@@ -86,7 +86,7 @@ async fn run_job(conn: Arc<ConnectionContext>, job: Job) {
         Job::Stream(shared, open_call) => Box::pin(call::stream(shared, open_call)).await,
         Job::Http(endpoints, request, budget, reservation, finished) => {
             // The only error is that the client is gone.
-            let _ = http2_endpoints::serve(&conn, endpoints, request, &budget).await;
+            let _ = Box::pin(http2_endpoints::serve(&conn, endpoints, request, &budget)).await;
             finished.push(reservation);
         }
     }

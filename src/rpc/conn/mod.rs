@@ -5,6 +5,7 @@
 //! [`ExtraProtocol`].
 
 mod context;
+mod endpoints;
 mod http1;
 mod http2;
 mod http2_endpoints;

@@ -18,8 +18,6 @@ const CALL_MEMORY: usize = 128 * 1024 * 1024;
 const RESPONSE_MEMORY: usize = 64 * 1024 * 1024;
 /// Bytes of each budget that a connection gets even when the process-wide budget is exhausted.
 pub(super) const CONNECTION_FLOOR: usize = 64 * 1024;
-/// A growing buffer can be this many times larger than its contents.
-pub(super) const BUFFER_GROWTH: usize = 2;
 /// Per-connection budget, in bytes, for memory that responses retain besides their chunks: lists of
 /// rows still to send, and transaction responses.
 const CONNECTION_RETAINED: usize = 8 * 1024 * 1024;
@@ -64,10 +62,10 @@ impl Settings {
             keepalive_min_time: config.keepalive_min_time,
             keepalive_interval: config.keepalive_interval,
             keepalive_timeout: config.keepalive_timeout,
-            // One request of the largest allowed size must always fit.
+            // One request of the largest allowed size must always fit, also as base64 in a growing buffer.
             request_memory: config
                 .scaled_budget(REQUEST_MEMORY)
-                .max(config.max_request_bytes.saturating_add(GRPC_OVERHEAD).saturating_mul(2)),
+                .max(config.max_request_bytes.saturating_add(GRPC_OVERHEAD).saturating_mul(3)),
             call_memory: config.scaled_budget(CALL_MEMORY),
             reply_memory: config.scaled_budget(RESPONSE_MEMORY),
             max_connections: ConnectionLimits::get().clients,
