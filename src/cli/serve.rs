@@ -76,9 +76,9 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     let executors = start_executors()?;
     let connection_server = ConnectionServer::new(Settings::of(&config), executors.clone(), timers.clone());
     let monitors = connection_server.for_monitors();
-    let clients = HttpEndpoints::clients(&config, server.handle(), timers.clone());
-    let metrics = HttpEndpoints::metrics(&config, server.handle(), timers.clone());
-    let api = Api::new(server.handle(), Limits::of(&config), timers, &host);
+    let api = Api::new(server.handle(), Limits::of(&config), timers.clone(), &host);
+    let clients = HttpEndpoints::clients_with_gateway(&config, server.handle(), timers.clone(), api.clone());
+    let metrics = HttpEndpoints::metrics(&config, server.handle(), timers);
     for (listener, kind) in sockets.clients {
         let services = matches!(kind, ListenerKind::Both | ListenerKind::GrpcOnly).then(|| api.clone() as _);
         let endpoints: Option<Arc<dyn Endpoints>> = match kind {

@@ -1,6 +1,9 @@
 //! etcd's protobuf messages, generated from the `.proto` files in this directory. This module has
 //! no dependencies within the crate, so any module may use it.
 
+/// The encoded `FileDescriptorSet` of all messages, without source info.
+pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// Keys, values and events.
 pub mod mvccpb {
     include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));

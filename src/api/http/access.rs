@@ -1,9 +1,9 @@
 //! Access control by host and origin: `--host-whitelist` against DNS rebinding, and `--cors`.
 
-use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 
 use super::error;
+use crate::config::Config;
 use crate::rpc::service::{Body, Peer};
 
 const ANY: &str = "*";
@@ -17,9 +17,14 @@ pub struct Access {
 }
 
 impl Access {
+    /// Reads `--cors` and `--host-whitelist`.
+    pub fn of(config: &Config) -> Access {
+        Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() }
+    }
+
     /// Returns the rejection if the request's host is not allowed. TLS requests are exempt, because
     /// the certificate already binds the host name.
-    pub fn reject_host(&self, peer: &Peer, request: &Request<Bytes>) -> Option<Response<Body>> {
+    pub fn reject_host<B>(&self, peer: &Peer, request: &Request<B>) -> Option<Response<Body>> {
         let host = host(request);
         if peer.tls || allows_any(&self.hosts) || self.hosts.iter().any(|allowed| allowed == host) {
             return None;
@@ -34,8 +39,17 @@ impl Access {
         Some(error(StatusCode::MISDIRECTED_REQUEST, &text))
     }
 
+    /// Whether the request has no origin, an allowed one or this server's own. Browsers do not apply
+    /// CORS to WebSocket, so the server must check (RFC 6455 §10.2).
+    pub fn allows_origin<B>(&self, request: &Request<B>) -> bool {
+        let Some(origin) = request.headers().get(header::ORIGIN).filter(|_| !allows_any(&self.origins)) else { return true };
+        let origin = origin.to_str().unwrap_or_default();
+        let is_own = |(_, authority): (&str, &str)| request.headers().get(header::HOST).is_some_and(|host| host == authority);
+        self.origins.iter().any(|allowed| allowed == origin) || origin.split_once("://").is_some_and(is_own)
+    }
+
     /// Adds the CORS headers if the request's origin is allowed.
-    pub fn add_headers(&self, request: &Request<Bytes>, headers: &mut HeaderMap) {
+    pub fn add_headers<B>(&self, request: &Request<B>, headers: &mut HeaderMap) {
         let origin = match request.headers().get(header::ORIGIN) {
             _ if allows_any(&self.origins) => HeaderValue::from_static(ANY),
             Some(origin) if self.origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()) => origin.clone(),
@@ -52,7 +66,7 @@ fn allows_any(list: &[String]) -> bool {
 }
 
 /// The request's host without its port. HTTP/2 and absolute URIs carry it in the URI.
-fn host(request: &Request<Bytes>) -> &str {
+fn host<B>(request: &Request<B>) -> &str {
     let from_header = || request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let host = request.uri().authority().map(|authority| authority.as_str()).or_else(from_header).unwrap_or("");
     match host.rsplit_once(':') {
@@ -65,6 +79,8 @@ fn host(request: &Request<Bytes>) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

@@ -3,12 +3,13 @@
 //! | Listener | Paths |
 //! |---|---|
 //! | Metrics | `/metrics`, `/health`, `/livez`, `/readyz`, `/status`, without access control |
-//! | Client | The same and `/version`, subject to [`Access`]; `/v3/` is reserved for the JSON gateway |
+//! | Client | The same, `/version`, `/debug/vars` and the JSON [`gateway`] at `/v3/`, subject to [`Access`] |
 //! | Peer | `/members`, `/version` ([`PeerEndpoints`]) |
 //!
-//! Every endpoint responds within the server's request timeout.
+//! Every endpoint except the gateway responds within the server's request timeout.
 
 mod access;
+mod gateway;
 mod metrics;
 mod peers;
 mod probes;
@@ -26,15 +27,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 
+use super::v3::Api;
 use crate::config::Config;
 use crate::error::Error;
 use crate::metrics::text::Text;
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::pb::etcdserverpb::{AlarmMember, RangeRequest};
+use crate::rpc::exchange::{Exchange, Payload};
 use crate::rpc::service::{Body, Endpoints, Peer};
 use crate::server::Handle;
 use access::Access;
+use gateway::Gateway;
 use status_page::MemberStatus;
 
 pub use peers::PeerEndpoints;
@@ -99,13 +103,21 @@ pub struct HttpEndpoints {
     features: Vec<metrics::Feature>,
     /// `None` on a metrics listener.
     access: Option<Access>,
+    /// `None` on a metrics listener, and with `--enable-grpc-gateway=false`.
+    gateway: Option<Gateway>,
 }
 
 impl HttpEndpoints {
-    /// For `--listen-client-urls` and `--listen-client-http-urls`.
+    /// Like [`HttpEndpoints::clients_with_gateway`], without the JSON gateway.
     pub fn clients(config: &Config, server: Handle, timers: Arc<dyn Timers>) -> Arc<HttpEndpoints> {
-        let access = Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() };
-        Arc::new(HttpEndpoints::new(config, server, timers, Some(access)))
+        Arc::new(HttpEndpoints::new(config, server, timers, Some(Access::of(config))))
+    }
+
+    /// For `--listen-client-urls` and `--listen-client-http-urls`. The JSON gateway calls `api`,
+    /// unless `config` disables it.
+    pub fn clients_with_gateway(config: &Config, server: Handle, timers: Arc<dyn Timers>, api: Arc<Api>) -> Arc<HttpEndpoints> {
+        let gateway = Some(Gateway::new(timers.clone(), api));
+        Arc::new(HttpEndpoints { gateway, ..HttpEndpoints::new(config, server, timers, Some(Access::of(config))) })
     }
 
     /// For `--listen-metrics-urls`.
@@ -123,6 +135,7 @@ impl HttpEndpoints {
             read_timeout: config.request_timeout(),
             features: metrics::features(config),
             access,
+            gateway: None,
         }
     }
 
@@ -137,7 +150,7 @@ impl HttpEndpoints {
         } else {
             match path(request).as_ref() {
                 "/version" => only_get(request, || version::respond(self.server.cluster_version().as_deref())),
-                path if path.starts_with("/v3/") || path.starts_with("/v3beta/") => gateway_not_implemented(),
+                "/v3" if self.gateway.is_some() => redirect::to_path(request, "/v3/".to_owned()).unwrap_or_else(not_found),
                 _ => self.route_common(request).await,
             }
         };
@@ -161,7 +174,7 @@ impl HttpEndpoints {
             path => match probes::Probe::find(path) {
                 Some(probe) if is_get => self.probe(probe, path, &query).await,
                 Some(_) => method_not_allowed(),
-                None => error(StatusCode::NOT_FOUND, "404 page not found"),
+                None => not_found(),
             },
         }
     }
@@ -171,10 +184,21 @@ impl Endpoints for HttpEndpoints {
     fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
         Box::pin(async move { self.route_client(&peer, &request).await })
     }
+
+    fn is_exchange(&self, head: &Request<()>) -> bool {
+        self.gateway.is_some() && gateway::route_of(&path(head)).is_some() && head.method() != Method::OPTIONS
+    }
+
+    fn exchange(self: Arc<Self>, exchange: Exchange) -> BoxFuture<Response<Payload>> {
+        Box::pin(async move {
+            let (gateway, access) = self.gateway.as_ref().zip(self.access.as_ref()).expect("checked by `is_exchange`");
+            gateway.serve(access, exchange).await
+        })
+    }
 }
 
 /// The percent-decoded path of a request, or an empty string if it is malformed.
-fn path(request: &Request<Bytes>) -> Cow<'_, str> {
+fn path<B>(request: &Request<B>) -> Cow<'_, str> {
     query::unescape(request.uri().path(), false).unwrap_or(Cow::Borrowed(""))
 }
 
@@ -210,10 +234,8 @@ fn error(status: StatusCode, text: &str) -> Response<Body> {
     plain(status, format!("{text}\n"))
 }
 
-/// An error in the JSON gateway's format, with gRPC's code `Unimplemented`.
-fn gateway_not_implemented() -> Response<Body> {
-    const BODY: &str = r#"{"code":12,"message":"the JSON gateway is not supported: use gRPC","details":[]}"#;
-    respond(StatusCode::NOT_IMPLEMENTED, Some("application/json"), BODY)
+fn not_found() -> Response<Body> {
+    error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
 fn method_not_allowed() -> Response<Body> {

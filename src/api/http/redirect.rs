@@ -1,21 +1,24 @@
 //! Redirects paths with dot segments or doubled slashes to their clean form, as Go's `ServeMux`
 //! does before routing.
 
-use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::respond;
 use crate::rpc::service::Body;
 
 /// Returns a redirect to the clean path, or `None` if the path is already clean.
-pub fn to_clean_path(request: &Request<Bytes>) -> Option<Response<Body>> {
+pub fn to_clean_path<B>(request: &Request<B>) -> Option<Response<Body>> {
     let path = request.uri().path();
     let clean = clean(path);
     if clean == path || request.method() == Method::CONNECT {
         return None;
     }
     // Go escapes the already escaped path again.
-    let path = clean.replace('%', "%25");
+    to_path(request, clean.replace('%', "%25"))
+}
+
+/// Returns a redirect to `path` that keeps the query, or `None` if that makes no valid header.
+pub fn to_path<B>(request: &Request<B>, path: String) -> Option<Response<Body>> {
     let location = match request.uri().query() {
         None | Some("") => path,
         Some(query) => format!("{path}?{query}"),
@@ -60,6 +63,8 @@ fn clean(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

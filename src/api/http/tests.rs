@@ -77,7 +77,7 @@ impl Timers for ExpiredTimers {
 
 fn endpoints(fake: Fake, access: Option<Access>) -> Arc<HttpEndpoints> {
     let (server, timers) = (Arc::new(fake), Arc::new(ExpiredTimers));
-    Arc::new(HttpEndpoints { server, timers, read_timeout: Duration::from_secs(7), features: Vec::new(), access })
+    Arc::new(HttpEndpoints { server, timers, read_timeout: Duration::from_secs(7), features: Vec::new(), access, gateway: None })
 }
 
 fn open() -> Access {
@@ -221,7 +221,7 @@ fn unknown_paths_and_methods_are_rejected() {
     }
     for gateway in ["/v3/kv/range", "/v3beta/watch", "/v3/"] {
         let (code, body) = fetch(&clients, "POST", gateway);
-        assert!(code == 501 && body.starts_with(r#"{"code":12,"#), "{gateway} {body}");
+        assert_eq!((code, body.as_str()), (404, "404 page not found\n"), "{gateway} without the gateway");
     }
     for path in ["/version", "/health", "/livez", "/readyz", "/readyz/non_learner"] {
         for method in ["POST", "PUT", "HEAD", "DELETE"] {

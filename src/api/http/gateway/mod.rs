@@ -1,0 +1,117 @@
+//! The JSON gateway: etcd's gRPC methods as `POST /v3/...` with proto3 JSON bodies.
+//!
+//! The gateway transcodes between JSON and protobuf around the entry points that gRPC uses, so
+//! validation, permissions and limits are shared. Statuses, headers and error bodies are those of
+//! grpc-gateway v2, which etcd embeds.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`routes`] | Finds the method and message types of a path |
+//! | [`metadata`] | Turns request headers into gRPC metadata |
+//! | [`requests`] | Splits a body into JSON objects and encodes them, within the request budget |
+//! | [`call`] | Runs a method: deadline, backpressure, metrics |
+//! | [`responses`] | Writes a response message as JSON, in chunks if it is large |
+//! | [`errors`] | The HTTP status and JSON body of a gRPC status |
+//! | [`websocket`] | Carries a call over a WebSocket |
+
+mod call;
+mod errors;
+mod metadata;
+mod requests;
+mod responses;
+mod routes;
+mod websocket;
+
+use std::sync::Arc;
+
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+
+use super::access::Access;
+use super::{error, path, redirect, respond};
+use crate::api::v3::Api;
+use crate::grpc::{Code, Status};
+use crate::net::timers::Timers;
+use crate::rpc::exchange::{Chunks, Exchange, ExchangeResources, Payload};
+use call::{Call, Reply};
+pub use metadata::HeaderMetadata;
+use routes::Route;
+pub use routes::route_of;
+
+const JSON: &str = "application/json";
+
+/// The gateway of one server.
+pub struct Gateway {
+    api: Arc<Api>,
+    timers: Arc<dyn Timers>,
+}
+
+impl Gateway {
+    pub fn new(timers: Arc<dyn Timers>, api: Arc<Api>) -> Gateway {
+        Gateway { api, timers }
+    }
+
+    /// Serves a request for a path under `/v3/`.
+    pub async fn serve(&self, access: &Access, exchange: Exchange) -> Response<Payload> {
+        let Exchange { head, body, resources } = exchange;
+        let peer = &resources.peer;
+        if let Some(rejection) = access.reject_host(peer, &head) {
+            return rejection.map(Payload::from);
+        }
+        let mut response = if let Some(redirect) = redirect::to_clean_path(&head) {
+            redirect.map(Payload::from)
+        } else if websocket::is_requested(head.headers()) {
+            self.upgrade(access, &head, resources)
+        } else {
+            self.post(&head, body, resources).await
+        };
+        access.add_headers(&head, response.headers_mut());
+        response
+    }
+
+    async fn post(&self, head: &Request<()>, body: Chunks, resources: ExchangeResources) -> Response<Payload> {
+        let call = find_route(head).and_then(|route| {
+            if head.method() != Method::POST {
+                return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
+            }
+            Ok(self.call(route, HeaderMetadata::parse(head.headers())?, resources))
+        });
+        let reply = match call {
+            Ok(call) => call.run(body).await,
+            Err(status) => Reply::Error(status),
+        };
+        http_response(reply)
+    }
+
+    /// Like etcd, this accepts the upgrade for any path, and reports an error in the first message.
+    fn upgrade(&self, access: &Access, head: &Request<()>, resources: ExchangeResources) -> Response<Payload> {
+        if !access.allows_origin(head) {
+            let text = "cannot open a WebSocket: the request's origin is not in this server's --cors";
+            return error(StatusCode::FORBIDDEN, text).map(Payload::from);
+        }
+        let call = find_route(head)
+            .and_then(|route| Ok(self.call(route, HeaderMetadata::parse_websocket(head.headers())?, resources.clone())));
+        websocket::accept(head, call, resources, self.timers.clone())
+    }
+
+    fn call(&self, route: &'static Route, metadata: HeaderMetadata, resources: ExchangeResources) -> Call {
+        Call { api: self.api.clone(), timers: self.timers.clone(), route, metadata, resources }
+    }
+}
+
+fn find_route(head: &Request<()>) -> Result<&'static Route, Status> {
+    route_of(&path(head)).and_then(routes::find).ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
+}
+
+fn http_response(reply: Reply) -> Response<Payload> {
+    let mut response = match reply {
+        Reply::Error(status) => return errors::response(&status, errors::body(&status)),
+        Reply::StreamError(status) => return errors::response(&status, errors::line(&status)),
+        Reply::Whole(json) => respond(StatusCode::OK, None, json).map(Payload::from),
+        Reply::Chunked(chunks) => Response::new(Payload::Chunked(chunks)),
+        Reply::Streamed(chunks) => Response::new(Payload::Streamed(chunks)),
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
+    headers.insert(const { HeaderName::from_static("grpc-metadata-content-type") }, HeaderValue::from_static("application/grpc"));
+    response
+}
