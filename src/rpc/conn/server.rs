@@ -72,7 +72,9 @@ impl ConnectionServer {
         self.registry.enter(Phase::Drain);
         let ended = with_timeout(&*self.timers, limit, poll_fn(|cx| self.registry.poll_empty(cx))).await;
         if ended.is_none() {
-            log::info!("closing connections whose calls did not finish within {limit:?}");
+            if !limit.is_zero() {
+                log::info!("closing connections whose calls did not finish within {limit:?}");
+            }
             self.registry.enter(Phase::Close);
             poll_fn(|cx| self.registry.poll_empty(cx)).await;
         }
