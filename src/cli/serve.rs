@@ -24,7 +24,7 @@ use crate::net::BoxFuture;
 use crate::net::poller::Poller;
 use crate::net::reach;
 use crate::net::timers::{SystemTimers, Timers};
-use crate::net::tls::{TlsAcceptor, with_auto_certificate};
+use crate::net::tls::{TlsAcceptor, monitor_expiry, with_auto_certificate};
 use crate::rpc::conn::{ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, Settings, raise_file_limit};
 use crate::rpc::service::Endpoints;
 use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server};
@@ -60,6 +60,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     if is_new {
         config.verify_bootstrap(reach::addresses)?;
     }
+    monitor_expiry();
     // Bind first, so that an address in use is reported before the slow opening of the store.
     let sockets = Sockets::bind(&config)?;
     if is_new && config.initial_cluster.len() > 1 {
