@@ -8,7 +8,7 @@ use std::process::Command;
 
 use super::serves;
 use crate::support::command::Running;
-use crate::support::http::{get_at, get_at_socket, request};
+use crate::support::http::{get_at, get_at_socket};
 use crate::support::requests::{key, put};
 use crate::support::server::{Target, free_port};
 use crate::support::{Certs, Client, Server, oracle, under_test};
@@ -113,13 +113,6 @@ fn file_limit_is_raised_to_the_hard_limit() {
     let server = Server::builder().binary(low_soft_limit).start();
     let metrics = get_at(&server.target(), "/metrics").body;
     assert!(metrics.contains("\nprocess_max_fds 3000\n"));
-}
-
-#[test]
-fn gateway_paths_return_not_implemented() {
-    let server = Server::start();
-    let response = request(&server, "POST", "/v3/kv/range", &[("Content-Length", "0")]);
-    assert!(response.status == 501 && response.body.contains(r#""code":12"#), "{response:?}");
 }
 
 /// Connections and requests, successful or not, must not be logged.

@@ -176,7 +176,7 @@ impl Harness {
         let in_flight = Arc::<AtomicUsize>::default();
         let listener_services = ListenerServices {
             services: Some(Arc::new(Counted { api: api.clone(), in_flight: in_flight.clone() })),
-            endpoints: Some(HttpEndpoints::clients(&config, server.handle(), shared)),
+            endpoints: Some(HttpEndpoints::clients_with_gateway(&config, server.handle(), shared, api.clone())),
             besides: None,
         };
         Harness { inputs: 0.into(), executor, timers, connection_server, api, in_flight, listener_services, server, _dir: dir }
