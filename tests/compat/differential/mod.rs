@@ -14,6 +14,7 @@
 //! side.rs       runs a step against one server
 //! deployment.rs a server or cluster, and waits for etcd's background work
 //! callers.rs    tokens and the current caller
+//! compactions.rs which of etcd's cached hashes are certain
 //! watches.rs    records and checks a watch stream
 //! outcome.rs    renders responses as text
 //! normalise.rs  the permitted differences, with reasons
@@ -22,6 +23,7 @@
 //! ```
 
 mod callers;
+mod compactions;
 mod deployment;
 mod generate;
 mod method;

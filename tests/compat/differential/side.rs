@@ -1,7 +1,6 @@
 //! Runs a [`Step`] against one of the two servers and returns the outcome as normalised text, so
 //! that equal behaviour gives equal text.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -14,6 +13,7 @@ use http::HeaderMap;
 use prost::Message;
 
 use super::callers::Callers;
+use super::compactions::Compactions;
 use super::deployment::Deployment;
 use super::generate::{KEYS, Profile};
 use super::method::{METHODS, Method, method};
@@ -65,10 +65,7 @@ pub struct Side {
     pub member: u64,
     /// The highest revision seen in a response header.
     pub revision: i64,
-    /// The revisions of all successful compactions.
-    compactions: BTreeSet<i64>,
-    /// The compactions since the server last started.
-    compactions_since_start: BTreeSet<i64>,
+    compactions: Compactions,
     watches: Option<Watches>,
     /// Whether an alarm may be active.
     alarmed: bool,
@@ -92,8 +89,7 @@ impl Side {
             callers: Callers::default(),
             member,
             revision: 1,
-            compactions: BTreeSet::new(),
-            compactions_since_start: BTreeSet::new(),
+            compactions: Compactions::default(),
             watches: None,
             alarmed: false,
             tally: Tally::default(),
@@ -102,7 +98,7 @@ impl Side {
 
     /// The latest compaction revision, or -1.
     pub fn compacted(&self) -> i64 {
-        self.compactions.last().copied().unwrap_or(-1)
+        self.compactions.latest()
     }
 
     /// Whether the server's log output contains `text`.
@@ -174,7 +170,7 @@ impl Side {
 
     fn call(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
         let first = messages.first().cloned().unwrap_or_default();
-        if normalise::is_misordered_stream(method, &first) || self.is_stale_hash(method, &first) {
+        if normalise::is_misordered_stream(method, &first) || self.is_uncertain_hash(method, &first) {
             return String::new();
         }
         if messages.iter().any(|message| normalise::has_wrong_wire_type(method, message)) {
@@ -193,7 +189,7 @@ impl Side {
     }
 
     fn json(&mut self, method: &'static Method, request: &Bytes) -> String {
-        if self.is_stale_hash(method, request) {
+        if self.is_uncertain_hash(method, request) {
             return String::new();
         }
         self.prepare(method);
@@ -228,11 +224,7 @@ impl Side {
     /// Tracks the effects of an accepted request that matter to later steps.
     fn track(&mut self, method: &Method, request: &Bytes) {
         match method.name {
-            "KV/Compact" => {
-                let revision = CompactionRequest::decode(request.clone()).expect("it was accepted").revision;
-                self.compactions.insert(revision);
-                self.compactions_since_start.insert(revision);
-            }
+            "KV/Compact" => self.compactions.record(CompactionRequest::decode(request.clone()).expect("it was accepted")),
             "Maintenance/Alarm" => {
                 let request = AlarmRequest::decode(request.clone()).expect("it was accepted");
                 self.alarmed |= request.action == AlarmAction::Activate as i32;
@@ -241,13 +233,10 @@ impl Side {
         }
     }
 
-    /// Whether this is a `HashKV` at exactly a compaction revision, which is not compared. Until it
-    /// restarts, etcd returns the hash that it computed before that compaction. After a compaction
-    /// to 0 this also affects revision 0, the latest.
-    fn is_stale_hash(&self, method: &Method, request: &Bytes) -> bool {
+    /// Whether this is a `HashKV` whose result in etcd depends on timing, which is not compared.
+    fn is_uncertain_hash(&self, method: &Method, request: &Bytes) -> bool {
         method.name == "Maintenance/HashKV"
-            && HashKvRequest::decode(request.clone())
-                .is_ok_and(|request| self.compactions_since_start.contains(&request.revision))
+            && HashKvRequest::decode(request.clone()).is_ok_and(|request| self.compactions.has_uncertain_hash(request.revision))
     }
 
     /// Checks that the server under test rejects the messages as undecodable. etcd is skipped,
@@ -270,7 +259,7 @@ impl Side {
         let is_skipped = |method: &Method| {
             normalise::is_misordered_stream(method, &first)
                 || normalise::has_wrong_wire_type(method, &first)
-                || self.is_stale_hash(method, &first)
+                || self.is_uncertain_hash(method, &first)
         };
         if known.is_some_and(is_skipped) {
             return String::new();
@@ -411,7 +400,7 @@ impl Side {
         }
         self.client = self.deployment.server().client();
         self.callers.forget_simple_tokens();
-        self.compactions_since_start.clear();
+        self.compactions.restart();
         self.tally.restarts += 1;
         events
     }

@@ -21,7 +21,7 @@ use regex_lite::Regex;
 use crate::support::cluster::members::Cluster;
 use crate::support::grpc::gateway::Route;
 use crate::support::requests::{OBSERVE, Unary, WATCH};
-use crate::support::{Client, Code, Server, Status, http, under_test};
+use crate::support::{Client, Code, Server, Status, http, is_etcd, under_test};
 use fixture::Fixture;
 
 /// The callers, from the least to the most privileged.
@@ -196,5 +196,7 @@ fn every_method_has_a_case() {
     let counter = Regex::new(r#"grpc_server_started_total\{grpc_method="(\w+)",grpc_service="([\w.]+)""#).expect("a pattern");
     let served: BTreeSet<String> = counter.captures_iter(&metrics).map(|found| format!("/{}/{}", &found[2], &found[1])).collect();
     let covered: BTreeSet<String> = methods::cases("").iter().map(|case| case.path.to_owned()).collect();
-    assert_eq!(served, covered);
+    assert_eq!(Vec::from_iter(served.difference(&covered)), [""; 0], "these methods have no case");
+    // etcd has no counters for its Lock and Election services until they are called.
+    assert!(served == covered || is_etcd(), "methods without a counter: {:?}", covered.difference(&served));
 }
