@@ -40,6 +40,11 @@ impl<'a> RequestContext<'a> {
         }
     }
 
+    /// The common name that identifies the caller if it has no token.
+    pub fn user_common_name(&self) -> Option<&'a str> {
+        self.peer.common_name.as_deref().filter(|_| self.common_name_is_user)
+    }
+
     /// Names the client in a log field: its address, and its certificate's common name if it has one.
     pub fn client(&self) -> impl Display {
         fmt::from_fn(|f| match &self.peer.common_name {

@@ -1,17 +1,71 @@
-//! Maps every [`Error`] to its gRPC code and text.
+//! Maps every [`Error`] and [`AuthError`] to its gRPC code and text.
 //!
 //! Clients match on both, so the texts are etcd's, byte for byte (`api/v3rpc/rpctypes/error.go`).
 
 use std::borrow::Cow;
 
+use crate::auth::AuthError;
 use crate::error::Error;
 use crate::grpc::{Code, Status};
+use crate::server::RequestError;
 
 impl From<Error> for Status {
     fn from(error: Error) -> Status {
         let (code, message) = code_and_text(&error);
         Status { code, message: Cow::Borrowed(message) }
     }
+}
+
+impl From<RequestError> for Status {
+    fn from(error: RequestError) -> Status {
+        match error {
+            RequestError::Server(error) => error.into(),
+            RequestError::Auth(error) => error.into(),
+        }
+    }
+}
+
+impl From<AuthError> for Status {
+    fn from(error: AuthError) -> Status {
+        use Code::*;
+        let (code, message) = match error {
+            AuthError::UserEmpty => (InvalidArgument, "etcdserver: user name is empty"),
+            AuthError::RoleEmpty => (InvalidArgument, "etcdserver: role name is empty"),
+            AuthError::AuthFailed => (InvalidArgument, "etcdserver: authentication failed, invalid user ID or password"),
+            AuthError::PermissionNotGiven => (InvalidArgument, "etcdserver: permission not given"),
+            AuthError::InvalidManagement => (InvalidArgument, "etcdserver: invalid auth management"),
+            AuthError::OldRevision => (InvalidArgument, "etcdserver: revision of auth store is old"),
+
+            AuthError::InvalidToken => (Unauthenticated, "etcdserver: invalid auth token"),
+            AuthError::PermissionDenied => (PermissionDenied, "etcdserver: permission denied"),
+
+            AuthError::NotEnabled => (FailedPrecondition, "etcdserver: authentication is not enabled"),
+            AuthError::RootUserMissing => (FailedPrecondition, "etcdserver: root user does not exist"),
+            AuthError::RootRoleMissing => (FailedPrecondition, "etcdserver: root user does not have root role"),
+            AuthError::UserExists => (FailedPrecondition, "etcdserver: user name already exists"),
+            AuthError::UserNotFound => (FailedPrecondition, "etcdserver: user name not found"),
+            AuthError::RoleExists => (FailedPrecondition, "etcdserver: role name already exists"),
+            AuthError::RoleNotFound => (FailedPrecondition, "etcdserver: role name not found"),
+            AuthError::RoleNotGranted => (FailedPrecondition, "etcdserver: role is not granted to the user"),
+            AuthError::PermissionNotGranted => (FailedPrecondition, "etcdserver: permission is not granted to the role"),
+
+            // etcd assigns no code to these.
+            AuthError::NoPasswordUser => (Unknown, "auth: authentication failed, password was given for no password user"),
+            AuthError::PasswordTooLong => (Unknown, "bcrypt: password length exceeds 72 bytes"),
+            AuthError::VerifyOnly => (Unknown, "auth: token signing attempted with verify-only key"),
+
+            AuthError::MemberTooOld(id) => return unsupported_by(id, "runs a release without it: upgrade"),
+            AuthError::MemberUnreachable(id) => {
+                return unsupported_by(id, "is unreachable and may run a release without it: start");
+            }
+        };
+        Status { code, message: Cow::Borrowed(message) }
+    }
+}
+
+fn unsupported_by(member: u64, cause_and_remedy: &str) -> Status {
+    let message = format!("bramble: cannot set up authentication: member {member:x} {cause_and_remedy} or remove that member");
+    Status::new(Code::FailedPrecondition, message)
 }
 
 /// The match is exhaustive so that a new error does not compile until it has a code and a text.

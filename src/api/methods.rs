@@ -132,8 +132,8 @@ pub enum OnLearner {
 pub enum Permission {
     /// Anyone, even without credentials.
     Public,
-    /// A user with permission for the keys in the request, which only the handler knows. It must
-    /// pass the caller to the server, which treats a request without one as anonymous.
+    /// A user with permission for the keys in the request, which only the handler knows. It checks
+    /// reads itself, and passes the caller to the server with each write.
     Keys,
     /// Any authenticated user. The handler may require more, depending on the request.
     User,

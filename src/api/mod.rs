@@ -5,6 +5,7 @@
 //! | [`v3`] | The gRPC services: dispatch, and one file of handlers per service |
 //! | [`http`] | Health probes, metrics, version and status page |
 //! | [`context`] | The per-request context that every gRPC handler takes |
+//! | [`identity`] | Identifies the caller by its token or certificate |
 //! | [`methods`] | The table of gRPC methods |
 //! | [`validate`] | Stateless checks of KV requests |
 //! | [`errors`] | The gRPC code and text of every [`crate::error::Error`] |
@@ -15,6 +16,7 @@
 mod context;
 mod errors;
 pub mod http;
+mod identity;
 pub(crate) mod methods;
 mod metrics;
 pub mod v3;

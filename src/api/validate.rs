@@ -28,14 +28,10 @@ pub fn range(request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Validates a `RangeStream` request. Only key order is supported, because rows are sent as they
-/// are read.
+/// Validates a `RangeStream` request. As in etcd, a sort target is accepted only without an order.
 pub fn range_stream(request: &RangeRequest) -> Result<(), Error> {
     range(request)?;
-    // etcd accepts a sort target without an order, which is undocumented, and then loses its
-    // position between chunks.
-    let sorted_by_key = request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend;
-    if !sorted_by_key {
+    if !matches!((request.sort_target(), request.sort_order()), (_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)) {
         return Err(Error::StreamSort);
     }
     let filters = [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];

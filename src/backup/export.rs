@@ -75,12 +75,14 @@ fn write_buckets(
     // Membership is omitted: a restore bootstraps a new cluster, and etcd 3.4 would keep the old
     // members beside the new ones. The cluster and storage versions are omitted too, because an
     // older etcd refuses to start on a newer one.
-    let StateView { keyspace, leases, tables: Tables { alarms, membership: _ } } = view;
+    let StateView { keyspace, leases, tables: Tables { alarms, auth, membership: _ } } = view;
 
     let mut alarms: Vec<Vec<u8>> = alarms.list().iter().map(Message::encode_to_vec).collect();
     alarms.sort_unstable();
     alarms.iter().try_for_each(|alarm| builder.put(alarm, b""))?;
     builder.end_bucket(schema::ALARM)?;
+
+    super::auth::write(auth, builder)?;
 
     write_rows(keyspace, builder, pause)?;
     builder.end_bucket(schema::KEY)?;

@@ -48,7 +48,7 @@ pub fn import_member(
     progress: Progress<'_>,
 ) -> Result<Imported, Fault> {
     check_supported(database)?;
-    let mut warnings = describe_omissions(database)?;
+    let mut warnings = Vec::new();
     let leases = read_leases(database)?;
     let rows = copy_rows(database, &leases, checkpoint, progress)?;
     if rows.detached > 0 {
@@ -62,7 +62,7 @@ pub fn import_member(
             compacted = compacted.max(RevisionKey::decode(&value)?.revision.main);
         }
     }
-    let tables = Tables { alarms: read_alarms(database)?, membership };
+    let tables = Tables { alarms: read_alarms(database)?, auth: super::auth::read(database)?, membership };
     let revision = rows.last_main.max(compacted).max(1);
     Ok(Imported { state: InitialState { revision, compacted, leases, tables }, warnings })
 }
@@ -72,12 +72,6 @@ fn check_supported(database: &Database) -> Result<(), Fault> {
         && [major, minor] > NEWEST_VERSION
     {
         return Err(Fault::new(format!("it has storage version {major}.{minor}, and this release reads etcd 3.4 to 3.7")));
-    }
-    if database.get(schema::AUTH, schema::AUTH_ENABLED)?.is_some_and(|flag| flag != [0]) {
-        return Err(Fault::new(
-            "it has authentication enabled, which Bramble does not support: every client could read every key. \
-             Run `etcdctl auth disable` on etcd and take a new snapshot",
-        ));
     }
     Ok(())
 }
@@ -89,21 +83,6 @@ fn read_alarms(database: &Database) -> Result<Alarms, Fault> {
         Ok(())
     })?;
     Ok(Alarms::of(alarms))
-}
-
-fn describe_omissions(database: &Database) -> Result<Vec<String>, Fault> {
-    let mut warnings = Vec::new();
-    for (bucket, noun) in [(schema::AUTH_USERS, "users"), (schema::AUTH_ROLES, "roles")] {
-        let mut count = 0_u64;
-        database.scan(bucket, &mut |_, _| {
-            count += 1;
-            Ok(())
-        })?;
-        if count > 0 {
-            warnings.push(format!("{count} {noun} are not restored, because Bramble does not support authentication"));
-        }
-    }
-    Ok(warnings)
 }
 
 fn read_leases(database: &Database) -> Result<Vec<LeaseRecord>, Fault> {

@@ -13,6 +13,7 @@
 //! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
 //! complete result or the previous state.
 
+mod auth;
 mod checksum;
 mod directory;
 mod export;

@@ -126,11 +126,7 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         None => vec![(cluster_name(&name), texts(&urls.advertise_peer))],
     };
     reject_discovery(&raw)?;
-    if let Some(token) = &raw.auth_token
-        && !matches!(token.split(',').next(), Some("simple" | "jwt"))
-    {
-        return Err("auth: invalid auth options".into());
-    }
+    let auth = super::Auth::from_flags(&raw, notices)?;
     warn_unsafe_flags(&raw, notices);
     let max_request_bytes = max_request_bytes(&raw, notices)?;
     Ok(Config {
@@ -156,6 +152,8 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         snapshot_catchup_entries: raw.snapshot_catchup_entries.filter(|n| *n > 0).unwrap_or(5_000),
         quota_backend_bytes: quota(raw.quota_backend_bytes.unwrap_or(0), notices),
         memory_limit: memory_limit(raw.memory_limit.unwrap_or(0), context.memory)?,
+        auth,
+        enable_grpc_gateway: raw.enable_grpc_gateway.unwrap_or(true),
         backups: super::Backups::from_flags(&raw, notices)?,
         max_txn_ops: size("max-txn-ops", raw.max_txn_ops.unwrap_or(128))?,
         max_request_bytes,

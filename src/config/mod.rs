@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use log::{Level, LevelFilter};
 
+mod auth;
 mod backups;
 mod bootstrap;
 mod check;
@@ -28,6 +29,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use auth::{Auth, JwtOptions, TokenType};
 pub use backups::Backups;
 pub use bootstrap::same_urls;
 pub use env::Env;
@@ -303,6 +305,10 @@ pub struct Config {
     pub max_learners: usize,
     /// Relaxed durability. With `None`, every write is synced before it is acknowledged.
     pub relaxed: Option<Relaxed>,
+    /// Tokens and password hashing.
+    pub auth: Auth,
+    /// `--enable-grpc-gateway`
+    pub enable_grpc_gateway: bool,
     /// Scheduled backups; `None` without `--backup-dir`.
     pub backups: Option<Backups>,
     /// The log format, level and outputs.

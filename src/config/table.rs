@@ -189,7 +189,7 @@ flags! {
         "grpc-keepalive-timeout" grpc_keepalive_timeout: Nanos = "20s", "time to wait for the response to a ping before closing the connection. 0 waits forever.";
         "socket-reuse-port" socket_reuse_port: bool = "false", "set SO_REUSEPORT on listeners.";
         "socket-reuse-address" socket_reuse_address: bool = "false", "set SO_REUSEADDR on listeners.";
-        "enable-grpc-gateway" enable_grpc_gateway: bool = "true", "serve the JSON gateway.", no_effect "the JSON gateway is not supported yet";
+        "enable-grpc-gateway" enable_grpc_gateway: bool = "true", "serve the JSON gateway.";
         "raft-read-timeout" raft_read_timeout: Nanos = "5s", "read timeout of peer connections.", no_effect "heartbeats detect dead peer connections";
         "raft-write-timeout" raft_write_timeout: Nanos = "5s", "write timeout of peer connections.", no_effect "heartbeats detect dead peer connections";
         "feature-gates" feature_gates: Gates = "", "comma-separated Name=true or Name=false pairs. CompactHashCheck and InitialCorruptCheck take effect, also through AllAlpha. These are only accepted: FastLeaseKeepAlive, LeaseCheckpoint, LeaseCheckpointPersist, PriorityRequest, SetMemberLocalAddr, StopGRPCServiceOnDefrag, TxnModeWriteWithSharedBuffer, AllBeta.";
@@ -256,9 +256,9 @@ flags! {
         "host-whitelist" host_whitelist: Set = "*", "comma-separated Host header values accepted on HTTP without TLS, or * for any.";
     }
     "Auth" {
-        "auth-token" auth_token: String = "simple", "type of auth tokens: simple, or jwt followed by its options.", no_effect "authentication is not supported yet";
-        "bcrypt-cost" bcrypt_cost: u64 = "10", "bcrypt cost for hashing passwords, 4 to 31.", no_effect "authentication is not supported yet";
-        "auth-token-ttl" auth_token_ttl: u64 = "300", "lifetime of an unused auth token, in seconds.", no_effect "authentication is not supported yet";
+        "auth-token" auth_token: String = "simple", "type of auth tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=5m.";
+        "bcrypt-cost" bcrypt_cost: u64 = "10", "bcrypt cost for hashing passwords, 4 to 31.";
+        "auth-token-ttl" auth_token_ttl: u64 = "300", "lifetime of an unused simple token, in seconds.";
     }
     "Profiling and Monitoring" {
         "enable-pprof" enable_pprof: bool = "false", "serve Go's runtime profiles at /debug/pprof.", no_effect "there is no Go runtime to profile";

@@ -127,10 +127,11 @@ mod tests {
     use crate::pb::etcdserverpb::CompactionRequest;
     use crate::raft::{Entry, EntryKind, Index, LogId, MemberId, Term};
     use crate::server::state::command::Command;
+    use crate::server::state::request::Request;
 
     fn proposal(bytes: usize) -> Proposal {
-        let command = Command::Compaction(CompactionRequest::default());
-        Proposal { id: 0, command, data: vec![0; bytes].into(), responder: None, accepted: None }
+        let request = Request::internal(Command::Compaction(CompactionRequest::default()));
+        Proposal { id: 0, request, data: vec![0; bytes].into(), responder: None, accepted: None }
     }
 
     /// Returns how many proposals of this size fit, and checks that as many fit again after a

@@ -7,9 +7,9 @@ use futures_channel::oneshot;
 
 use super::peer::NoResponse;
 use super::state::StateView;
-use super::state::apply::Response;
-use super::state::command::Command;
+use super::state::apply::Applied;
 use super::state::membership::Change;
+use super::state::request::Request;
 use super::storage::checkpoint::CheckpointBatch;
 use super::storage::snapshot::{ReceivedSnapshot, SnapshotCommit};
 use crate::error::{Error, Fault};
@@ -33,11 +33,11 @@ pub(super) fn respond<T>(responder: impl Into<Option<Responder<T>>>, result: Res
 pub(super) struct Proposal {
     /// The request id, which is also encoded in `data`.
     pub id: u64,
-    pub command: Command,
-    /// The encoded command.
+    pub request: Request,
+    /// The encoded request.
     pub data: Bytes,
     /// Receives the result of applying the command. `None` for internal and forwarded proposals.
-    pub responder: Option<Responder<Response>>,
+    pub responder: Option<Responder<Applied>>,
     /// For a proposal forwarded by another member: receives whether it was appended to the log.
     pub accepted: Option<Responder<()>>,
 }
@@ -58,11 +58,13 @@ pub(super) enum Input {
     /// List the members that have acknowledged entries to this leader.
     StartedMembers(Responder<Vec<MemberId>>),
     /// Propose a membership change. Leader only.
-    ChangeMembership(Change, Responder<Response>),
+    ChangeMembership(Change, Responder<Applied>),
     /// Transfer leadership to this voter, or to the most up-to-date one.
     TransferLeadership(Option<MemberId>, Responder<()>),
     /// Send an encoded peer request to the leader.
     ForwardToLeader(Bytes, Responder<PeerAnswer>),
+    /// Send an encoded peer request to this member, once.
+    AskPeer(MemberId, Bytes, Responder<PeerAnswer>),
     /// Respond once this leader has applied an entry of its term, or with `NotLeader`.
     AwaitLeadership(Responder<()>),
     /// Another member reports that its disk is full.

@@ -19,6 +19,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `state`, `peer`, `status` | Replicated state machine; peer request encoding; published Raft status |
+//! | `credentials` | Token keys, and the threads that hash passwords |
 //! | `storage` | Checkpoint format, Raft snapshots, relaxed durability |
 //! | `message`, `admission`, `offline` | Event loop inputs; resource limits; tools for stopped members |
 //! | `inbox`, `io` | The event loop's input queue and its I/O traits |
@@ -30,6 +31,7 @@
 
 mod admission;
 mod checkpointer;
+mod credentials;
 mod handle;
 mod inbox;
 mod io;
@@ -47,7 +49,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, Status};
+pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub use peer::NoResponse;
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;

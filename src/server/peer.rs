@@ -5,8 +5,9 @@
 use bytes::Bytes;
 use prost::Message;
 
+use crate::auth::{AuthError, Caller};
 use crate::error::Error;
-use crate::pb::etcdserverpb::{ClusterState, PeerAnswer, PeerQuestion};
+use crate::pb::etcdserverpb::{ClusterState, PeerAnswer, PeerQuestion, RequestHeader};
 
 /// Why a peer request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,38 @@ error_codes! {
     local: EmptyKey, KeyNotFound, ValueProvided, LeaseProvided, TooManyOps, DuplicateKey, InvalidClientApiVersion,
     InvalidSortOption, UnknownAlarmAction, LeaseTtlTooLarge, AnswerTooLarge, LeaseExists, LearnerNotSupported,
     TimeoutWaitAppliedIndex, NotDefragmented, StreamSort, StreamRevisionFilter, Canceled, DeadlineExceeded,
+}
+
+/// The denials that a peer request can get, and their wire codes. Any other is sent as the first.
+const DENIALS: [(u32, AuthError); 3] =
+    [(1, AuthError::PermissionDenied), (2, AuthError::UserEmpty), (3, AuthError::UserNotFound)];
+
+/// The response that denies a request.
+pub(super) fn denial(error: AuthError) -> PeerAnswer {
+    let (denial, _) = DENIALS.into_iter().find(|(_, known)| *known == error).unwrap_or(DENIALS[0]);
+    PeerAnswer { denial, ..PeerAnswer::default() }
+}
+
+/// Takes a result from a response with `extract`, unless the response is a denial.
+pub(super) fn unless_denied<T>(
+    response: PeerAnswer,
+    extract: impl FnOnce(PeerAnswer) -> Option<T>,
+) -> Option<Result<T, AuthError>> {
+    match response.denial {
+        0 => extract(response).map(Ok),
+        code => Some(Err(DENIALS.into_iter().find(|(known, _)| *known == code).unwrap_or(DENIALS[0]).1)),
+    }
+}
+
+/// An empty request on behalf of `caller`. The sender has checked the caller's revision, so only the name is sent.
+pub(super) fn request_of(caller: &Caller) -> PeerQuestion {
+    let header = || RequestHeader { username: caller.name().to_owned(), ..RequestHeader::default() };
+    PeerQuestion { caller: (!caller.is_anonymous()).then(header), ..PeerQuestion::default() }
+}
+
+/// The client on whose behalf a request was sent.
+pub(super) fn caller_of(request: &PeerQuestion) -> Caller {
+    request.caller.as_ref().map_or_else(Caller::anonymous, |header| Caller::from_header(&header.username, u64::MAX))
 }
 
 /// The ids of a cluster's voters.

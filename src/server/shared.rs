@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 
 use super::admission::Admission;
+use super::credentials::Credentials;
 use super::inbox::Inbox;
 use super::message::Proposal;
 use super::state::ReplicatedState;
 use super::state::command::Command;
+use super::state::request::Request;
 use super::status::{Lifecycle, RaftStatus};
 use super::storage::Storage;
 use crate::error::Error;
@@ -29,6 +31,7 @@ pub(super) struct Shared {
     pub lifecycle: Lifecycle,
     pub admission: Admission,
     pub request_ids: RequestIds,
+    pub credentials: Credentials,
 }
 
 /// Generates the ids that match an applied entry to the request that proposed it.
@@ -101,8 +104,9 @@ impl Shared {
     /// Proposes a command that no client waits for. A full inbox drops it, so callers must retry.
     pub fn propose_internal(&self, command: Command) {
         let id = self.request_ids.next();
-        let data = command.encode(id);
-        if let Err(error) = self.inbox.propose(Proposal { id, command, data, responder: None, accepted: None }) {
+        let request = Request::internal(command);
+        let data = request.encode(id);
+        if let Err(error) = self.inbox.propose(Proposal { id, request, data, responder: None, accepted: None }) {
             log::debug!(error:? = error; "internal proposal dropped");
         }
     }

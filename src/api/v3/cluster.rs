@@ -11,7 +11,7 @@ use crate::pb::etcdserverpb::{
 };
 use crate::raft::MemberId;
 use crate::rpc::service::UnaryResponse;
-use crate::server::Member;
+use crate::server::{Change, Member};
 
 /// Most peer URLs of one member. Applying a change compares each with every other member's, which
 /// blocks the event loop.
@@ -28,32 +28,34 @@ pub async fn list(api: &Api, _ctx: &RequestContext<'_>, request: MemberListReque
 
 /// `MemberUpdate`. etcd accepts any string as a URL here, and its other members crash on it later.
 /// This rejects bad URLs as `MemberAdd` does, but reports an unknown member first, as etcd would.
-pub async fn update(api: &Api, _ctx: &RequestContext<'_>, request: MemberUpdateRequest) -> Result<UnaryResponse, Status> {
+pub async fn update(api: &Api, ctx: &RequestContext<'_>, request: MemberUpdateRequest) -> Result<UnaryResponse, Status> {
     let id = MemberId(request.id);
     if let Err(error) = peer_urls(&request.peer_ur_ls) {
         let is_known = api.server.members().iter().any(|member| member.id == id);
         return Err(if is_known { error } else { Error::MemberNotFound }.into());
     }
-    let members = messages(&api.server.member_update(id, request.peer_ur_ls).await?);
+    let members = messages(&api.server.member_update_as(&api.identify(ctx).await?, id, request.peer_ur_ls).await?);
     Ok(encode::message(&MemberUpdateResponse { header: Some(api.server.header(0)), members }))
 }
 
 /// `MemberAdd`.
-pub async fn add(api: &Api, _ctx: &RequestContext<'_>, request: MemberAddRequest) -> Result<UnaryResponse, Status> {
-    let (member, members) = api.server.member_add(peer_urls(&request.peer_ur_ls)?, request.is_learner).await?;
+pub async fn add(api: &Api, ctx: &RequestContext<'_>, request: MemberAddRequest) -> Result<UnaryResponse, Status> {
+    let caller = api.identify(ctx).await?;
+    let (member, members) = api.server.member_add_as(&caller, peer_urls(&request.peer_ur_ls)?, request.is_learner).await?;
     let (member, members) = (Some(MemberMessage::from(&member)), messages(&members));
     Ok(encode::message(&MemberAddResponse { header: Some(api.server.header(0)), member, members }))
 }
 
 /// `MemberRemove`.
-pub async fn remove(api: &Api, _ctx: &RequestContext<'_>, request: MemberRemoveRequest) -> Result<UnaryResponse, Status> {
-    let members = messages(&api.server.member_remove(MemberId(request.id)).await?);
+pub async fn remove(api: &Api, ctx: &RequestContext<'_>, request: MemberRemoveRequest) -> Result<UnaryResponse, Status> {
+    let members = messages(&api.server.change_members_as(&api.identify(ctx).await?, Change::Remove(MemberId(request.id))).await?);
     Ok(encode::message(&MemberRemoveResponse { header: Some(api.server.header(0)), members }))
 }
 
 /// `MemberPromote`.
-pub async fn promote(api: &Api, _ctx: &RequestContext<'_>, request: MemberPromoteRequest) -> Result<UnaryResponse, Status> {
-    let members = messages(&api.server.member_promote(MemberId(request.id)).await?);
+pub async fn promote(api: &Api, ctx: &RequestContext<'_>, request: MemberPromoteRequest) -> Result<UnaryResponse, Status> {
+    let members =
+        messages(&api.server.change_members_as(&api.identify(ctx).await?, Change::Promote(MemberId(request.id))).await?);
     Ok(encode::message(&MemberPromoteResponse { header: Some(api.server.header(0)), members }))
 }
 

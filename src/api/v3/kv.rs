@@ -12,6 +12,7 @@ use super::{Api, encode};
 use crate::api::context::RequestContext;
 use crate::api::metrics::{self, CallType};
 use crate::api::validate::{self, PrecheckError};
+use crate::auth::Caller;
 use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
 use crate::mvcc::{BudgetedResponse, RangeResult, ResponseReservation, Rows};
@@ -22,7 +23,7 @@ use crate::pb::etcdserverpb::{
 use crate::rpc::budget::Reservation;
 use crate::rpc::service::{CHUNK_BYTES, RESPONSE_STALL_TIMEOUT, UnaryResponse};
 use crate::rpc::stream::{self as streaming, Outbound};
-use crate::server::Handle;
+use crate::server::{Handle, RequestError};
 
 /// A response of many rows is encoded before any memory is reserved only up to this size, in bytes.
 /// Many such responses are built concurrently, and their clients may not be reading.
@@ -64,15 +65,25 @@ pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -
     Ok(UnaryResponse::Pieces { total, reserve, pieces: Box::pin(pieces) })
 }
 
-/// Selects the rows of a range once the budget has capacity for their list, and charges that list.
+/// Selects the rows of a range, if the caller may read them.
 async fn select_rows(
     api: &Api,
     ctx: &RequestContext<'_>,
     request: &RangeRequest,
-) -> Result<(RangeResult, Option<Reservation>), Error> {
+) -> Result<(RangeResult, Option<Reservation>), RequestError> {
     if !request.serializable {
         read_index(api, ctx).await?;
     }
+    let check = |caller: &Caller| api.server.check_read(caller, &request.key, &request.range_end);
+    api.read_if_permitted(ctx, check, || select_local_rows(api, ctx, request)).await
+}
+
+/// Selects the rows of a range once the budget has capacity for their list, and charges that list.
+async fn select_local_rows(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: &RangeRequest,
+) -> Result<(RangeResult, Option<Reservation>), Error> {
     if request.range_end.is_empty() || request.count_only {
         return Ok((api.server.range_local(request)?, None));
     }
@@ -243,7 +254,7 @@ pub async fn put(api: &Api, ctx: &RequestContext<'_>, request: PutRequest) -> Re
         api.server.admit_put(&request)?;
         return Err(error.into());
     }
-    let BudgetedResponse { mut response, held } = api.server.put(request).await?;
+    let BudgetedResponse { mut response, held } = api.server.put_as(&api.identify(ctx).await?, request).await?;
     response.header = Some(api.complete_header(response.header));
     Ok(charge_if_large(ctx, encode::put(&response), held))
 }
@@ -251,7 +262,7 @@ pub async fn put(api: &Api, ctx: &RequestContext<'_>, request: PutRequest) -> Re
 /// `DeleteRange`.
 pub async fn delete_range(api: &Api, ctx: &RequestContext<'_>, request: DeleteRangeRequest) -> Result<UnaryResponse, Status> {
     validate::delete_range(&request)?;
-    let BudgetedResponse { mut response, held } = api.server.delete_range(request).await?;
+    let BudgetedResponse { mut response, held } = api.server.delete_range_as(&api.identify(ctx).await?, request).await?;
     response.header = Some(api.complete_header(response.header));
     Ok(charge_if_large(ctx, encode::message(&response), held))
 }
@@ -300,7 +311,11 @@ async fn run_txn(
     permit: Option<Permit>,
 ) -> Result<UnaryResponse, Status> {
     let start = api.timers.now();
-    let outcome = if read_only { read_txn(api, ctx, request, permit.clone()).await } else { api.server.txn(request).await };
+    let outcome = if read_only {
+        read_txn(api, ctx, request, permit.clone()).await
+    } else {
+        api.server.txn_as(&api.identify(ctx).await?, request).await
+    };
     metrics::observe_txn(read_only, outcome.is_ok(), api.timers.now().saturating_sub(start));
     let BudgetedResponse { mut response, held } = outcome?;
     response.header = Some(api.complete_header(response.header));
@@ -313,28 +328,30 @@ async fn read_txn(
     ctx: &RequestContext<'_>,
     request: TxnRequest,
     permit: Option<Permit>,
-) -> Result<BudgetedResponse<TxnResponse>, Error> {
+) -> Result<BudgetedResponse<TxnResponse>, RequestError> {
     let is_serializable = validate::is_serializable(&request);
     let Some(permit) = permit else {
         if !is_serializable {
             read_index(api, ctx).await?;
         }
-        return api.server.read_txn_local(&request);
+        let check = |caller: &Caller| api.server.check_txn(caller, &request);
+        return api.read_if_permitted(ctx, check, || std::future::ready(api.server.read_txn_local(&request))).await;
     };
     if !is_serializable {
         // A permit holder must not wait for its client, so this skips the response budget.
         api.server.read_index().await?;
     }
-    let server = api.server.clone();
+    let request = Arc::new(request);
+    let (server, shared) = (api.server.clone(), request.clone());
     let read = move || {
         let _permit = permit;
-        server.read_txn_local(&request)
+        server.read_txn_local(&shared)
     };
-    smol::unblock(read).await
+    api.read_if_permitted(ctx, |caller| api.server.check_txn(caller, &request), || smol::unblock(read)).await
 }
 
 /// `Compact`.
-pub async fn compact(api: &Api, _ctx: &RequestContext<'_>, request: CompactionRequest) -> Result<UnaryResponse, Status> {
-    let revision = api.server.compact(request).await?;
+pub async fn compact(api: &Api, ctx: &RequestContext<'_>, request: CompactionRequest) -> Result<UnaryResponse, Status> {
+    let revision = api.server.compact_as(&api.identify(ctx).await?, request).await?;
     Ok(encode::message(&CompactionResponse { header: Some(api.server.header(revision)) }))
 }

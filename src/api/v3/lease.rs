@@ -7,6 +7,7 @@ use futures_util::stream::FuturesOrdered;
 
 use super::{Api, decode_streamed, encode};
 use crate::api::context::RequestContext;
+use crate::auth::{Access, Caller};
 use crate::error::Error;
 use crate::grpc::Status;
 use crate::pb::etcdserverpb::{
@@ -15,6 +16,7 @@ use crate::pb::etcdserverpb::{
 };
 use crate::rpc::service::UnaryResponse;
 use crate::rpc::stream::{self, Inbound, Outbound};
+use crate::server::RequestError;
 
 /// Most renewals of one stream that are in progress at once.
 const MAX_IN_FLIGHT: usize = 64;
@@ -27,21 +29,23 @@ pub async fn grant(api: &Api, _ctx: &RequestContext<'_>, request: LeaseGrantRequ
 }
 
 /// `LeaseRevoke`.
-pub async fn revoke(api: &Api, _ctx: &RequestContext<'_>, request: LeaseRevokeRequest) -> Result<UnaryResponse, Status> {
-    let revision = api.server.lease_revoke(request.id).await?;
+pub async fn revoke(api: &Api, ctx: &RequestContext<'_>, request: LeaseRevokeRequest) -> Result<UnaryResponse, Status> {
+    let revision = api.server.lease_revoke_as(&api.identify(ctx).await?, request.id).await?;
     Ok(encode::message(&LeaseRevokeResponse { header: Some(api.server.header(revision)) }))
 }
 
-/// `LeaseTimeToLive`. An unknown lease has a TTL of -1, as in etcd.
-pub async fn time_to_live(
-    api: &Api,
-    _ctx: &RequestContext<'_>,
-    request: LeaseTimeToLiveRequest,
-) -> Result<UnaryResponse, Status> {
+/// `LeaseTimeToLive`. An unknown lease has a TTL of -1, as in etcd. Listing its keys requires permission to read all of them.
+pub async fn time_to_live(api: &Api, ctx: &RequestContext<'_>, request: LeaseTimeToLiveRequest) -> Result<UnaryResponse, Status> {
     let times = api.server.lease_times(request.id, request.keys).await;
     let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
     match times {
         Ok(times) => {
+            // The keys come from the leader, and may be more than this member knows of.
+            let check = |caller: &Caller| match api.server.check_root(caller) {
+                Ok(()) => Ok(()),
+                Err(_) => times.keys.iter().try_for_each(|key| api.server.check_read(caller, key, b"")),
+            };
+            api.check_caller(ctx, check).await?;
             response.ttl = times.remaining_secs;
             response.granted_ttl = times.granted_secs;
             response.keys = times.keys;
@@ -53,9 +57,11 @@ pub async fn time_to_live(
     Ok(encode::message(&response))
 }
 
-/// `LeaseLeases`.
-pub async fn leases(api: &Api, _ctx: &RequestContext<'_>, _: LeaseLeasesRequest) -> Result<UnaryResponse, Status> {
-    let leases = api.server.leases().into_iter().map(|id| LeaseStatus { id }).collect();
+/// `LeaseLeases`. It requires permission to read the keys of all leases.
+pub async fn leases(api: &Api, ctx: &RequestContext<'_>, _: LeaseLeasesRequest) -> Result<UnaryResponse, Status> {
+    let ids = api.server.leases();
+    api.check_caller(ctx, |caller| ids.iter().try_for_each(|id| api.server.check_lease(caller, Access::Read, *id))).await?;
+    let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(encode::message(&LeaseLeasesResponse { header: Some(api.current_header()), leases }))
 }
 
@@ -63,7 +69,7 @@ pub async fn leases(api: &Api, _ctx: &RequestContext<'_>, _: LeaseLeasesRequest)
 /// keep later requests from being read.
 pub async fn keep_alive(
     api: &Api,
-    _ctx: &RequestContext<'_>,
+    ctx: &RequestContext<'_>,
     mut requests: impl Inbound,
     mut responses: impl Outbound,
 ) -> Result<(), Status> {
@@ -92,6 +98,7 @@ pub async fn keep_alive(
                 client_done = request.is_err();
                 // Fast path: most renewals need no wait, and no earlier one is pending.
                 if in_flight.is_empty()
+                    && !api.server.auth_enabled()
                     && let Ok(LeaseKeepAliveRequest { id }) = request
                 {
                     // The header is taken first, so that the lease was alive at its revision.
@@ -101,7 +108,7 @@ pub async fn keep_alive(
                         continue;
                     }
                 }
-                in_flight.push_back(Box::pin(async { renew(api, request?).await }));
+                in_flight.push_back(Box::pin(async { renew(api, ctx, request?).await }));
             }
             Next::Request(None) => client_done = true,
             Next::End => return Ok(()),
@@ -116,11 +123,11 @@ enum Next {
 }
 
 /// Renews one lease. An unknown or expired lease gets a TTL of 0.
-async fn renew(api: &Api, request: LeaseKeepAliveRequest) -> Result<Bytes, Status> {
+async fn renew(api: &Api, ctx: &RequestContext<'_>, request: LeaseKeepAliveRequest) -> Result<Bytes, Status> {
     let header = api.current_header();
-    let ttl = match api.server.lease_renew(request.id).await {
+    let ttl = match api.server.lease_renew_as(&api.identify(ctx).await?, request.id).await {
         Ok(ttl) => ttl,
-        Err(Error::LeaseNotFound) => 0,
+        Err(RequestError::Server(Error::LeaseNotFound)) => 0,
         Err(error) => return Err(error.into()),
     };
     Ok(encode::keep_alive(&header, request.id, ttl))

@@ -2,9 +2,12 @@
 
 use std::time::Instant;
 
+use prost::Message;
+
 use super::{Api, encode};
 use crate::api::STORAGE_VERSION;
 use crate::api::context::RequestContext;
+use crate::api::methods::Permission;
 use crate::config::ETCD_VERSION;
 use crate::error::Error;
 use crate::grpc::{Code, Status};
@@ -46,13 +49,16 @@ fn as_signed(bytes: u64) -> i64 {
 
 /// `Alarm`. An unknown action, on which etcd crashes, is rejected. An unknown alarm type cannot be
 /// raised, and matches nothing when listing or clearing.
-pub async fn alarm(api: &Api, _ctx: &RequestContext<'_>, request: AlarmRequest) -> Result<UnaryResponse, Status> {
+pub async fn alarm(api: &Api, ctx: &RequestContext<'_>, request: AlarmRequest) -> Result<UnaryResponse, Status> {
+    if request.action != AlarmAction::Get as i32 {
+        api.authorize(ctx, Permission::Root).await?;
+    }
     let Ok(action) = AlarmAction::try_from(request.action) else { return Err(Error::UnknownAlarmAction.into()) };
     let known_type = AlarmType::try_from(request.alarm).is_ok();
     let alarms = match action {
         AlarmAction::Activate if !known_type => return Err(Error::UnknownAlarmAction.into()),
         _ if !known_type => Vec::new(),
-        _ => api.server.alarm(request).await?,
+        _ => api.server.alarm_as(&api.identify(ctx).await?, request).await?,
     };
     Ok(encode::message(&AlarmResponse { header: Some(api.current_header()), alarms }))
 }
@@ -63,11 +69,13 @@ pub async fn defragment(api: &Api, _ctx: &RequestContext<'_>, _: DefragmentReque
     Ok(encode::message(&DefragmentResponse::default()))
 }
 
-/// `Hash`: hashes the whole store. Members differ in how much compacted history they have removed,
+/// `Hash`: hashes the keys, users and roles. Members differ in how much compacted history they have removed,
 /// so only hashes from the same member are comparable.
 pub async fn hash(api: &Api, _ctx: &RequestContext<'_>, _: HashRequest) -> Result<UnaryResponse, Status> {
     let hashed = hash_history(api, 0, &metrics::HASH).await?;
-    Ok(encode::message(&HashResponse { header: Some(api.server.header(hashed.current)), hash: hashed.hash }))
+    let auth = api.server.read_auth(|auth| if auth.is_used() { auth.to_stored().encode_to_vec() } else { Vec::new() });
+    let hash = crc32c::crc32c_append(hashed.hash, &auth);
+    Ok(encode::message(&HashResponse { header: Some(api.server.header(hashed.current)), hash }))
 }
 
 /// `HashKV`: hashes the history up to a revision. Members with the same compaction revision agree

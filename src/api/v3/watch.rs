@@ -5,6 +5,7 @@
 //! reads. It keeps reading requests while responses are pending, until too many are. Anything that
 //! may wait for the disk runs on the blocking pool.
 
+mod access;
 mod response;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::rpc::conn::GRPC_OVERHEAD;
 use crate::rpc::stream::{ClientGone, Inbound, Outbound};
+use access::WatchAccess;
 
 /// The watch id of a response that concerns no watch, or all watches of the stream.
 const NO_WATCH: i64 = -1;
@@ -101,11 +103,14 @@ pub struct WatchServer {
 /// `Watch`.
 pub(super) async fn watch(
     api: &Api,
-    _ctx: &RequestContext<'_>,
+    ctx: &RequestContext<'_>,
     requests: impl Inbound,
     responses: impl Outbound,
 ) -> Result<(), Status> {
-    match api.watches.serve(api.server.open_watch_stream(), requests, responses).await {
+    // Verify the token now, because creating a watch cannot wait. An invalid one fails each creation.
+    let _ = api.identify(ctx).await;
+    let access = Some(WatchAccess::new(&api.server, ctx));
+    match api.watches.serve_checked(api.server.open_watch_stream(), access, requests, responses).await {
         Ok(status) => Err(status),
         Err(fault) => {
             api.server.fail(fault);
@@ -138,10 +143,21 @@ impl WatchServer {
     /// # Errors
     /// The store cannot be read, which is fatal.
     pub async fn serve(&self, watches: WatchStream, requests: impl Inbound, responses: impl Outbound) -> Result<Status, Fault> {
+        self.serve_checked(watches, None, requests, responses).await
+    }
+
+    async fn serve_checked<'a>(
+        &'a self,
+        watches: WatchStream,
+        access: Option<WatchAccess<'a>>,
+        requests: impl Inbound,
+        responses: impl Outbound,
+    ) -> Result<Status, Fault> {
         let interval = self.jittered_interval();
         let mut session = Session {
             server: self,
             watches,
+            access,
             requests: Some(requests),
             responses,
             page_permit: None,
@@ -202,6 +218,8 @@ impl From<Fault> for End {
 struct Session<'a, I, O> {
     server: &'a WatchServer,
     watches: WatchStream,
+    /// `None` if the client is trusted.
+    access: Option<WatchAccess<'a>>,
     /// `None` once the client has half-closed the stream.
     requests: Option<I>,
     responses: O,
@@ -257,7 +275,13 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
         }
         self.watches.request_progress(std::mem::take(progress));
         match request {
-            Some(RequestUnion::CreateRequest(create)) => self.watches.create(&new_watch(create)),
+            Some(RequestUnion::CreateRequest(create)) => {
+                let mut watch = new_watch(create);
+                if let Some(access) = &mut self.access {
+                    access.screen(&mut watch);
+                }
+                self.watches.create(&watch);
+            }
             Some(RequestUnion::CancelRequest(cancel)) => self.watches.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) | None => {}
         }
@@ -337,7 +361,8 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
         match self.watches.poll_next(cx) {
             Poll::Ready(Delivery::Events(batch)) => Poll::Ready(self.deliver(batch, permit)),
             Poll::Ready(delivery) => {
-                self.unsent.push_back(vec![self.control_response(&delivery).encode_to_vec().into()]);
+                let response = self.control_response(&delivery);
+                self.unsent.push_back(vec![response.encode_to_vec().into()]);
                 Poll::Ready(Ok(()))
             }
             Poll::Pending => self.request_history(),
@@ -361,6 +386,7 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
 
     /// Encodes a batch of events, after looking up their previous rows if the watch has `prev_kv`.
     fn deliver(&mut self, batch: EventBatch, permit: Option<Permit>) -> Result<(), End> {
+        self.access.iter().try_for_each(WatchAccess::check_may_deliver)?;
         if !batch.prev_kv {
             return self.encode(&batch, &[]);
         }
@@ -400,12 +426,13 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     }
 
     /// Builds the response for a delivery other than events.
-    fn control_response(&self, delivery: &Delivery) -> WatchResponse {
+    fn control_response(&mut self, delivery: &Delivery) -> WatchResponse {
         let at = |revision| WatchResponse { header: Some((self.server.header)(revision)), ..WatchResponse::default() };
         match *delivery {
             Delivery::Created { watch_id, revision } => WatchResponse { watch_id, created: true, ..at(revision) },
             Delivery::Refused { revision, refusal } => {
-                let cancel_reason = cancel_reason_of(refusal);
+                let denial = self.access.as_mut().filter(|_| refusal == Refusal::Compacted).and_then(WatchAccess::next_denial);
+                let cancel_reason = denial.unwrap_or_else(|| cancel_reason_of(refusal));
                 WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, cancel_reason, ..at(revision) }
             }
             Delivery::Canceled { watch_id, revision } => WatchResponse { watch_id, canceled: true, ..at(revision) },

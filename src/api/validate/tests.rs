@@ -104,7 +104,7 @@ fn range_stream_rejects_sorting_and_filters() {
     assert_eq!(stream(SortOrder::Ascend, SortTarget::Key, 0), Ok(()));
     assert_eq!(stream(SortOrder::Descend, SortTarget::Key, 0), Err(Error::StreamSort));
     assert_eq!(stream(SortOrder::Ascend, SortTarget::Mod, 0), Err(Error::StreamSort));
-    assert_eq!(stream(SortOrder::None, SortTarget::Value, 0), Err(Error::StreamSort));
+    assert_eq!(stream(SortOrder::None, SortTarget::Value, 0), Ok(()));
     assert_eq!(stream(SortOrder::None, SortTarget::Key, 4), Err(Error::StreamRevisionFilter));
     assert_eq!(stream(SortOrder::Descend, SortTarget::Key, 4), Err(Error::StreamSort));
     let min_create = RangeRequest { min_create_revision: -1, ..range_of("a") };

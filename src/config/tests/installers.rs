@@ -98,7 +98,7 @@ fn deprecated_flags_are_accepted_with_a_notice() {
     assert_eq!(ignored, gone.split(' ').collect::<Vec<_>>());
     let no_effect = config.notices.iter().filter(|notice| notice.message == "flag has no effect in Bramble");
     let no_effect: Vec<&str> = no_effect.map(|notice| notice.fields[0].1.as_str()).collect();
-    assert_eq!(no_effect, ["max-snapshots", "proxy", "v2-deprecation", "auth-token"]);
+    assert_eq!(no_effect, ["max-snapshots", "proxy", "v2-deprecation"]);
     assert_eq!(notice_fields(&config, "feature gate has no effect in Bramble"), ["PriorityRequest"]);
     assert_eq!(cause_of(&["--proxy=on"], &[]), {
         let why = "the v2 proxy has been removed from etcd: only off is accepted";

@@ -2,7 +2,8 @@
 
 use futures_channel::oneshot;
 
-use super::{Handle, LeaseTimes};
+use super::{Handle, LeaseTimes, RequestError};
+use crate::auth::{Access, Caller};
 use crate::error::Error;
 use crate::lease::{LeaseId, Renewal};
 use crate::metrics;
@@ -11,6 +12,7 @@ use crate::pb::etcdserverpb::{
     PeerQuestion,
 };
 use crate::server::message::Input;
+use crate::server::peer::{request_of, unless_denied};
 use crate::server::state::command::Command;
 
 impl Handle {
@@ -22,7 +24,7 @@ impl Handle {
         match self.try_renew(id) {
             Some(ttl_secs) => Ok(ttl_secs),
             // Boxed to keep this future small: almost all renewals take the fast path.
-            None => Box::pin(self.renew_at_leader(id)).await,
+            None => Box::pin(self.lease_renew_as(&self.trusted_caller(), id)).await.map_err(RequestError::for_trusted),
         }
     }
 
@@ -42,10 +44,18 @@ impl Handle {
         }
     }
 
-    async fn renew_at_leader(&self, id: i64) -> Result<i64, Error> {
-        let request = PeerQuestion { renew: Some(LeaseKeepAliveRequest { id }), ..PeerQuestion::default() };
+    /// [`Handle::lease_renew`] on behalf of `caller`, who must be able to write all of the lease's
+    /// keys. The leader checks that too, because this member may not know all of them yet.
+    pub(crate) async fn lease_renew_as(&self, caller: &Caller, id: i64) -> Result<i64, RequestError> {
+        let request = PeerQuestion { renew: Some(LeaseKeepAliveRequest { id }), ..request_of(caller) };
+        let local = || async {
+            match self.check_lease(caller, Access::Write, id) {
+                Ok(()) => self.renew_as_leader(id).await.map(Ok),
+                Err(denial) => Ok(Err(denial)),
+            }
+        };
         let extract = |response: PeerAnswer| response.renewed.map(|renewed| renewed.ttl);
-        self.at_leader(|| self.renew_as_leader(id), &request, extract).await
+        Ok(self.at_leader(local, &request, |response| unless_denied(response, extract)).await??)
     }
 
     /// [`Handle::lease_renew`] on the leader.

@@ -1,21 +1,25 @@
 //! The server's request API. No method blocks on the disk unless it says so; writes wait for the
 //! event loop's response.
+//!
+//! A method that takes no caller checks no permissions. Requests of clients use the `_as` variants.
 
+mod auth;
 mod leader;
 mod leases;
+mod login;
 mod members;
 mod peers;
+mod writes;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
 
-use super::message::{Input, Proposal};
+use super::message::Input;
 use super::shared::Shared;
 use super::state::StateView;
 use super::state::alarm::Alarms;
-use super::state::apply::Response;
 use super::state::command::{Command, LEASE_COST, put_cost, txn_growth};
 use super::state::membership::Member;
 use crate::error::{Error, Fault};
@@ -25,11 +29,12 @@ use crate::mvcc::watch::{Counters, WatchStream};
 use crate::mvcc::{BudgetedResponse, HashKv, RangeResult, Stats, StoreResult};
 use crate::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, PutResponse, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
+    PutRequest, PutResponse, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
 };
 use crate::raft::{Index, MemberId, Term};
 
 pub use peers::MAX_PEER_RESPONSE_BYTES;
+pub use writes::RequestError;
 
 /// The API of a running member. It is cheap to clone and usable from any thread.
 #[derive(Clone)]
@@ -137,36 +142,26 @@ impl Handle {
     /// Puts a key.
     ///
     /// # Errors
-    /// As [`Handle::propose`], or an error from applying the put, such as `LeaseNotFound`.
+    /// As [`Handle::submit`], or an error from applying the put, such as `LeaseNotFound`.
     pub async fn put(&self, request: PutRequest) -> Result<BudgetedResponse<PutResponse>, Error> {
-        match self.propose(Command::Put(request)).await? {
-            Response::Put(response) => Ok(response),
-            other => unreachable!("unexpected response to a put: {other:?}"),
-        }
+        self.put_as(&self.trusted_caller(), request).await.map_err(RequestError::for_trusted)
     }
 
     /// Deletes a range.
     ///
     /// # Errors
-    /// As [`Handle::propose`].
+    /// As [`Handle::submit`].
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<BudgetedResponse<DeleteRangeResponse>, Error> {
-        match self.propose(Command::DeleteRange(request)).await? {
-            Response::DeleteRange(response) => Ok(response),
-            other => unreachable!("unexpected response to a delete: {other:?}"),
-        }
+        self.delete_range_as(&self.trusted_caller(), request).await.map_err(RequestError::for_trusted)
     }
 
     /// Runs a transaction through the log.
     ///
     /// # Errors
-    /// As [`Handle::propose`], an error from one of its operations, or `TooManyOps` if its ranges
+    /// As [`Handle::submit`], an error from one of its operations, or `TooManyOps` if its ranges
     /// cover too many keys.
     pub async fn txn(&self, request: TxnRequest) -> Result<BudgetedResponse<TxnResponse>, Error> {
-        self.shared.state.store.admit_txn(&request)?;
-        match self.propose(Command::Txn(request)).await? {
-            Response::Txn(response) => Ok(response),
-            other => unreachable!("unexpected response to a transaction: {other:?}"),
-        }
+        self.txn_as(&self.trusted_caller(), request).await.map_err(RequestError::for_trusted)
     }
 
     /// Runs a read-only transaction on the local state. It is linearizable after
@@ -182,22 +177,16 @@ impl Handle {
     /// compacted rows are deleted from disk.
     ///
     /// # Errors
-    /// As [`Handle::propose`], `Compacted` and `FutureRevision`.
+    /// As [`Handle::submit`], `Compacted` and `FutureRevision`.
     pub async fn compact(&self, request: CompactionRequest) -> Result<i64, Error> {
-        let revision = self.propose_for_revision(Command::Compaction(request)).await?;
-        if request.physical {
-            let (responder, result) = oneshot::channel();
-            self.shared.inbox.push(Input::AwaitPhysicalCompaction(request.revision, responder));
-            result.await.unwrap_or(Err(Error::Stopped))?;
-        }
-        Ok(revision)
+        self.compact_as(&self.trusted_caller(), request).await.map_err(RequestError::for_trusted)
     }
 
     /// Grants a lease, choosing an unused id if the request's is 0. Returns the granted id and TTL,
     /// and the store's revision.
     ///
     /// # Errors
-    /// As [`Handle::propose`], `LeaseExists` and `LeaseTtlTooLarge`.
+    /// As [`Handle::submit`], `LeaseExists` and `LeaseTtlTooLarge`.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<(LeaseGrantRequest, i64), Error> {
         let mut request = request;
         self.shared.admit(Some(LEASE_COST))?;
@@ -224,9 +213,9 @@ impl Handle {
     /// Revokes a lease and deletes its keys. Returns the store's revision.
     ///
     /// # Errors
-    /// As [`Handle::propose`] and `LeaseNotFound`.
+    /// As [`Handle::submit`] and `LeaseNotFound`.
     pub async fn lease_revoke(&self, id: i64) -> Result<i64, Error> {
-        self.propose_for_revision(Command::LeaseRevoke(LeaseRevokeRequest { id })).await
+        self.lease_revoke_as(&self.trusted_caller(), id).await.map_err(RequestError::for_trusted)
     }
 
     /// The ids of all leases in the local state, ordered by expiry.
@@ -237,12 +226,9 @@ impl Handle {
     /// Raises, clears or lists alarms.
     ///
     /// # Errors
-    /// As [`Handle::propose`] and `UnknownAlarmAction`.
+    /// As [`Handle::submit`] and `UnknownAlarmAction`.
     pub async fn alarm(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Error> {
-        match self.propose(Command::Alarm(request)).await? {
-            Response::Alarm(alarms) => Ok(alarms),
-            other => unreachable!("unexpected response to an alarm request: {other:?}"),
-        }
+        self.alarm_as(&self.trusted_caller(), request).await.map_err(RequestError::for_trusted)
     }
 
     /// The active alarms in the local state.
@@ -386,32 +372,6 @@ impl Handle {
     /// Reports a fatal error. The event loop stops, and the process exits.
     pub fn fail(&self, fault: Fault) {
         self.shared.inbox.push(Input::Fail(fault));
-    }
-
-    /// Replicates a command and returns the result of applying it.
-    ///
-    /// # Errors
-    /// `RequestTooLarge`, `TooManyRequests`, `NoSpace`, `NoLeader`, `Stopped`, or a timeout, after
-    /// which the outcome is unknown.
-    async fn propose(&self, command: Command) -> Result<Response, Error> {
-        self.shared.admit(command.growth())?;
-        let id = self.shared.request_ids.next();
-        let data = command.encode(id);
-        if data.len() > self.shared.admission.max_request_bytes() {
-            return Err(Error::RequestTooLarge);
-        }
-        let _pending = metrics::PROPOSALS_PENDING.hold();
-        let (responder, result) = oneshot::channel();
-        self.shared.inbox.propose(Proposal { id, command, data, responder: Some(responder), accepted: None })?;
-        result.await.unwrap_or(Err(Error::Stopped))
-    }
-
-    /// Proposes a command whose only result is the store's revision.
-    async fn propose_for_revision(&self, command: Command) -> Result<i64, Error> {
-        match self.propose(command).await? {
-            Response::Done(revision) => Ok(revision),
-            other => unreachable!("unexpected response to a command: {other:?}"),
-        }
     }
 
     /// Returns a store operation's result, or reports its fault.

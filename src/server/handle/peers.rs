@@ -6,6 +6,7 @@ use futures_channel::oneshot;
 use prost::Message as _;
 
 use super::Handle;
+use crate::auth::{Access, AuthError};
 use crate::error::{Error, Fault};
 use crate::pb::etcdserverpb::{
     self as pb, ClusterState, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, MemberListRequest, PeerAnswer,
@@ -13,9 +14,10 @@ use crate::pb::etcdserverpb::{
 };
 use crate::raft::{Body, MemberId, Message};
 use crate::server::message::{Input, Proposal};
-use crate::server::peer::{NoResponse, encode_response, error_code, voters_of};
+use crate::server::peer::{NoResponse, caller_of, denial, encode_response, error_code, voters_of};
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
+use crate::server::state::request::Request;
 use crate::server::storage::snapshot::SnapshotReceiver;
 
 /// The largest peer response in bytes. Every member accepts this much regardless of its
@@ -80,7 +82,10 @@ impl Handle {
     }
 
     async fn handle_request(&self, from: MemberId, request: PeerQuestion) -> Result<PeerAnswer, Error> {
-        let mut response = PeerAnswer::default();
+        if let Err(error) = self.authorize_forwarded(&request) {
+            return Ok(denial(error));
+        }
+        let mut response = PeerAnswer { supports_auth: request.features, ..PeerAnswer::default() };
         if !request.proposals.is_empty() {
             response.taken = self.accept_forwarded(request.proposals).await;
         } else if let Some(renew) = request.renew {
@@ -121,6 +126,15 @@ impl Handle {
         Ok(response)
     }
 
+    /// Checks the client behind a request that does not go through the state machine. The sender's
+    /// auth state may be outdated.
+    fn authorize_forwarded(&self, request: &PeerQuestion) -> Result<(), AuthError> {
+        if let Some(renew) = &request.renew {
+            self.check_lease(&caller_of(request), Access::Write, renew.id)?;
+        }
+        if request.change.is_some() { self.check_root(&caller_of(request)) } else { Ok(()) }
+    }
+
     /// Waits until this leader is established. Before that it does not know the leases' deadlines.
     async fn await_leadership(&self) -> Result<(), Error> {
         let (responder, response) = oneshot::channel();
@@ -144,13 +158,18 @@ impl Handle {
     }
 
     fn submit_forwarded(&self, data: Bytes) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
-        let (command, id) = Command::decode(data.clone()).map_err(|fault| {
+        let (request, id) = Request::decode(data.clone()).map_err(|fault| {
             log::warn!(error:% = fault; "rejecting forwarded proposal");
             Error::RequestTooLarge
         })?;
-        self.shared.admit(command.growth())?;
+        let is_privileged = matches!(request.command, Command::Compaction(_) | Command::Alarm(_) | Command::MemberUpdate(..));
+        if is_privileged && self.auth_enabled() && request.caller.is_anonymous() && !request.requires_root {
+            // The sender has checked nothing: it runs an older release, or has missed that auth was enabled.
+            return Err(Error::Unhealthy);
+        }
+        self.shared.admit(request.command.growth())?;
         let (accepted, result) = oneshot::channel();
-        self.shared.inbox.propose(Proposal { id, command, data, responder: None, accepted: Some(accepted) })?;
+        self.shared.inbox.propose(Proposal { id, request, data, responder: None, accepted: Some(accepted) })?;
         Ok(result)
     }
 

@@ -153,6 +153,7 @@ impl MemberBuilder {
             rows: state.store.checkpoint(),
             leases: state.lessor().take_changed().into_iter().collect(),
             tables: Some(state.tables()),
+            has_auth: state.auth.epoch().is_used(),
         };
         self.backend.write(|writer| batch.write(writer)).map_err(WriteError::into_fault)?;
         state.store.on_checkpoint_durable(&batch.rows);

@@ -8,6 +8,7 @@ use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{Entry, EntryKind, LogId};
 use crate::server::state::apply::Applier;
 use crate::server::state::command::Command;
+use crate::server::state::request::Request;
 use crate::server::state::{LoadedState, ReplicatedState, StateView};
 
 /// A state and the last entry applied to it.
@@ -34,7 +35,7 @@ impl Replay {
             match entry.kind {
                 EntryKind::ConfChange => drop(Applier::default().conf_change(&self.state, entry.data)?),
                 EntryKind::Normal if entry.data.is_empty() => {}
-                EntryKind::Normal => self.execute(Command::decode(entry.data)?.0)?,
+                EntryKind::Normal => self.execute(Request::decode(entry.data)?.0)?,
             }
             self.applied = entry.id;
         }
@@ -46,13 +47,13 @@ impl Replay {
         if count == 0 || self.state.members().list().len() > 1 {
             return Ok(());
         }
-        self.execute(Command::SkipRevisions(SkipRevisionsRequest { count, ..SkipRevisionsRequest::default() }))
+        self.execute(Request::internal(Command::SkipRevisions(SkipRevisionsRequest { count, ..SkipRevisionsRequest::default() })))
     }
 
     /// Executes an encoded command outside the log, and returns whether the state machine accepted it.
     pub fn execute_entry(&self, data: Bytes) -> Result<bool, Fault> {
         let (clock, mut applier) = (BootClock::new(), Applier::default());
-        Ok(applier.batch(&self.state, &clock).apply(Command::decode(data)?.0, false)?.is_ok())
+        Ok(matches!(applier.batch(&self.state, &clock).apply(Request::decode(data)?.0, false)?, Ok(Ok(_))))
     }
 
     /// Finishes any pending compaction and takes a view.
@@ -62,7 +63,7 @@ impl Replay {
     }
 
     /// A command that the state machine rejects was rejected in the same way when the member ran.
-    fn execute(&self, command: Command) -> Result<(), Fault> {
-        Applier::default().batch(&self.state, &BootClock::new()).apply(command, false).map(drop)
+    fn execute(&self, request: Request) -> Result<(), Fault> {
+        Applier::default().batch(&self.state, &BootClock::new()).apply(request, false).map(drop)
     }
 }

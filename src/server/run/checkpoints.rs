@@ -297,6 +297,7 @@ impl Checkpoints {
             rows: state.store.checkpoint(),
             leases,
             tables: applier.take_tables_changed().then(|| state.tables()),
+            has_auth: state.auth.epoch().is_used(),
         })
     }
 

@@ -10,8 +10,8 @@ use crate::error::{Error, Fault};
 use crate::metrics;
 use crate::raft::{Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, Message, PersistSeq, Snapshot, Unsynced};
 use crate::server::message::{Responder, respond};
-use crate::server::state::apply::{Applier, Response};
-use crate::server::state::command::Command;
+use crate::server::state::apply::{Applied, Applier};
+use crate::server::state::request::Request;
 use crate::server::storage::snapshot::{ReceivedSnapshot, SnapshotReader};
 
 /// Most entries applied under one store lock. This bounds how long a reader waits.
@@ -118,7 +118,7 @@ impl EventLoop {
             self.shared.raft.set_local_reads_linearizable(false);
         }
         self.core.apply_conf_change(conf)?;
-        respond(responder, result);
+        respond(responder, result.map(Ok));
         Ok(())
     }
 
@@ -127,7 +127,7 @@ impl EventLoop {
         let shared = &*self.shared;
         let started = shared.host.clock.now();
         let mut batch = self.applier.batch(&shared.state, &*shared.host.clock);
-        let mut results: Vec<(Responder<Response>, Result<Response, Error>)> = Vec::new();
+        let mut results: Vec<(Responder<Applied>, Result<Applied, Error>)> = Vec::new();
         let mut entries = 0;
         let mut since = started;
         while entries < APPLY_BATCH_ENTRIES
@@ -135,22 +135,26 @@ impl EventLoop {
         {
             entries += 1;
             self.applied = entry.id;
-            let (command, responder) = self.proposals.claim(entry.id);
+            batch.index = entry.id.index;
+            let (request, responder) = self.proposals.claim(entry.id);
             if entry.data.is_empty() {
                 continue; // A new leader's no-op entry.
             }
-            let (command, responder) = match command {
-                Some(command) => (command, responder),
+            let (request, responder) = match request {
+                Some(request) => (request, responder),
                 None => {
-                    let (command, id) = Command::decode(entry.data)?;
-                    (command, self.forwarding.claim(id))
+                    let (request, id) = Request::decode(entry.data)?;
+                    (request, self.forwarding.claim(id))
                 }
             };
-            let op = command.op();
+            let op = request.command.op();
             let has_waiter = responder.as_ref().is_some_and(|responder| !responder.is_canceled());
-            let result = batch.apply(command, has_waiter)?;
+            let result = batch.apply(request, has_waiter)?;
             let now = shared.host.clock.now();
-            metrics::APPLY.of(op as usize, result.is_ok()).observe(now.saturating_sub(std::mem::replace(&mut since, now)));
+            let took = now.saturating_sub(std::mem::replace(&mut since, now));
+            if let Some(op) = op {
+                metrics::APPLY.of(op as usize, matches!(result, Ok(Ok(_)))).observe(took);
+            }
             if let Some(responder) = responder {
                 results.push((responder, result));
             }

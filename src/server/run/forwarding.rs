@@ -17,10 +17,12 @@ use crate::raft::MemberId;
 use crate::server::io::PeerIo;
 use crate::server::message::{Proposal, Responder, respond};
 use crate::server::peer::{NoResponse, decode_response, encode_request, error_from_code};
-use crate::server::state::apply::Response;
+use crate::server::state::apply::Applied;
 
 /// A batch of forwarded proposals is closed once it has this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
+/// How long a request for one particular member waits for its response.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Forwarding {
@@ -29,7 +31,7 @@ pub(super) struct Forwarding {
     /// Proposals sent to the leader, by request id.
     sent: HashMap<u64, (Duration, Proposal)>,
     /// Other requests for the leader that have not been sent.
-    unsent: Vec<LeaderRequest>,
+    unsent: Vec<PeerRequest>,
     /// Peer requests awaiting a response, by number.
     in_flight: BTreeMap<u64, InFlight>,
     last_number: u64,
@@ -37,11 +39,11 @@ pub(super) struct Forwarding {
     not_before: Duration,
 }
 
-/// An encoded peer request for the current leader.
-struct LeaderRequest {
-    at: Duration,
-    body: Bytes,
-    responder: Responder<PeerAnswer>,
+/// An encoded peer request, with its start time.
+pub(super) struct PeerRequest {
+    pub at: Duration,
+    pub body: Bytes,
+    pub responder: Responder<PeerAnswer>,
 }
 
 enum InFlight {
@@ -49,7 +51,10 @@ enum InFlight {
     Proposals(Vec<u64>),
     /// A request for this member's hash.
     Hash(MemberId),
-    Leader(LeaderRequest),
+    /// A request for whichever member is the leader.
+    Leader(PeerRequest),
+    /// A request for one particular member.
+    Peer(PeerRequest),
 }
 
 /// The outcome of [`Forwarding::request_hash`].
@@ -73,7 +78,7 @@ impl Forwarding {
     }
 
     /// The responder for an entry being applied, if it was forwarded from here.
-    pub fn claim(&mut self, id: u64) -> Option<Responder<Response>> {
+    pub fn claim(&mut self, id: u64) -> Option<Responder<Applied>> {
         if self.sent.is_empty() { None } else { self.sent.remove(&id)?.1.responder }
     }
 
@@ -106,16 +111,24 @@ impl Forwarding {
         let unsent = self.unsent.extract_if(.., |request| is_late(request.at));
         unsent.for_each(|request| respond(request.responder, Err(cause(request.at))));
         self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Leader(request) if request.responder.is_canceled()));
+        // Dropping the responder fails the request.
+        self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Peer(request) if request.at + PEER_TIMEOUT <= now));
     }
 
     /// Queues a request for the leader. It fails with `NotLeader` if this member is the leader.
     pub fn queue_request(&mut self, at: Duration, body: Bytes, responder: Responder<PeerAnswer>) {
-        self.unsent.push(LeaderRequest { at, body, responder });
+        self.unsent.push(PeerRequest { at, body, responder });
     }
 
     /// Sends `member` an encoded hash request.
     pub fn request_hash(&mut self, member: MemberId, body: Bytes, peers: &mut dyn PeerIo) {
         peers.request(member, self.register(InFlight::Hash(member)), body);
+    }
+
+    /// Sends `member` a request, which is not retried.
+    pub fn ask_peer(&mut self, member: MemberId, request: PeerRequest, peers: &mut dyn PeerIo) {
+        let body = request.body.clone();
+        peers.request(member, self.register(InFlight::Peer(request)), body);
     }
 
     fn register(&mut self, request: InFlight) -> u64 {
@@ -197,6 +210,9 @@ impl Forwarding {
                 return Some(PeerHash { member, hash, delivered });
             }
             InFlight::Proposals(ids) => self.on_proposals_response(&ids, response, retry_at),
+            InFlight::Peer(request) => {
+                respond(request.responder, response.map_or(Err(Error::TimeoutConnectionLost), decode_response));
+            }
             InFlight::Leader(request) => match response.map(decode_response) {
                 Ok(Err(Error::NotLeader)) | Err(NoResponse::Unheard) => {
                     self.unsent.push(request);
@@ -235,6 +251,7 @@ mod tests {
     use super::*;
     use crate::pb::etcdserverpb::PutRequest;
     use crate::server::state::command::Command;
+    use crate::server::state::request::Request;
 
     /// Otherwise a client that retries every second would leave one request in memory for each
     /// second without a leader.
@@ -242,9 +259,9 @@ mod tests {
     fn canceled_proposals_are_dropped() {
         let mut forwarding = Forwarding::default();
         let (responder, client) = futures_channel::oneshot::channel();
-        let (command, at) = (Command::Put(PutRequest::default()), Duration::ZERO);
+        let (request, at) = (Request::internal(Command::Put(PutRequest::default())), Duration::ZERO);
         forwarding
-            .queue_proposal(at, Proposal { id: 1, command, data: Bytes::new(), responder: Some(responder), accepted: None });
+            .queue_proposal(at, Proposal { id: 1, request, data: Bytes::new(), responder: Some(responder), accepted: None });
         let tick = |forwarding: &mut Forwarding| forwarding.time_out(at, Duration::from_secs(5), |_| Error::Timeout);
         tick(&mut forwarding);
         assert_eq!(forwarding.len(), 1);

@@ -37,7 +37,7 @@ use super::inbox::Queues;
 use super::io::Io;
 use super::message::{Input, Job, Outcome, Responder, respond};
 use super::shared::Shared;
-use super::state::apply::{Applier, Response};
+use super::state::apply::{Applied, Applier};
 use super::state::membership::Change;
 use crate::error::{Error, Fault};
 use crate::raft::{Body, Core, Event, Index, LogId, MemberId, Message, ProposeError};
@@ -47,7 +47,7 @@ pub(super) use compactor::Compactor;
 use consistency::ConsistencyCheck;
 use contacts::Contacts;
 use disk_space::DiskSpace;
-use forwarding::Forwarding;
+use forwarding::{Forwarding, PeerRequest};
 use heap_trim::HeapTrim;
 use leadership::LeaderState;
 use leases::RevokeWaiters;
@@ -245,6 +245,9 @@ impl EventLoop {
             Input::ChangeMembership(change, responder) => self.change_membership(change, self.now(), responder)?,
             Input::TransferLeadership(to, responder) => self.transfer_leadership(to, responder)?,
             Input::ForwardToLeader(request, responder) => self.forwarding.queue_request(self.now(), request, responder),
+            Input::AskPeer(member, body, responder) => {
+                self.forwarding.ask_peer(member, PeerRequest { at: self.now(), body, responder }, &mut *self.io.peers);
+            }
             Input::AwaitLeadership(responder) => self.leader.add_waiter(responder),
             Input::AwaitRevoke(lease, responder) => self.revoke_waiters.add(lease, self.now(), responder),
             Input::PeerResponse(number, response) => {
@@ -365,7 +368,7 @@ impl EventLoop {
     }
 
     /// Validates a membership change that was requested at `at`, and proposes, defers or rejects it.
-    fn change_membership(&mut self, change: Change, at: Duration, responder: Responder<Response>) -> Result<(), Fault> {
+    fn change_membership(&mut self, change: Change, at: Duration, responder: Responder<Applied>) -> Result<(), Fault> {
         if let Err(error) = self.reconfig.check_connections(&change, &self.shared.state, self.core.id(), self.now()) {
             respond(responder, Err(error));
             return Ok(());

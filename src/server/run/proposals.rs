@@ -11,8 +11,9 @@ use crate::metrics;
 use crate::raft::{Core, Entry, EntryKind, Index, LogId, ProposeError};
 use crate::server::message::{Proposal, Responder, respond};
 use crate::server::shared::Shared;
-use crate::server::state::apply::Response;
+use crate::server::state::apply::Applied;
 use crate::server::state::command::Command;
+use crate::server::state::request::Request;
 use crate::server::storage::relaxed::{RelaxedPolicy, RelaxedTail};
 
 /// Most proposals that are in the log and not yet applied. Raft limits their bytes; this limits
@@ -42,11 +43,11 @@ struct Pending {
 }
 struct Proposed {
     id: LogId,
-    request: u64,
+    request_id: u64,
     at: Duration,
     /// `None` if it must not be proposed again: membership changes and the leader's own decisions.
-    command: Option<Command>,
-    responder: Option<Responder<Response>>,
+    request: Option<Request>,
+    responder: Option<Responder<Applied>>,
 }
 
 impl Proposals {
@@ -62,24 +63,24 @@ impl Proposals {
 
     /// Appends a proposal that arrived at `at` to the log, or queues it for the leader.
     pub fn propose(&mut self, core: &mut Core, forwarding: &mut Forwarding, applied: Index, proposal: Proposal, at: Duration) {
-        let Proposal { id: request, command, data, responder, accepted } = proposal;
+        let Proposal { id: request_id, request, data, responder, accepted } = proposal;
         if self.queue.proposed.len() + forwarding.len() >= MAX_PENDING {
             metrics::PROPOSALS_FAILED.inc();
             respond(accepted, Err(Error::TooManyRequests));
             return respond(responder, Err(Error::TooManyRequests));
         }
-        let relaxed = self.is_relaxed(&command, applied, core);
+        let relaxed = !request.is_strict && self.is_relaxed(&request.command, applied, core);
         match core.propose(EntryKind::Normal, data) {
             Ok(id) => {
                 if relaxed {
                     self.relaxed_tail.add(id.index);
                 }
-                self.queue.push(Proposed { id, request, at, command: Some(command), responder });
+                self.queue.push(Proposed { id, request_id, at, request: Some(request), responder });
                 respond(accepted, Ok(()));
             }
             Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) if accepted.is_none() => {
-                let data = command.encode(request);
-                forwarding.queue_proposal(at, Proposal { id: request, command, data, responder, accepted });
+                let data = request.encode(request_id);
+                forwarding.queue_proposal(at, Proposal { id: request_id, request, data, responder, accepted });
             }
             Err(error) => {
                 metrics::PROPOSALS_FAILED.inc();
@@ -93,13 +94,13 @@ impl Proposals {
     /// because it may be wrong under another leader: a lease that expired here may have been renewed there.
     pub fn propose_as_leader(&mut self, core: &mut Core, applied: Index, command: Command) {
         let relaxed = self.is_relaxed(&command, applied, core);
-        let (request, at) = (self.shared.request_ids.next(), self.shared.host.clock.now());
-        match core.propose(EntryKind::Normal, command.encode(request)) {
+        let (request_id, at) = (self.shared.request_ids.next(), self.shared.host.clock.now());
+        match core.propose(EntryKind::Normal, Request::internal(command).encode(request_id)) {
             Ok(id) => {
                 if relaxed {
                     self.relaxed_tail.add(id.index);
                 }
-                self.queue.push(Proposed { id, request, at, command: None, responder: None });
+                self.queue.push(Proposed { id, request_id, at, request: None, responder: None });
             }
             Err(error) => log::debug!(error:? = error; "leader's internal proposal dropped"),
         }
@@ -111,12 +112,12 @@ impl Proposals {
         core: &mut Core,
         data: bytes::Bytes,
         at: Duration,
-        responder: Responder<Response>,
-    ) -> Result<(), (ProposeError, Responder<Response>)> {
+        responder: Responder<Applied>,
+    ) -> Result<(), (ProposeError, Responder<Applied>)> {
         match core.propose(EntryKind::ConfChange, data) {
             Ok(id) => {
                 self.last_change = id.index;
-                self.queue.push(Proposed { id, request: 0, at, command: None, responder: Some(responder) });
+                self.queue.push(Proposed { id, request_id: 0, at, request: None, responder: Some(responder) });
                 Ok(())
             }
             Err(error) => Err((error, responder)),
@@ -126,12 +127,14 @@ impl Proposals {
     /// Requeues lost proposals whose clients are still waiting. One that has timed out is dropped, so
     /// that it does not take effect later.
     pub fn retry_lost(&mut self, forwarding: &mut Forwarding) {
-        for Proposed { request, at, command, responder, .. } in std::mem::take(&mut self.queue.lost) {
-            match (command, responder) {
-                (Some(command), Some(responder)) => {
-                    let data = command.encode(request);
-                    forwarding
-                        .queue_proposal(at, Proposal { id: request, command, data, responder: Some(responder), accepted: None });
+        for Proposed { request_id, at, request, responder, .. } in std::mem::take(&mut self.queue.lost) {
+            match (request, responder) {
+                (Some(request), Some(responder)) => {
+                    let data = request.encode(request_id);
+                    forwarding.queue_proposal(
+                        at,
+                        Proposal { id: request_id, request, data, responder: Some(responder), accepted: None },
+                    );
                 }
                 (_, responder) => respond(responder, Err(Error::LeaderChanged)),
             }
@@ -153,8 +156,8 @@ impl Proposals {
         self.relaxed_tail = RelaxedTail::default();
     }
 
-    /// The command and responder of the entry being applied, if it was proposed here.
-    pub fn claim(&mut self, id: LogId) -> (Option<Command>, Option<Responder<Response>>) {
+    /// The request and responder of the entry being applied, if it was proposed here.
+    pub fn claim(&mut self, id: LogId) -> (Option<Request>, Option<Responder<Applied>>) {
         self.queue.claim(id)
     }
 
@@ -220,11 +223,11 @@ impl Pending {
 
     /// Removes the proposal that became entry `id`. Proposals at earlier indexes are lost, and so are
     /// those of earlier terms, because terms in the log never decrease.
-    fn claim(&mut self, id: LogId) -> (Option<Command>, Option<Responder<Response>>) {
+    fn claim(&mut self, id: LogId) -> (Option<Request>, Option<Responder<Applied>>) {
         let is_decided = |front: &mut Proposed| front.id.index <= id.index || front.id.term < id.term;
         while let Some(front) = self.proposed.pop_front_if(is_decided) {
             if front.id == id {
-                return (front.command, front.responder);
+                return (front.request, front.responder);
             }
             self.lost.push(front);
         }
@@ -243,12 +246,12 @@ mod tests {
         let at = |term, index| LogId { term: Term(term), index: Index(index) };
         let mut queue = Pending::default();
         for id in [at(5, 10), at(5, 11), at(5, 12), at(7, 13)] {
-            queue.push(Proposed { id, request: id.index.0, at: Duration::ZERO, command: None, responder: None });
+            queue.push(Proposed { id, request_id: id.index.0, at: Duration::ZERO, request: None, responder: None });
         }
         queue.claim(at(5, 10));
         assert_eq!(queue.lost.len(), 0);
         queue.claim(at(6, 11));
-        let lost: Vec<u64> = queue.lost.iter().map(|lost| lost.request).collect();
+        let lost: Vec<u64> = queue.lost.iter().map(|lost| lost.request_id).collect();
         assert_eq!((lost, queue.proposed.len()), (vec![11, 12], 1));
     }
 }

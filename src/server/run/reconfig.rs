@@ -13,7 +13,7 @@ use crate::raft::{Core, Index, MemberId};
 use crate::server::io::PeerIo;
 use crate::server::message::Responder;
 use crate::server::state::ReplicatedState;
-use crate::server::state::apply::Response;
+use crate::server::state::apply::Applied;
 use crate::server::state::membership::{Change, Membership};
 
 /// How long a member must have been connected and active to count as healthy (etcd's value). A new leader
@@ -27,7 +27,7 @@ pub(super) struct Reconfig {
     /// When the current connection to each other member was first seen.
     connected_since: BTreeMap<MemberId, Duration>,
     /// Changes to retry on the next tick, with their start times.
-    deferred: Vec<(Duration, Change, Responder<Response>)>,
+    deferred: Vec<(Duration, Change, Responder<Applied>)>,
 }
 
 impl Reconfig {
@@ -41,11 +41,11 @@ impl Reconfig {
         }
     }
 
-    pub fn defer(&mut self, at: Duration, change: Change, responder: Responder<Response>) {
+    pub fn defer(&mut self, at: Duration, change: Change, responder: Responder<Applied>) {
         self.deferred.push((at, change, responder));
     }
 
-    pub fn take_deferred(&mut self) -> Vec<(Duration, Change, Responder<Response>)> {
+    pub fn take_deferred(&mut self) -> Vec<(Duration, Change, Responder<Applied>)> {
         std::mem::take(&mut self.deferred)
     }
 

@@ -11,6 +11,7 @@ use super::bootstrap::{Discovery, FirstStart};
 use super::data_dir::Dirs;
 use super::recovery::{RecoveredWal, open_wal};
 use super::tuning::Tuning;
+use crate::auth::SimpleTokens;
 use crate::backend::{self, Backend};
 use crate::config::Config;
 use crate::error::Fault;
@@ -20,6 +21,7 @@ use crate::mvcc;
 use crate::mvcc::watch::{self, WatchHub};
 use crate::raft::{self, Core, LogId, MemberId, Restored};
 use crate::server::admission::{Admission, Limits};
+use crate::server::credentials::Credentials;
 use crate::server::inbox::Inbox;
 use crate::server::run::{Checks, Compactor, Settings, Thresholds};
 use crate::server::shared::{RequestIds, Shared, removal_message};
@@ -57,6 +59,7 @@ pub(crate) struct Opened {
 
 /// Recovers from the data directory, or bootstraps a new one.
 pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Discovery<'_>) -> Result<Opened, Fault> {
+    let credentials = Credentials::load(&config.auth)?;
     let dirs = Dirs::of(config);
     let first = FirstStart::new(config, discovery);
     if !dirs.member.exists() {
@@ -93,6 +96,8 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
     let mut loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, lease_config(config))?.check_leases()?;
     loaded.store.set_response_budget(config.scaled_budget(mvcc::DEFAULT_RESPONSE_BUDGET));
     let state = ReplicatedState::new(loaded);
+    let replayed = log.entries.last().map_or(stored.applied, |entry| entry.id).index;
+    state.auth.set_tokens(SimpleTokens::new(config.auth.token_ttl, replayed.0));
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
     let paths = Paths { data_dir: config.data_dir.clone(), db: dirs.db.clone(), wal: dirs.wal.clone() };
@@ -113,6 +118,7 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
         inbox: Inbox::default(),
         raft: RaftStatus::new(log.hard_state.term, log.hard_state.commit.max(applied), applied),
         lifecycle,
+        credentials,
         request_ids: RequestIds::new(host.random.next_u64()),
     });
     let mut core = Core::new(

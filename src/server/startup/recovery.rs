@@ -11,6 +11,7 @@ use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 use crate::server::state::command::Command;
 use crate::server::state::membership::{Change, Member, Membership};
+use crate::server::state::request::Request;
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::{FIRST_TERM, WAL_NUMBERS, wal_dir};
 use crate::wal::{self, Wal};
@@ -169,8 +170,8 @@ impl RecoveredWal {
             // peer URLs at the time, so URL updates are replayed too.
             if entry.kind == EntryKind::ConfChange {
                 let _ = members.change(Change::decode(entry.data.clone())?);
-            } else if Command::is_member_update(&entry.data)
-                && let (Command::MemberUpdate(id, urls), _) = Command::decode(entry.data.clone())?
+            } else if Request::is_member_update(&entry.data)
+                && let Command::MemberUpdate(id, urls) = Request::decode(entry.data.clone())?.0.command
             {
                 let _ = members.update(id, urls);
             }
@@ -252,7 +253,7 @@ impl RecoveredWal {
     /// the leader of a new term that has only this entry.
     fn skip_revisions(&mut self, stored: &Stored, request: SkipRevisionsRequest) -> Result<(), Fault> {
         let id = LogId { term: Term(self.hard_state.term.0 + 1), index: Index(self.last_entry(stored).index.0 + 1) };
-        let entry = Entry { id, kind: EntryKind::Normal, data: Command::SkipRevisions(request).encode(0) };
+        let entry = Entry { id, kind: EntryKind::Normal, data: Request::internal(Command::SkipRevisions(request)).encode(0) };
         let hard_state = HardState { term: id.term, vote: Some(MemberId(self.identity.member_id)), commit: id.index };
         self.append(hard_state, vec![entry])
     }

@@ -1,5 +1,5 @@
-//! The state machine: applies committed entries to the keys, leases, alarms and membership, in log
-//! order.
+//! The state machine: applies committed entries to the keys, leases, alarms, users and membership, in
+//! log order.
 //!
 //! The outcome of an entry depends only on the log, never on a clock, randomness or local state.
 //! Lease deadlines use the clock, but are not replicated state. `Ok(Err(_))` is a client error that
@@ -12,13 +12,15 @@ use bytes::Bytes;
 use super::ReplicatedState;
 use super::command::Command;
 use super::membership::Member;
+use super::request::Request;
+use crate::auth::{AuthChange, AuthError, Caller};
 use crate::error::{Error, Fault};
 use crate::host::Clock;
 use crate::lease::LeaseId;
 use crate::metrics;
 use crate::mvcc::{Batch, BudgetedResponse, Change, Event, StoreResult, WriteResult};
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType, DeleteRangeResponse, LeaseGrantRequest, PutResponse, TxnResponse};
-use crate::raft::{ConfState, MemberId};
+use crate::raft::{ConfState, Index, MemberId};
 
 /// The result of applying a command.
 #[derive(Debug)]
@@ -37,6 +39,9 @@ pub enum Response {
     Members(Vec<Member>),
 }
 
+/// A response, or the reason why the auth state rejects the request.
+pub(crate) type Applied = Result<Response, AuthError>;
+
 /// Applies entries, and tracks the changes that the event loop has to propagate.
 #[derive(Default)]
 pub(crate) struct Applier {
@@ -53,6 +58,8 @@ pub(crate) struct ApplyBatch<'a> {
     state: &'a ReplicatedState,
     clock: &'a dyn Clock,
     batch: Batch<'a>,
+    /// The index of the entry being applied, which names its simple token. 0 creates no token.
+    pub index: Index,
     events: Vec<Arc<Event>>,
     prune: bool,
     alarm_applied: bool,
@@ -93,6 +100,7 @@ impl Applier {
             state,
             clock,
             batch: state.store.batch(),
+            index: Index(0),
             events: Vec::new(),
             prune: false,
             alarm_applied: false,
@@ -115,12 +123,33 @@ impl Applier {
 }
 
 impl ApplyBatch<'_> {
-    /// Applies one command. `has_waiter` is set if a client of this member needs the response.
-    pub fn apply(&mut self, command: Command, has_waiter: bool) -> StoreResult<Response> {
+    /// Applies one request. `has_waiter` is set if a client of this member needs the response.
+    pub fn apply(&mut self, request: Request, has_waiter: bool) -> StoreResult<Applied> {
         self.batch.is_heard = has_waiter;
-        if let Err(error) = self.check_alarms(&command) {
+        if let Err(error) = self.check_alarms(&request.command) {
             return Ok(Err(error));
         }
+        let outcome = match &request.command {
+            Command::Auth(change) => self.change_auth(&request.caller, change),
+            _ => self.state.authorize(&request),
+        };
+        match outcome {
+            Ok(()) => Ok(self.execute(request.command)?.map(Ok)),
+            Err(error) => Ok(Ok(Err(error))),
+        }
+    }
+
+    fn change_auth(&mut self, caller: &Caller, change: &AuthChange) -> Result<(), AuthError> {
+        let before = self.state.auth.epoch();
+        self.state.auth.apply(caller, change, self.index, self.clock.now())?;
+        if self.state.auth.epoch() != before {
+            log::info!(change:? = change, caller = caller.name(); "auth change applied");
+            self.applier.tables_changed = true;
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, command: Command) -> StoreResult<Response> {
         match command {
             Command::Put(request) => {
                 let written = self.batch.put(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
@@ -191,6 +220,8 @@ impl ApplyBatch<'_> {
                 let mut members = self.state.members();
                 Ok(members.update(id, urls).map(|()| Response::Members(members.list())))
             }
+            // `change_auth` has applied it.
+            Command::Auth(_) => Ok(Ok(self.done())),
             Command::SkipRevisions(request) => {
                 self.batch.bump_revision(request.count, request.at_least);
                 if request.compact {

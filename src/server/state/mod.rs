@@ -5,26 +5,33 @@
 
 pub(super) mod alarm;
 pub(super) mod apply;
+pub(super) mod auth;
 pub(super) mod command;
 pub(super) mod membership;
+pub(super) mod request;
 pub(super) mod tables;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
+use crate::auth::{Access, AuthError, KeyCheck, LeaseKeys};
 use crate::backend::Backend;
 use crate::error::Fault;
 use crate::lease::{self, LeaseId, LeaseRecord, Lessor};
 use crate::mvcc::{Store, StoreSnapshot};
 use alarm::Alarms;
+use auth::LiveAuth;
+use command::Command;
 use membership::Membership;
+use request::Request;
 use tables::Tables;
 
 /// The live state. One thread applies entries to it; any thread reads it.
 pub(crate) struct ReplicatedState {
     pub store: Arc<Store>,
     pub lessor: Mutex<Lessor>,
+    pub auth: LiveAuth,
     alarms: Mutex<Alarms>,
     members: Mutex<Membership>,
 }
@@ -75,13 +82,21 @@ impl LoadedState {
 
 impl ReplicatedState {
     pub fn new(loaded: LoadedState) -> ReplicatedState {
-        let LoadedState { store, lessor, tables: Tables { alarms, membership }, missing_leases: _ } = loaded;
-        ReplicatedState { store: Arc::new(store), lessor: lessor.into(), alarms: alarms.into(), members: membership.into() }
+        let LoadedState { store, lessor, tables: Tables { alarms, auth, membership }, missing_leases: _ } = loaded;
+        ReplicatedState {
+            store: Arc::new(store),
+            lessor: lessor.into(),
+            auth: LiveAuth::new(auth),
+            alarms: alarms.into(),
+            members: membership.into(),
+        }
     }
 
     /// Replaces the whole state with a Raft snapshot.
     pub fn install(&self, loaded: LoadedState) {
-        let LoadedState { store, lessor, tables: Tables { alarms, membership }, missing_leases: _ } = loaded;
+        let LoadedState { store, lessor, tables: Tables { alarms, auth, membership }, missing_leases: _ } = loaded;
+        // First, so that no reader sees the new keys under the old permissions.
+        self.auth.install(auth);
         self.store.install_snapshot(store);
         *self.lessor() = lessor;
         *self.alarms() = alarms;
@@ -97,9 +112,33 @@ impl ReplicatedState {
     /// Copies the small tables.
     pub fn tables(&self) -> Tables {
         // Exhaustive, so that a field added to the live state has to be added to `Tables` too.
-        let ReplicatedState { store: _, lessor: _, alarms, members } = self;
+        let ReplicatedState { store: _, lessor: _, auth, alarms, members } = self;
         let alarms = lock(alarms).clone();
-        Tables { alarms, membership: lock(members).clone() }
+        let auth = auth.read().state.clone();
+        Tables { alarms, auth, membership: lock(members).clone() }
+    }
+
+    /// Checks the permissions that a request needs when it is applied. They are etcd's, except for
+    /// [`Request::requires_root`].
+    pub fn authorize(&self, request: &Request) -> Result<(), AuthError> {
+        let caller = &request.caller;
+        self.auth.check(|auth| match &request.command {
+            _ if request.requires_root => auth.check_root(caller),
+            Command::Put(put) => auth.check_put(caller, put, self),
+            Command::DeleteRange(delete) => auth.check_delete(caller, delete),
+            Command::Txn(txn) => auth.check_txn(caller, txn, self),
+            Command::LeaseRevoke(revoke) => auth.check_lease(caller, Access::Write, revoke.id, self),
+            // An auth change checks its caller itself.
+            Command::Auth(_) => Ok(()),
+            Command::Compaction(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseCheckpoint(_)
+            | Command::Alarm(_)
+            | Command::ClusterVersion(_)
+            | Command::MemberAttributes(_)
+            | Command::MemberUpdate(..)
+            | Command::SkipRevisions(_) => Ok(()),
+        })
     }
 
     pub fn lessor(&self) -> MutexGuard<'_, Lessor> {
@@ -112,6 +151,12 @@ impl ReplicatedState {
 
     pub fn members(&self) -> MutexGuard<'_, Membership> {
         lock(&self.members)
+    }
+}
+
+impl LeaseKeys for ReplicatedState {
+    fn try_each(&self, lease: i64, check: KeyCheck<'_>) -> Result<(), AuthError> {
+        self.lessor().keys(LeaseId(lease)).try_for_each(|key| check(key))
     }
 }
 

@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::alarm::Alarms;
 use super::membership::{Member, Membership};
+use crate::auth::{AuthState, StoredAuth};
 use crate::backend::{Reader, Table, WriteError, Writer};
 use crate::error::Fault;
 use crate::lease::{LeaseId, LeaseRecord};
@@ -11,6 +12,12 @@ use crate::pb::etcdserverpb::{self as pb, AlarmMember};
 use crate::raft::MemberId;
 
 const META_CLUSTER_VERSION: &[u8] = b"cluster_version";
+/// The whole auth state, as a [`StoredAuth`]. Absent until auth is first used.
+const META_AUTH: &[u8] = b"auth";
+/// The version of the checkpoint's tables.
+pub(crate) const META_FORMAT: &[u8] = b"format";
+/// The format of a checkpoint with auth state. Releases that would ignore that state refuse it.
+pub(crate) const FORMAT_WITH_AUTH: u64 = 2;
 
 /// Receives encoded rows as `(table, key, value)`.
 pub(crate) type Put<'a> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<(), WriteError>;
@@ -22,13 +29,18 @@ pub(crate) type Put<'a> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<(), W
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tables {
     pub alarms: Alarms,
+    pub auth: AuthState,
     pub membership: Membership,
 }
 
 impl Tables {
     /// Encodes every table as rows.
     pub(crate) fn write(&self, put: Put<'_>) -> Result<(), WriteError> {
-        let Tables { alarms, membership } = self;
+        let Tables { alarms, auth, membership } = self;
+        if auth.is_used() {
+            put(Table::Meta, META_AUTH, &auth.to_stored().encode_to_vec())?;
+            write_auth_format(put)?;
+        }
         for (number, alarm) in (0_u32..).zip(alarms.list()) {
             put(Table::Alarm, &number.to_be_bytes(), &alarm.encode_to_vec())?;
         }
@@ -64,8 +76,23 @@ impl Tables {
             // The first log entries add members, so every checkpoint has some. Without any, no leader could be elected.
             return Err(Fault::corrupt("the checkpoint is corrupt: it has no members"));
         }
-        Ok(Tables { alarms: Alarms::of(alarms), membership: Membership::of(members, removed, cluster_version) })
+        Ok(Tables {
+            alarms: Alarms::of(alarms),
+            auth: read_auth(reader)?,
+            membership: Membership::of(members, removed, cluster_version),
+        })
     }
+}
+
+/// Marks a checkpoint as having auth state. This must follow the position, which writes the base format.
+pub(crate) fn write_auth_format(put: Put<'_>) -> Result<(), WriteError> {
+    put(Table::Meta, META_FORMAT, &FORMAT_WITH_AUTH.to_be_bytes())
+}
+
+fn read_auth(reader: &mut Reader) -> Result<AuthState, Fault> {
+    let Some(encoded) = reader.get(Table::Meta, META_AUTH)? else { return Ok(AuthState::default()) };
+    let state = StoredAuth::decode(encoded).or(Err("its auth state cannot be decoded")).and_then(AuthState::from_stored);
+    state.map_err(|defect| Fault::corrupt(format!("the checkpoint is corrupt: {defect}")))
 }
 
 pub(crate) fn write_lease(record: &LeaseRecord, put: Put<'_>) -> Result<(), WriteError> {

@@ -11,12 +11,11 @@ use crate::error::Fault;
 use crate::lease::{LeaseId, LeaseRecord};
 use crate::mvcc;
 use crate::raft::{Index, LogId, Term};
-use crate::server::state::tables::{Put, Tables, read_leases, write_lease};
+use crate::server::state::tables::{FORMAT_WITH_AUTH, META_FORMAT, Put, Tables, read_leases, write_auth_format, write_lease};
 use crate::wal;
 
-/// The version of the checkpoint's tables.
+/// The version of the tables of a checkpoint without auth state.
 const FORMAT: u64 = 1;
-const META_FORMAT: &[u8] = b"format";
 const META_CLUSTER: &[u8] = b"cluster_id";
 const META_MEMBER: &[u8] = b"member_id";
 const META_APPLIED_INDEX: &[u8] = b"applied_index";
@@ -51,6 +50,8 @@ pub(crate) struct CheckpointBatch {
     pub leases: LeaseChanges,
     /// `None` if unchanged since the last checkpoint.
     pub tables: Option<Tables>,
+    /// Whether the checkpoint has auth state, changed or not.
+    pub has_auth: bool,
 }
 
 /// The contents of a checkpoint, other than its rows.
@@ -77,6 +78,9 @@ impl CheckpointBatch {
             writer.delete(Table::Meta, META_KEPT)?;
         }
         self.position.write(&mut |table, key, value| writer.put(table, key, value))?;
+        if self.has_auth {
+            write_auth_format(&mut |table, key, value| writer.put(table, key, value))?;
+        }
         for (id, record) in &self.leases {
             match record {
                 Some(record) => write_lease(record, &mut |table, key, value| writer.put(table, key, value))?,
@@ -114,9 +118,9 @@ impl Stored {
     pub fn read(backend: &Backend) -> Result<Stored, Fault> {
         let mut reader = backend.reader()?;
         let Some(format) = number(&mut reader, META_FORMAT)? else { return Ok(Stored::default()) };
-        if format != FORMAT {
+        if ![FORMAT, FORMAT_WITH_AUTH].contains(&format) {
             return Err(Fault::new(format!(
-                "the checkpoint has format {format}, but this bramble supports format {FORMAT}: use the version that wrote it"
+                "the checkpoint has format {format}, but this bramble supports formats up to {FORMAT_WITH_AUTH}: use the version that wrote it"
             )));
         }
         let mut required = |name: &[u8]| {
@@ -133,6 +137,10 @@ impl Stored {
                 .ok_or_else(|| Fault::corrupt("the checkpoint is corrupt: its WAL retention point is invalid"))?,
         };
         let (leases, tables) = (read_leases(&reader)?, Tables::read(&mut reader)?);
+        if tables.auth.is_used() != (format == FORMAT_WITH_AUTH) {
+            // Starting without the lost users would let everyone in.
+            return Err(Fault::corrupt("the checkpoint is corrupt: its auth state does not match its format"));
+        }
         Ok(Stored { identity: Some(identity), applied, log, kept, leases, tables })
     }
 }

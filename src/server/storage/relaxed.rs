@@ -52,7 +52,8 @@ impl RelaxedPolicy {
             | Command::ClusterVersion(_)
             | Command::MemberAttributes(_)
             | Command::MemberUpdate(..)
-            | Command::SkipRevisions(_) => false,
+            | Command::SkipRevisions(_)
+            | Command::Auth(_) => false,
         }
     }
 

@@ -22,5 +22,7 @@ pub(crate) use receive::{ReceivedSnapshot, SnapshotCommit};
 pub use send::SnapshotReader;
 
 const MAGIC: &[u8; 12] = b"BRMBLCPY\x01\0\0\0";
+/// Version 2 has auth state, which a receiver that knows only version 1 would ignore.
+const MAGIC_WITH_AUTH: &[u8; 12] = b"BRMBLCPY\x02\0\0\0";
 /// Size of a row's table and length fields.
 const ROW_HEADER_BYTES: usize = 7;

@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use crc32c::crc32c_append;
 
-use super::{MAGIC, ROW_HEADER_BYTES};
+use super::{MAGIC, MAGIC_WITH_AUTH, ROW_HEADER_BYTES};
 use crate::backend::{self, Backend, Table, WriteError};
 use crate::error::Fault;
 use crate::lease;
 use crate::metrics;
 use crate::raft::{ConfState, LogId};
 use crate::server::state::LoadedState;
+use crate::server::state::tables::write_auth_format;
 use crate::server::storage::checkpoint::{Position, Stored};
 use crate::server::storage::{ReceivePermit, Storage, next_wal_number, wal_dir};
 use crate::wal::Wal;
@@ -34,6 +35,7 @@ pub struct SnapshotReceiver {
     batch_bytes: usize,
     crc: u32,
     has_magic: bool,
+    has_auth: bool,
     ended: bool,
     permit: ReceivePermit,
     started: Instant,
@@ -64,6 +66,7 @@ impl SnapshotReceiver {
             batch_bytes: 0,
             crc: 0,
             has_magic: false,
+            has_auth: false,
             ended: false,
             permit,
             started: Instant::now(),
@@ -109,7 +112,8 @@ impl SnapshotReceiver {
         };
         let Some(item) = rest.get(..len) else { return Ok(None) };
         if !self.has_magic {
-            if item != MAGIC {
+            self.has_auth = item == MAGIC_WITH_AUTH;
+            if item != MAGIC && !self.has_auth {
                 return Err(invalid("has an unsupported format: run the same version of bramble on all members"));
             }
             self.has_magic = true;
@@ -164,9 +168,12 @@ impl SnapshotReceiver {
         let old_log = storage.wal_number();
         let log = next_wal_number(old_log);
         let position = Position { identity: storage.identity, applied, log, kept: applied };
-        self.backend
-            .write(|writer| position.write(&mut |table, key, value| writer.put(table, key, value)))
-            .map_err(WriteError::into_fault)?;
+        let write_position = |writer: &mut backend::Writer<'_>| {
+            let put = &mut |table, key: &[u8], value: &[u8]| writer.put(table, key, value);
+            position.write(put)?;
+            if self.has_auth { write_auth_format(put) } else { Ok(()) }
+        };
+        self.backend.write(write_position).map_err(WriteError::into_fault)?;
         let written = Instant::now();
         self.backend.sync()?;
         metrics::SNAPSHOT_SYNC.observe(written.elapsed());

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use crc32c::crc32c_append;
 
-use super::MAGIC;
+use super::{MAGIC, MAGIC_WITH_AUTH};
 use crate::backend::Table;
 use crate::error::Fault;
 use crate::mvcc::StoreSnapshot;
@@ -33,7 +33,7 @@ enum Stage {
 impl SnapshotReader {
     pub(crate) fn new(view: StateView) -> SnapshotReader {
         let StateView { keyspace, leases, tables } = view;
-        let mut page = MAGIC.to_vec();
+        let mut page = if tables.auth.is_used() { MAGIC_WITH_AUTH } else { MAGIC }.to_vec();
         let mut put = |table: Table, key: &[u8], value: &[u8]| {
             add_row(&mut page, table, key, value);
             Ok(())

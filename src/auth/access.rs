@@ -1,0 +1,89 @@
+//! Permission checks. All of them pass while auth is disabled.
+
+use super::{AuthError, AuthState, Caller};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+
+/// What a request does with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+}
+
+/// Checks the permission for one key.
+pub(crate) type KeyCheck<'a> = &'a dyn Fn(&[u8]) -> Result<(), AuthError>;
+
+/// The keys that are attached to leases.
+pub(crate) trait LeaseKeys {
+    /// Runs `check` on the keys of `lease` until it fails. An unknown lease has no keys.
+    fn try_each(&self, lease: i64, check: KeyCheck<'_>) -> Result<(), AuthError>;
+}
+
+impl AuthState {
+    /// Requires credentials. As in etcd, a certificate's common name need not be a known user.
+    pub(crate) fn check_user(&self, caller: &Caller) -> Result<(), AuthError> {
+        if self.is_enabled && caller.is_anonymous() { Err(AuthError::UserEmpty) } else { Ok(()) }
+    }
+
+    /// Requires the root role. The caller's revision is not checked, so that one JWT can make several changes.
+    pub(crate) fn check_root(&self, caller: &Caller) -> Result<(), AuthError> {
+        if !self.is_enabled {
+            return Ok(());
+        }
+        self.check_user(caller)?;
+        let user = self.users.get(caller.name()).ok_or(AuthError::UserNotFound)?;
+        if user.is_root { Ok(()) } else { Err(AuthError::PermissionDenied) }
+    }
+
+    /// Requires `access` to every possible key in a range, whether or not it exists.
+    pub(crate) fn check_range(&self, caller: &Caller, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+        if !self.is_enabled {
+            return Ok(());
+        }
+        match caller.revision() {
+            0 => return Err(AuthError::UserEmpty),
+            revision if revision < self.revision => return Err(AuthError::OldRevision),
+            _ => {}
+        }
+        let user = self.users.get(caller.name()).ok_or(AuthError::PermissionDenied)?;
+        let granted = match access {
+            Access::Read => &user.readable,
+            Access::Write => &user.writable,
+        };
+        if user.is_root || granted.covers(key, range_end) { Ok(()) } else { Err(AuthError::PermissionDenied) }
+    }
+
+    /// Requires `access` to every key that is attached to `lease`.
+    pub(crate) fn check_lease(&self, caller: &Caller, access: Access, lease: i64, keys: &dyn LeaseKeys) -> Result<(), AuthError> {
+        if lease == 0 || self.check_root(caller).is_ok() {
+            return Ok(());
+        }
+        keys.try_each(lease, &|key| self.check_range(caller, access, key, b""))
+    }
+
+    /// A put that uses a lease needs its other keys too. Otherwise it could keep the lease's owner
+    /// from renewing or revoking it.
+    pub(crate) fn check_put(&self, caller: &Caller, put: &PutRequest, keys: &dyn LeaseKeys) -> Result<(), AuthError> {
+        self.check_range(caller, Access::Write, &put.key, b"")?;
+        self.check_lease(caller, Access::Write, put.lease, keys)?;
+        if put.prev_kv { self.check_range(caller, Access::Read, &put.key, b"") } else { Ok(()) }
+    }
+
+    pub(crate) fn check_delete(&self, caller: &Caller, delete: &DeleteRangeRequest) -> Result<(), AuthError> {
+        self.check_range(caller, Access::Write, &delete.key, &delete.range_end)?;
+        if delete.prev_kv { self.check_range(caller, Access::Read, &delete.key, &delete.range_end) } else { Ok(()) }
+    }
+
+    /// Checks the compares and both branches, whichever would run. Decoding bounds the recursion.
+    pub(crate) fn check_txn(&self, caller: &Caller, txn: &TxnRequest, keys: &dyn LeaseKeys) -> Result<(), AuthError> {
+        txn.compare.iter().try_for_each(|compare| self.check_range(caller, Access::Read, &compare.key, &compare.range_end))?;
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
+            Some(Request::RequestRange(range)) => self.check_range(caller, Access::Read, &range.key, &range.range_end),
+            Some(Request::RequestPut(put)) => self.check_put(caller, put, keys),
+            Some(Request::RequestDeleteRange(delete)) => self.check_delete(caller, delete),
+            Some(Request::RequestTxn(nested)) => self.check_txn(caller, nested, keys),
+            None => Ok(()),
+        })
+    }
+}

@@ -1,0 +1,139 @@
+//! Simple tokens: random secrets that every member learns of through the Raft log.
+//!
+//! A token is `SECRET.INDEX`, where the index is that of its log entry. The entry holds only the
+//! secret's digest, so the WAL reveals no token. Each member expires tokens by its own clock and
+//! forgets them at a restart, as in etcd.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use ring::digest::{SHA256, digest};
+
+use super::Login;
+
+/// Most tokens per member. Beyond that, the least recently used one is dropped.
+const MAX_TOKENS: usize = 20_000;
+/// Length of the tick in which uses are recorded, in milliseconds. Threads that share a token then
+/// rarely write to it.
+const TICK_MS: u32 = 100;
+
+/// The secret part of a token: 16 ASCII letters, as in etcd, which are 91 bits.
+#[derive(Clone, Copy)]
+pub(crate) struct TokenSecret([u8; 16]);
+
+impl TokenSecret {
+    /// Draws a secret from a cryptographically secure source.
+    pub fn generate(random: impl Fn() -> u64) -> TokenSecret {
+        const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+        TokenSecret(std::array::from_fn(|_| LETTERS[(random() % LETTERS.len() as u64) as usize]))
+    }
+
+    /// The log entry that makes this secret a token of user `name`.
+    pub fn login(&self, name: &str) -> Login {
+        Login { name: name.to_owned(), digest: digest(&SHA256, &self.0).as_ref().to_vec() }
+    }
+}
+
+/// A token as a client presents it.
+pub(crate) struct SimpleToken {
+    secret: TokenSecret,
+    /// The index of the log entry that created the token.
+    pub index: u64,
+}
+
+impl SimpleToken {
+    pub fn parse(token: &[u8]) -> Option<SimpleToken> {
+        let (secret, rest) = token.split_first_chunk()?;
+        let index = str::from_utf8(rest.strip_prefix(b".")?).ok()?.parse().ok()?;
+        Some(SimpleToken { secret: TokenSecret(*secret), index })
+    }
+}
+
+/// The valid tokens of one member, by log index.
+#[derive(Default)]
+pub(crate) struct SimpleTokens {
+    sessions: BTreeMap<u64, Session>,
+    /// How long an unused token stays valid, in ticks.
+    ttl: u64,
+    /// Entries up to this index are replayed from the WAL. Their tokens may have expired long ago.
+    replayed: u64,
+}
+
+struct Session {
+    user: Arc<str>,
+    digest: Vec<u8>,
+    /// The secret, once a request has presented it. Later requests then need no hashing.
+    secret: OnceLock<TokenSecret>,
+    /// The tick of the last use.
+    used: AtomicU64,
+}
+
+impl SimpleTokens {
+    /// Tokens expire when unused for `ttl`. Only entries after index `replayed` create any.
+    pub fn new(ttl: Duration, replayed: u64) -> SimpleTokens {
+        SimpleTokens { sessions: BTreeMap::new(), ttl: ticks(ttl), replayed }
+    }
+
+    /// Adds the token of the entry at `index`, and drops expired ones.
+    pub fn insert(&mut self, index: u64, login: &Login, now: Duration) {
+        if index <= self.replayed {
+            return;
+        }
+        let (now, ttl) = (ticks(now), self.ttl);
+        self.sessions.retain(|_, session| now.saturating_sub(*session.used.get_mut()) <= ttl);
+        if self.sessions.len() >= MAX_TOKENS {
+            let idlest = self.sessions.iter().min_by_key(|(_, session)| session.used.load(Ordering::Relaxed));
+            let idlest = *idlest.expect("the table is full").0;
+            self.sessions.remove(&idlest);
+        }
+        let (user, digest) = (login.name.as_str().into(), login.digest.clone());
+        self.sessions.insert(index, Session { user, digest, secret: OnceLock::new(), used: now.into() });
+    }
+
+    /// The token to return to the client, once the entry for `secret` is applied and unless it was revoked since.
+    pub fn token_of(&self, secret: &TokenSecret) -> Option<String> {
+        let digest = digest(&SHA256, &secret.0);
+        let (index, _) = self.sessions.iter().rev().find(|(_, session)| session.digest == digest.as_ref())?;
+        Some(format!("{}.{index}", secret.0.escape_ascii()))
+    }
+
+    /// The user of a valid token. This use restarts the token's TTL.
+    pub fn user_of(&self, token: &SimpleToken, now: Duration) -> Option<Arc<str>> {
+        let session = self.sessions.get(&token.index)?;
+        let is_genuine = match session.secret.get() {
+            Some(known) => secrets_are_equal(&known.0, &token.secret.0),
+            None => digest(&SHA256, &token.secret.0).as_ref() == session.digest,
+        };
+        let (now, used) = (ticks(now), session.used.load(Ordering::Relaxed));
+        if !is_genuine || now.saturating_sub(used) > self.ttl {
+            return None;
+        }
+        session.secret.get_or_init(|| token.secret);
+        if now > used {
+            session.used.store(now, Ordering::Relaxed);
+        }
+        Some(session.user.clone())
+    }
+
+    /// Revokes the tokens of user `name`.
+    pub fn revoke_user(&mut self, name: &str) {
+        self.sessions.retain(|_, session| *session.user != *name);
+    }
+
+    /// Revokes all tokens.
+    pub fn clear(&mut self) {
+        self.sessions.clear();
+    }
+}
+
+fn ticks(time: Duration) -> u64 {
+    let per_second = u64::from(1000 / TICK_MS);
+    time.as_secs().saturating_mul(per_second).saturating_add(u64::from(time.subsec_millis() / TICK_MS))
+}
+
+/// Compares in a time that does not depend on where the first difference is.
+pub(crate) fn secrets_are_equal(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && std::hint::black_box(a.iter().zip(b).fold(0, |differs, (a, b)| differs | (a ^ b))) == 0
+}

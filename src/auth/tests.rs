@@ -1,0 +1,1 @@
+//! Tests of the auth state and of simple tokens.

@@ -1,0 +1,127 @@
+//! Changes to users and roles, and the permission checks of reads. Writes are checked when they are applied.
+
+use futures_channel::oneshot;
+
+use super::{Handle, RequestError};
+use crate::auth::{Access, AuthChange, AuthError, AuthState, Caller};
+use crate::pb::etcdserverpb::{PeerQuestion, TxnRequest};
+use crate::raft::MemberId;
+use crate::server::message::Input;
+use crate::server::peer::encode_request;
+use crate::server::state::auth::AuthEpoch;
+use crate::server::state::command::Command;
+use crate::server::state::request::Request;
+
+impl Handle {
+    /// Whether auth is enabled in the local state.
+    pub fn auth_enabled(&self) -> bool {
+        self.auth_epoch().is_enabled()
+    }
+
+    /// The auth revision of the local state.
+    pub fn auth_revision(&self) -> u64 {
+        self.read_auth(AuthState::revision)
+    }
+
+    /// A copy of the local users and roles.
+    pub fn auth_state(&self) -> AuthState {
+        self.read_auth(AuthState::clone)
+    }
+
+    /// A value that differs after every change of the local auth state.
+    pub(crate) fn auth_epoch(&self) -> AuthEpoch {
+        self.shared.state.auth.epoch()
+    }
+
+    /// Queries the local auth state. `query` must not call this handle.
+    pub(crate) fn read_auth<T>(&self, query: impl FnOnce(&AuthState) -> T) -> T {
+        query(&self.shared.state.auth.read().state)
+    }
+
+    /// Checks against the local state that `caller` may read a range.
+    ///
+    /// # Errors
+    /// `UserEmpty`, `OldRevision` or `PermissionDenied`.
+    pub fn check_read(&self, caller: &Caller, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+        self.shared.state.auth.check(|auth| auth.check_range(caller, Access::Read, key, range_end))
+    }
+
+    /// Checks against the local state that `caller` may run a transaction.
+    ///
+    /// # Errors
+    /// As [`Handle::check_read`].
+    pub fn check_txn(&self, caller: &Caller, txn: &TxnRequest) -> Result<(), AuthError> {
+        self.shared.state.auth.check(|auth| auth.check_txn(caller, txn, &self.shared.state))
+    }
+
+    /// Checks against the local state that `caller` is authenticated and has `access` to all keys of a lease.
+    pub(crate) fn check_lease(&self, caller: &Caller, access: Access, lease: i64) -> Result<(), AuthError> {
+        let state = &self.shared.state;
+        state.auth.check(|auth| auth.check_user(caller).and_then(|()| auth.check_lease(caller, access, lease, state)))
+    }
+
+    /// Checks against the local state that `caller` has the root role.
+    pub(crate) fn check_root(&self, caller: &Caller) -> Result<(), AuthError> {
+        self.shared.state.auth.check(|auth| auth.check_root(caller))
+    }
+
+    /// Changes users or roles, or enables or disables auth. Returns the store's revision.
+    ///
+    /// # Errors
+    /// As [`Handle::put`], or the reason why the change is invalid or denied. A change that holds a
+    /// plain password is invalid. A cluster's first change fails unless every member confirms that
+    /// it supports auth.
+    pub async fn change_auth(&self, caller: &Caller, change: AuthChange) -> Result<i64, RequestError> {
+        if change.has_plain_password() || matches!(change, AuthChange::Login(_)) {
+            return Err(AuthError::InvalidManagement.into());
+        }
+        if !self.auth_epoch().is_used() {
+            self.read_index().await?;
+        }
+        if !self.auth_epoch().is_used() {
+            // Any auth entry prevents a rollback to an older release, so one without effect is not logged.
+            let mut trial = AuthState::default();
+            trial.apply(caller, &change)?;
+            if !trial.is_used() {
+                return Ok(self.revision());
+            }
+            self.check_members_support_auth().await?;
+        }
+        self.submit_for_revision(Request::new(Command::Auth(Box::new(change)), caller.clone())).await
+    }
+
+    /// Asks every other member, learners included. An older one would exit at the first auth entry.
+    async fn check_members_support_auth(&self) -> Result<(), AuthError> {
+        let question = encode_request(&PeerQuestion { features: true, ..PeerQuestion::default() });
+        let ask = |member: MemberId| {
+            let (responder, answer) = oneshot::channel();
+            self.shared.inbox.push(Input::AskPeer(member, question.clone(), responder));
+            (member, answer)
+        };
+        let others = self.members().into_iter().map(|member| member.id).filter(|id| *id != self.member_id());
+        for (member, answer) in others.map(ask).collect::<Vec<_>>() {
+            match answer.await {
+                Ok(Ok(answer)) if answer.supports_auth => {}
+                Ok(Ok(_)) => return Err(AuthError::MemberTooOld(member.0)),
+                Ok(Err(_)) | Err(_) => return Err(AuthError::MemberUnreachable(member.0)),
+            }
+        }
+        Ok(())
+    }
+
+    /// The caller of the methods that take none. Whoever holds a handle is trusted. While auth is
+    /// unused, no name is needed, and none counts towards `--max-request-bytes`.
+    pub(super) fn trusted_caller(&self) -> Caller {
+        if self.auth_epoch().is_used() { Caller::internal() } else { Caller::anonymous() }
+    }
+
+    /// Denies an anonymous request before it is logged, so that strangers cannot write to the disk.
+    pub(super) async fn check_anonymous(&self, request: &Request) -> Result<(), RequestError> {
+        if self.shared.state.authorize(request).is_err() {
+            // Auth may have been disabled through another member.
+            self.read_index().await?;
+            self.shared.state.authorize(request)?;
+        }
+        Ok(())
+    }
+}
