@@ -131,7 +131,7 @@ pub fn client_output(outcome: &str) -> String {
         text = if errors.is_empty() { format!("<help>\n{code}\n") } else { format!("[stderr]\n{errors}{code}\n") };
     }
     // Drop the stderr marker if stderr held only log lines.
-    text.replace("[stderr]\n[exit", "[exit")
+    text.replace("[stderr]\n[exit", "[exit").replace("[stderr]\n[killed", "[killed")
 }
 
 /// Sorts the lines, for output in which two watches interleave arbitrarily.

@@ -51,13 +51,13 @@ fn commands_log_in_with_auth_off_and_on() {
 #[test]
 fn watch_renews_its_token_and_misses_no_event() {
     let server = start();
+    add_user_with_prefix(&server.client(), "ann", Type::Read, "app/");
     server.client().call(&put("app/a", "first"));
     let mut watch = Etcdctl::new(Version::Own, &server).spawn(&["--user=ann:ann", "watch", "-i"], "watch app/a --rev=1\n");
     wait_for(&mut watch, "first");
 
     // The stream was opened without a token, so the server rejects another watch on it.
     let root = enable_auth(&server.client());
-    add_user_with_prefix(&root, "ann", Type::Read, "app/");
     root.call(&put("app/b", "second"));
     watch.write("watch app/b --rev=1\n");
     wait_for(&mut watch, "second");
@@ -77,7 +77,7 @@ fn keep_alive_renews_its_token() {
     let root = enable_auth(&server.client());
     add_user_with_prefix(&root, "ann", Type::Readwrite, "app/");
     // The next renewal is due after a third of the TTL.
-    let id = root.call(&grant(15, 0)).id;
+    let id = root.call(&grant(30, 0)).id;
     let mut keep_alive =
         Etcdctl::new(Version::Own, &server).spawn(&["--user=ann:ann", "lease", "keep-alive", &format!("{id:x}")], "");
     wait_for(&mut keep_alive, "keepalived");

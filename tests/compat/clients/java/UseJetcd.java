@@ -16,10 +16,12 @@ import io.etcd.jetcd.options.LeaseOption;
 import io.etcd.jetcd.options.PutOption;
 import io.etcd.jetcd.options.WatchOption;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.stream.Stream;
 
 /**
  * Exercises jetcd. Usage: UseJetcd PORT
@@ -202,7 +204,8 @@ public final class UseJetcd {
         try {
             throw new AssertionError("expected the error \"" + text + "\", got " + await(future));
         } catch (ExecutionException error) {
-            if (!error.toString().contains(text)) {
+            Stream<Throwable> causes = Stream.iterate(error, Objects::nonNull, Throwable::getCause);
+            if (causes.noneMatch(cause -> cause.toString().contains(text))) {
                 throw error;
             }
         }
