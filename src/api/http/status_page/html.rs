@@ -58,8 +58,8 @@ fn header(status: &MemberStatus, name: &str, page: &mut String) {
         "<header><h1>{name}</h1><p>{role} of {}</p><b class=\"{class}\">{health}</b></header>",
         members_count(status)
     );
-    for error in &status.errors {
-        _ = writeln!(page, "<p class=\"alarm\">{}</p>", escaped(error));
+    for problem in status.errors.iter().chain(&status.warnings) {
+        _ = writeln!(page, "<p class=\"alarm\">{}</p>", escaped(problem));
     }
 }
 

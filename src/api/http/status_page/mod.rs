@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use super::{HttpEndpoints, PLAIN_TEXT, respond};
 use crate::config::value::format_bytes;
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
+use crate::net::tls::expiry_warnings;
 use crate::rpc::service::Body;
 use crate::server::Handle;
 
@@ -48,6 +49,8 @@ pub struct MemberStatus {
     pub wal_bytes: u64,
     /// Active alarms and other errors, with etcd's texts.
     pub errors: Vec<String>,
+    /// Problems that do not make the member unhealthy, such as a certificate that expires soon.
+    pub warnings: Vec<String>,
     /// Writes during the last 24 hours.
     pub written: WriteStats,
     /// WAL sync latency: each bucket's upper bound in seconds and its non-cumulative count.
@@ -90,6 +93,7 @@ impl MemberStatus {
             revision: stats.current,
             keys: stats.keys as u64,
             wal_bytes: server.wal_bytes(),
+            warnings: expiry_warnings(),
             written: server.written(),
             syncs: bucket_counts(&metrics::WAL_FSYNC.values()),
             backups: metrics::BACKUPS.status(),
@@ -243,6 +247,7 @@ pub mod tests {
             quota_bytes: 2_147_483_648,
             wal_bytes: 8_400_000,
             errors: Vec::new(),
+            warnings: Vec::new(),
             written: WriteStats {
                 time: Duration::from_secs(7200),
                 bytes: vec![30_000_000, 20_000_000],
@@ -277,6 +282,15 @@ pub mod tests {
     fn durations_are_formatted() {
         assert_eq!([5, 90, 90_000].map(|seconds| span(Duration::from_secs(seconds))), ["5 s", "1 min", "25 h"]);
         assert_eq!(["0.001", "0.512", "1.024", "+Inf"].map(milliseconds), ["1 ms", "512 ms", "1.024 s", "+Inf"]);
+    }
+
+    #[test]
+    fn warnings_leave_the_member_healthy() {
+        let status = MemberStatus { warnings: vec!["the certificate <a> expires".into()], ..sample() };
+        assert!(text::write(&status).contains("health    healthy\nwarning   the certificate <a> expires\n"));
+        assert!(json::write(&status).contains(r#""errors":[],"warnings":["the certificate"#));
+        let page = html::write(&status);
+        assert!(page.contains(">healthy<") && page.contains("the certificate &lt;a&gt; expires"), "{page}");
     }
 
     #[test]

@@ -13,6 +13,9 @@ pub fn write(status: &MemberStatus) -> String {
     let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<10}{value}");
     line("member", format!("{} ({:x})", status.name(), status.member));
     line("health", if status.errors.is_empty() { "healthy".to_owned() } else { status.errors.join("; ") });
+    for warning in &status.warnings {
+        line("warning", warning.clone());
+    }
     for row in &status.members {
         let role = match row.id {
             id if id == status.leader => "leader",
