@@ -18,6 +18,7 @@ mod redirect;
 mod status_page;
 #[cfg(test)]
 mod tests;
+mod vars;
 mod version;
 
 use std::borrow::Cow;
@@ -40,6 +41,7 @@ use crate::server::Handle;
 use access::Access;
 use gateway::Gateway;
 use status_page::MemberStatus;
+use vars::RaftStatus;
 
 pub use peers::PeerEndpoints;
 
@@ -55,6 +57,8 @@ trait ServerView: Send + Sync + 'static {
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), Error>>;
     /// Collects the data for `/status`. May block briefly.
     fn member_status(&self) -> MemberStatus;
+    /// Collects the data for `/debug/vars`. May block briefly.
+    fn raft_status(&self) -> Option<RaftStatus>;
     /// Writes the metrics that are computed at scrape time. May block briefly.
     fn state_metrics(&self, text: &mut Text);
 }
@@ -87,6 +91,10 @@ impl ServerView for Handle {
 
     fn member_status(&self) -> MemberStatus {
         MemberStatus::of(self)
+    }
+
+    fn raft_status(&self) -> Option<RaftStatus> {
+        RaftStatus::of(self)
     }
 
     fn state_metrics(&self, text: &mut Text) {
@@ -150,6 +158,8 @@ impl HttpEndpoints {
         } else {
             match path(request).as_ref() {
                 "/version" => only_get(request, || version::respond(self.server.cluster_version().as_deref())),
+                "/debug/vars" if request.method() == Method::GET => vars::serve(self).await,
+                "/debug/vars" => method_not_allowed(),
                 "/v3" if self.gateway.is_some() => redirect::to_path(request, "/v3/".to_owned()).unwrap_or_else(not_found),
                 _ => self.route_common(request).await,
             }

@@ -57,6 +57,10 @@ impl ServerView for Fake {
         status_page::tests::sample()
     }
 
+    fn raft_status(&self) -> Option<RaftStatus> {
+        None
+    }
+
     fn state_metrics(&self, text: &mut Text) {
         text.value("a_figure", "Of the fake.", 1.0);
     }
