@@ -40,6 +40,11 @@ fn grpc_framing() {
 }
 
 #[test]
+fn json_gateway() {
+    replay_and_mutate("gateway");
+}
+
+#[test]
 fn http1_requests() {
     replay_and_mutate("http1");
 }

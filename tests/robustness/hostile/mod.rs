@@ -13,6 +13,7 @@ mod calls;
 mod connections;
 mod footprint;
 mod frames;
+mod gateway;
 mod half_open;
 mod headers;
 mod http1;

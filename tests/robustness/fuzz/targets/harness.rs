@@ -313,6 +313,16 @@ impl Connection<'_> {
         }
     }
 
+    /// Waits briefly for the first output, for calls that [`Connection::settle`] does not count.
+    pub fn await_output(&mut self) {
+        let started = Instant::now();
+        self.run();
+        while self.reads && self.received.is_empty() && started.elapsed() < SETTLE_TIMEOUT {
+            thread::yield_now();
+            self.run();
+        }
+    }
+
     /// Closes the connection from the client's side, asserts that all its tasks finish, and returns
     /// the bytes received.
     pub fn close(mut self) -> Vec<u8> {

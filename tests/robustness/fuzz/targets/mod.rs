@@ -9,6 +9,7 @@ mod checkpoint;
 mod data_dir;
 mod flags;
 mod frames;
+mod gateway;
 mod harness;
 mod http1;
 mod http2;
@@ -39,6 +40,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "checkpoint", run: checkpoint::run },
     Target { name: "flags", run: flags::run },
     Target { name: "frames", run: frames::run },
+    Target { name: "gateway", run: gateway::run },
     Target { name: "http1", run: http1::run },
     Target { name: "http2", run: http2::run },
     Target { name: "log", run: log::run },
