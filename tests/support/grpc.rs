@@ -327,6 +327,21 @@ impl Client {
         })
     }
 
+    /// Starts a plain request over HTTP/2, and leaves its body open.
+    #[track_caller]
+    pub fn start_plain(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+    ) -> (h2::SendStream<Bytes>, h2::client::ResponseFuture) {
+        let request = Request::builder().method(method).uri(format!("{}://{}{path}", self.scheme, self.authority));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let mut send = block_on(path, self.send.clone().ready()).unwrap();
+        let (response, body) = send.send_request(request.body(()).unwrap(), false).unwrap();
+        (body, response)
+    }
+
     /// Starts a call and resets it before sending a body.
     #[track_caller]
     pub fn start_and_reset(&self, path: &str) {
