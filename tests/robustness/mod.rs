@@ -1,6 +1,6 @@
 //! Malformed input, misbehaving clients, resource limits and the cost of a request.
 
 mod costs;
-mod fuzz;
+pub mod fuzz;
 mod hostile;
 mod limits;

@@ -4,7 +4,7 @@
 //! The corpus is in `tests/robustness/fuzz/corpus/<target>/`. An input that found a bug is named
 //! after the bug. The others were selected for coverage.
 
-mod targets;
+pub mod targets;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,6 +27,11 @@ fn grpc_calls() {
 #[test]
 fn checkpoint_file() {
     replay_and_mutate("checkpoint");
+}
+
+#[test]
+fn etcd_directory() {
+    replay_and_mutate("etcd_directory");
 }
 
 #[test]

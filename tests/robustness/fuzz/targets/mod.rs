@@ -7,6 +7,8 @@
 mod calls;
 mod checkpoint;
 mod data_dir;
+mod etcd_directory;
+pub mod etcd_files;
 mod flags;
 mod frames;
 mod gateway;
@@ -38,6 +40,7 @@ pub struct Target {
 pub const TARGETS: &[Target] = &[
     Target { name: "calls", run: calls::run },
     Target { name: "checkpoint", run: checkpoint::run },
+    Target { name: "etcd_directory", run: etcd_directory::run },
     Target { name: "flags", run: flags::run },
     Target { name: "frames", run: frames::run },
     Target { name: "gateway", run: gateway::run },

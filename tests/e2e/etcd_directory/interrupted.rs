@@ -1,0 +1,105 @@
+//! A conversion is killed before each of its syncs, links, renames and removals in turn.
+//!
+//! An `LD_PRELOAD` library (`interrupt.c`) does that, so these tests use the dynamically linked binary that cargo builds.
+
+use bramble::pb::etcdserverpb::DefragmentRequest;
+use tempfile::TempDir;
+
+use super::*;
+use crate::support::dataset::{dump, hash};
+use crate::support::requests::put;
+
+const CONVERTED: &str = "converted etcd's data directory";
+
+/// The directory of a killed etcd, and the library.
+struct Rig {
+    etcd: Server,
+    expected: (u32, i64, i64),
+    library: PathBuf,
+    _dir: TempDir,
+}
+
+impl Rig {
+    fn new() -> Rig {
+        let dir = tempfile::tempdir().unwrap();
+        let (library, source) = (dir.path().join("interrupt.so"), "tests/e2e/etcd_directory/interrupt.c");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
+        run(Path::new("cc"), &["-shared", "-fPIC", "-o", library.to_str().unwrap(), source.to_str().unwrap()]).success();
+        let mut etcd = populated("etcd", &RARE_COMMITS);
+        let expected = hash(&etcd.client());
+        etcd.kill();
+        Rig { etcd, expected, library, _dir: dir }
+    }
+
+    /// Converts a copy of the directory, with a kill before `step`. Returns the stopped server and its log.
+    fn convert(&self, step: usize) -> (Server, String) {
+        let target = Server::builder().prepare();
+        copy_dir(self.etcd.data_dir(), target.data_dir());
+        let builder = Server::builder().binary(env!("CARGO_BIN_EXE_bramble").into()).data_dir(target.data_dir().to_owned());
+        let mut server = builder.env("LD_PRELOAD", &self.library).env("KILL_AT", step.to_string()).prepare();
+        server.spawn();
+        until("the kill or the end of the conversion", || {
+            (server.has_exited() || server.log().contains(CONVERTED)).then_some(())
+        });
+        server.kill();
+        (target, server.log())
+    }
+}
+
+#[test]
+fn every_interruption_keeps_the_original_and_is_completed() {
+    let rig = Rig::new();
+    let original = fs::read(rig.etcd.data_dir().join("member/snap/db")).unwrap();
+    let wal = |server: &Server| {
+        let files = fingerprint(&server.data_dir().join("member/wal")).into_iter();
+        files.filter(|(path, _)| path.parent().unwrap().ends_with("wal")).map(|(_, stamp)| stamp).collect::<Vec<_>>()
+    };
+    for step in 1.. {
+        let (mut server, log) = rig.convert(step);
+        let snap = server.data_dir().join("member/snap");
+        let is_original = |name| fs::read(snap.join(name)).is_ok_and(|bytes| bytes == original);
+        assert!(is_original("db") || is_original("db.etcd"), "step {step}");
+        server.restart();
+        assert_eq!(hash(&server.client()), rig.expected, "step {step}");
+        assert!(is_original("db.etcd") && wal(&server) == wal(&rig.etcd), "step {step}");
+        if log.contains(CONVERTED) {
+            return assert!(step > 6, "the library missed the calls");
+        }
+    }
+}
+
+/// A power cut may undo whatever has not been synced, so all that the new checkpoint needs is synced before its rename.
+#[test]
+fn commit_follows_the_syncs_and_etcd_runs_until_then() {
+    let rig = Rig::new();
+    let (server, log) = rig.convert(0);
+    let member = format!("{}/member/", server.data_dir().display());
+    let steps: Vec<String> = log.lines().filter_map(|line| Some(line.strip_prefix("step: ")?.replace(&member, ""))).collect();
+    let commit = steps.iter().position(|step| step == "rename snap/db").unwrap();
+    let orders = [
+        &["sync snap/db.1.new"][..],
+        &["create wal/1", "sync wal"],
+        &["rename wal/1/0000000000000001.wal", "sync wal/1"],
+        &["link snap/db.etcd", "sync snap"],
+    ];
+    for order in orders {
+        let mut before = steps[..commit].iter();
+        assert!(order.iter().all(|wanted| before.any(|step| step == wanted)), "{order:?} in {steps:?}");
+    }
+    assert_eq!(steps[commit + 1], "sync snap");
+
+    let (mut server, _) = rig.convert(commit + 1);
+    server.set_binary(oracle("etcd"));
+    server.restart();
+    assert_eq!(hash(&server.client()), rig.expected);
+    // Defragmentation replaces the file, so the link from the first attempt is outdated.
+    server.client().call(&put("later", "write"));
+    server.client().call(&DefragmentRequest {});
+    let expected = dump(&server.client());
+    server.kill();
+    let snap = server.data_dir().join("member/snap");
+    let original = fs::read(snap.join("db")).unwrap();
+    switch(&mut server);
+    assert_eq!(dump(&server.client()), expected);
+    assert!(fs::read(snap.join("db.etcd")).unwrap() == original);
+}
