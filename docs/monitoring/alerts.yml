@@ -60,3 +60,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has had no good backup for {{ $value | humanizeDuration }}"
+      - alert: BrambleCertificateExpiring
+        expr: bramble_certificate_expiry_timestamp_seconds{job=~"bramble.*"} - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days"

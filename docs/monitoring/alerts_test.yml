@@ -103,3 +103,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: bramble-etcd, instance: pi1}
             exp_annotations: {summary: "pi1 has had no good backup for 2h 20m 0s"}
+  - interval: 1m
+    input_series:
+      - {series: 'bramble_certificate_expiry_timestamp_seconds{job="bramble-etcd", instance="pi1", file="a.crt"}', values: "2000000x30"}
+      - {series: 'bramble_certificate_expiry_timestamp_seconds{job="bramble-etcd", instance="pi1", file="b.crt"}', values: "3000000x30"}
+    alert_rule_test:
+      - alertname: BrambleCertificateExpiring
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1, file: a.crt}
+            exp_annotations: {summary: "a.crt on pi1 expires within 30 days"}

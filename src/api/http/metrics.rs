@@ -62,12 +62,23 @@ fn write(server: &Arc<dyn ServerView>, features: &[Feature]) -> String {
     probes::families(&mut text);
     crate::api::metrics::families(&mut text);
     process::families(&mut text);
+    certificates(&mut text);
     text.gauge("promhttp_metric_handler_requests_in_flight", "Scrapes in progress.", &SCRAPES_IN_FLIGHT);
     // A scrape cannot fail, but dashboards query the error codes too.
     let scrapes = [([("code", "200")], SCRAPES.get() as f64), ([("code", "500")], 0.0), ([("code", "503")], 0.0)];
     let scrapes = scrapes.iter().map(|(labels, count)| (&labels[..], *count));
     text.counters("promhttp_metric_handler_requests_total", "Scrapes served, by HTTP status.", scrapes);
     text.finish()
+}
+
+fn certificates(text: &mut Text) {
+    let expiries = crate::net::tls::expiries();
+    let labels: Vec<[Label<'_>; 3]> = expiries
+        .iter()
+        .map(|expiry| [("file", &*expiry.file), ("serial", &*expiry.serial), ("subject", &*expiry.subject)])
+        .collect();
+    let samples = labels.iter().zip(&expiries).map(|(labels, expiry)| (&labels[..], expiry.not_after as f64));
+    text.values("bramble_certificate_expiry_timestamp_seconds", "When a certificate or CA expires, in Unix time.", samples);
 }
 
 fn compress(text: &[u8]) -> Vec<u8> {
