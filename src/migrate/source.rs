@@ -7,14 +7,18 @@ use std::path::{Path, PathBuf};
 use super::kine::Kine;
 use super::snapshot::Snapshot;
 use super::survey::Survey;
-use super::{Summary, sqlite};
-use crate::backup::{Progress, Staging, Verified, new_cluster};
+use super::{Summary, etcd, sqlite};
+use crate::backup::{Imported, Progress, Staging, Verified, new_cluster};
 use crate::config::Config;
 use crate::error::Fault;
+use crate::server::Member;
 use crate::server::offline::CheckpointBuilder;
 
 /// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
 const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
+
+/// Writes a source's rows to a checkpoint, and returns the rest of the state for a cluster of the given members.
+type Import<'a> = &'a dyn Fn(Vec<Member>, &mut CheckpointBuilder) -> Result<Imported, Fault>;
 
 /// The kind of a source, and its path.
 pub(super) enum Location {
@@ -74,6 +78,7 @@ impl Location {
 
 /// A source that has been read once and found usable.
 pub(super) enum Source {
+    Etcd(Box<etcd::Source>),
     Snapshot(Snapshot, Survey),
     Kine(Kine, Survey),
 }
@@ -83,18 +88,23 @@ impl Source {
     pub fn open(
         location: &Location,
         wal_dir: Option<&Path>,
-        _config: &Config,
+        config: &Config,
         scratch: &Path,
         progress: Progress<'_>,
     ) -> Result<(Source, Summary), Fault> {
         match location {
-            Location::EtcdDirectory(_) => Err(Fault::new("it is a data directory of etcd")),
+            Location::EtcdDirectory(dir) => {
+                let etcd = etcd::Source::open(dir, wal_dir, config)?;
+                etcd.check_peers_stopped(config)?;
+                let summary = etcd.inspect(progress)?;
+                Ok((Source::Etcd(Box::new(etcd)), summary))
+            }
             _ if wal_dir.is_some() => Err(Fault::new("--from-wal-dir applies only to a data directory of etcd")),
             Location::Snapshot(path) => {
                 let snapshot = Snapshot::open(path, scratch, progress)?;
                 let survey = snapshot.survey(progress)?;
-                let note = "a snapshot lacks the writes made after it was taken. If there were any, create the file `restored` \
-                            in the data directory before the first start, so that the server skips their revisions";
+                let note = "a snapshot lacks the writes made after it was taken. If clients have seen any, use \
+                            `bramble snapshot restore --bump-revision` instead, or they will miss changes";
                 let summary = survey.summary("etcd snapshot", vec![note.to_owned()]);
                 Ok((Source::Snapshot(snapshot, survey), summary))
             }
@@ -117,19 +127,24 @@ impl Source {
         progress: Progress<'_>,
     ) -> Result<Vec<String>, Fault> {
         let db = staging.member.join("snap/db");
-        let (identity, members) = new_cluster(config)?;
-        let mut checkpoint = CheckpointBuilder::create(&db, store_bytes)?;
-        let imported = match self {
-            Source::Snapshot(snapshot, _) => snapshot.import(members, &mut checkpoint, progress)?,
-            Source::Kine(kine, _) => kine.import(members, &mut checkpoint, progress)?,
+        let found_cluster = |import: Import<'_>| {
+            let (identity, members) = new_cluster(config)?;
+            let mut checkpoint = CheckpointBuilder::create(&db, store_bytes)?;
+            let Imported { state, warnings } = import(members, &mut checkpoint)?;
+            checkpoint.install(state, identity, &staging.wal).map(|_| warnings)
         };
-        checkpoint.install(imported.state, identity, &staging.wal)?;
-        Ok(imported.warnings)
+        match self {
+            Source::Etcd(etcd) => etcd.convert(&db, &staging.wal, progress),
+            Source::Snapshot(snapshot, _) => found_cluster(&|members, checkpoint| snapshot.import(members, checkpoint, progress)),
+            Source::Kine(kine, _) => found_cluster(&|members, checkpoint| kine.import(members, checkpoint, progress)),
+        }
     }
 
     /// Fails unless `converted` has the contents of the source.
     pub fn compare(&self, converted: &mut Verified, progress: Progress<'_>) -> Result<(), Fault> {
         match self {
+            // Its conversion includes the comparison.
+            Source::Etcd(_) => Ok(()),
             Source::Snapshot(_, survey) => survey.compare(converted, progress),
             Source::Kine(kine, survey) => survey.compare(converted, progress).and_then(|()| kine.check_unchanged()),
         }

@@ -5,51 +5,27 @@ use std::path::Path;
 use crate::config::value::format_bytes;
 use crate::error::Fault;
 use crate::host::free_bytes;
-use crate::mvcc::Revision;
 
 /// Disk space needed beside the checkpoint: the WAL's segments, and the reserve below which the server rejects writes.
 const EXTRA_BYTES: u64 = 32 << 20;
-/// LMDB's page header.
-const PAGE_HEADER_BYTES: u64 = 16;
-/// LMDB's cost per row in a leaf page: a pointer, a node header and the key.
-const NODE_BYTES: u64 = 2 + 8 + Revision::KEY_BYTES as u64;
+/// The checkpoint's cost per row: LMDB's node, the key and the checksum.
+const ROW_OVERHEAD_BYTES: u64 = 28;
 
-/// The LMDB pages that rows take when they are appended in order.
+/// The size of a checkpoint with the rows counted so far.
+#[derive(Default)]
 pub(super) struct Footprint {
-    page_bytes: u64,
-    leaf_pages: u64,
-    overflow_pages: u64,
-    /// Free bytes in the last leaf page.
-    leaf_free: u64,
-}
-
-impl Default for Footprint {
-    fn default() -> Footprint {
-        // LMDB uses the system's page size, up to 32 KiB.
-        Footprint { page_bytes: rustix::param::page_size().min(32 << 10) as u64, leaf_pages: 0, overflow_pages: 0, leaf_free: 0 }
-    }
+    row_bytes: u64,
 }
 
 impl Footprint {
     /// Counts a row whose encoding has `row_bytes`.
     pub fn add_row(&mut self, row_bytes: usize) {
-        let (row_bytes, capacity) = (row_bytes as u64, self.page_bytes - PAGE_HEADER_BYTES);
-        let mut node = (NODE_BYTES + row_bytes).next_multiple_of(2);
-        if node > capacity / 2 {
-            // A leaf holds at least two nodes. A larger row gets pages of its own, and the node holds their number.
-            self.overflow_pages += (PAGE_HEADER_BYTES + row_bytes).div_ceil(self.page_bytes);
-            node = NODE_BYTES + 8;
-        }
-        if node > self.leaf_free {
-            self.leaf_pages += 1;
-            self.leaf_free = capacity;
-        }
-        self.leaf_free -= node;
+        self.row_bytes += row_bytes as u64 + ROW_OVERHEAD_BYTES;
     }
 
-    /// The size of all pages, including one branch page per hundred leaves.
+    /// The backend splits rows to fill its pages, so page headers, parts and branch pages add only about 4%.
     pub fn bytes(&self) -> u64 {
-        (self.leaf_pages + self.leaf_pages.div_ceil(100) + self.overflow_pages) * self.page_bytes
+        self.row_bytes + self.row_bytes / 25
     }
 }
 
