@@ -11,6 +11,7 @@ mod members;
 mod new_pod;
 mod restore;
 mod scenario;
+mod switch;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -52,12 +52,34 @@ impl ControlPlane {
     /// Starts the components on a store. Waits until the apiserver is ready and the other two hold
     /// their leases.
     pub fn start<'s>(store: impl Into<Store<'s>>) -> ControlPlane {
-        let (store, dir) = (store.into(), tempfile::Builder::new().prefix("bramble-kube-").tempdir().unwrap());
-        let files = Files::write(dir.path(), &store);
-        let kubectl = Kubectl::new(dir.path(), files.kubeconfig("admin"));
-        let mut plane = ControlPlane { kubectl, components: Vec::new(), files, _dir: dir };
+        let store = store.into();
+        let mut plane = ControlPlane::prepare(&store);
         plane.start_components(&store);
         plane
+    }
+
+    /// Starts only the apiserver, with additional flags, and waits until it is ready.
+    pub fn start_apiserver_only(store: &Store<'_>, flags: &[&str]) -> ControlPlane {
+        let mut plane = ControlPlane::prepare(store);
+        plane.start_apiserver(store, flags);
+        plane
+    }
+
+    fn prepare(store: &Store<'_>) -> ControlPlane {
+        let dir = tempfile::Builder::new().prefix("bramble-kube-").tempdir().unwrap();
+        let files = Files::write(dir.path(), store);
+        let kubectl = Kubectl::new(dir.path(), files.kubeconfig("admin"));
+        ControlPlane { kubectl, components: Vec::new(), files, _dir: dir }
+    }
+
+    fn start_apiserver(&mut self, store: &Store<'_>, flags: &[&str]) {
+        let (name, mut command) = self.files.apiserver(store);
+        command.args(flags);
+        self.run((name, command));
+        until("the apiserver to be ready", || {
+            self.assert_running();
+            self.kubectl.try_raw("/readyz").filter(|body| body == "ok")
+        });
     }
 
     /// Kills all components.
@@ -67,11 +89,7 @@ impl ControlPlane {
 
     /// Starts the components with the existing certificates and keys.
     pub fn start_components(&mut self, store: &Store<'_>) {
-        self.run(self.files.apiserver(store));
-        until("the apiserver to be ready", || {
-            self.assert_running();
-            self.kubectl.try_raw("/readyz").filter(|body| body == "ok")
-        });
+        self.start_apiserver(store, &[]);
         for name in CONTROLLERS {
             self.run(self.files.controller(name));
         }

@@ -1,0 +1,149 @@
+//! Sources, targets and flags that `migrate` refuses.
+
+use std::fs::{self, File};
+
+use bramble::config::{self, Command, Program};
+use bramble::migrate::Options;
+use rustix::fs::{FlockOperation, fcntl_lock};
+
+use super::fixtures::{Fixture, edit};
+use super::{assert_refused, fingerprint, migrate};
+use crate::support::command::run;
+use crate::support::{Server, under_test};
+
+const PAGE_BYTES: usize = 4096;
+/// The offset of page 2, the interior page at the root of the table `kine`.
+const ROOT: usize = PAGE_BYTES;
+
+/// A change to a file, and the error that it must cause.
+type Defect = (fn(&mut Vec<u8>), &'static str);
+
+/// The offset of the root's last child, which is a leaf.
+fn last_leaf(file: &[u8]) -> usize {
+    (u32::from_be_bytes(file[ROOT + 8..ROOT + 12].try_into().unwrap()) as usize - 1) * PAGE_BYTES
+}
+
+/// Replaces the first occurrence of `old` with `new`, which has the same length.
+fn replace(file: &mut [u8], old: &[u8], new: &[u8]) {
+    let offset = file.windows(old.len()).position(|window| window == old).unwrap();
+    file[offset..offset + new.len()].copy_from_slice(new);
+}
+
+#[test]
+fn corrupt_or_unknown_database() {
+    let defects: [Defect; 11] = [
+        (|file| file.truncate(file.len() - PAGE_BYTES), "corrupt: it is truncated"),
+        (|file| file.truncate(50), "is truncated"),
+        (|file| file[16] = 3, "its page size is invalid"),
+        (|file| file[19] = 3, "unknown SQLite format version 3"),
+        (|file| file[ROOT + 8..ROOT + 12].copy_from_slice(&2_u32.to_be_bytes()), "it refers to page 2 twice"),
+        (|file| file[ROOT + 8] = 0xff, "which does not exist"),
+        (|file| file[ROOT..ROOT + PAGE_BYTES].fill(0), "page 2 is malformed"),
+        // One cell fewer would silently drop rows.
+        (|file| file[ROOT + 4] -= 1, "page 2 is malformed"),
+        (|file| file[ROOT + 12..ROOT + 16].rotate_left(2), "is out of order"),
+        (|file| replace(file, b"tablekinekine", b"tablekindkind"), "without the table `kine`"),
+        (|file| replace(file, b"created INTEGER", b"changed INTEGER"), "has an unknown schema"),
+    ];
+    for (change, cause) in defects {
+        let fixture = Fixture::clean();
+        edit(&fixture.database, change);
+        assert_refused(&fixture.database, &[], cause);
+    }
+    let fixture = Fixture::clean();
+    edit(&fixture.database, |file| {
+        let leaf = last_leaf(file);
+        let cell = leaf + usize::from(u16::from_be_bytes([file[leaf + 8], file[leaf + 9]]));
+        // A record of 2^64 - 1 bytes.
+        file[cell..cell + 9].fill(0xff);
+    });
+    assert_refused(&fixture.database, &[], "is malformed");
+}
+
+#[test]
+fn corrupt_wal() {
+    let defects: [Defect; 3] = [
+        (|wal| wal[20] ^= 1, "its header is invalid"),
+        (|wal| wal[32 + 24 + 500] ^= 1, "committed transactions follow the invalid frame at byte 32"),
+        (|wal| wal[32 + 8] ^= 1, "committed transactions follow the invalid frame at byte 32"),
+    ];
+    for (change, cause) in defects {
+        let fixture = Fixture::killed();
+        edit(&fixture.wal, change);
+        assert_refused(&fixture.database, &[], cause);
+    }
+}
+
+#[test]
+fn hot_rollback_journal() {
+    let fixture = Fixture::clean();
+    let journal = fixture.database.with_extension("db-journal");
+    fs::write(&journal, b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7").unwrap();
+    assert_refused(&fixture.database, &[], "hot rollback journal");
+    fs::write(&journal, [0; 28]).unwrap();
+    migrate(&fixture.database, &Server::builder().prepare(), &["--dry-run"]).success();
+}
+
+#[test]
+fn database_in_use() {
+    let fixture = Fixture::killed();
+    let connection = File::open(&fixture.database).unwrap();
+    fcntl_lock(&connection, FlockOperation::LockShared).unwrap();
+    assert_refused(&fixture.database, &[], &format!("in use by process {}. Stop k3s", std::process::id()));
+}
+
+#[test]
+fn database_that_changes_during_the_migration() {
+    let (fixture, server) = (Fixture::clean(), Server::builder().prepare());
+    let args = [format!("--data-dir={}", server.data_dir().display())];
+    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
+    let options = Options { from: fixture.database.clone(), ..Options::default() };
+    let interfere = |change: &dyn Fn()| {
+        let progress = |step, _, _| (step == "Converting").then(change).unwrap_or_default();
+        let fault = bramble::migrate::migrate(&options, &config, &progress).unwrap_err();
+        assert!(!server.data_dir().exists());
+        fault.to_string()
+    };
+    assert!(interfere(&|| fs::write(&fixture.wal, "").unwrap()).contains("it changed while it was read"));
+    let mut altered = fs::read(&fixture.database).unwrap();
+    // Within the value of the bootstrap key.
+    replace(&mut altered, &[200, 201, 202, 203], &[0; 4]);
+    let cause = interfere(&|| fs::write(&fixture.database, &altered).unwrap());
+    assert!(cause.contains("differs from the source in its key-values"), "{cause}");
+}
+
+#[test]
+fn unknown_source() {
+    let fixture = Fixture::killed();
+    let dir = fixture.dir.path();
+    assert_refused(&dir.join("missing"), &[], "No such file or directory");
+    assert_refused(&fixture.wal, &[], "not an etcd snapshot");
+    fs::create_dir_all(dir.join("db/etcd/member/snap")).unwrap();
+    assert_refused(dir, &[], "it holds both");
+    assert_refused(&dir.join("db/etcd/member/snap"), &[], "holds neither etcd's member/snap nor k3s's state.db");
+}
+
+#[test]
+fn data_above_the_quota() {
+    assert_refused(&Fixture::clean().database, &["--quota-backend-bytes=50000"], "exceeds the quota of 50 kB");
+}
+
+#[test]
+fn target_with_data() {
+    let (fixture, mut server) = (Fixture::clean(), Server::start());
+    server.terminate();
+    let before = fingerprint(server.data_dir());
+    for flags in [&["--dry-run"][..], &[]] {
+        migrate(&fixture.database, &server, flags).failure(1, "it contains \"member\"");
+    }
+    migrate(server.data_dir(), &server, &[]).failure(1, "--data-dir is the source itself");
+    assert_eq!(fingerprint(server.data_dir()), before);
+}
+
+#[test]
+fn bad_flags() {
+    let fixture = Fixture::clean();
+    run(&under_test(), &["migrate", "state.db"]).failure(128, "requires --from PATH and --data-dir DIR");
+    assert_refused(&fixture.database, &["--name=other"], "couldn't find local name");
+    assert_refused(&fixture.database, &["--from-wal-dir=wal"], "applies only to a data directory of etcd");
+}

@@ -1,0 +1,110 @@
+//! Migrations from kine's SQLite file that succeed.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+
+use bramble::pb::etcdserverpb::{LeaseTimeToLiveRequest, MemberListRequest, StatusRequest};
+
+use super::fixtures::{Fixture, edit};
+use super::history::{COMPACT_REV_KEY, assert_same, compact_like_apiserver, dump};
+use super::{fingerprint, migrate, migrated};
+use crate::support::kubernetes::kine::BOOTSTRAP_KEY;
+use crate::support::requests::*;
+use crate::support::server::Ports;
+use crate::support::{Server, dataset, skipped};
+
+#[test]
+fn every_revision_and_event_is_kept() {
+    for fixture in [Fixture::clean(), Fixture::killed()] {
+        assert_same(&dump(&migrated(&fixture.database).client()), &fixture.expected);
+    }
+}
+
+#[test]
+fn clients_continue_where_they_were() {
+    let fixture = Fixture::killed();
+    let server = migrated(fixture.dir.path());
+    let client = server.client();
+    let before = client.call(&everything());
+    assert!(before.kvs.iter().filter(|kv| kv.create_revision == kv.mod_revision).all(|kv| kv.version == 1));
+    assert!(before.kvs.iter().any(|kv| kv.version > 2));
+    assert_eq!(client.call(&key(BOOTSTRAP_KEY)).kvs[0].value.len(), 9000);
+
+    // kube-apiserver reuses a lease id that kine gave it.
+    assert_eq!(client.call(&put_leased("/registry/events/new", "1", 3600)).revision(), before.revision() + 1);
+    let lease = client.call(&LeaseTimeToLiveRequest { id: 3600, keys: true });
+    assert_eq!((lease.granted_ttl, lease.keys.len()), (3600, before.kvs.iter().filter(|kv| kv.lease == 3600).count() + 1));
+
+    compact_like_apiserver(&client, before.revision());
+    assert_eq!(client.call(&key(COMPACT_REV_KEY)).kvs[0].version, 3);
+}
+
+#[test]
+fn report_has_the_counts_and_the_next_step() {
+    let (fixture, mut server) = (Fixture::clean(), Server::builder().prepare());
+    let dry_run = migrate(&fixture.dir.path().join("db"), &server, &["--dry-run"]).success();
+    assert!(!server.data_dir().exists());
+    let real = migrate(&fixture.database, &server, &[]);
+    let steps: Vec<&str> = real.stderr.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(steps, ["Checking", "Reading", "Converting", "Comparing"]);
+
+    server.restart();
+    let all = server.client().call(&everything());
+    let counts = format!("{} keys and 2 leases at revision {}", all.count, all.revision());
+    for part in ["Source: kine SQLite database", &format!("Contents: {counts}, compacted at "), "has no -wal file", "Next: "] {
+        assert!(dry_run.contains(part) && real.success().contains(part), "{part:?} in\n{dry_run}{}", real.text());
+    }
+    assert!(real.text().contains(&format!("Migrated {counts}")) && !dry_run.contains("Migrated"));
+
+    // The estimate that the quota check uses is close to the server's own figure.
+    let kilobytes: i64 = dry_run.split_once("; about ").unwrap().1.split_once(" kB").unwrap().0.parse().unwrap();
+    let in_use = server.client().call(&StatusRequest {}).db_size_in_use / 1000;
+    assert!((kilobytes * 9 / 10..kilobytes * 11 / 10 + 100).contains(&in_use), "{kilobytes} kB estimated, {in_use} kB in use");
+}
+
+#[test]
+fn a_torn_last_transaction_is_dropped() {
+    let fixture = Fixture::killed();
+    let complete = migrated(&fixture.database).client().call(&everything());
+    // The file was reused, so frames of an earlier generation follow the current ones.
+    edit(&fixture.wal, |wal| {
+        let frames = wal[32..].chunks(24 + 4096).take_while(|frame| frame[8..16] == wal[16..24]).count();
+        wal[32 + frames * (24 + 4096) - 1] ^= 1;
+    });
+    let torn = migrated(&fixture.database).client().call(&everything());
+    assert_eq!((torn.revision(), torn.count), (complete.revision() - 1, complete.count - 1));
+}
+
+#[test]
+fn three_members_form_one_cluster() {
+    let (fixture, ports) = (Fixture::killed(), [(); 3].map(|()| Ports::free()));
+    let cluster = [0, 1, 2].map(|n| format!("pi{n}=http://127.0.0.1:{}", ports[n].peer)).join(",");
+    let mut servers = [0, 1, 2].map(|n| {
+        Server::builder().ports(ports[n]).flag(format!("--name=pi{n}")).flag(format!("--initial-cluster={cluster}")).prepare()
+    });
+    for server in &mut servers {
+        migrate(&fixture.database, server, &[]).success();
+        server.spawn();
+    }
+    servers.iter_mut().for_each(Server::wait_ready);
+    assert_eq!(servers[0].client().call(&MemberListRequest::default()).members.len(), 3);
+    assert!(servers.iter().all(|server| dataset::hash(&server.client()) == dataset::hash(&servers[0].client())));
+    assert!(fixture.expected.starts_with(&format!("revision {}\n", dataset::hash(&servers[0].client()).2)));
+}
+
+#[test]
+fn system_root_gives_the_files_to_the_directory_owner() {
+    if !rustix::process::geteuid().is_root() {
+        return skipped("changing a file's owner needs root");
+    }
+    let (fixture, server) = (Fixture::killed(), Server::builder().prepare());
+    fs::create_dir(server.data_dir()).unwrap();
+    chown(server.data_dir(), Some(61_234), Some(61_235)).unwrap();
+    migrate(&fixture.database, &server, &[]).success();
+    let files = fingerprint(server.data_dir());
+    assert!(files.contains_key(&server.data_dir().join("member/snap/db")));
+    for path in files.keys() {
+        let metadata = fs::metadata(path).unwrap();
+        assert_eq!((metadata.uid(), metadata.gid()), (61_234, 61_235), "{path:?}");
+    }
+}
