@@ -124,7 +124,7 @@ impl HttpEndpoints {
     /// For `--listen-client-urls` and `--listen-client-http-urls`. The JSON gateway calls `api`,
     /// unless `config` disables it.
     pub fn clients_with_gateway(config: &Config, server: Handle, timers: Arc<dyn Timers>, api: Arc<Api>) -> Arc<HttpEndpoints> {
-        let gateway = Some(Gateway::new(timers.clone(), api));
+        let gateway = config.enable_grpc_gateway.then(|| Gateway::new(config, server.clone(), timers.clone(), api));
         Arc::new(HttpEndpoints { gateway, ..HttpEndpoints::new(config, server, timers, Some(Access::of(config))) })
     }
 

@@ -29,9 +29,12 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, heade
 use super::access::Access;
 use super::{error, path, redirect, respond};
 use crate::api::v3::Api;
+use crate::config::Config;
 use crate::grpc::{Code, Status};
 use crate::net::timers::Timers;
 use crate::rpc::exchange::{Chunks, Exchange, ExchangeResources, Payload};
+use crate::rpc::service::{Body, Peer};
+use crate::server::Handle;
 use call::{Call, Reply};
 pub use metadata::HeaderMetadata;
 use routes::Route;
@@ -42,19 +45,22 @@ const JSON: &str = "application/json";
 /// The gateway of one server.
 pub struct Gateway {
     api: Arc<Api>,
+    server: Handle,
     timers: Arc<dyn Timers>,
+    /// `--client-cert-auth`
+    client_cert_auth: bool,
 }
 
 impl Gateway {
-    pub fn new(timers: Arc<dyn Timers>, api: Arc<Api>) -> Gateway {
-        Gateway { api, timers }
+    pub fn new(config: &Config, server: Handle, timers: Arc<dyn Timers>, api: Arc<Api>) -> Gateway {
+        Gateway { api, server, timers, client_cert_auth: config.client_tls.client_cert_auth }
     }
 
     /// Serves a request for a path under `/v3/`.
     pub async fn serve(&self, access: &Access, exchange: Exchange) -> Response<Payload> {
         let Exchange { head, body, resources } = exchange;
         let peer = &resources.peer;
-        if let Some(rejection) = access.reject_host(peer, &head) {
+        if let Some(rejection) = access.reject_host(peer, &head).or_else(|| self.reject_common_name(peer)) {
             return rejection.map(Payload::from);
         }
         let mut response = if let Some(redirect) = redirect::to_clean_path(&head) {
@@ -66,6 +72,14 @@ impl Gateway {
         };
         access.add_headers(&head, response.headers_mut());
         response
+    }
+
+    /// Rejects a client whose certificate would be its identity over gRPC, with etcd's text. The
+    /// gateway ignores certificates, so such a client would silently act as another user.
+    fn reject_common_name(&self, peer: &Peer) -> Option<Response<Body>> {
+        const TEXT: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
+        let is_identity = self.client_cert_auth && peer.common_name.is_some() && self.server.auth_enabled();
+        is_identity.then(|| error(StatusCode::BAD_REQUEST, TEXT))
     }
 
     async fn post(&self, head: &Request<()>, body: Chunks, resources: ExchangeResources) -> Response<Payload> {
