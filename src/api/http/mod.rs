@@ -28,6 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 
+use super::identity::identify;
 use super::v3::Api;
 use crate::config::Config;
 use crate::error::Error;
@@ -39,8 +40,8 @@ use crate::rpc::exchange::{Exchange, Payload};
 use crate::rpc::service::{Body, Endpoints, Peer};
 use crate::server::Handle;
 use access::Access;
-use gateway::Gateway;
-use status_page::MemberStatus;
+use gateway::{Gateway, HeaderMetadata};
+use status_page::{MayRead, MemberStatus};
 use vars::RaftStatus;
 
 pub use peers::PeerEndpoints;
@@ -57,6 +58,8 @@ trait ServerView: Send + Sync + 'static {
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), Error>>;
     /// Collects the data for `/status`. May block briefly.
     fn member_status(&self) -> MemberStatus;
+    /// Identifies a caller and returns its read permissions. Invalid credentials permit nothing.
+    fn read_permissions(&self, metadata: HeaderMetadata, common_name: Option<String>) -> BoxFuture<MayRead>;
     /// Collects the data for `/debug/vars`. May block briefly.
     fn raft_status(&self) -> Option<RaftStatus>;
     /// Writes the metrics that are computed at scrape time. May block briefly.
@@ -93,6 +96,16 @@ impl ServerView for Handle {
         MemberStatus::of(self)
     }
 
+    fn read_permissions(&self, metadata: HeaderMetadata, common_name: Option<String>) -> BoxFuture<MayRead> {
+        let server = self.clone();
+        Box::pin(async move {
+            let caller = identify(&server, &metadata, common_name.as_deref()).await.ok();
+            let may_read =
+                move |key: &[u8], end: &[u8]| caller.as_ref().is_some_and(|caller| server.check_read(caller, key, end).is_ok());
+            Box::new(may_read) as MayRead
+        })
+    }
+
     fn raft_status(&self) -> Option<RaftStatus> {
         RaftStatus::of(self)
     }
@@ -113,6 +126,9 @@ pub struct HttpEndpoints {
     access: Option<Access>,
     /// `None` on a metrics listener, and with `--enable-grpc-gateway=false`.
     gateway: Option<Gateway>,
+    /// Whether the listener also serves gRPC. With neither gRPC nor the gateway, reaching it gives
+    /// no access to keys.
+    serves_grpc: bool,
 }
 
 impl HttpEndpoints {
@@ -142,6 +158,7 @@ impl HttpEndpoints {
             timers,
             read_timeout: config.request_timeout(),
             features: metrics::features(config),
+            serves_grpc: access.is_some() && config.listen_client_http_urls.is_empty(),
             access,
             gateway: None,
         }
@@ -149,7 +166,7 @@ impl HttpEndpoints {
 
     /// Applies access control and routes the paths that only client listeners have.
     async fn route_client(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Body> {
-        let Some(access) = &self.access else { return self.route_common(request).await };
+        let Some(access) = &self.access else { return self.route_common(peer, request).await };
         if let Some(rejection) = access.reject_host(peer, request) {
             return rejection;
         }
@@ -161,7 +178,7 @@ impl HttpEndpoints {
                 "/debug/vars" if request.method() == Method::GET => vars::serve(self).await,
                 "/debug/vars" => method_not_allowed(),
                 "/v3" if self.gateway.is_some() => redirect::to_path(request, "/v3/".to_owned()).unwrap_or_else(not_found),
-                _ => self.route_common(request).await,
+                _ => self.route_common(peer, request).await,
             }
         };
         access.add_headers(request, response.headers_mut());
@@ -169,7 +186,7 @@ impl HttpEndpoints {
     }
 
     /// Routes the paths that client and metrics listeners share.
-    async fn route_common(&self, request: &Request<Bytes>) -> Response<Body> {
+    async fn route_common(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Body> {
         if let Some(redirect) = redirect::to_clean_path(request) {
             return redirect;
         }
@@ -177,7 +194,7 @@ impl HttpEndpoints {
         let is_get = request.method() == Method::GET;
         match path(request).as_ref() {
             "/metrics" => metrics::serve(self, request.headers()).await,
-            "/status" if is_get => status_page::serve(self, request.headers()).await,
+            "/status" if is_get => status_page::serve(self, peer, request.headers()).await,
             "/status" => method_not_allowed(),
             "/health" if is_get => self.health(&query).await,
             "/health" => method_not_allowed(),

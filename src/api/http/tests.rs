@@ -57,6 +57,10 @@ impl ServerView for Fake {
         status_page::tests::sample()
     }
 
+    fn read_permissions(&self, _: HeaderMetadata, _: Option<String>) -> BoxFuture<MayRead> {
+        Box::pin(std::future::ready(Box::new(|_: &[u8], _: &[u8]| true) as MayRead))
+    }
+
     fn raft_status(&self) -> Option<RaftStatus> {
         None
     }
@@ -81,7 +85,15 @@ impl Timers for ExpiredTimers {
 
 fn endpoints(fake: Fake, access: Option<Access>) -> Arc<HttpEndpoints> {
     let (server, timers) = (Arc::new(fake), Arc::new(ExpiredTimers));
-    Arc::new(HttpEndpoints { server, timers, read_timeout: Duration::from_secs(7), features: Vec::new(), access, gateway: None })
+    Arc::new(HttpEndpoints {
+        server,
+        timers,
+        read_timeout: Duration::from_secs(7),
+        features: Vec::new(),
+        access,
+        gateway: None,
+        serves_grpc: false,
+    })
 }
 
 fn open() -> Access {

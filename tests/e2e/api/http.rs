@@ -1,11 +1,14 @@
-//! HTTP: version, health, probes, metrics.
+//! HTTP: version, health, probes, metrics, status.
 
+use bramble::pb::authpb::permission;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{AlarmRequest, AlarmType};
 
-use crate::support::http::{get, request};
-use crate::support::requests::{everything, put};
-use crate::support::{Security, Server};
+use crate::support::http::{get, get_plain, request};
+use crate::support::requests::{add_user_with_prefix, enable_auth, everything, put};
+use crate::support::server::free_port;
+use crate::support::wait::until;
+use crate::support::{Security, Server, is_etcd};
 
 fn raise(server: &Server, alarm: AlarmType) {
     let client = server.client();
@@ -229,21 +232,21 @@ fn metrics_track_requests() {
 
 #[test]
 fn metrics_port_serves_probes_without_tls() {
-    let port = crate::support::server::free_port();
+    let port = free_port();
     let server =
         Server::builder().security(Security::Mutual).flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}")).start();
     for (path, status) in [("/metrics", 200), ("/health", 200), ("/livez", 200), ("/readyz", 200), ("/version", 404)] {
-        assert_eq!(crate::support::http::get_plain(port, path).status, status, "{path}");
+        assert_eq!(get_plain(port, path).status, status, "{path}");
     }
     drop(server);
 }
 
 #[test]
 fn client_http_port_serves_http() {
-    let port = crate::support::server::free_port();
+    let port = free_port();
     let server = Server::builder().flag(format!("--listen-client-http-urls=http://127.0.0.1:{port}")).start();
     for path in ["/version", "/health", "/metrics", "/readyz"] {
-        assert_eq!(crate::support::http::get_plain(port, path).status, 200, "{path}");
+        assert_eq!(get_plain(port, path).status, 200, "{path}");
     }
     server.client().call(&put("a", "1"));
 }
@@ -269,4 +272,59 @@ fn host_whitelist_rejects_other_hosts() {
     let from = |host: &str| crate::support::http::get_of_host(server.ports().client, "/version", host).status;
     assert_eq!(from("bad.example"), 421);
     assert_eq!(from("good.example"), 200);
+}
+
+const PREFIXES: [&str; 3] = ["/registry/pods/", "/sessions/alice/", "/sessions/bob/"];
+
+/// Writes a key under each of [`PREFIXES`], and waits until `status` has counted the last one.
+fn write_prefixes(server: &Server, status: impl Fn() -> String) {
+    for prefix in PREFIXES.iter().rev() {
+        server.client().call(&put(format!("{prefix}key"), "1"));
+    }
+    until("the writes to be counted", || status().contains(PREFIXES[0]).then_some(()));
+}
+
+fn shown(status: &str) -> [bool; 3] {
+    PREFIXES.map(|prefix| status.contains(prefix))
+}
+
+#[test]
+fn status_hides_prefixes_on_ports_without_access_to_keys() {
+    if is_etcd() {
+        return;
+    }
+    for gateway in [true, false] {
+        let (metrics, http) = (free_port(), free_port());
+        let server = Server::builder()
+            .flag(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"))
+            .flag(format!("--listen-client-http-urls=http://127.0.0.1:{http}"))
+            .flag(format!("--enable-grpc-gateway={gateway}"))
+            .start();
+        write_prefixes(&server, || get_plain(metrics, "/status").body);
+        let public = get_plain(metrics, "/status").body;
+        assert!(shown(&public) == [true, false, false] && public.contains("other keys"), "{public}");
+        assert_eq!(shown(&get_plain(http, "/status").body), [true, gateway, gateway]);
+    }
+}
+
+#[test]
+fn status_shows_the_prefixes_that_the_caller_may_read() {
+    if is_etcd() {
+        return;
+    }
+    let server = Server::builder().security(Security::Mutual).flag("--bcrypt-cost=4").start();
+    write_prefixes(&server, || get(&server, "/status").body);
+    assert_eq!(shown(&get(&server, "/status").body), [true; 3], "auth is off");
+    let root = enable_auth(&server.client());
+    add_user_with_prefix(&root, "alice", permission::Type::Read, "/sessions/alice/");
+    add_user_with_prefix(&root, "bob", permission::Type::Write, "/sessions/bob/");
+    let (alice, bob) = (root.login("alice", "alice"), root.login("bob", "bob"));
+    for accept in ["text/plain", "text/html", "application/json"] {
+        let with = |token: &str| shown(&request(&server, "GET", "/status", &[("Accept", accept), ("Authorization", token)]).body);
+        assert_eq!(with(root.token().unwrap()), [true; 3]);
+        assert_eq!(with(alice.token().unwrap()), [true, true, false]);
+        assert_eq!(with(bob.token().unwrap()), [true, false, false]);
+        assert_eq!(with("wrong.1"), [true, false, false]);
+    }
+    assert_eq!(shown(&get(&server, "/status").body), [true; 3], "the common name of the certificate is root");
 }

@@ -6,18 +6,21 @@
 mod browser;
 mod html;
 mod json;
+mod prefixes;
 mod text;
 
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
+use super::gateway::HeaderMetadata;
 use super::{HttpEndpoints, PLAIN_TEXT, respond};
 use crate::config::value::format_bytes;
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
-use crate::rpc::service::Body;
+use crate::rpc::service::{Body, Peer};
 use crate::server::Handle;
+pub use prefixes::MayRead;
 
 /// Seconds in a year.
 const YEAR: f64 = 365.0 * 86_400.0;
@@ -191,13 +194,28 @@ fn milliseconds(bound: &str) -> String {
     }
 }
 
+/// What the caller could read through the listener that it reached. A metrics listener gives no access
+/// to keys, whatever the credentials.
+async fn read_permissions(endpoints: &HttpEndpoints, peer: &Peer, headers: &HeaderMap) -> MayRead {
+    match HeaderMetadata::parse(headers) {
+        Ok(metadata) if endpoints.serves_grpc || endpoints.gateway.is_some() => {
+            // Only gRPC takes the certificate as an identity.
+            let common_name = peer.common_name.clone().filter(|_| endpoints.serves_grpc);
+            endpoints.server.read_permissions(metadata, common_name).await
+        }
+        _ => Box::new(|_, _| false),
+    }
+}
+
 /// Serves the status in the format that `Accept` asks for.
-pub async fn serve(endpoints: &HttpEndpoints, headers: &HeaderMap) -> Response<Body> {
+pub async fn serve(endpoints: &HttpEndpoints, peer: &Peer, headers: &HeaderMap) -> Response<Body> {
     let wanted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let server = endpoints.server.clone();
+    let may_read = read_permissions(endpoints, peer, headers).await;
     // Collecting queries the file system and the kernel.
     let (content_type, body) = smol::unblock(move || {
-        let status = server.member_status();
+        let mut status = server.member_status();
+        prefixes::hide_unreadable(&mut status.written.writes, &may_read);
         if wanted.contains("text/html") {
             ("text/html; charset=utf-8", html::write(&status))
         } else if wanted.contains("application/json") {
