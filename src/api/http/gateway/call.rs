@@ -246,7 +246,9 @@ impl Inbound for StreamedRequests {
                 end => return Poll::Ready(end),
             }
         }
-        while ready!(self.requests.poll_discard(cx)).is_some() {}
+        while let Some(discarded) = ready!(self.requests.poll_discard(cx)) {
+            discarded?;
+        }
         Poll::Ready(None)
     }
 }

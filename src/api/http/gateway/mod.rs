@@ -12,9 +12,10 @@
 //! | [`call`] | Runs a method: deadline, backpressure, metrics |
 //! | [`responses`] | Writes a response message as JSON, in chunks if it is large |
 //! | [`errors`] | The HTTP status and JSON body of a gRPC status |
-//! | [`websocket`] | Carries a call over a WebSocket |
+//! | [`websocket`], [`charged_stream`] | Carries a call over a WebSocket, within the request budget |
 
 mod call;
+mod charged_stream;
 mod errors;
 mod metadata;
 mod requests;

@@ -21,6 +21,8 @@ use crate::rpc::stream::OVERLOADED;
 const OBJECT_BYTES: usize = 1024;
 /// Memory of each further field or list element, in bytes, in a list that is half full.
 const VALUE_BYTES: usize = 128;
+/// How much of a body is read and ignored after its request, in multiples of [`json_limit`].
+const MAX_DISCARDED_REQUESTS: usize = 4;
 
 /// The longest JSON text of a message of at most `message_limit` bytes. Base64 adds a third, and the
 /// rest is for field names.
@@ -65,12 +67,12 @@ impl JsonRequests {
     pub async fn single(mut self) -> Result<(Bytes, Reservation), Status> {
         let message = poll_fn(|cx| self.poll_next(cx)).await.unwrap_or_else(|| Ok(Bytes::new()));
         let reservation = self.held.split(message.as_ref().map_or(0, Bytes::len).min(self.held.bytes()));
-        // A client that is still sending when the connection closes may never see the response.
-        let mut left = json_limit(self.message_limit).saturating_mul(4);
-        while let Some(bytes) = poll_fn(|cx| self.poll_discard(cx)).await
-            && bytes <= left
-        {
-            left -= bytes;
+        // A client that is still sending when the connection closes may never see the response. And
+        // HTTP/1.1 notices a disconnect during the call only if the body was read to its end.
+        let mut left = json_limit(self.message_limit).saturating_mul(MAX_DISCARDED_REQUESTS);
+        while let Some(bytes) = poll_fn(|cx| self.poll_discard(cx)).await {
+            let Some(rest) = left.checked_sub(bytes?) else { return Err(self.too_large()) };
+            left = rest;
         }
         Ok((message?, reservation))
     }
@@ -80,7 +82,7 @@ impl JsonRequests {
     ///
     /// # Errors
     /// `InvalidArgument` for malformed JSON, `ResourceExhausted` for a message over the size limit,
-    /// and [`OVERLOADED`] if the request budget is exhausted.
+    /// `Canceled` for an incomplete body, and [`OVERLOADED`] if the request budget is exhausted.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
             if self.object.is_empty() {
@@ -107,10 +109,10 @@ impl JsonRequests {
     }
 
     /// Frees the buffers and drops the next chunk. Returns its length, or `None` at the end of the body.
-    pub fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<Option<usize>> {
+    pub fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<usize, Status>>> {
         (self.unread, self.object) = (Bytes::new(), Vec::new());
         self.held.shrink_to(0);
-        self.poll_body(cx).map(|chunk| Some(chunk?.ok()?.len()))
+        self.poll_body(cx).map_ok(|chunk| chunk.len())
     }
 
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
@@ -119,7 +121,13 @@ impl JsonRequests {
         }
         let chunk = ready!(self.body.poll_next_unpin(cx));
         self.is_body_over = !matches!(chunk, Some(Ok(_)));
-        Poll::Ready(chunk.map(|chunk| chunk.map_err(malformed)))
+        Poll::Ready(chunk).map_err(|error| Status::new(Code::Canceled, format!("cannot read the request body: {error}")))
+    }
+
+    fn too_large(&self) -> Status {
+        let limit = json_limit(self.message_limit);
+        let text = format!("the JSON request is larger than {limit} bytes: send less, or raise --max-request-bytes");
+        Status::new(Code::ResourceExhausted, text)
     }
 
     /// Moves unread bytes to the current object, and returns its message if that completes it.
@@ -129,10 +137,8 @@ impl JsonRequests {
         }
         let end = self.scanner.find_end(&self.unread);
         let part = self.unread.split_to(end.unwrap_or(self.unread.len()));
-        let limit = json_limit(self.message_limit);
-        if self.object.len() + part.len() > limit {
-            let text = format!("the JSON request is larger than {limit} bytes: send less, or raise --max-request-bytes");
-            return Err(Status::new(Code::ResourceExhausted, text));
+        if self.object.len() + part.len() > json_limit(self.message_limit) {
+            return Err(self.too_large());
         }
         self.object.extend_from_slice(&part);
         if end.is_none() { Ok(None) } else { self.encode_object().map(Some) }

@@ -2,10 +2,7 @@
 //! request body, and each line of the response is a text message.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_tungstenite::tungstenite::protocol::frame::Frame;
@@ -16,21 +13,22 @@ use async_tungstenite::{WebSocketReceiver, WebSocketSender, WebSocketStream};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use futures_lite::{AsyncRead, AsyncWrite, future};
+use futures_lite::future;
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use ring::digest;
 use smol::channel;
 
 use super::call::{Call, Reply};
+use super::charged_stream::ChargedStream;
 use super::errors;
 use super::requests::json_limit;
 use crate::api::http::error;
 use crate::grpc::Status;
 use crate::net::stream::Stream;
 use crate::net::timers::{Timers, with_timeout};
-use crate::rpc::budget::{Budget, Reservation};
-use crate::rpc::exchange::{BUFFER_GROWTH, Chunks, ExchangeResources, Payload, Upgrade};
+use crate::rpc::budget::Budget;
+use crate::rpc::exchange::{Chunks, ExchangeResources, Payload, Upgrade};
 use crate::rpc::service::RESPONSE_STALL_TIMEOUT;
 
 /// Appended to the client's key to compute `Sec-WebSocket-Accept` (RFC 6455 §4.2.2).
@@ -94,15 +92,14 @@ fn accept_key(head: &Request<()>) -> Result<HeaderValue, StatusCode> {
 
 /// Runs the call until it ends or the client closes the WebSocket, which cancels it.
 async fn serve(stream: Stream, call: Result<Call, Status>, resources: ExchangeResources, timers: Arc<dyn Timers>) {
-    let limit = Some(json_limit(resources.message_limit));
+    let limit = json_limit(resources.message_limit);
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .write_buffer_size(0)
         .max_write_buffer_size(4 * MAX_FRAME_BYTES)
-        .max_message_size(limit)
-        .max_frame_size(limit);
-    let buffered = Arc::new(AtomicUsize::new(0));
-    let socket = ChargedStream { stream, buffered: buffered.clone(), held: resources.requests.charge(0) };
+        .max_message_size(Some(limit))
+        .max_frame_size(Some(limit));
+    let socket = ChargedStream::new(stream, limit, resources.requests.charge(0));
     let (sender, mut receiver) = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await.split();
     let mut writer = Writer { sender, timers: &*timers, budget: &resources.streamed, in_message: false };
     let (requests, body) = channel::bounded(1);
@@ -115,7 +112,7 @@ async fn serve(stream: Stream, call: Result<Call, Status>, resources: ExchangeRe
         };
         writer.send_reply(reply).await
     };
-    let code = match future::or(respond, forward_requests(&mut receiver, &buffered, requests)).await {
+    let code = match future::or(respond, forward_requests(&mut receiver, requests)).await {
         Ok(()) => CloseCode::Normal,
         Err(Error::Capacity(_)) => CloseCode::Size,
         Err(Error::Protocol(_)) => CloseCode::Protocol,
@@ -134,7 +131,6 @@ async fn serve(stream: Stream, call: Result<Call, Status>, resources: ExchangeRe
 /// Passes the client's messages to the call, until the client closes the WebSocket.
 async fn forward_requests(
     receiver: &mut WebSocketReceiver<ChargedStream>,
-    buffered: &AtomicUsize,
     requests: channel::Sender<io::Result<Bytes>>,
 ) -> Result<(), Error> {
     while let Some(message) = receiver.next().await {
@@ -142,14 +138,9 @@ async fn forward_requests(
         if message.is_close() {
             break;
         }
-        let consumed = message.len() + ChargedStream::MIN_FRAME_HEADER_BYTES;
         if message.is_text() || message.is_binary() {
             // The channel is closed once the call wants no more requests.
             let _ = requests.send(Ok(message.into_data())).await;
-            buffered.store(0, Ordering::Relaxed);
-        } else {
-            // A control frame may arrive between the fragments of a message, which stay buffered.
-            buffered.store(buffered.load(Ordering::Relaxed).saturating_sub(consumed), Ordering::Relaxed);
         }
         // A flood of small messages must not starve the other connections of this thread.
         future::yield_now().await;
@@ -194,42 +185,5 @@ impl Writer<'_> {
                 return Ok(());
             }
         }
-    }
-}
-
-/// Charges what tungstenite reads to the request budget, and fails with `OutOfMemory` when that is
-/// exhausted. tungstenite's read buffer never shrinks, so the largest message stays charged.
-struct ChargedStream {
-    stream: Stream,
-    /// Bytes read since the last complete message.
-    buffered: Arc<AtomicUsize>,
-    held: Reservation,
-}
-
-impl ChargedStream {
-    /// Size of the shortest header of a client's frame, which includes the masking key.
-    const MIN_FRAME_HEADER_BYTES: usize = 6;
-}
-
-impl AsyncRead for ChargedStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let count = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        let needed = BUFFER_GROWTH * (self.buffered.fetch_add(count, Ordering::Relaxed) + count);
-        let more = needed.saturating_sub(self.held.bytes());
-        Poll::Ready(if more == 0 || self.held.grow(more) { Ok(count) } else { Err(io::ErrorKind::OutOfMemory.into()) })
-    }
-}
-
-impl AsyncWrite for ChargedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_close(cx)
     }
 }

@@ -1,0 +1,113 @@
+//! Charges the memory of incoming WebSocket frames to the request budget.
+//!
+//! tungstenite allocates a frame's declared length as soon as it has the header, and its read buffer
+//! never shrinks. So the largest message is charged from its headers, until the connection closes.
+
+use std::io::{self, Cursor};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use async_tungstenite::tungstenite::protocol::frame::FrameHeader;
+use async_tungstenite::tungstenite::protocol::frame::coding::OpCode;
+use futures_lite::{AsyncRead, AsyncWrite};
+
+use crate::net::stream::Stream;
+use crate::rpc::budget::Reservation;
+use crate::rpc::exchange::BUFFER_GROWTH;
+
+/// A connection that carries a WebSocket. A read fails with `OutOfMemory` if the budget is exhausted.
+pub struct ChargedStream {
+    stream: Stream,
+    meter: FrameMeter,
+    held: Reservation,
+}
+
+impl ChargedStream {
+    /// `frame_limit` is the length, in bytes, above which tungstenite rejects a frame without allocating.
+    pub fn new(stream: Stream, frame_limit: usize, held: Reservation) -> ChargedStream {
+        ChargedStream { stream, meter: FrameMeter { frame_limit, ..FrameMeter::default() }, held }
+    }
+}
+
+impl AsyncRead for ChargedStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        let count = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        self.meter.observe(&buffer[..count]);
+        let more = self.meter.largest.saturating_mul(BUFFER_GROWTH).saturating_sub(self.held.bytes());
+        Poll::Ready(if more == 0 || self.held.grow(more) { Ok(count) } else { Err(io::ErrorKind::OutOfMemory.into()) })
+    }
+}
+
+impl AsyncWrite for ChargedStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_close(cx)
+    }
+}
+
+/// Follows the frame headers in a client's byte stream. All sizes are in bytes.
+#[derive(Default)]
+struct FrameMeter {
+    frame_limit: usize,
+    /// The start of the next header.
+    header: Vec<u8>,
+    /// The rest of the current frame's payload.
+    payload_left: usize,
+    /// The earlier fragments of the current message.
+    fragments: usize,
+    /// The most that a frame and the fragments before it have needed.
+    largest: usize,
+}
+
+impl FrameMeter {
+    fn observe(&mut self, mut bytes: &[u8]) {
+        loop {
+            let skipped = self.payload_left.min(bytes.len());
+            self.payload_left -= skipped;
+            let Some((byte, rest)) = bytes[skipped..].split_first() else { return };
+            bytes = rest;
+            self.header.push(*byte);
+            match FrameHeader::parse(&mut Cursor::new(&self.header)) {
+                Ok(None) => continue,
+                Ok(Some((header, length))) if length <= self.frame_limit as u64 => self.begin_frame(&header, length as usize),
+                // tungstenite fails the connection at this frame.
+                Ok(Some(_)) | Err(_) => self.payload_left = usize::MAX,
+            }
+            self.header.clear();
+        }
+    }
+
+    fn begin_frame(&mut self, header: &FrameHeader, length: usize) {
+        let needed = self.fragments.saturating_add(length);
+        (self.payload_left, self.largest) = (length, self.largest.max(needed));
+        if matches!(header.opcode, OpCode::Data(_)) {
+            self.fragments = if header.is_final { 0 } else { needed };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_message_is_measured_from_its_headers() {
+        let frame = |first: u8, length: u8| [&[first, 0x80 | length][..], &vec![0x81; 4 + usize::from(length)]].concat();
+        // A text message in two fragments with a ping between them, and a shorter message.
+        let bytes = [frame(0x01, 60), frame(0x89, 5), frame(0x80, 40), frame(0x81, 90)].concat();
+        for chunk_bytes in [1, 7, bytes.len()] {
+            let mut meter = FrameMeter { frame_limit: 1000, ..FrameMeter::default() };
+            bytes.chunks(chunk_bytes).for_each(|chunk| meter.observe(chunk));
+            assert_eq!(meter.largest, 100);
+            meter.observe(&[0x81, 0x80 | 126, 1, 0, 0, 0, 0, 0]);
+            assert_eq!(meter.largest, 256, "before any of its payload");
+        }
+    }
+}
