@@ -79,6 +79,25 @@ fn json_mapping_matches() {
     compare_script(Security::Plain, Transport::Http1, include_str!("scripts/json.txt"));
 }
 
+/// The forms that docs/gateway.md lists as differences, with etcd's and Bramble's status.
+#[test]
+fn non_canonical_json_differs_as_documented() {
+    let pair = Pair::start(Security::Plain, &[]);
+    for (field, statuses) in [
+        (r#""key":"Yg==""#, [400, 200]),
+        (r#""limit":"+1""#, [400, 200]),
+        (r#""limit":"01""#, [400, 200]),
+        (r#""range_end":"Yg=""#, [400, 200]),
+        (r#""limit":"1e3""#, [200, 400]),
+        (r#""limit":"1.0""#, [200, 400]),
+        (r#""sort_order":1.0"#, [200, 400]),
+        (r#""range_end":"Zm9v\n""#, [200, 400]),
+    ] {
+        let body = format!(r#"{{"key":"YQ==",{field}}}"#);
+        assert_eq!(pair.0.each_ref().map(|server| post(server, "/v3/kv/range", &[], &body).status), statuses, "{field}");
+    }
+}
+
 #[test]
 fn locks_and_elections_match() {
     compare_script(Security::Plain, Transport::Http1, include_str!("scripts/concurrency.txt"));
