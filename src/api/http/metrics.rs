@@ -107,6 +107,7 @@ pub fn state_metrics(server: &Handle, text: &mut Text) {
     store(server, text);
     watches(server, text);
     alarms(server, text);
+    text.value("etcd_debugging_auth_revision", "The revision of the users and roles.", server.auth_revision() as f64);
 }
 
 fn hex(id: u64) -> String {

@@ -47,6 +47,7 @@ const COUNTERS: &[&str] = &[
 
 const GAUGES: &[&str] = &[
     "etcd_cluster_version",
+    "etcd_debugging_auth_revision",
     "etcd_debugging_mvcc_compact_revision",
     "etcd_debugging_mvcc_current_revision",
     "etcd_debugging_mvcc_db_compaction_last",
@@ -113,7 +114,6 @@ const EXTENSIVE: &str = "grpc_server_handling_seconds";
 
 /// All `go_*` metrics are omitted too, because there is no Go runtime.
 const LEFT_OUT: &[(&str, &str)] = &[
-    ("etcd_debugging_auth_revision", "authentication comes later"),
     ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", "phases of bbolt's commit"),
     ("etcd_debugging_disk_backend_commit_spill_duration_seconds", "phases of bbolt's commit"),
     ("etcd_debugging_disk_backend_commit_write_duration_seconds", "phases of bbolt's commit"),
