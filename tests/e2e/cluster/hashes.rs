@@ -25,7 +25,7 @@ fn hash_is_unchanged_by_compaction_at_its_revision_and_defragmentation() {
         });
         for member in 0..3 {
             until_slowly("the member to compact", || (hash(member, 0).1 == revision).then_some(()));
-            cluster.call_with_retry(member, &DefragmentRequest {});
+            cluster.server(member).client().call(&DefragmentRequest {});
             assert_eq!(hash(member, revision), before, "member {member} in round {round}");
         }
     }

@@ -6,6 +6,7 @@ use bramble::pb::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 
 use crate::support::cluster::members::{Cluster, until_slowly};
 use crate::support::requests::{key, put};
+use crate::support::server::free_port;
 use crate::support::{Code, Status};
 
 /// How long members must have been connected before the membership may change.
@@ -17,16 +18,15 @@ fn membership_changes_wait_for_stable_connections() {
     let started = Instant::now();
     let cluster = Cluster::start(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let add = MemberAddRequest {
-        peer_ur_ls: vec![format!("http://127.0.0.1:{}", crate::support::server::free_port())],
-        is_learner: true,
-    };
+    let add = MemberAddRequest { peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())], is_learner: true };
     let remove = MemberRemoveRequest { id: cluster.id(follower) };
-    let results = [
-        cluster.try_call(leader, &add).map(drop),
-        cluster.try_call(follower, &add).map(drop),
-        cluster.try_call(follower, &remove).map(drop),
-    ];
+    let [at_leader, at_follower] = [leader, follower].map(|member| {
+        // The member must know that all others have started, or it reports that instead.
+        cluster.call_with_retry(member, &key("a"));
+        cluster.server(member).client()
+    });
+    let results =
+        [at_leader.try_call(&add).map(drop), at_follower.try_call(&add).map(drop), at_follower.try_call(&remove).map(drop)];
     if started.elapsed() < HEALTHY_AFTER {
         let unhealthy = Err(Status::new(Code::Unavailable, "etcdserver: unhealthy cluster"));
         assert_eq!(results, [(); 3].map(|()| unhealthy.clone()));

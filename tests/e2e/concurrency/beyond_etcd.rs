@@ -1,12 +1,16 @@
 //! Guarantees that etcd does not give.
 
-use bramble::pb::etcdserverpb::{LeaseRevokeRequest, RangeRequest};
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bramble::pb::etcdserverpb::LeaseRevokeRequest;
+use bramble::pb::v3electionpb::{ProclaimRequest, ResignRequest};
 
 use super::*;
-use crate::support::cluster::members::Cluster;
+use crate::support::cluster::members::until_slowly;
 use crate::support::cluster::net::LinkConditions;
+use crate::support::http::get;
 use crate::support::requests::{Watch, compact, put, watch};
-use crate::support::under_test;
 
 #[test]
 fn waiters_fail_as_soon_as_their_lease_ends() {
@@ -23,7 +27,7 @@ fn thousands_of_waiters_share_a_connection_with_unlock() {
     const WAITERS: i64 = 3000;
     let (_server, client) = start_with_leases(WAITERS + 1);
     let mut held = client.call(&lock("l", WAITERS + 1)).key;
-    let mut waiters: std::collections::HashMap<Bytes, _> =
+    let mut waiters: HashMap<Bytes, _> =
         (1..=WAITERS).map(|lease| (bytes(format!("l/{lease:x}")), start(&client, &lock("l", lease)))).collect();
     wait_for_keys(&client, "l", WAITERS + 1);
     let mut queue = client.call(&prefix("l/")).kvs;
@@ -43,13 +47,13 @@ fn thousands_of_waiters_share_a_connection_with_unlock() {
 /// call learns of it.
 #[test]
 fn call_cancelled_during_its_put_leaves_no_key() {
-    let cluster = Cluster::of(under_test(), 3, &["--election-timeout=3000"]);
+    let cluster = start_cluster(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let lease = cluster.call_with_retry(leader, &grant(TTL_SECS, 0)).id;
     cluster.call_with_retry(leader, &put("l/holder", ""));
     let mut events = Watch::open(&cluster.server(leader).client());
     events.create(watch(format!("l/{lease:x}")));
-    let delay = std::time::Duration::from_millis(300);
+    let delay = Duration::from_millis(300);
     cluster.set_link(leader, follower, LinkConditions { delay, ..LinkConditions::HEALTHY });
     let client = cluster.server(follower).client();
     let call = start(&client, &lock("l", lease));
@@ -83,7 +87,7 @@ fn cancellation_never_deletes_the_key_of_a_retry() {
 /// The isolated member misses the release and a compaction, and catches up from a Raft snapshot.
 #[test]
 fn waiter_and_observer_survive_a_compacted_release() {
-    let mut cluster = Cluster::of(under_test(), 3, &["--snapshot-catchup-entries=5"]);
+    let mut cluster = start_cluster(&["--snapshot-catchup-entries=5"]);
     let (leader, member) = (cluster.leader(), cluster.follower());
     let client = cluster.server(member).client();
     let lease = cluster.call_with_retry(leader, &grant(TTL_SECS, 0)).id;
@@ -94,7 +98,7 @@ fn waiter_and_observer_survive_a_compacted_release() {
     let local = RangeRequest { serializable: true, ..prefix("e/") };
     until("the candidate's key", || (client.call(&local).count == 2).then_some(()));
     cluster.isolate(member, true, true);
-    until("the member to lose its leader", || cluster.status(member).filter(|status| status.leader == 0));
+    until_slowly("the member to lose its leader", || cluster.status(member).filter(|status| status.leader == 0));
     cluster.call_with_retry(leader, &unlock("e/first"));
     for _ in 0..30 {
         cluster.call_with_retry(leader, &put("other", ""));
@@ -106,4 +110,28 @@ fn waiter_and_observer_survive_a_compacted_release() {
     cluster.heal();
     assert_eq!(candidate.recv().leader.unwrap().lease, lease);
     assert_eq!(observer.recv().kv.unwrap().value, "b");
+}
+
+#[test]
+fn writes_are_synced_under_relaxed_prefixes() {
+    let server = Server::builder().flag("--relaxed-prefixes=r/").flag("--relaxed-interval=1m").start();
+    let client = server.client();
+    grant_leases(&client, 1);
+    let syncs = || {
+        let metrics = get(&server, "/metrics").body;
+        let count = metrics.lines().find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
+        count.unwrap().parse::<u64>().unwrap()
+    };
+    let causes_sync = |write: &dyn Fn()| {
+        let before = syncs();
+        write();
+        syncs() > before
+    };
+    until("a put that is not synced", || (!causes_sync(&|| _ = client.call(&put("r/plain", "")))).then_some(()));
+    assert!(causes_sync(&|| _ = client.call(&lock("r/l", 1))));
+    assert!(causes_sync(&|| _ = client.call(&unlock("r/l/1"))));
+    assert!(causes_sync(&|| _ = client.call(&campaign("r/e", 1, "a"))));
+    let leader = client.call(&campaign("r/e", 1, "a")).leader;
+    assert!(causes_sync(&|| _ = client.call(&ProclaimRequest { leader: leader.clone(), value: bytes("b") })));
+    assert!(causes_sync(&|| _ = client.call(&ResignRequest { leader: leader.clone() })));
 }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bramble::pb::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 
 use super::*;
-use crate::support::cluster::members::Cluster;
 use crate::support::etcdctl::{Etcdctl, Version};
 use crate::support::requests::{compact, key, put};
 use crate::support::wait::DEADLINE;
@@ -119,7 +118,7 @@ fn lock_is_shared_with_etcdctl() {
 
 #[test]
 fn waiter_survives_compaction_and_leader_changes() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = start_cluster(&[]);
     let (old_leader, member) = (cluster.leader(), cluster.follower());
     let client = cluster.server(member).client();
     let [holder, waiting] = [(); 2].map(|()| cluster.call_with_retry(member, &grant(TTL_SECS, 0)).id);

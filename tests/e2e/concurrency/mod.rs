@@ -1,20 +1,23 @@
 //! The Lock and Election services.
 //!
 //! `BRAMBLE_BIN=tests/oracle/bin/etcd` validates these tests against etcd, except those in
-//! [`beyond_etcd`].
+//! [`beyond_etcd`] and [`permissions`].
 
 mod beyond_etcd;
 mod election;
 mod lock;
+mod permissions;
 
+use bramble::pb::etcdserverpb::RangeRequest;
 use bramble::pb::v3electionpb::{CampaignRequest, LeaderRequest, LeaderResponse};
 use bramble::pb::v3lockpb::{LockRequest, UnlockRequest};
 use bytes::Bytes;
 
+use crate::support::cluster::members::Cluster;
 use crate::support::grpc::Stream;
 use crate::support::requests::{OBSERVE, Unary, bytes, grant, prefix};
 use crate::support::wait::until;
-use crate::support::{Client, Code, Server, Status};
+use crate::support::{Client, Code, Server, Status, under_test};
 
 /// A lease TTL that outlasts every test.
 const TTL_SECS: i64 = 3600;
@@ -25,6 +28,12 @@ fn start_with_leases(leases: i64) -> (Server, Client) {
     let client = server.client();
     grant_leases(&client, leases);
     (server, client)
+}
+
+/// Starts three members with a long election timeout, because an unplanned election could fail a request
+/// that the tests cannot retry.
+fn start_cluster(flags: &[&str]) -> Cluster {
+    Cluster::of(under_test(), 3, &[&["--election-timeout=3000"], flags].concat())
 }
 
 fn grant_leases(client: &Client, leases: i64) {
@@ -71,7 +80,7 @@ fn observe(client: &Client, name: &str) -> Stream<LeaderRequest, LeaderResponse>
 
 #[track_caller]
 fn wait_for_keys(client: &Client, name: &str, count: i64) {
-    let request = bramble::pb::etcdserverpb::RangeRequest { count_only: true, ..prefix(format!("{name}/")) };
+    let request = RangeRequest { count_only: true, ..prefix(format!("{name}/")) };
     until(&format!("{name} to have {count} keys"), || (client.call(&request).count == count).then_some(()));
 }
 

@@ -7,6 +7,7 @@ use super::{Failure, Prefix};
 use crate::api::context::RequestContext;
 use crate::api::v3::Api;
 use crate::api::validate;
+use crate::auth::Caller;
 use crate::error::{Error, Fault};
 use crate::mvcc::RangeResult;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -23,6 +24,7 @@ const DEFAULT_TTL_SECS: i64 = 60;
 #[derive(Clone)]
 pub struct Client {
     server: Handle,
+    caller: Caller,
 }
 
 /// The first key of a range, if it has any, and the revision at which it was read.
@@ -33,18 +35,18 @@ pub struct Found {
 
 impl Client {
     /// A client for the caller of a request.
-    pub async fn of(api: &Api, _ctx: &RequestContext<'_>) -> Result<Client, Failure> {
-        Ok(Client { server: api.server.clone() })
+    pub async fn of(api: &Api, ctx: &RequestContext<'_>) -> Result<Client, Failure> {
+        Ok(Client { server: api.server.clone(), caller: api.identify(ctx).await? })
     }
 
     /// A client with all permissions.
     pub fn internal(server: Handle) -> Client {
-        Client { server }
+        Client { server, caller: Caller::internal() }
     }
 
     /// The same user for a call that lasts. It outlives the token, but not the user's permissions.
     pub fn for_long_wait(self) -> Client {
-        self
+        Client { caller: self.caller.without_revision(), ..self }
     }
 
     /// Returns `lease`, or a new lease if that is 0. The caller must be allowed to run `txn`, so that a
@@ -54,7 +56,7 @@ impl Client {
             return Ok(lease);
         }
         self.server.read_index().await?;
-        validate::txn(&txn(), usize::MAX)?;
+        self.server.check_txn(&self.caller, &txn())?;
         Ok(self.server.lease_grant(LeaseGrantRequest { id: 0, ttl: DEFAULT_TTL_SECS }).await?.0.id)
     }
 
@@ -62,12 +64,13 @@ impl Client {
     /// relaxed durability: a lock that a power failure revokes could have two holders.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
         validate::txn(&request, usize::MAX)?;
-        Ok(self.server.txn(request).await?.response)
+        Ok(self.server.strict_txn(&self.caller, request).await?.response)
     }
 
     /// Reads the first key that `request` selects from the local state. The read is linearizable after
     /// [`Handle::read_index`].
     pub fn read_local(&self, request: &RangeRequest) -> Result<Found, Failure> {
+        self.server.check_read(&self.caller, &request.key, &request.range_end)?;
         let RangeResult { revision, mut rows, .. } = self.server.range_local(request)?;
         let mut kv = None;
         let keep_first = |row: &[u8]| {
