@@ -181,7 +181,12 @@ pub const REQUIRED: &[&str] = &[
 
 /// Situations that a thousand runs of whole servers must reach: each fault, and each outcome of a
 /// request.
-pub const REQUIRED_OF_SERVERS: [&str; 55] = [
+pub const REQUIRED_OF_SERVERS: [&str; 60] = [
+    "an auth change completes",
+    "a user's write completes",
+    "denied: OldRevision",
+    "denied: PermissionDenied",
+    "denied: UserEmpty",
     "a clock drifts",
     "a compaction completes",
     "a snapshot is sent",

@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use bramble::auth::{AuthChange, AuthError, Caller};
 use bramble::error::Error;
 use bramble::mvcc::{BudgetedResponse, RangeResult};
 use bramble::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -13,8 +14,9 @@ use bramble::pb::etcdserverpb::{
     RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use bramble::raft::MemberId;
-use bramble::server::{Handle, Member};
+use bramble::server::{Handle, Member, RequestError};
 
+use super::auth::Claim;
 use super::history::Value;
 use super::machine::url;
 use super::watchers::range_of;
@@ -30,6 +32,8 @@ pub struct Request {
     started: u64,
     floor: i64,
     op_kind: Operation,
+    /// The user on whose behalf a write is made, if any.
+    claim: Option<Claim>,
     response: Pin<Box<dyn Future<Output = Response>>>,
 }
 
@@ -86,6 +90,8 @@ pub enum Operation {
     },
     /// Transfers leadership.
     Transfer,
+    /// Changes users or roles, or enables or disables auth.
+    ChangeAuth(AuthChange),
 }
 
 enum Response {
@@ -95,8 +101,20 @@ enum Response {
     Read(Result<RangeResult, Error>),
     /// A TTL or a revision.
     Done(Result<i64, Error>),
-    /// The result of a membership change or a leadership transfer.
+    /// The result of a membership change, a leadership transfer or an auth change.
     Changed(Result<(), Error>),
+    Denied(AuthError),
+}
+
+impl Response {
+    /// Wraps a result with `kind`, unless it is an auth error.
+    fn of<T>(result: Result<T, RequestError>, kind: fn(Result<T, Error>) -> Response) -> Response {
+        match result {
+            Ok(value) => kind(Ok(value)),
+            Err(RequestError::Server(error)) => kind(Err(error)),
+            Err(RequestError::Auth(error)) => Response::Denied(error),
+        }
+    }
 }
 
 /// Keys that are attached to leases. Only the end of a lease deletes them.
@@ -106,6 +124,9 @@ const KEYS: u64 = 6;
 impl Operation {
     /// Picks a random operation.
     pub fn pick(rng: &mut Rng, operation: u64, facts: &Facts) -> Operation {
+        if let Some(change) = facts.auth.pick_change(rng) {
+            return Operation::ChangeAuth(change);
+        }
         let key = |rng: &mut Rng| format!("k{}", rng.below(KEYS));
         let lease = |rng: &mut Rng| rng.pick(&facts.leases.known());
         let current = facts.history.current();
@@ -143,7 +164,7 @@ impl Request {
     pub fn new(
         handle: Handle,
         (operation, client): (u64, usize),
-        op_kind: Operation,
+        (op_kind, caller): (Operation, Option<Caller>),
         padding: u64,
         now: u64,
         facts: &mut Facts,
@@ -155,7 +176,22 @@ impl Request {
             prev_kv: true,
             ..PutRequest::default()
         };
+        let mut claim = None;
         let response: Pin<Box<dyn Future<Output = Response>>> = match op_kind.clone() {
+            Operation::Put { key, lease: 0 } if caller.is_some() => {
+                let (request, caller) = (put(&key, 0), caller.unwrap_or_default());
+                let success = vec![RequestOp { request: Some(Op::RequestPut(request.clone())) }];
+                claim = Some(Claim::new(&handle, caller.clone(), &TxnRequest { success, ..TxnRequest::default() }));
+                Box::pin(async move { Response::of(handle.put_as(&caller, request).await.map(into_response), Response::Put) })
+            }
+            Operation::Swap { keys, modified } if caller.is_some() => {
+                let (request, caller) = (swap(&keys, modified, [put(&keys[0], 0), put(&keys[1], 0)]), caller.unwrap_or_default());
+                claim = Some(Claim::new(&handle, caller.clone(), &request));
+                Box::pin(async move { Response::of(handle.txn_as(&caller, request).await.map(into_response), Response::Swap) })
+            }
+            Operation::ChangeAuth(change) => Box::pin(async move {
+                Response::of(handle.change_auth(&Caller::internal(), change).await.map(drop), Response::Changed)
+            }),
             Operation::Put { key, lease } => {
                 Box::pin(async move { Response::Put(handle.put(put(&key, lease)).await.map(into_response)) })
             }
@@ -208,7 +244,10 @@ impl Request {
                 Box::pin(async move { Response::Done(handle.compact(CompactionRequest { revision, physical }).await) })
             }
         };
-        Request { operation, client, started: now, floor: facts.history.current(), op_kind, response }
+        if claim.as_ref().is_some_and(|claim| facts.auth.forbids(claim)) {
+            facts.history.refuse(operation).expect("a new operation is not in the history");
+        }
+        Request { operation, client, started: now, floor: facts.history.current(), op_kind, claim, response }
     }
 
     /// Polls the request and checks its response. Returns whether it has completed.
@@ -224,6 +263,12 @@ impl Request {
     }
 
     fn check_response(&self, response: Response, now: u64, facts: &mut Facts) -> CheckResult {
+        if let (Some(claim), Response::Put(Ok(_)) | Response::Swap(Ok(_))) = (&self.claim, &response) {
+            if facts.auth.forbids(claim) {
+                return Err(format!("{:?} lacks a permission, but is not denied", claim.caller));
+            }
+            facts.coverage.hit("a user's write completes");
+        }
         let history = &mut facts.history;
         let (operation, floor) = (self.operation, self.floor);
         let error = match (response, &self.op_kind) {
@@ -290,6 +335,15 @@ impl Request {
                 facts.coverage.hit("a compaction completes");
                 return Ok(());
             }
+            (
+                Response::Changed(Ok(())) | Response::Denied(AuthError::UserExists | AuthError::RoleExists),
+                Operation::ChangeAuth(change),
+            ) => {
+                facts.coverage.hit("an auth change completes");
+                facts.auth.changed(change);
+                return Ok(());
+            }
+            (Response::Denied(error), _) => return self.denied(error, facts),
             (Response::Changed(Ok(())), op_kind) => {
                 facts.coverage.hit(match op_kind {
                     Operation::Add { learner: true, .. } => "a learner is added",
@@ -309,6 +363,20 @@ impl Request {
             (_, op_kind) => return Err(format!("{op_kind:?} got a response of the wrong type")),
         };
         self.refused(&error, now, facts)
+    }
+
+    fn denied(&self, error: AuthError, facts: &mut Facts) -> CheckResult {
+        match (&self.claim, error) {
+            (Some(claim), _) => {
+                facts.coverage.hit(&format!("denied: {error:?}"));
+                facts.auth.check_denial(claim, error)?;
+                facts.history.refuse(self.operation)
+            }
+            // A random change may not fit the current users and roles, and the first needs every member.
+            (None, AuthError::UserNotFound | AuthError::RoleNotFound | AuthError::MemberUnreachable(_)) => Ok(()),
+            (None, AuthError::RoleNotGranted | AuthError::PermissionNotGranted) => Ok(()),
+            (None, error) => Err(format!("the trusted caller is denied with {error:?}")),
+        }
     }
 
     fn refused(&self, error: &Error, now: u64, facts: &mut Facts) -> CheckResult {

@@ -12,6 +12,7 @@ use bramble::raft::MemberId;
 use bramble::server::Tuning;
 use bramble::server::stepped::{Discovery, Stepped};
 
+use super::auth::Version;
 use super::clients::Request;
 use super::network::{BootstrapQuery, PendingRequest};
 use super::watchers::Watcher;
@@ -67,6 +68,8 @@ pub struct Running {
     /// The term in which the member is the leader.
     pub leads: Option<u64>,
     pub due: Due,
+    /// The version of its auth state that was last checked.
+    pub auth_seen: Version,
 }
 
 /// The next event loop iteration's time, and whether a WAL or checkpoint step is scheduled.
@@ -185,6 +188,7 @@ impl Machine {
             peer_requests: Vec::new(),
             leads: None,
             due: Due::default(),
+            auth_seen: Version::default(),
         });
         self.incarnation += 1;
         Ok(())

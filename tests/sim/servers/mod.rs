@@ -7,10 +7,12 @@
 //! | `world.rs` | The event queue |
 //! | `machine.rs`, `network.rs` | A member with its disk and clock; the traffic between members |
 //! | `clients.rs`, `watchers.rs`, `admin.rs` | The workload |
+//! | `auth.rs` | Users and roles: their changes and their checks |
 //! | `faults.rs` | The injected faults |
 //! | `history.rs`, `leases.rs` | The checks |
 
 mod admin;
+mod auth;
 mod clients;
 mod faults;
 mod history;

@@ -7,6 +7,7 @@ use bramble::raft::{MemberId, Message};
 use bramble::server::stepped::NoResponse;
 use bytes::Bytes;
 
+use super::auth::Auth;
 use super::clients::{Operation, PAUSE, Request};
 use super::faults::FaultPlan;
 use super::history::History;
@@ -90,6 +91,7 @@ pub enum SimEvent {
 pub struct Facts {
     pub history: History,
     pub leases: Leases,
+    pub auth: Auth,
     pub coverage: Coverage,
     pub raft: Checker,
     /// Machines whose removal was requested.
@@ -128,6 +130,7 @@ impl World {
     pub fn new(seed: u64, traced: bool) -> World {
         let mut rng = Rng::new(digest(&[seed, 0x5e12]));
         let plan = FaultPlan::new(&mut rng);
+        let facts = Facts { auth: Auth::new(&mut rng), ..Facts::default() };
         let members = [1, 3, 3, 3, 5][rng.below(5) as usize];
         let ids: Vec<u64> = (1..=members).collect();
         let machines = ids.iter().map(|&id| (id, Machine::new(id, &ids, false, digest(&[seed, id])))).collect();
@@ -140,7 +143,7 @@ impl World {
             sequence: PRIORITY_SLOTS,
             machines,
             cuts: BTreeSet::new(),
-            facts: Facts::default(),
+            facts,
             plan,
             transfers: Vec::new(),
             roamers: ["", "k", "k1", "l"].into_iter().map(roamer).collect(),
@@ -429,6 +432,10 @@ impl World {
             }
             self.facts.coverage.most("entries in memory", raft.last().index.0 - raft.base().index.0);
         }
+        self.facts
+            .auth
+            .observe(&running.server.handle(), &mut running.auth_seen)
+            .map_err(|why| format!("at member {id}: {why}"))?;
         let seen = running.full_watch.poll(&mut self.facts.history).map_err(|why| format!("at member {id}: {why}"))?;
         check_lease_deletions(&seen, now, &mut self.facts)?;
         if seen.compacted.is_some() {
@@ -590,7 +597,9 @@ impl World {
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         machine.advance_clock(self.now);
         let running = machine.running.as_mut().expect("the member is running");
-        let request = Request::new(running.server.handle(), (operation, client), op, padding, self.now, &mut self.facts);
+        let handle = running.server.handle();
+        let caller = self.facts.auth.pick_caller(&mut self.rng, &handle);
+        let request = Request::new(handle, (operation, client), (op, caller), padding, self.now, &mut self.facts);
         running.requests.push(request);
         self.waiting[client] = Some((id, operation, self.now));
         self.poll_member(id)
@@ -641,6 +650,9 @@ impl World {
             let handle = running.server.handle();
             let raft = running.server.raft().ok_or("it runs")?;
             let hash = handle.hash_kv(0).map_err(|error| format!("member {id} has no hash: {error:?}"))?;
+            if Some(&handle.auth_state()) != self.facts.auth.latest() {
+                return Err(format!("member {id} ends with {:?}, not {:?}", handle.auth_state(), self.facts.auth.latest()));
+            }
             views.push((*id, (handle.revision(), hash, handle.leases(), handle.members(), handle.alarms(), raft.applied())));
             self.facts.coverage.hit("a member converges");
         }
