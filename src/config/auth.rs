@@ -54,7 +54,11 @@ pub struct JwtOptions {
 impl Auth {
     pub(super) fn from_flags(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Auth, String> {
         let tokens = TokenType::parse(raw.auth_token.as_deref().unwrap_or("simple"), notices);
-        let tokens = tokens.map_err(|cause| format!("auth: invalid auth options: --auth-token {cause}"))?;
+        let tokens = tokens.map_err(|cause| {
+            // The error is etcd's text, which names no cause.
+            notices.push(Notice::warn(&format!("--auth-token {cause}")));
+            "auth: invalid auth options".to_owned()
+        })?;
         let token_ttl = raw.auth_token_ttl.filter(|secs| *secs > 0).map_or(DEFAULT_TOKEN_TTL, Duration::from_secs);
         let given = raw.bcrypt_cost.unwrap_or(DEFAULT_BCRYPT_COST.into());
         let bcrypt_cost = u32::try_from(given).ok().filter(|cost| BCRYPT_COSTS.contains(cost)).unwrap_or_else(|| {
