@@ -14,7 +14,7 @@ use ring::digest::{SHA256, digest};
 use super::Login;
 
 /// Most tokens per member. Beyond that, the least recently used one is dropped.
-const MAX_TOKENS: usize = 20_000;
+pub(super) const MAX_TOKENS: usize = if cfg!(test) { 100 } else { 20_000 };
 /// Length of the tick in which uses are recorded, in milliseconds. Threads that share a token then
 /// rarely write to it.
 const TICK_MS: u32 = 100;
@@ -57,8 +57,6 @@ pub(crate) struct SimpleTokens {
     sessions: BTreeMap<u64, Session>,
     /// How long an unused token stays valid, in ticks.
     ttl: u64,
-    /// Entries up to this index are replayed from the WAL. Their tokens may have expired long ago.
-    replayed: u64,
 }
 
 struct Session {
@@ -71,16 +69,13 @@ struct Session {
 }
 
 impl SimpleTokens {
-    /// Tokens expire when unused for `ttl`. Only entries after index `replayed` create any.
-    pub fn new(ttl: Duration, replayed: u64) -> SimpleTokens {
-        SimpleTokens { sessions: BTreeMap::new(), ttl: ticks(ttl), replayed }
+    /// Creates a table whose tokens expire when unused for `ttl`.
+    pub fn new(ttl: Duration) -> SimpleTokens {
+        SimpleTokens { sessions: BTreeMap::new(), ttl: ticks(ttl) }
     }
 
     /// Adds the token of the entry at `index`, and drops expired ones.
     pub fn insert(&mut self, index: u64, login: &Login, now: Duration) {
-        if index <= self.replayed {
-            return;
-        }
         let (now, ttl) = (ticks(now), self.ttl);
         self.sessions.retain(|_, session| now.saturating_sub(*session.used.get_mut()) <= ttl);
         if self.sessions.len() >= MAX_TOKENS {

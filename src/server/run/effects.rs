@@ -135,7 +135,7 @@ impl EventLoop {
         {
             entries += 1;
             self.applied = entry.id;
-            batch.index = entry.id.index;
+            batch.token_index = (entry.id > self.recovered).then_some(entry.id.index);
             let (request, responder) = self.proposals.claim(entry.id);
             if entry.data.is_empty() {
                 continue; // A new leader's no-op entry.

@@ -68,6 +68,8 @@ pub(super) struct EventLoop {
     io: Io,
     applier: Applier,
     applied: LogId,
+    /// The last entry that the WAL held at startup.
+    recovered: LogId,
 
     // Requests in flight.
     proposals: Proposals,
@@ -124,6 +126,7 @@ impl EventLoop {
         EventLoop {
             applier: Applier::default(),
             applied,
+            recovered: core.last(),
             proposals: Proposals::new(shared.clone(), settings.relaxed.as_ref().map(|(policy, _)| policy.clone())),
             forwarding: Forwarding::default(),
             reads: Reads::default(),

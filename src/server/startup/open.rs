@@ -96,8 +96,7 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
     let mut loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, lease_config(config))?.check_leases()?;
     loaded.store.set_response_budget(config.scaled_budget(mvcc::DEFAULT_RESPONSE_BUDGET));
     let state = ReplicatedState::new(loaded);
-    let replayed = log.entries.last().map_or(stored.applied, |entry| entry.id).index;
-    state.auth.set_tokens(SimpleTokens::new(config.auth.token_ttl, replayed.0));
+    state.auth.set_tokens(SimpleTokens::new(config.auth.token_ttl));
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
     let paths = Paths { data_dir: config.data_dir.clone(), db: dirs.db.clone(), wal: dirs.wal.clone() };

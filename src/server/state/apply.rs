@@ -58,8 +58,9 @@ pub(crate) struct ApplyBatch<'a> {
     state: &'a ReplicatedState,
     clock: &'a dyn Clock,
     batch: Batch<'a>,
-    /// The index of the entry being applied, which names its simple token. 0 creates no token.
-    pub index: Index,
+    /// The index of the entry being applied, which names its simple token. `None` if the entry is
+    /// replayed from the WAL: its token may have expired long ago.
+    pub token_index: Option<Index>,
     events: Vec<Arc<Event>>,
     prune: bool,
     alarm_applied: bool,
@@ -100,7 +101,7 @@ impl Applier {
             state,
             clock,
             batch: state.store.batch(),
-            index: Index(0),
+            token_index: None,
             events: Vec::new(),
             prune: false,
             alarm_applied: false,
@@ -141,7 +142,7 @@ impl ApplyBatch<'_> {
 
     fn change_auth(&mut self, caller: &Caller, change: &AuthChange) -> Result<(), AuthError> {
         let before = self.state.auth.epoch();
-        self.state.auth.apply(caller, change, self.index, self.clock.now())?;
+        self.state.auth.apply(caller, change, self.token_index, self.clock.now())?;
         if self.state.auth.epoch() != before {
             log::info!(change:? = change, caller = caller.name(); "auth change applied");
             self.applier.tables_changed = true;

@@ -68,12 +68,12 @@ impl LiveAuth {
         self.write().tokens = tokens;
     }
 
-    /// Applies the entry at `index`, and creates or revokes the tokens that it concerns.
-    pub fn apply(&self, caller: &Caller, change: &AuthChange, index: Index, now: Duration) -> Result<(), AuthError> {
+    /// Applies a change, and creates or revokes the tokens that it concerns. Without the entry's `index`, it creates none.
+    pub fn apply(&self, caller: &Caller, change: &AuthChange, index: Option<Index>, now: Duration) -> Result<(), AuthError> {
         let AuthData { state, tokens } = &mut *self.write();
         state.apply(caller, change)?;
         match change {
-            AuthChange::Login(login) => tokens.insert(index.0, login, now),
+            AuthChange::Login(login) => index.into_iter().for_each(|index| tokens.insert(index.0, login, now)),
             AuthChange::Disable(_) => tokens.clear(),
             AuthChange::UserDelete(delete) => tokens.revoke_user(&delete.name),
             AuthChange::UserChangePassword(change) => tokens.revoke_user(&change.name),
