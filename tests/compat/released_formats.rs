@@ -1,12 +1,13 @@
-//! Data directories written by the first release must keep opening with all their contents.
+//! Data directories in released formats must keep opening with all their contents.
 
+use bramble::pb::authpb::permission::Type;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{AlarmRequest, AlarmType, MemberListRequest};
 
 use crate::support::dataset::{dump, hash, populate};
-use crate::support::requests::{key, put};
+use crate::support::requests::{add_user_with_prefix, enable_auth, key, put};
 use crate::support::server::Builder;
-use crate::support::{Client, Server, fixtures, released};
+use crate::support::{Client, Code, Server, fixtures, released};
 
 /// The WAL format and how the server ended. All have checkpoint format 1.
 const CASES: [&str; 4] = ["wal1-clean", "wal1-killed", "wal2-clean", "wal2-killed"];
@@ -69,4 +70,40 @@ fn write_fixtures() {
         server.restart();
         fixtures::set_expected(&name, &describe(&server.client()));
     }
+}
+
+/// Checkpoint format 2, with the user `early`. The user `late` and a denied put are only in the WAL.
+const AUTH_FIXTURE: &str = "auth-64bit-checkpoint2";
+
+#[test]
+#[cfg(target_pointer_width = "64")]
+fn data_directory_with_auth_opens_intact() {
+    let mut server = Server::builder().prepare();
+    fixtures::unpack(AUTH_FIXTURE, server.data_dir());
+    server.restart();
+    assert_eq!(server.client().fail(&key("early/k")).message, "etcdserver: user name is empty");
+    for (user, other) in [("early", "late"), ("late", "early")] {
+        let client = server.client().login(user, user);
+        assert_eq!(client.call(&key(format!("{user}/k"))).kvs[0].value, user);
+        assert_eq!(client.fail(&key(format!("{other}/k"))).code, Code::PermissionDenied);
+    }
+}
+
+#[test]
+#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
+fn write_auth_fixture() {
+    let mut server = Server::builder().flag("--bcrypt-cost=4").start();
+    let add_user = |server: &Server, user: &str| {
+        add_user_with_prefix(&server.client().login("root", "root"), user, Type::Readwrite, &format!("{user}/"));
+        let client = server.client().login(user, user);
+        client.call(&put(format!("{user}/k"), user));
+        client
+    };
+    enable_auth(&server.client());
+    add_user(&server, "early");
+    server.terminate();
+    server.restart();
+    add_user(&server, "late").fail(&put("early/k", "denied"));
+    server.kill();
+    fixtures::pack(AUTH_FIXTURE, server.data_dir());
 }

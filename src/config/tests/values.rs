@@ -216,3 +216,25 @@ fn log_format_follows_program_name_and_flags() {
     let refusal = read_as(Program::Bramble, &["--logger=zap", "--election-timeout=1"], &[]).unwrap_err();
     assert!(refusal.log.json, "an error must be logged in the configured format");
 }
+
+#[test]
+fn auth_flags_are_parsed() {
+    let auth = config_of(&[]).auth;
+    assert_eq!((auth.tokens, auth.token_ttl.as_secs(), auth.bcrypt_cost), (TokenType::Simple, 300, 10));
+    let auth = config_of(&["--auth-token=", "--auth-token-ttl=0", "--bcrypt-cost=32"]).auth;
+    assert_eq!((auth.tokens, auth.token_ttl.as_secs(), auth.bcrypt_cost), (TokenType::None, 300, 10));
+
+    let config = config_of(&["--auth-token=jwt,sign-method=ES256,priv-key=k.pem,ttl=1h,colour=red", "--bcrypt-cost=4"]);
+    let expected = JwtOptions {
+        sign_method: "ES256".into(),
+        private_key: Some("k.pem".into()),
+        public_key: None,
+        ttl: Duration::from_secs(3600),
+    };
+    assert_eq!((&config.auth.tokens, config.auth.bcrypt_cost), (&TokenType::Jwt(expected), 4));
+    assert_eq!(notice_fields(&config, "ignoring an unknown option of --auth-token"), ["colour"]);
+
+    for flag in ["--auth-token=jwt,ttl", "--auth-token=jwt,ttl=soon", "--auth-token=simple,a=1,a=2", "--auth-token=jwt,a=b=c"] {
+        assert_eq!(cause_of(&[flag], &[]), ConfigErrorKind::Flags("auth: invalid auth options".into()), "{flag}");
+    }
+}

@@ -84,6 +84,18 @@ fn count_only_is_one_chunk() {
 }
 
 #[test]
+fn sort_target_without_an_order_sorts_ascending() {
+    let server = Server::start();
+    let client = server.client();
+    for (key, value) in [("a", "3"), ("b", "1"), ("c", "2")] {
+        client.call(&put(key, value));
+    }
+    let by_value = RangeRequest { sort_target: SortTarget::Value as i32, ..everything() };
+    let keys: Vec<_> = joined(&chunks(&client, &by_value).unwrap()).into_iter().map(|kv| kv.key).collect();
+    assert_eq!(keys, ["b", "c", "a"]);
+}
+
+#[test]
 fn sorting_and_filters_are_unimplemented() {
     let server = populated_server();
     let client = server.client();

@@ -127,21 +127,6 @@ fn bad_file_is_reported_and_leaves_no_files() {
 }
 
 #[test]
-fn snapshot_with_auth_enabled_is_refused() {
-    let etcd = populated(oracle("etcd"));
-    let etcdctl = Etcdctl::new(Version::V37, &etcd);
-    etcdctl.stdout(&["user", "add", "root:secret"]);
-    let snapshot = Snapshot::of(&etcd);
-    assert!(snapshot.restore_with(&under_test(), &Server::builder().prepare(), &[]).stderr.contains("1 users are not restored"));
-    etcdctl.stdout(&["auth", "enable"]);
-    bramble(&["--endpoints", &etcd.url(), "--user=root:secret", "snapshot", "save", &snapshot.path]).success();
-    let mut target = Server::builder().prepare();
-    snapshot.restore_with(&under_test(), &target, &[]).failure(1, "authentication enabled");
-    snapshot.restore_with(&oracle("etcdutl"), &target, &[]).success();
-    assert_refuses_to_start(&mut target, "authentication enabled");
-}
-
-#[test]
 fn alarms_and_missing_leases_do_not_block_the_restored_member() {
     let source = populated(under_test());
     source.client().call(&grant(600, -3));

@@ -1,10 +1,15 @@
-//! A rolling upgrade from the first release, under load and with the history checked.
+//! A rolling upgrade from the first release, under load and with the history checked, and how
+//! that release and auth exclude each other.
+
+use bramble::pb::etcdserverpb::{AuthDisableRequest, AuthEnableRequest, AuthStatusRequest, MemberAddRequest};
 
 use super::load::under_load;
 use super::{OPERATIONS, WORKLOAD};
-use crate::support::cluster::members::Cluster;
+use crate::support::cluster::members::{Address, Cluster, name};
 use crate::support::random::Random;
-use crate::support::{released, under_test};
+use crate::support::requests::{enable_auth, key, put, role_add};
+use crate::support::wait::until;
+use crate::support::{Code, Server, released, under_test};
 
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
@@ -37,4 +42,74 @@ fn members_upgrade_one_at_a_time() {
         }
     });
     record.check("cluster-upgrade");
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn auth_waits_until_even_the_learners_are_upgraded() {
+    let mut cluster = Cluster::of(under_test(), 1, &[]);
+    let learner = cluster.prepare(Address::free());
+    cluster.set_binary(learner, released());
+    cluster.join(learner, true);
+    let client = cluster.server(0).client();
+    let refusal =
+        until("the learner to respond", || Some(client.fail(&role_add("r"))).filter(|s| !s.message.contains("unreachable")));
+    assert_eq!(refusal.code, Code::FailedPrecondition);
+    assert!(refusal.message.contains(&format!("member {:x} runs a release without it", cluster.id(learner))), "{refusal:?}");
+    cluster.terminate(learner);
+    cluster.set_binary(learner, under_test());
+    cluster.spawn(learner);
+    cluster.call_with_retry(0, &role_add("r"));
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn released_member_cannot_join_a_cluster_with_auth() {
+    for (flag, complaint) in [("--snapshot-catchup-entries=5000", "newer"), ("--snapshot-catchup-entries=1", "same version")] {
+        let mut cluster = Cluster::of(under_test(), 1, &["--bcrypt-cost=4", flag]);
+        let root = enable_auth(&cluster.server(0).client());
+        (0..20).for_each(|_| drop(root.call(&put("secret", "value"))));
+        let old = cluster.prepare(Address::free());
+        root.call(&MemberAddRequest { peer_ur_ls: vec![cluster.peer_url(old).to_owned()], is_learner: true });
+        let initial = [0, old].map(|member| format!("{}={}", name(member), cluster.peer_url(member))).join(",");
+        cluster.add_flag(old, &format!("--initial-cluster={initial}"));
+        cluster.add_flag(old, "--initial-cluster-state=existing");
+        cluster.set_binary(old, released());
+        cluster.spawn(old);
+        until("the released member to reject the state", || cluster.server(old).log().contains(complaint).then_some(()));
+        let read = cluster.try_call(old, &bramble::pb::etcdserverpb::RangeRequest { serializable: true, ..key("secret") });
+        assert!(read.iter().all(|response| response.kvs.is_empty()), "{read:?}");
+    }
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn rollback_works_only_until_auth_is_used() {
+    let mut server = Server::start();
+    let client = server.client();
+    client.call(&put("k", "v"));
+    client.call(&AuthStatusRequest {});
+    client.call(&AuthDisableRequest {});
+    client.fail(&AuthEnableRequest {});
+    server.kill();
+    server.set_binary(released());
+    server.restart();
+    assert_eq!(server.client().call(&key("k")).kvs[0].value, "v");
+    server.terminate();
+
+    server.set_binary(under_test());
+    server.restart();
+    server.client().call(&role_add("r"));
+    // The role is first only in the WAL, and then in the checkpoint.
+    server.kill();
+    for complaint in ["newer", "format 2"] {
+        server.set_binary(released());
+        server.spawn();
+        until("the released binary to exit", || server.has_exited().then_some(()));
+        server.kill();
+        assert!(server.log().contains(complaint), "{}", server.log());
+        server.set_binary(under_test());
+        server.restart();
+        server.terminate();
+    }
 }
