@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
-use crate::support::grpc::Unary;
 use crate::support::{Status, under_test};
 
 /// The outcome of a request, which is repeated while leadership changes.

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::support::command::{Output, run};
 use crate::support::dataset::populate;
 use crate::support::wait::until;
-use crate::support::{Etcdctl, Server, Version, oracle, under_test};
+use crate::support::{Server, oracle, under_test};
 
 type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
