@@ -36,11 +36,14 @@ impl Source {
         } else {
             LogStart { identity: log.identity, applied: plan.base, kept: plan.kept, wal_number, hard_state: self.hard_state() }
         };
-        let mut member = checkpoint.continue_with_log(state, start, wal_root)?;
-        if !plan.is_fresh_restore {
-            self.copy_log(&mut member, progress)?;
-        }
-        Ok((member.finish()?, warnings))
+        let staged = checkpoint.continue_with_log(state, start, wal_root).and_then(|mut member| {
+            if !plan.is_fresh_restore {
+                self.copy_log(&mut member, progress)?;
+            }
+            member.finish()
+        });
+        // The caller reports the original error, and the next attempt removes what remains.
+        Ok((staged.inspect_err(|_| _ = start.remove_wal(wal_root))?, warnings))
     }
 
     /// etcd's term and vote, with the commit index of the plan.

@@ -61,9 +61,13 @@ impl LogStart {
 
     /// Creates the WAL under `wal_root`, in place of any that an interrupted attempt has left.
     pub(super) fn create_wal(&self, wal_root: &Path) -> Result<Wal, Fault> {
-        let (host, dir) = (Host::real(), wal_dir(wal_root, self.wal_number));
-        Wal::remove(&host, &dir)?;
-        Wal::create(&host, &dir, self.identity, self.kept, wal::Options::default())
+        self.remove_wal(wal_root)?;
+        Wal::create(&Host::real(), &wal_dir(wal_root, self.wal_number), self.identity, self.kept, wal::Options::default())
+    }
+
+    /// Removes the WAL under `wal_root`, to which no installed checkpoint may refer.
+    pub fn remove_wal(&self, wal_root: &Path) -> Result<(), Fault> {
+        Wal::remove(&Host::real(), &wal_dir(wal_root, self.wal_number))
     }
 }
 
