@@ -124,7 +124,7 @@ fn newest_v2_store(Inputs { log, snap_dir, .. }: &Inputs<'_>) -> Result<(LogId, 
         }
     }
     match first_fault {
-        _ if reaches_newest && log.first_index() == Some(Index(1)) => Ok(Default::default()),
+        _ if reaches_newest && log.continues(Index(0)) => Ok(Default::default()),
         Some(fault) => Err(fault),
         None => Err(Fault::new("the membership is unknown: the WAL neither starts at entry 1 nor names a snapshot")),
     }
