@@ -213,7 +213,7 @@ impl Endpoints for HttpEndpoints {
     }
 
     fn is_exchange(&self, head: &Request<()>) -> bool {
-        self.gateway.is_some() && gateway::route_of(&path(head)).is_some() && head.method() != Method::OPTIONS
+        self.gateway.is_some() && gateway::route_of(&path(head)).is_some()
     }
 
     fn exchange(self: Arc<Self>, exchange: Exchange) -> BoxFuture<Response<Payload>> {

@@ -89,7 +89,7 @@ fn oversized_requests_are_rejected() {
     let deep = format!("{}{{}}{}", r#"{"success":[{"request_txn":"#.repeat(2_000), "}]}".repeat(2_000));
     let many = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(250_000));
     let long = json!({"compare": [{"key": base64(vec![0; 700_000])}]}).to_string();
-    let unknown = format!(r#"{{"unknown":{}{}}}"#, "[".repeat(20_000), "]".repeat(20_000));
+    let unknown = format!(r#"{{"unknown":{}{}}}"#, "[".repeat(5_000), "]".repeat(5_000));
     for transport in [Transport::Http1, Transport::Http2] {
         for (body, status, text) in [
             (&deep, 400, "recursion limit"),

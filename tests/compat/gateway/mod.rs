@@ -66,7 +66,11 @@ impl Pair {
 /// The comparable part of a response, as JSON text.
 fn observe(response: &Response) -> String {
     let headers = response.headers.iter().filter(|(name, _)| HEADERS.contains(&name.as_str()));
-    let headers: serde_json::Map<_, _> = headers.map(|(name, value)| (name.clone(), json!(value))).collect();
+    let mut headers: serde_json::Map<_, _> = headers.map(|(name, value)| (name.clone(), json!(value))).collect();
+    if response.status != 200 {
+        // etcd adds this header to errors only with TLS, where another HTTP/2 server runs its gRPC.
+        headers.remove("grpc-metadata-content-type");
+    }
     format!("{} {} {}", response.status, normalise(&response.body), Value::Object(headers))
 }
 

@@ -64,7 +64,9 @@ impl Gateway {
         if let Some(rejection) = access.reject_host(peer, &head).or_else(|| self.reject_common_name(peer)) {
             return rejection.map(Payload::from);
         }
-        let mut response = if let Some(redirect) = redirect::to_clean_path(&head) {
+        let mut response = if head.method() == Method::OPTIONS {
+            respond(StatusCode::OK, None, "").map(Payload::from)
+        } else if let Some(redirect) = redirect::to_clean_path(&head) {
             redirect.map(Payload::from)
         } else if websocket::is_requested(head.headers()) {
             self.upgrade(access, &head, resources)
