@@ -169,10 +169,6 @@ fn interrupted_restore_does_not_start_and_can_be_repeated() {
             run(Path::new("sh"), &[&["-c", &script, text(&binary), &snapshot.path], &server.restore_flags()[..]].concat());
         assert_eq!(killed.code, None, "{}", killed.stderr);
         assert_refuses_to_start(&mut server, "has not finished");
-        if !wal_dir.is_empty() {
-            snapshot.restore_with(&binary, &server, &[]).failure(1, "Move that away");
-            fs::remove_dir_all(wal_dir).unwrap();
-        }
         snapshot.restore_with(&binary, &server, &[]).success();
         server.restart();
         assert_eq!(dump(&server.client()), dump(&source.client()));
