@@ -17,6 +17,7 @@ mod gateway;
 mod growth;
 mod loads;
 mod machine;
+mod migrate;
 mod profile;
 mod report;
 mod results;
@@ -49,6 +50,7 @@ const BENCHMARKS: &[Benchmark] = &[
     ("slow-disk", slow_disk::run, "Latency while each flush takes 20 to 500 ms; needs root (LENGTH)"),
     ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
     ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
+    ("migrate", migrate::run, "Migration of 50 and 500 MB from etcd's directory and from SQLite; needs kine (MEGABYTES)"),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),
     ("costs", costs::run, "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)"),
     ("profile", profile::run, "Instructions per request by function; needs valgrind and symbols (LOAD)"),
