@@ -18,7 +18,7 @@ use crate::support::wait::{DEADLINE, until_within};
 use crate::support::{Client, Code, Server, oracle, under_test};
 
 /// Keys that the apiserver itself rewrites.
-const VOLATILE: [&str; 3] = ["/registry/leases/", "/registry/masterleases/", "/registry/endpointslices/"];
+const VOLATILE: [&str; 3] = ["/registry/leases/", "/registry/masterleases/", "/registry/peerserverleases/"];
 
 #[test]
 #[ignore = "soak test: make soak SUITE=migrate"]

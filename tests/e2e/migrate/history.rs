@@ -72,15 +72,15 @@ pub fn dump(client: &Client) -> String {
 
 /// Returns `None` if `revision` is compacted.
 fn read_at(client: &Client, revision: i64) -> Option<Vec<KeyValue>> {
-    let mut kvs = match client.try_call(&RangeRequest { revision, ..everything() }) {
+    let mut kvs = match client.try_call(&RangeRequest { revision, ..prefix("/") }) {
         Ok(response) => response.kvs,
         Err(status) => {
             assert_eq!(status.code, Code::OutOfRange, "{status:?}");
             return None;
         }
     };
-    // kine also lists its internal row of that name.
-    kvs.retain(|kv| kv.key != COMPACT_REV_KEY || kv.version != 0);
+    // kine cannot list all keys at once.
+    kvs.extend(client.call(&RangeRequest { revision, ..key(COMPACT_REV_KEY) }).kvs);
     Some(kvs)
 }
 

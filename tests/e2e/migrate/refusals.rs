@@ -23,10 +23,13 @@ fn last_leaf(file: &[u8]) -> usize {
     (u32::from_be_bytes(file[ROOT + 8..ROOT + 12].try_into().unwrap()) as usize - 1) * PAGE_BYTES
 }
 
-/// Replaces the first occurrence of `old` with `new`, which has the same length.
+/// Replaces `old` with `new`, which has the same length. Unused parts of pages may hold stale copies, so it replaces all.
 fn replace(file: &mut [u8], old: &[u8], new: &[u8]) {
-    let offset = file.windows(old.len()).position(|window| window == old).unwrap();
-    file[offset..offset + new.len()].copy_from_slice(new);
+    for offset in 0..file.len() {
+        if file[offset..].starts_with(old) {
+            file[offset..offset + new.len()].copy_from_slice(new);
+        }
+    }
 }
 
 #[test]

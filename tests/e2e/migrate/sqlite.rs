@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 
-use bramble::pb::etcdserverpb::{LeaseTimeToLiveRequest, MemberListRequest, StatusRequest};
+use bramble::pb::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, MemberListRequest, StatusRequest};
 
 use super::fixtures::{Fixture, edit};
 use super::history::{COMPACT_REV_KEY, assert_same, compact_like_apiserver, dump};
@@ -50,7 +50,8 @@ fn report_has_the_counts_and_the_next_step() {
 
     server.restart();
     let all = server.client().call(&everything());
-    let counts = format!("{} keys and 2 leases at revision {}", all.count, all.revision());
+    let leases = server.client().call(&LeaseLeasesRequest {}).leases.len();
+    let counts = format!("{} keys and {leases} leases at revision {}", all.count, all.revision());
     for part in ["Source: kine SQLite database", &format!("Contents: {counts}, compacted at "), "has no -wal file", "Next: "] {
         assert!(dry_run.contains(part) && real.success().contains(part), "{part:?} in\n{dry_run}{}", real.text());
     }
