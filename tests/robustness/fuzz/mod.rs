@@ -80,6 +80,11 @@ fn snapshot_restore() {
 }
 
 #[test]
+fn sqlite_file() {
+    replay_and_mutate("sqlite");
+}
+
+#[test]
 fn tls_files_and_handshake() {
     replay_and_mutate("tls");
 }

@@ -22,6 +22,7 @@ mod messages;
 mod pipe;
 mod requests;
 mod snapshot;
+mod sqlite;
 mod tls;
 mod wal;
 mod yaml;
@@ -50,6 +51,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "members", run: members::run },
     Target { name: "requests", run: requests::run },
     Target { name: "snapshot", run: snapshot::run },
+    Target { name: "sqlite", run: sqlite::run },
     Target { name: "tls", run: tls::run },
     Target { name: "wal", run: wal::run },
     Target { name: "yaml", run: yaml::run },
