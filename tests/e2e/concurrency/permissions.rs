@@ -49,3 +49,14 @@ fn waiter_outlives_auth_changes_but_not_its_permission() {
     assert_eq!(second.end(), unknown(DENIED));
     wait_for_keys(&root, "a", 0);
 }
+
+#[test]
+fn observer_ends_when_its_permission_is_revoked() {
+    let (_server, root, reader) = start_with_user(Type::Read);
+    root.call(&campaign("a", 1, "public"));
+    let mut observer = observe(&reader, "a");
+    assert_eq!(observer.recv().kv.unwrap().value, "public");
+    root.call(&AuthRoleDeleteRequest { role: "user".into() });
+    root.call(&campaign("a", 1, "secret"));
+    assert_eq!(observer.end(), unknown(DENIED));
+}

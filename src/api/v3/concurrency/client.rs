@@ -67,11 +67,18 @@ impl Client {
         Ok(self.server.strict_txn(&self.caller, request).await?.response)
     }
 
+    /// Checks against the local state that the caller may read a range.
+    pub fn check_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Failure> {
+        Ok(self.server.check_read(&self.caller, key, range_end)?)
+    }
+
     /// Reads the first key that `request` selects from the local state. The read is linearizable after
     /// [`Handle::read_index`].
     pub fn read_local(&self, request: &RangeRequest) -> Result<Found, Failure> {
-        self.server.check_read(&self.caller, &request.key, &request.range_end)?;
+        self.check_read(&request.key, &request.range_end)?;
         let RangeResult { revision, mut rows, .. } = self.server.range_local(request)?;
+        // The rows may have been written after a revocation that followed the first check.
+        self.check_read(&request.key, &request.range_end)?;
         let mut kv = None;
         let keep_first = |row: &[u8]| {
             kv = Some(KeyValue::decode(row).expect("rows are encoded KeyValues"));

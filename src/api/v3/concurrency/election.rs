@@ -82,7 +82,7 @@ pub async fn observe(
 ) -> Result<(), Status> {
     serve(async {
         let (client, prefix) = (Client::of(api, ctx).await?.for_long_wait(), Prefix::of(&request.name));
-        let mut observer = Observer { api, responses, last_sent: None };
+        let mut observer = Observer { api, client: &client, responses, last_sent: None };
         loop {
             read_index_with_retry(api).await?;
             let Found { kv, revision } = client.read_local(&prefix.first_created())?;
@@ -97,6 +97,7 @@ pub async fn observe(
 
 struct Observer<'a, O> {
     api: &'a Api,
+    client: &'a Client,
     responses: &'a mut O,
     /// The key and mod revision of the last response. The leader is read again after a compaction, and may
     /// be unchanged.
@@ -134,6 +135,8 @@ impl<O: Outbound> Observer<'_, O> {
     }
 
     async fn send(&mut self, kv: KeyValue, revision: i64) -> Result<(), Failure> {
+        // The permission may have been revoked since the stream began.
+        self.client.check_read(&kv.key, &[])?;
         // The key is copied so that it does not keep the value alive.
         let sent = Some((Bytes::copy_from_slice(&kv.key), kv.mod_revision));
         if self.last_sent == sent {
