@@ -77,11 +77,16 @@ pub fn is_undecodable(status: &Status) -> bool {
     status.code == Code::Internal && message(status) != status.message
 }
 
-/// etcd accepts a `RangeStream` with a sort target but no order, and then loses its position
-/// between chunks. Bramble rejects it.
-pub fn is_misordered_stream(method: &Method, request: &Bytes) -> bool {
+/// Whether etcd would lose its position in a `RangeStream` with a sort target but no order. It sorts
+/// each chunk by the target and then continues after the chunk's last key, so it is right only if
+/// its first chunk holds the whole range. `count` returns the number of keys in a range.
+pub fn is_misordered_stream(method: &Method, request: &Bytes, count: impl FnOnce(RangeRequest) -> i64) -> bool {
+    const FIRST_CHUNK: i64 = 10;
     let is_affected = |request: RangeRequest| {
-        request.sort_order == SortOrder::None as i32 && (1..=SortTarget::Value as i32).contains(&request.sort_target)
+        let chunk = if request.limit > 0 { request.limit.min(FIRST_CHUNK) } else { FIRST_CHUNK };
+        request.sort_order == SortOrder::None as i32
+            && (1..=SortTarget::Value as i32).contains(&request.sort_target)
+            && count(RangeRequest { count_only: true, ..request }) > chunk
     };
     method.name == "KV/RangeStream" && RangeRequest::decode(request.clone()).is_ok_and(is_affected)
 }

@@ -117,6 +117,10 @@ impl Side {
 
     fn run_step(&mut self, step: &Step) -> String {
         match step {
+            // Once auth is enabled, Bramble ends the watches that were never checked. etcd keeps them.
+            Step::Call(method, _) | Step::Json(method, _) if method.name == "Auth/AuthEnable" && self.watches.is_some() => {
+                self.end_watches() + &self.run_step(step)
+            }
             Step::Call(method, messages) => self.call(method, messages),
             Step::Json(method, request) => self.json(method, request),
             Step::As(caller) => {
@@ -170,7 +174,7 @@ impl Side {
 
     fn call(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
         let first = messages.first().cloned().unwrap_or_default();
-        if normalise::is_misordered_stream(method, &first) || self.is_uncertain_hash(method, &first) {
+        if self.is_misordered_stream(method, &first) || self.is_uncertain_hash(method, &first) {
             return String::new();
         }
         if messages.iter().any(|message| normalise::has_wrong_wire_type(method, message)) {
@@ -233,6 +237,10 @@ impl Side {
         }
     }
 
+    fn is_misordered_stream(&self, method: &Method, request: &Bytes) -> bool {
+        normalise::is_misordered_stream(method, request, |range| self.admin().try_call(&range).map_or(0, |found| found.count))
+    }
+
     /// Whether this is a `HashKV` whose result in etcd depends on timing, which is not compared.
     fn is_uncertain_hash(&self, method: &Method, request: &Bytes) -> bool {
         method.name == "Maintenance/HashKV"
@@ -257,7 +265,7 @@ impl Side {
         let known = METHODS.iter().find(|method| method.path == path);
         let first = first_message(body);
         let is_skipped = |method: &Method| {
-            normalise::is_misordered_stream(method, &first)
+            self.is_misordered_stream(method, &first)
                 || normalise::has_wrong_wire_type(method, &first)
                 || self.is_uncertain_hash(method, &first)
         };
