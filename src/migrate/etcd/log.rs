@@ -81,11 +81,24 @@ impl Log {
             log.snapshots.push(last);
         }
         log.snapshots.sort_unstable_by_key(|last| last.index);
-        let is_followed_by_older = |last: &LogId| log.id_at(Index(last.index.0 + 1)).is_some_and(|next| next.term < last.term);
-        if !log.spans.is_sorted_by_key(|span| span.term) || log.snapshots.iter().any(is_followed_by_older) {
-            return Err(Fault::new(format!("the WAL in {} is corrupt: the terms of its entries decrease", dir.display())));
+        if !log.has_consistent_terms() {
+            return Err(Fault::new(format!(
+                "the WAL in {} is corrupt: the terms of its entries are out of order",
+                dir.display()
+            )));
         }
         Ok(log)
+    }
+
+    /// Whether terms never decrease along the log, and the snapshots agree with each other and with the entries.
+    fn has_consistent_terms(&self) -> bool {
+        let fits = |last: &LogId| {
+            self.id_at(last.index).is_none_or(|own| own == *last)
+                && self.id_at(Index(last.index.0 + 1)).is_none_or(|next| next.term >= last.term)
+        };
+        self.spans.is_sorted_by_key(|span| span.term)
+            && self.snapshots.is_sorted_by(|a, b| a == b || a.index < b.index)
+            && self.snapshots.iter().all(fits)
     }
 
     /// The index of the first entry, if there is one.
