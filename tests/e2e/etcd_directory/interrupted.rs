@@ -74,7 +74,7 @@ fn commit_follows_the_syncs_and_etcd_runs_until_then() {
     let rig = Rig::new();
     let (server, log) = rig.convert(0);
     let member = format!("{}/member/", server.data_dir().display());
-    let steps: Vec<String> = log.lines().filter_map(|line| Some(line.strip_prefix("step: ")?.replace(&member, ""))).collect();
+    let steps: Vec<String> = log.lines().filter_map(|line| Some(line.split_once("step: ")?.1.replace(&member, ""))).collect();
     let commit = steps.iter().position(|step| step == "rename snap/db").unwrap();
     let orders = [
         &["sync snap/db.1.new"][..],

@@ -17,7 +17,9 @@ use crate::support::volume::Volume;
 /// Everything that must be the same on etcd and on Bramble.
 fn describe(server: &Server, has_auth: bool) -> String {
     let client = if has_auth { server.client().login("root", "root") } else { server.client() };
-    let mut text = format!("{}\n{:?}\n{}", identity(&client), hash(&client), dump(&client));
+    // Older releases do not report the hashed revision.
+    let (hash, compacted, _) = hash(&client);
+    let mut text = format!("{}\nhash {hash:x} from {compacted}\n{}", identity(&client), dump(&client));
     for name in client.call(&AuthUserListRequest {}).users {
         text += &format!("{name}: {:?}\n", client.call(&AuthUserGetRequest { name: name.clone() }).roles);
     }
