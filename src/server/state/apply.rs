@@ -144,7 +144,7 @@ impl ApplyBatch<'_> {
         let before = self.state.auth.epoch();
         self.state.auth.apply(caller, change, self.token_index, self.clock.now())?;
         if self.state.auth.epoch() != before {
-            log::info!(change:? = change, caller = caller.name(); "auth change applied");
+            log::info!(change:? = change, user = caller.name(); "auth change applied");
             self.applier.tables_changed = true;
         }
         Ok(())
