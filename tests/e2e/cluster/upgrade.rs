@@ -65,7 +65,7 @@ fn auth_waits_until_even_the_learners_are_upgraded() {
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn released_member_cannot_join_a_cluster_with_auth() {
-    for (flag, complaint) in [("--snapshot-catchup-entries=5000", "newer"), ("--snapshot-catchup-entries=1", "same version")] {
+    for (flag, complaint) in [("--snapshot-catchup-entries=5000", "newer"), ("--snapshot-catchup-entries=1", "another version")] {
         let mut cluster = Cluster::of(under_test(), 1, &["--bcrypt-cost=4", flag]);
         let root = enable_auth(&cluster.server(0).client());
         (0..20).for_each(|_| drop(root.call(&put("secret", "value"))));
