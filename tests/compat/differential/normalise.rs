@@ -24,6 +24,7 @@ use bramble::pb::etcdserverpb::{
 use bramble::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 use prost::Message;
+use prost_reflect::{DynamicMessage, Value};
 use regex_lite::Regex;
 
 use super::method::Method;
@@ -95,6 +96,19 @@ pub fn is_misordered_stream(method: &Method, request: &Bytes, count: impl FnOnce
 /// without the root role only that permission is denied, so the suite sends them as its administrator.
 pub fn validates_before_permission(method: &Method) -> bool {
     matches!(method.name, "Cluster/MemberAdd" | "Cluster/MemberUpdate")
+}
+
+/// Whether a request has a range that ends before it begins. Such a range holds no keys. Bramble
+/// permits it to whoever has the permission for its start, whereas etcd's verdict depends on the
+/// shape of its interval tree. The suite sends it as its administrator.
+pub fn has_inverted_range(method: &Method, request: &Bytes) -> bool {
+    fn within(value: &Value) -> bool {
+        let Value::Message(message) = value else { return value.as_list().is_some_and(|list| list.iter().any(within)) };
+        let field = |name| message.get_field_by_name(name)?.as_bytes().cloned();
+        let is_inverted = |(key, end): (Bytes, Bytes)| !matches!(end[..], [] | [0]) && end < key;
+        field("key").zip(field("range_end")).is_some_and(is_inverted) || message.fields().any(|(_, value)| within(value))
+    }
+    DynamicMessage::decode(method.request(), request.clone()).is_ok_and(|request| within(&Value::Message(request)))
 }
 
 /// Masks the leader and the term, which depend on election timing.

@@ -143,8 +143,10 @@ impl Side {
         self.client.with_token(self.callers.token())
     }
 
-    fn caller_of(&self, method: &Method) -> Client {
-        if normalise::validates_before_permission(method) { self.admin() } else { self.caller() }
+    /// The client that sends a request: the current caller's, unless the verdicts may differ.
+    fn caller_of(&self, method: &Method, request: &Bytes) -> Client {
+        let may_differ = || normalise::validates_before_permission(method) || normalise::has_inverted_range(method, request);
+        if self.callers.is_enabled && may_differ() { self.admin() } else { self.caller() }
     }
 
     /// A client for the suite's own calls, which must succeed.
@@ -186,7 +188,7 @@ impl Side {
         self.prepare(method);
         self.tally.requests += messages.len() as u64;
         let body: Vec<u8> = messages.iter().flat_map(|message| frame(false, message)).collect();
-        match self.caller_of(method).raw(method.path, &[], body.into()) {
+        match self.caller_of(method, &first).raw(method.path, &[], body.into()) {
             Ok(response) => self.render(method, &first, &response),
             Err(status) => refused(&status),
         }
@@ -199,7 +201,7 @@ impl Side {
         self.prepare(method);
         self.tally.requests += 1;
         let route = Route::of(method.path).expect("the gateway serves the method");
-        let response = route.call(self.deployment.server().addr(), self.caller_of(method).token(), request);
+        let response = route.call(self.deployment.server().addr(), self.caller_of(method, request).token(), request);
         self.render(method, request, &response)
     }
 
@@ -277,7 +279,8 @@ impl Side {
         }
         self.tally.requests += 1;
         let fields: Vec<(&str, &str)> = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        match self.caller().raw(path, &fields, body.clone()) {
+        let client = known.map_or_else(|| self.caller(), |method| self.caller_of(method, &first));
+        match client.raw(path, &fields, body.clone()) {
             Ok(response) => match known {
                 Some(method) => self.render(method, &first, &response),
                 None => wire(&response) + &refused(&response.status),
@@ -311,6 +314,9 @@ impl Side {
     }
 
     fn watch(&mut self, request: &Bytes) -> String {
+        if self.callers.is_enabled && normalise::has_inverted_range(method("Watch/Watch"), request) {
+            return self.watch_exchange(method("Watch/Watch"), std::slice::from_ref(request));
+        }
         self.tally.requests += 1;
         let request = WatchRequest::decode(request.clone()).expect("the step holds a valid message");
         if let Some(watch_request::RequestUnion::CancelRequest(_)) = request.request_union {
