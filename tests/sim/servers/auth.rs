@@ -133,6 +133,11 @@ impl Auth {
         }
     }
 
+    /// Whether any member has had auth enabled.
+    pub fn was_enabled(&self) -> bool {
+        self.states.values().any(AuthState::is_enabled)
+    }
+
     /// The newest state that any member has had.
     pub fn latest(&self) -> Option<&AuthState> {
         self.states.values().next_back()

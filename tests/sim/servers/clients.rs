@@ -34,6 +34,8 @@ pub struct Request {
     op_kind: Operation,
     /// The user on whose behalf a write is made, if any.
     claim: Option<Claim>,
+    /// Whether the member had applied no auth change, so that its trusted caller had no name.
+    precedes_auth: bool,
     response: Pin<Box<dyn Future<Output = Response>>>,
 }
 
@@ -176,7 +178,7 @@ impl Request {
             prev_kv: true,
             ..PutRequest::default()
         };
-        let mut claim = None;
+        let (mut claim, precedes_auth) = (None, handle.auth_revision() == 1);
         let response: Pin<Box<dyn Future<Output = Response>>> = match op_kind.clone() {
             Operation::Put { key, lease: 0 } if caller.is_some() => {
                 let (request, caller) = (put(&key, 0), caller.unwrap_or_default());
@@ -247,7 +249,7 @@ impl Request {
         if claim.as_ref().is_some_and(|claim| facts.auth.forbids(claim)) {
             facts.history.refuse(operation).expect("a new operation is not in the history");
         }
-        Request { operation, client, started: now, floor: facts.history.current(), op_kind, claim, response }
+        Request { operation, client, started: now, floor: facts.history.current(), op_kind, claim, precedes_auth, response }
     }
 
     /// Polls the request and checks its response. Returns whether it has completed.
@@ -384,6 +386,8 @@ impl Request {
         let changes = matches!(self.op_kind, Operation::Put { .. } | Operation::Swap { .. });
         match (error, &self.op_kind) {
             (_, Operation::Add { .. } | Operation::Promote { .. } | Operation::Remove { .. } | Operation::Transfer) => Ok(()),
+            // The other members deny a caller without a name.
+            (Error::Unhealthy, _) if self.precedes_auth && facts.auth.was_enabled() => facts.history.refuse(self.operation),
             // The outcome is unknown.
             (Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost, _) => Ok(()),
             (Error::LeaderChanged | Error::Stopped, _) => Ok(()),
