@@ -230,7 +230,7 @@ fn checks_can_be_excluded_or_run_alone() {
 #[test]
 fn unknown_paths_and_methods_are_rejected() {
     let clients = endpoints(Fake::healthy(), Some(open()));
-    for missing in ["/", "/nope", "/version/", "/health/", "/metrics/", "/v3", "/debug/vars", "/%ff"] {
+    for missing in ["/", "/nope", "/version/", "/health/", "/metrics/", "/v3", "/debug/pprof", "/%ff"] {
         for method in ["GET", "POST", "HEAD"] {
             assert_eq!(fetch(&clients, method, missing), expected(404, "404 page not found\n"), "{method} {missing}");
         }
