@@ -178,6 +178,7 @@ fn config_errors_match_etcd() {
         (&[], &[("ETCD_SNAPSHOT_COUNT", "x")]),
         (&[], &[("ETCD_LISTEN_PEER_URLS", "x")]),
         (&[], &[("ETCD_CONFIG_FILE", "/nonexistent"), ("ETCD_NAME", "x")]),
+        (&["--auth-token=x"], &[]),
         (&[&metrics], &[]),
         (&[&peer], &[]),
         (&[&client, "--advertise-client-urls=https://a:1"], &[]),
@@ -186,7 +187,4 @@ fn config_errors_match_etcd() {
         let (ours, theirs) = (run(&etcd, dir.path(), args, env), run(&oracle, dir.path(), args, env));
         assert_eq!(startup_error(&ours), startup_error(&theirs), "{args:?} {env:?}");
     }
-    // Bramble appends the cause to etcd's text.
-    let [ours, theirs] = [&etcd, &oracle].map(|binary| startup_error(&run(binary, dir.path(), &["--auth-token=x"], &[])));
-    assert!(ours.0 == theirs.0 && ours.1.starts_with(&format!("{}: --auth-token", theirs.1)), "{ours:?} {theirs:?}");
 }
