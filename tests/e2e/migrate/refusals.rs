@@ -102,7 +102,11 @@ fn database_that_changes_during_the_migration() {
     let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
     let options = Options { from: fixture.database.clone(), ..Options::default() };
     let interfere = |change: &dyn Fn()| {
-        let progress = |step, _, _| (step == "Converting").then(change).unwrap_or_default();
+        let progress = |step, _, _| {
+            if step == "Converting" {
+                change();
+            }
+        };
         let fault = bramble::migrate::migrate(&options, &config, &progress).unwrap_err();
         assert!(!server.data_dir().exists());
         fault.to_string()

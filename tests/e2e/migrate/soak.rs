@@ -21,7 +21,7 @@ fn soak_every_revision_equals_kine() {
         populate(&kine.client(), &mut random, 600, 20 << (round % 3));
         let expected = dump(&kine.client());
         assert_refused(&kine.database(), &[], "in use by process");
-        if round % 2 == 0 {
+        if round.is_multiple_of(2) {
             kine.kill()
         } else {
             kine.terminate()
