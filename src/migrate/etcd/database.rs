@@ -44,8 +44,11 @@ impl Version {
         };
         let Some(text) = database.get(CLUSTER, CLUSTER_VERSION)? else { return Ok(version) };
         match schema::parse_version(&text).ok_or_else(|| corrupt("the cluster version is malformed"))? {
+            // etcd records its storage version some seconds after its first start. No member is older than the cluster.
+            [3, 7, _] => Ok(Version::V3_7),
+            [3, 6, _] => Ok(version.max(Version::V3_6)),
             // A new cluster has version 3.0 until all its members have started.
-            [3, 0 | 4..=7, _] => Ok(version),
+            [3, 0 | 4 | 5, _] => Ok(version),
             // A restore by a newer tool leaves the snapshot's cluster version in place.
             [3, 1..=3, _] if version > Version::V3_4 => Ok(version),
             other => Err(unknown("cluster", other)),
