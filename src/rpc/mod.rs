@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`conn`] | Listeners, protocol detection, HTTP/1.1 and HTTP/2 connections, keepalive, shutdown |
 //! | [`call`] | Runs one unary or streaming call: deadline, cancellation, status |
-//! | [`service`], [`exchange`] | The traits that the application implements, and streamed HTTP requests |
+//! | [`service`] | The traits that the application implements |
 //! | [`stream`] | Request and response streams: transport-neutral traits and their HTTP/2 implementation |
 //! | [`budget`], [`route`] | Memory budgets; method ids |
 //!
@@ -17,7 +17,6 @@
 pub mod budget;
 mod call;
 pub mod conn;
-pub mod exchange;
 mod route;
 pub mod service;
 pub mod stream;

@@ -5,23 +5,25 @@
 //! resets the stream, the connection closes or the deadline passes, so handlers must release their
 //! resources in `Drop`.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, stream};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
 use http::{Request, Response};
+use smol::Executor;
 
 use super::budget::Budget;
-use super::exchange::{Exchange, Payload};
 pub use super::route::{MethodId, Route};
 use super::stream::{MessageObserver, RequestStream, ResponseSender};
 use crate::grpc::metadata::{self, Metadata};
 use crate::grpc::{Code, Status};
 use crate::http2::RequestHeaders;
-use crate::net::BoxFuture;
+use crate::net::{self, BoxFuture};
 
 /// Target size of one chunk of a large response, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
@@ -29,6 +31,11 @@ pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
 /// A large response is abandoned when its client reads none of it for this long, because an
 /// unfinished response keeps the application from freeing the data that it is made from.
 pub(crate) const RESPONSE_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long the body of a request may take, unless it is a stream of messages.
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A growing buffer can be this many times larger than its contents.
+pub(crate) const BUFFER_GROWTH: usize = 2;
 
 /// The gRPC services of a listener.
 pub trait Services: Send + Sync + 'static {
@@ -229,5 +236,64 @@ impl From<String> for Body {
 impl From<&'static str> for Body {
     fn from(text: &'static str) -> Body {
         Body::Whole(Bytes::from_static(text.as_bytes()))
+    }
+}
+
+/// The body of a request or response, in chunks. An error is final, and means that the body is
+/// incomplete.
+pub type Chunks = BoxStream<'static, io::Result<Bytes>>;
+
+/// Serves a connection in another protocol, after a `101 Switching Protocols` response.
+pub type Upgrade = Box<dyn FnOnce(net::stream::Stream) -> BoxFuture<()> + Send>;
+
+/// A request whose body has not been read. The handler must charge what it keeps of the body.
+pub struct Exchange {
+    /// The method, URI, version and headers.
+    pub head: Request<()>,
+    /// The body.
+    pub body: Chunks,
+    /// What the connection provides.
+    pub resources: ExchangeResources,
+}
+
+/// The client, limits and memory budgets of the connection that carries an [`Exchange`].
+#[derive(Clone)]
+pub struct ExchangeResources {
+    /// The client.
+    pub peer: Arc<Peer>,
+    /// The connection's executor, for work that must go on while the client is not reading.
+    pub executor: Arc<Executor<'static>>,
+    /// Largest request message, in bytes.
+    pub message_limit: usize,
+    /// Budget for requests being read or handled.
+    pub requests: Arc<Budget>,
+    /// Budget for unsent unary responses.
+    pub replies: Arc<Budget>,
+    /// Budget for unsent stream responses.
+    pub streamed: Arc<Budget>,
+    /// Budget for memory that unary responses retain besides their chunks.
+    pub lists: Arc<Budget>,
+    /// The same for streams.
+    pub streamed_lists: Arc<Budget>,
+}
+
+/// What follows the headers of a response. The connection charges each chunk until it is written.
+pub enum Payload {
+    /// A body that is complete in memory.
+    Whole(Bytes),
+    /// One long body, charged to [`ExchangeResources::replies`].
+    Chunked(Chunks),
+    /// A stream of messages, charged to [`ExchangeResources::streamed`].
+    Streamed(Chunks),
+    /// Another protocol. Only an HTTP/1.1 request can be upgraded.
+    Upgrade(Upgrade),
+}
+
+impl From<Body> for Payload {
+    fn from(body: Body) -> Payload {
+        match body {
+            Body::Whole(bytes) => Payload::Whole(bytes),
+            Body::Pieces(pieces) => Payload::Chunked(pieces.map(Ok).boxed()),
+        }
     }
 }

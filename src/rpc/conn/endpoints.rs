@@ -11,8 +11,7 @@ use super::context::{ConnectionContext, overloaded_response, plain_text};
 use super::settings::ConnectionBudgets;
 use crate::net::timers::with_timeout;
 use crate::rpc::budget::Reservation;
-use crate::rpc::exchange::{BODY_TIMEOUT, BUFFER_GROWTH, Chunks, Exchange, ExchangeResources, Payload};
-use crate::rpc::service::Endpoints;
+use crate::rpc::service::{BODY_TIMEOUT, BUFFER_GROWTH, Chunks, Endpoints, Exchange, ExchangeResources, Payload};
 
 /// Bytes reserved while a response is built: about the size of `/metrics`, which is the largest.
 const HTTP_RESPONSE_BYTES: usize = 128 * 1024;

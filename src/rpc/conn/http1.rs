@@ -28,8 +28,7 @@ use crate::net::BoxFuture;
 use crate::net::stream::{Stream, poll_read_scratch};
 use crate::net::timers::Timers;
 use crate::rpc::budget::{Budget, Reservation};
-use crate::rpc::exchange::{Chunks, Payload, Upgrade};
-use crate::rpc::service::RESPONSE_STALL_TIMEOUT;
+use crate::rpc::service::{Chunks, Payload, RESPONSE_STALL_TIMEOUT, Upgrade};
 
 /// How long a request's headers may take, which also limits the idle time between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -16,8 +16,7 @@ use super::settings::ConnectionBudgets;
 use crate::http2::RequestHeaders;
 use crate::net::timers::with_timeout;
 use crate::rpc::budget::Budget;
-use crate::rpc::exchange::{Chunks, Payload};
-use crate::rpc::service::{Endpoints, RESPONSE_STALL_TIMEOUT};
+use crate::rpc::service::{Chunks, Endpoints, Payload, RESPONSE_STALL_TIMEOUT};
 use crate::rpc::stream::{ClientGone, RequestBody, ResponseWriter, Segment, header_map};
 
 /// A request other than gRPC, with both halves of its stream.

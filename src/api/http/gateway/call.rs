@@ -21,8 +21,7 @@ use crate::api::v3::Api;
 use crate::grpc::{Code, Status};
 use crate::net::timers::{Timers, with_timeout};
 use crate::rpc::budget::{Budget, CapacityWaiter, Reservation};
-use crate::rpc::exchange::{BODY_TIMEOUT, Chunks, ExchangeResources};
-use crate::rpc::service::UnaryResponse;
+use crate::rpc::service::{BODY_TIMEOUT, Chunks, ExchangeResources, UnaryResponse};
 use crate::rpc::stream::{ClientGone, Inbound, Outbound};
 
 /// Queued response bytes of one stream at which its handler waits. The queue can exceed this by one

@@ -13,7 +13,7 @@ use futures_lite::{AsyncRead, AsyncWrite};
 
 use crate::net::stream::Stream;
 use crate::rpc::budget::Reservation;
-use crate::rpc::exchange::BUFFER_GROWTH;
+use crate::rpc::service::BUFFER_GROWTH;
 
 /// A connection that carries a WebSocket. A read fails with `OutOfMemory` if the budget is exhausted.
 pub struct ChargedStream {

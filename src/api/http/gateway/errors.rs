@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::JSON;
 use crate::api::http::respond;
 use crate::grpc::{Code, Status};
-use crate::rpc::exchange::Payload;
+use crate::rpc::service::Payload;
 
 /// Longest message that is sent, in bytes. A longer one quotes client input.
 const MAX_MESSAGE_BYTES: usize = 512;

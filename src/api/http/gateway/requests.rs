@@ -14,7 +14,7 @@ use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 
 use crate::grpc::{Code, Status};
 use crate::rpc::budget::Reservation;
-use crate::rpc::exchange::{BUFFER_GROWTH, Chunks, ExchangeResources};
+use crate::rpc::service::{BUFFER_GROWTH, Chunks, ExchangeResources};
 use crate::rpc::stream::OVERLOADED;
 
 /// Memory of a decoded object, in bytes: one B-tree node of a `DynamicMessage`.

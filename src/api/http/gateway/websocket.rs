@@ -28,8 +28,7 @@ use crate::grpc::Status;
 use crate::net::stream::Stream;
 use crate::net::timers::{Timers, with_timeout};
 use crate::rpc::budget::Budget;
-use crate::rpc::exchange::{Chunks, ExchangeResources, Payload, Upgrade};
-use crate::rpc::service::RESPONSE_STALL_TIMEOUT;
+use crate::rpc::service::{Chunks, ExchangeResources, Payload, RESPONSE_STALL_TIMEOUT, Upgrade};
 
 /// Appended to the client's key to compute `Sec-WebSocket-Accept` (RFC 6455 §4.2.2).
 const ACCEPT_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
