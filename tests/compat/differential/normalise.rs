@@ -92,15 +92,28 @@ pub fn is_misordered_stream(method: &Method, request: &Bytes, count: impl FnOnce
     method.name == "KV/RangeStream" && RangeRequest::decode(request.clone()).is_ok_and(is_affected)
 }
 
-/// etcd validates the peer URLs of these methods before it checks the caller. Bramble tells a caller
-/// without the root role only that permission is denied, so the suite sends them as its administrator.
-pub fn validates_before_permission(method: &Method) -> bool {
-    matches!(method.name, "Cluster/MemberAdd" | "Cluster/MemberUpdate")
+/// Whether the servers may give a caller different auth errors, although neither lets it read or change
+/// anything. The suite sends such a request as its administrator.
+pub fn verdict_may_differ(method: &Method, request: &Bytes) -> bool {
+    match method.name {
+        // etcd validates the peer URLs before it checks the caller.
+        "Cluster/MemberAdd" | "Cluster/MemberUpdate" => true,
+        // etcd takes an anonymous query for the empty name as a user's query for itself.
+        "Auth/UserGet" => request.is_empty(),
+        // etcd rejects a stale JWT even in a transaction that needs no permission.
+        "KV/Txn" if TxnRequest::decode(request.clone()).is_ok_and(|txn| has_no_keys(&txn)) => true,
+        _ => has_inverted_range(method, request),
+    }
+}
+
+fn has_no_keys(txn: &TxnRequest) -> bool {
+    let mut ops = txn.success.iter().chain(&txn.failure);
+    txn.compare.is_empty() && ops.all(|op| matches!(&op.request, Some(Request::RequestTxn(nested)) if has_no_keys(nested)))
 }
 
 /// Whether a request has a range that ends before it begins. Such a range holds no keys. Bramble
 /// permits it to whoever has the permission for its start, whereas etcd's verdict depends on the
-/// shape of its interval tree. The suite sends it as its administrator.
+/// shape of its interval tree.
 pub fn has_inverted_range(method: &Method, request: &Bytes) -> bool {
     fn within(value: &Value) -> bool {
         let Value::Message(message) = value else { return value.as_list().is_some_and(|list| list.iter().any(within)) };

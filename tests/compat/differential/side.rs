@@ -145,8 +145,7 @@ impl Side {
 
     /// The client that sends a request: the current caller's, unless the verdicts may differ.
     fn caller_of(&self, method: &Method, request: &Bytes) -> Client {
-        let may_differ = || normalise::validates_before_permission(method) || normalise::has_inverted_range(method, request);
-        if self.callers.is_enabled && may_differ() { self.admin() } else { self.caller() }
+        if self.callers.is_enabled && normalise::verdict_may_differ(method, request) { self.admin() } else { self.caller() }
     }
 
     /// A client for the suite's own calls, which must succeed.
