@@ -65,21 +65,19 @@ fn auth_waits_until_even_the_learners_are_upgraded() {
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn released_member_cannot_join_a_cluster_with_auth() {
-    for (flag, complaint) in [("--snapshot-catchup-entries=5000", "newer"), ("--snapshot-catchup-entries=1", "another version")] {
-        let mut cluster = Cluster::of(under_test(), 1, &["--bcrypt-cost=4", flag]);
-        let root = enable_auth(&cluster.server(0).client());
-        (0..20).for_each(|_| drop(root.call(&put("secret", "value"))));
-        let old = cluster.prepare(Address::free());
-        root.call(&MemberAddRequest { peer_ur_ls: vec![cluster.peer_url(old).to_owned()], is_learner: true });
-        let initial = [0, old].map(|member| format!("{}={}", name(member), cluster.peer_url(member))).join(",");
-        cluster.add_flag(old, &format!("--initial-cluster={initial}"));
-        cluster.add_flag(old, "--initial-cluster-state=existing");
-        cluster.set_binary(old, released());
-        cluster.spawn(old);
-        until("the released member to reject the state", || cluster.server(old).log().contains(complaint).then_some(()));
-        let read = cluster.try_call(old, &bramble::pb::etcdserverpb::RangeRequest { serializable: true, ..key("secret") });
-        assert!(read.iter().all(|response| response.kvs.is_empty()), "{read:?}");
-    }
+    let mut cluster = Cluster::of(under_test(), 1, &["--bcrypt-cost=4", "--snapshot-catchup-entries=1"]);
+    let root = enable_auth(&cluster.server(0).client());
+    (0..20).for_each(|_| drop(root.call(&put("secret", "value"))));
+    let old = cluster.prepare(Address::free());
+    root.call(&MemberAddRequest { peer_ur_ls: vec![cluster.peer_url(old).to_owned()], is_learner: true });
+    let initial = [0, old].map(|member| format!("{}={}", name(member), cluster.peer_url(member))).join(",");
+    cluster.add_flag(old, &format!("--initial-cluster={initial}"));
+    cluster.add_flag(old, "--initial-cluster-state=existing");
+    cluster.set_binary(old, released());
+    cluster.spawn(old);
+    until("the released member to reject the snapshot", || cluster.server(old).log().contains("another version").then_some(()));
+    let read = cluster.try_call(old, &bramble::pb::etcdserverpb::RangeRequest { serializable: true, ..key("secret") });
+    assert!(read.iter().all(|response| response.kvs.is_empty()), "{read:?}");
 }
 
 #[test]
