@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::support::measure::env_var;
 
 /// Variables that select a subset of a benchmark or change its workload.
-const PARTIAL: [&str; 3] = ["LOADS", "TOTAL", "NODES"];
+const PARTIAL: [&str; 4] = ["LOADS", "TOTAL", "NODES", "MEGABYTES"];
 
 /// The path of a stored result.
 pub fn stored(file: &str) -> PathBuf {
