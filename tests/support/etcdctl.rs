@@ -64,6 +64,10 @@ impl Etcdctl {
         }
         // The timeout exceeds any stall of a shared machine.
         command.args([&format!("--endpoints={}", self.url), "--command-timeout=60s"]);
+        // etcdctl logs in within the dial timeout, and a login waits for a WAL sync.
+        if args.iter().any(|arg| arg.as_ref().starts_with("--user")) {
+            command.arg("--dial-timeout=60s");
+        }
         if let Some((certs, mutual)) = &self.tls {
             command.arg("--cacert").arg(certs.ca());
             if *mutual {

@@ -5,11 +5,11 @@ use std::path::Path;
 use super::*;
 use crate::support::command::run;
 use crate::support::snapshot::Snapshot;
-use crate::support::{oracle, under_test};
+use crate::support::{Etcdctl, Version, oracle, under_test};
 
 fn backup_of(server: &Server) -> Snapshot {
     let snapshot = Snapshot::unwritten();
-    run(&oracle("etcdctl"), &["--endpoints", &server.url(), "--user=root:root", "snapshot", "save", &snapshot.path]).success();
+    Etcdctl::new(Version::V37, server).stdout(&["--user=root:root", "snapshot", "save", &snapshot.path]);
     snapshot
 }
 

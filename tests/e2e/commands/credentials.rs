@@ -29,8 +29,8 @@ fn commands_log_in_with_auth_off_and_on() {
     server.client().call(&put("/registry/pods/a/web", "x"));
     server.client().call(&put("/sessions/secret/a", "x"));
     let url = server.url();
-    let env = [("ETCDCTL_ENDPOINTS", &*url), ("ETCDCTL_COMMAND_TIMEOUT", "60s")];
-    let root = [env[0], env[1], ("ETCDCTL_USER", "root"), ("ETCDCTL_PASSWORD", "root")];
+    let env = [("ETCDCTL_ENDPOINTS", &*url), ("ETCDCTL_COMMAND_TIMEOUT", "60s"), ("ETCDCTL_DIAL_TIMEOUT", "60s")];
+    let root = [env[0], env[1], env[2], ("ETCDCTL_USER", "root"), ("ETCDCTL_PASSWORD", "root")];
     let save = format!("snapshot save {}", dir.path().join("saved.db").display());
     let run_all = || {
         // The status page shows this prefix only to a caller who may read it.
