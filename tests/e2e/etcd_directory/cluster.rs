@@ -9,7 +9,8 @@ use crate::support::dataset::dump;
 use crate::support::requests::*;
 
 fn populated_cluster(etcd: &str, size: usize, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::of(oracle(etcd), size, flags);
+    // An unplanned election would fail a request of `populate` or `dump`, which do not retry.
+    let cluster = Cluster::of(oracle(etcd), size, &[&["--election-timeout=3000"], flags].concat());
     populate(&cluster.server(cluster.leader()).client());
     cluster.wait_converged();
     cluster
