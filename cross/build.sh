@@ -39,6 +39,7 @@ rustup component list --installed | grep -q '^rust-src' || rustup component add 
 flags="$flags -Cforce-unwind-tables=no"
 # Static, and yet at another address each time (ASLR).
 flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
+export CARGO_PROFILE_DEV_PANIC=abort
 export RUSTC_BOOTSTRAP=1 # -Z build-std on a stable compiler
 
 cd "$root"
