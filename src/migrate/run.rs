@@ -81,7 +81,7 @@ fn run(options: &Options, config: &Config, progress: Progress<'_>) -> Result<Rep
     };
     let scratch = staging.as_ref().map_or_else(|| scratch_dir(location.path()), |staging| staging.member.clone());
     let (source, mut summary) = Source::open(&location, options.from_wal_dir.as_deref(), config, &scratch, progress)?;
-    let origin = describe_origin(location.path(), &summary);
+    let origin = describe_origin(location.path(), &source, &summary);
     let outcome = if let Some(earlier_origin) = earlier_origin {
         confirm_earlier_run(&config.data_dir, earlier_origin == origin)?
     } else {
@@ -109,8 +109,13 @@ fn check_flags(location: &Location, config: &Config) -> Result<(), Fault> {
 }
 
 /// The contents of [`ORIGIN_FILE`].
-fn describe_origin(path: &Path, summary: &Summary) -> Vec<u8> {
-    let figures = format!("\nrevision {}, {} keys\n", summary.revision, summary.keys);
+fn describe_origin(path: &Path, source: &Source, summary: &Summary) -> Vec<u8> {
+    // The summary omits the WAL's tail, and changes to leases, users and members.
+    let log_end = match source {
+        Source::Etcd(etcd) => format!(", last entry {}", etcd.last_entry()),
+        Source::Snapshot(..) | Source::Kine(..) => String::new(),
+    };
+    let figures = format!("\nrevision {}, {} keys{log_end}\n", summary.revision, summary.keys);
     [path.as_os_str().as_bytes(), figures.as_bytes()].concat()
 }
 

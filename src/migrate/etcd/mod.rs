@@ -41,7 +41,7 @@ use crate::backup::{Progress, parent};
 use crate::bbolt::Database;
 use crate::config::{Config, Tls};
 use crate::error::Fault;
-use crate::raft::Index;
+use crate::raft::{Index, LogId};
 
 pub use startup::prepare_data_dir;
 
@@ -83,6 +83,11 @@ impl Source {
         members.retain(|member| member.id.0 != self.log.identity.member_id);
         // The members of a restored cluster have no common past, so the peer URLs may still belong to the old one.
         if members.is_empty() || self.plan.is_fresh_restore { Ok(()) } else { peers::check_stopped(&members, tls) }
+    }
+
+    /// The last entry of etcd's log. Every write changes it, including those that leave the revision unchanged.
+    pub fn last_entry(&self) -> LogId {
+        self.plan.last
     }
 
     /// Describes the database, which lacks the entries that only the WAL has.

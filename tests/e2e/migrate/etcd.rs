@@ -70,6 +70,19 @@ fn killed_etcd_and_back() {
 }
 
 #[test]
+fn outdated_target_is_not_reported_as_migrated() {
+    let (mut etcd, bramble) = (populated_etcd(), Server::builder().prepare());
+    etcd.terminate();
+    migrate(etcd.data_dir(), &bramble, &[]).success();
+    assert!(migrate(etcd.data_dir(), &bramble, &[]).success().contains("Already migrated"));
+    // A grant changes neither the revision nor the number of keys.
+    etcd.restart();
+    etcd.client().call(&grant(9000, 77));
+    etcd.kill();
+    migrate(etcd.data_dir(), &bramble, &[]).failure(1, "holds an earlier migration");
+}
+
+#[test]
 fn kine_and_on_to_etcd() {
     assert_returns_to_etcd(migrated(&Fixture::killed().database));
 }
