@@ -50,7 +50,7 @@ struct Files {
 }
 
 impl Files {
-    /// Whether both files exist and parse, and the certificate has not expired.
+    /// Whether both files exist and parse, the key is supported, and the certificate has not expired.
     fn are_usable(&self) -> bool {
         if !self.cert.exists() && !self.key.exists() {
             return false;
@@ -62,14 +62,18 @@ impl Files {
                 false
             }
             Err(why) => {
-                log::warn!(error:% = why; "replacing the unusable self-signed certificate");
+                log::warn!(error:% = why; "replacing the unusable self-signed certificate; keeping its files as *.old");
+                // The pair may be etcd's, which a return to etcd needs. A missing file is no error.
+                [&self.cert, &self.key].into_iter().for_each(|path| _ = fs::rename(path, path.with_extension("old")));
                 false
             }
         }
     }
 
     fn expiry(&self) -> Result<Duration, String> {
-        files::private_key(&self.key)?;
+        // etcd generates P-521 keys, which parse but which ring cannot sign with.
+        let key = files::private_key(&self.key)?;
+        rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| format!("{}: {error}", self.key.display()))?;
         let chain = files::certificates("certificate", &self.cert)?;
         let (_, parsed) = X509Certificate::from_der(&chain[0]).map_err(|error| error.to_string())?;
         Ok(Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))

@@ -170,6 +170,20 @@ fn kubeadms_flags_and_a_separate_wal_dir_work_and_there_is_a_way_back() {
 }
 
 #[test]
+fn self_signed_certificate_of_etcd_is_replaced_and_kept() {
+    let url = format!("https://127.0.0.1:{}", crate::support::server::free_port());
+    let urls =
+        ["--listen-peer-urls=", "--initial-advertise-peer-urls=", "--initial-cluster=a="].map(|flag| flag.to_owned() + &url);
+    let mut server = populated("etcd", &["--peer-auto-tls", "--name=a", &urls[0], &urls[1], &urls[2]]);
+    let (expected, key) = (dump(&server.client()), server.data_dir().join("fixtures/peer/key.pem"));
+    let original = fs::read(&key).unwrap();
+    server.terminate();
+    switch(&mut server);
+    assert_eq!(dump(&server.client()), expected);
+    assert_eq!(fs::read(key.with_extension("old")).unwrap(), original);
+}
+
+#[test]
 fn directory_of_a_running_etcd_is_refused() {
     let etcd = Server::builder().binary(oracle("etcd")).start();
     assert_exits(&mut Server::builder().data_dir(etcd.data_dir().to_owned()).prepare(), "in use by another process");
