@@ -54,6 +54,15 @@ pub struct Migrate {
     /// the server's quota, which the data must fit in (default: 2 GiB)
     #[argh(option, arg_name = "bytes")]
     quota_backend_bytes: Option<i64>,
+    /// this member's peer certificate, to check that running peers are not etcd
+    #[argh(option, arg_name = "file")]
+    peer_cert_file: Option<String>,
+    /// its private key
+    #[argh(option, arg_name = "file")]
+    peer_key_file: Option<String>,
+    /// the CA of the peers
+    #[argh(option, arg_name = "file")]
+    peer_trusted_ca_file: Option<String>,
     // Collected so that the error can point to `--from`.
     #[argh(positional, hidden_help)]
     unexpected: Vec<String>,
@@ -88,6 +97,9 @@ impl Migrate {
             ("initial-cluster", self.initial_cluster.as_ref()),
             ("initial-cluster-token", self.initial_cluster_token.as_ref()),
             ("quota-backend-bytes", quota.as_ref()),
+            ("peer-cert-file", self.peer_cert_file.as_ref()),
+            ("peer-key-file", self.peer_key_file.as_ref()),
+            ("peer-trusted-ca-file", self.peer_trusted_ca_file.as_ref()),
         ];
         flags.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?))).collect()
     }

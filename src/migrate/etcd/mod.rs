@@ -42,6 +42,7 @@ use crate::bbolt::Database;
 use crate::config::{Config, Tls};
 use crate::error::Fault;
 use crate::raft::{Index, LogId};
+use peers::OnTlsFailure;
 
 pub use startup::prepare_data_dir;
 
@@ -75,14 +76,18 @@ impl Source {
 
     /// Fails if another member still runs etcd.
     pub fn check_peers_stopped(&self, config: &Config) -> Result<(), Fault> {
-        self.check_peers(&config.peer_tls)
+        self.check_peers(&config.peer_tls, OnTlsFailure::Refuse)
     }
 
-    fn check_peers(&self, tls: &Tls) -> Result<(), Fault> {
+    fn check_peers(&self, tls: &Tls, on_tls_failure: OnTlsFailure) -> Result<(), Fault> {
         let mut members = self.plan.members.list();
         members.retain(|member| member.id.0 != self.log.identity.member_id);
         // The members of a restored cluster have no common past, so the peer URLs may still belong to the old one.
-        if members.is_empty() || self.plan.is_fresh_restore { Ok(()) } else { peers::check_stopped(&members, tls) }
+        if members.is_empty() || self.plan.is_fresh_restore {
+            Ok(())
+        } else {
+            peers::check_stopped(&members, tls, on_tls_failure)
+        }
     }
 
     /// The last entry of etcd's log. Every write changes it, including those that leave the revision unchanged.

@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::peers::OnTlsFailure;
 use super::{Source, log::list_files};
 use crate::backup::{STAGING_DIR, parent, sync_dir};
 use crate::bbolt;
@@ -62,7 +63,8 @@ fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
     let source = Source::open(&config.data_dir, Some(wal_dir), config)?;
     if !config.force_new_cluster {
         // The server has already created the certificate of `--peer-auto-tls`.
-        source.check_peers(&with_auto_certificate(&config.peer_tls, &config.data_dir.join("fixtures/peer"), &[])?)?;
+        let tls = with_auto_certificate(&config.peer_tls, &config.data_dir.join("fixtures/peer"), &[])?;
+        source.check_peers(&tls, OnTlsFailure::Ignore)?;
     }
     log::info!(
         path:% = config.data_dir.display(), version:% = source.rules.version, bytes = source.database.size();

@@ -7,8 +7,9 @@ use super::{assert_refused, fingerprint, migrate, migrated};
 use crate::support::command::run;
 use crate::support::dataset::{dump, hash, populate};
 use crate::support::requests::*;
+use crate::support::server::free_port;
 use crate::support::snapshot::Snapshot;
-use crate::support::{Server, fixtures, oracle, under_test};
+use crate::support::{Certs, Server, fixtures, oracle, under_test};
 
 fn populated_etcd() -> Server {
     let etcd = Server::builder().binary(oracle("etcd")).start();
@@ -80,6 +81,33 @@ fn outdated_target_is_not_reported_as_migrated() {
     etcd.client().call(&grant(9000, 77));
     etcd.kill();
     migrate(etcd.data_dir(), &bramble, &[]).failure(1, "holds an earlier migration");
+}
+
+#[test]
+fn running_etcd_is_detected_at_an_https_url() {
+    let dir = tempfile::tempdir().unwrap();
+    let certs = Certs::create(dir.path());
+    let (cert, key) = certs.pair("server");
+    let files = [("cert", cert), ("key", key), ("trusted-ca", certs.ca())];
+    let tls = files.map(|(name, path)| format!("--peer-{name}-file={}", path.display()));
+    let urls = [(); 2].map(|()| format!("https://127.0.0.1:{}", free_port()));
+    let mut members = [0, 1].map(|member| {
+        let flags = [
+            format!("--name=m{member}"),
+            format!("--listen-peer-urls={}", urls[member]),
+            format!("--initial-advertise-peer-urls={}", urls[member]),
+            format!("--initial-cluster=m0={},m1={}", urls[0], urls[1]),
+        ];
+        flags.iter().chain(&tls).fold(Server::builder().binary(oracle("etcd")), |builder, flag| builder.flag(flag)).prepare()
+    });
+    members.iter_mut().for_each(Server::spawn);
+    members.iter_mut().for_each(Server::wait_ready);
+    members[0].kill();
+
+    assert_refused(members[0].data_dir(), &[], "may be etcd");
+    assert_refused(members[0].data_dir(), &tls.each_ref().map(String::as_str), "etcd is still running");
+    members[1].kill();
+    migrate(members[0].data_dir(), &Server::builder().prepare(), &[]).success();
 }
 
 #[test]
