@@ -1,6 +1,7 @@
 //! Serves an HTTP/1.1 connection with hyper, and then the protocol that it may be upgraded to.
 //!
-//! hyper ends the connection when the client closes it, which drops the request's handler.
+//! hyper ends the connection when the client closes it, which drops the request's handler. It misses
+//! that while it holds bytes beyond the current request, so [`HyperIo`] checks too.
 
 use std::convert::Infallible;
 use std::io;
@@ -34,6 +35,9 @@ use crate::rpc::service::{Chunks, Payload, RESPONSE_STALL_TIMEOUT, Upgrade};
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of hyper's buffer, which limits a request's headers.
 const MAX_BUFFER_BYTES: usize = 64 * 1024;
+
+/// How often a connection that hyper does not read is checked for a disconnect.
+const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state that the requests of one connection share.
 struct Connection {
@@ -71,7 +75,7 @@ async fn serve_requests(stream: Stream, connection: &Arc<Connection>, registrati
     let timers = &connection.conn.timers;
     let mut settings = http1::Builder::new();
     settings.timer(HyperTimer(timers.clone())).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
-    let io = HyperIo { stream, timers: timers.clone(), stall: None };
+    let io = HyperIo::new(stream, timers.clone());
     let mut served = pin!(settings.serve_connection(io, service).with_upgrades());
     let mut draining = false;
     std::future::poll_fn(|cx| {
@@ -173,9 +177,42 @@ struct HyperIo {
     timers: Arc<dyn Timers>,
     /// Runs while the socket is full.
     stall: Option<BoxFuture<()>>,
+    next_check: BoxFuture<()>,
+    /// Whether hyper has tried to read since the last check for a disconnect.
+    was_read: bool,
 }
 
 impl HyperIo {
+    fn new(stream: Stream, timers: Arc<dyn Timers>) -> HyperIo {
+        HyperIo { stream, next_check: timers.sleep(DISCONNECT_CHECK_INTERVAL), timers, stall: None, was_read: false }
+    }
+
+    /// Fails if hyper has stopped reading and the client has gone. An idle watch would otherwise never end.
+    fn check_connected(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while self.next_check.as_mut().poll(cx).is_ready() {
+            self.next_check = self.timers.sleep(DISCONNECT_CHECK_INTERVAL);
+            if !std::mem::take(&mut self.was_read) {
+                self.read_ahead(cx)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for the end of the stream, and pushes back the bytes before it.
+    fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let mut ahead = Vec::new();
+        while let Poll::Ready(read) = poll_read_scratch(&mut self.stream, cx, MAX_BUFFER_BYTES, |bytes| ahead.extend(bytes)) {
+            if read? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            if ahead.len() > MAX_BUFFER_BYTES {
+                return Err(io::Error::other("the client sent too much ahead of a response"));
+            }
+        }
+        self.stream.unread(ahead.into());
+        Ok(())
+    }
+
     fn unless_stalled(&mut self, written: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if written.is_ready() {
             self.stall = None;
@@ -189,6 +226,7 @@ impl HyperIo {
 
 impl Read for HyperIo {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
+        self.was_read = true;
         let most = buffer.remaining();
         poll_read_scratch(&mut self.stream, cx, most, |bytes| buffer.put_slice(bytes)).map_ok(drop)
     }
@@ -214,6 +252,8 @@ impl Write for HyperIo {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper flushes whenever it is polled with nothing left to write.
+        self.check_connected(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
