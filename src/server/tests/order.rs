@@ -104,10 +104,14 @@ fn invalid_checkpoint_is_rejected() {
     stop(server);
     let db = |dir: &Path| dir.join("member/snap/db");
     type Change = fn(&mut Writer<'_>) -> Result<(), WriteError>;
-    let changes: [(Change, &str); 3] = [
+    let changes: [(Change, &str); 4] = [
         (|writer| writer.clear(Table::Member), "it has no members"),
         (|writer| writer.clear(Table::Lease), "1 keys refer to missing leases"),
-        (|writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()), "has format 2, but this bramble supports format 1"),
+        (|writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()), "its auth state does not match its format"),
+        (
+            |writer| writer.put(Table::Meta, b"format", &3_u64.to_be_bytes()),
+            "has format 3, but this bramble supports formats up to 2",
+        ),
     ];
     for (change, expected) in changes {
         let copied = tempfile::tempdir().unwrap();
