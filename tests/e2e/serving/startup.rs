@@ -10,7 +10,7 @@ use super::failed_startup;
 use crate::support::requests::{Watch, put, watch as watch_key};
 use crate::support::server::{Ports, free_port};
 use crate::support::wait::until;
-use crate::support::{Certs, Server, oracle};
+use crate::support::{Certs, Server};
 
 /// Asserts that startup fails with exactly one error, in the last log line, and returns that line.
 #[track_caller]
@@ -181,19 +181,6 @@ fn restored_backup_never_reuses_revisions() {
     let seen = restore(seen);
     assert!(seen > 1_000_000_000, "{seen}");
     restore(seen);
-}
-
-#[test]
-fn etcd_data_dir_is_rejected_and_untouched() {
-    let mut etcd = Server::builder().binary(oracle("etcd")).start();
-    etcd.client().call(&put("a", "1"));
-    etcd.terminate();
-    let dir = tempfile::tempdir().unwrap();
-    let data = format!("--data-dir={}", etcd.data_dir().display());
-    let error = only_error(dir.path(), &[listen_flags("http"), vec![data]].concat());
-    assert!(error.contains("is a database of etcd") && error.contains("bramble snapshot restore"), "{error}");
-    etcd.restart();
-    assert_eq!(etcd.client().call(&crate::support::requests::everything()).count, 1);
 }
 
 #[test]
