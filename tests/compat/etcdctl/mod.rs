@@ -39,7 +39,12 @@ impl Target {
     fn start(script: &Script, binary: PathBuf, security: Security, addresses: &[Address]) -> Target {
         if script.members > 1 {
             let flags: Vec<&str> = script.flags.iter().map(String::as_str).collect();
-            let cluster = Cluster::at(addresses, binary, &flags);
+            let is_bramble = binary != oracle("etcd");
+            let mut cluster = Cluster::at(addresses, binary, &flags);
+            if is_bramble {
+                // A blank member that finds its peers running withholds votes at first, which could fail a `move-leader`.
+                cluster.kill_all();
+            }
             cluster.move_leader(0);
             return Target::Cluster(cluster);
         }
