@@ -39,6 +39,9 @@ rustup component list --installed | grep -q '^rust-src' || rustup component add 
 flags="$flags -Cforce-unwind-tables=no"
 # Static, and yet at another address each time (ASLR).
 flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
+# To fit the size budget, Bramble's own code is inlined less than by default (225, and 325 with #[inline]). Most of it is cold.
+llvm() { printf '"-Cllvm-args=-%s",' "$@"; }
+own="$(llvm inlinedefault-threshold=80 inlinehint-threshold=180 unroll-runtime=false)"
 export CARGO_PROFILE_DEV_PANIC=abort
 export RUSTC_BOOTSTRAP=1 # -Z build-std on a stable compiler
 
@@ -49,4 +52,6 @@ commit=$(git rev-parse HEAD 2>/dev/null | cut -c-7)
 # cargo-zigbuild takes the zig that Python finds: this one, whatever else is installed.
 PYTHONPATH=$tools RUSTFLAGS=$flags \
     "$tools/bin/cargo-zigbuild" zigbuild --locked --bin bramble --profile "$profile" --target "$target" \
+    -Zprofile-rustflags --config "profile.release.package.bramble.rustflags=[$own]" \
+    --config profile.release.package.bramble.opt-level=2 \
     -Zbuild-std=std,panic_abort -Zbuild-std-features=
