@@ -167,7 +167,23 @@ impl Services for Api {
     }
 
     fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<UnaryResponse, Status>> {
-        Box::pin(async move { self.call_unary(Rpc::of(method), &RequestContext::of(&call), message).await })
+        let method = Rpc::of(method);
+        // The future of `call_unary` is as large as its largest handler's, so the frequent methods get their own.
+        macro_rules! own_future {
+            ($mode:ident, $handler:path) => {{
+                debug_assert!(method.mode() == Mode::$mode && method.permission() == Permission::Keys);
+                Box::pin(async move {
+                    let (api, ctx) = (&*self, &RequestContext::of(&call));
+                    call_unary_handler!($mode, Keys, $handler, api, ctx, message)
+                })
+            }};
+        }
+        match method {
+            Rpc::Range if !self.server.is_learner() => own_future!(Unary, kv::range),
+            Rpc::Txn if !self.server.is_learner() => own_future!(UnaryEncoded, kv::txn),
+            Rpc::Put if !self.server.is_learner() => own_future!(Unary, kv::put),
+            _ => Box::pin(async move { self.call_unary(method, &RequestContext::of(&call), message).await }),
+        }
     }
 
     fn stream(

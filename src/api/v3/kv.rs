@@ -74,8 +74,16 @@ async fn select_rows(
     if !request.serializable {
         read_index(api, ctx).await?;
     }
+    // Without auth, a single key needs no further future. The epoch shows whether auth was enabled meanwhile.
+    let epoch = api.server.auth_epoch();
+    if request.range_end.is_empty() && !epoch.is_enabled() {
+        let result = api.server.range_local(request)?;
+        if api.server.auth_epoch() == epoch {
+            return Ok((result, None));
+        }
+    }
     let check = |caller: &Caller| api.server.check_read(caller, &request.key, &request.range_end);
-    api.read_if_permitted(ctx, check, || select_local_rows(api, ctx, request)).await
+    Box::pin(api.read_if_permitted(ctx, check, || select_local_rows(api, ctx, request))).await
 }
 
 /// Selects the rows of a range once the budget has capacity for their list, and charges that list.
