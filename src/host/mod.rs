@@ -7,6 +7,8 @@
 //! This module is a leaf. `raft` and `lease` do no I/O and may not use it; they take time and
 //! randomness as arguments.
 
+#[cfg(any(test, target_env = "musl"))]
+mod compare;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;
 mod memory;

@@ -1,0 +1,62 @@
+//! `memcmp` and `bcmp` for static binaries. Those of Zig's libc compare byte by byte, which costs a
+//! put a sixth of its instructions. They are weak symbols, so these take their place.
+
+use std::cmp::Ordering;
+
+/// Compares two slices of equal length a word at a time. It must not compare slices itself, which would call `memcmp`.
+#[inline]
+fn compare(left: &[u8], right: &[u8]) -> Ordering {
+    const WORD: usize = size_of::<usize>();
+    let ((left_words, left_rest), (right_words, right_rest)) = (left.as_chunks::<WORD>(), right.as_chunks::<WORD>());
+    for (left, right) in left_words.iter().zip(right_words) {
+        if usize::from_ne_bytes(*left) != usize::from_ne_bytes(*right) {
+            return usize::from_be_bytes(*left).cmp(&usize::from_be_bytes(*right));
+        }
+    }
+    left_rest.iter().zip(right_rest).find(|(left, right)| left != right).map_or(Ordering::Equal, |(left, right)| left.cmp(right))
+}
+
+/// C's `memcmp`.
+///
+/// # Safety
+/// Both pointers must be valid for reads of `length` bytes.
+#[cfg(target_env = "musl")]
+#[unsafe(no_mangle)]
+unsafe extern "C" fn memcmp(left: *const u8, right: *const u8, length: usize) -> libc::c_int {
+    // C callers may pass null with a length of 0, which a slice must not have.
+    if length == 0 {
+        return 0;
+    }
+    // SAFETY: the caller guarantees `length` readable bytes behind each pointer, so neither is null.
+    unsafe { compare(std::slice::from_raw_parts(left, length), std::slice::from_raw_parts(right, length)) as libc::c_int }
+}
+
+/// C's `bcmp`, which the compiler calls to test for equality.
+///
+/// # Safety
+/// As for [`memcmp`].
+#[cfg(target_env = "musl")]
+#[unsafe(no_mangle)]
+unsafe extern "C" fn bcmp(left: *const u8, right: *const u8, length: usize) -> libc::c_int {
+    // SAFETY: the caller's guarantee is the same.
+    unsafe { memcmp(left, right, length) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_difference_decides_at_every_position() {
+        for length in 0..40 {
+            let low = vec![0x7f; length];
+            assert_eq!(compare(&low, &low), Ordering::Equal);
+            for at in 0..length {
+                let mut high = low.clone();
+                high[at] = 0x80;
+                high[at + 1..].fill(0);
+                assert_eq!((compare(&low, &high), compare(&high, &low)), (Ordering::Less, Ordering::Greater), "{length} {at}");
+            }
+        }
+    }
+}
