@@ -126,7 +126,7 @@ pub enum OnLearner {
     Reject,
 }
 
-/// Who may call a method while auth is enabled. Dispatch checks this before it calls the handler. A
+/// The permission that a method requires while auth is enabled. Dispatch checks this before it calls the handler. A
 /// row without a permission does not compile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {

@@ -4,7 +4,7 @@ use super::{AuthError, AuthState, Caller};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
-/// What a request does with a key.
+/// The kind of access that a request needs to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,

@@ -12,7 +12,7 @@ const NO_TOKEN: &str = "etcdserver: user name is empty";
 /// Users or roles changed after the token was issued, or while the request was in flight.
 const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
 
-/// How often one request is sent again. A new token is rejected only if users or roles change
+/// Most retries of one request. A new token is rejected only if users or roles change
 /// again at once, and each renewal costs the server a bcrypt check.
 const MAX_RENEWALS: u8 = 10;
 
@@ -80,7 +80,7 @@ impl Token {
 mod tests {
     use super::*;
 
-    /// How often a request that always fails with `message` is sent again.
+    /// The number of retries of a request that always fails with `message`.
     fn retries(credentials: &Credentials, message: &str) -> usize {
         let (mut token, mut renewals) = (Token::Known("old".into()), Renewals::default());
         (0..1000).take_while(|_| token.on_error(credentials, message, &mut renewals)).count()

@@ -34,13 +34,13 @@ pub struct Options {
 pub struct Report {
     /// The file or directory that was read.
     pub path: PathBuf,
-    /// What it holds.
+    /// The source's contents.
     pub source: Summary,
-    /// What happened to the target.
+    /// The effect on the target directory.
     pub outcome: Outcome,
 }
 
-/// What [`migrate`] did to the data directory.
+/// The change that [`migrate`] made to the data directory.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// Nothing, because this was a dry run.

@@ -31,7 +31,7 @@ impl Digest {
     }
 }
 
-/// What a source's rows say about one key.
+/// The state of one key, derived from the source's rows.
 #[derive(Default)]
 struct KeyState {
     /// Checksum of the put that is visible at the compacted revision.

@@ -252,7 +252,7 @@ pub struct Exchange {
     pub head: Request<()>,
     /// The body.
     pub body: Chunks,
-    /// What the connection provides.
+    /// The resources that the connection provides.
     pub resources: ExchangeResources,
 }
 
@@ -277,7 +277,7 @@ pub struct ExchangeResources {
     pub streamed_lists: Arc<Budget>,
 }
 
-/// What follows the headers of a response. The connection charges each chunk until it is written.
+/// The body of a response, or a protocol upgrade. The connection charges each chunk until it is written.
 pub enum Payload {
     /// A body that is complete in memory.
     Whole(Bytes),

@@ -1,4 +1,4 @@
-//! What etcd's database says about itself: its version and its position in the log.
+//! The metadata of etcd's database: its version and its position in the log.
 
 use std::fmt;
 

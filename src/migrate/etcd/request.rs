@@ -75,7 +75,7 @@ pub enum Ambiguity {
     IfDenied { strict: Bytes, lenient: Bytes },
 }
 
-/// What a translation depends on. It must be the same on all members.
+/// The parameters for translating log entries. They must be the same on all members.
 pub struct Rules {
     pub version: Version,
     pub cluster_id: u64,

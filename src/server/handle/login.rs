@@ -8,7 +8,7 @@ use crate::server::credentials::Tokens;
 use crate::server::state::command::Command;
 use crate::server::state::request::Request;
 
-/// How often a login is retried while users or roles keep changing.
+/// Most attempts of one login while users or roles keep changing.
 const LOGIN_ATTEMPTS: usize = 16;
 
 impl Handle {

@@ -37,7 +37,7 @@ pub(crate) struct MemberBuilder {
     committed: Option<Expected>,
 }
 
-/// What a checkpoint must hold when it is read back.
+/// The expected contents of a checkpoint that is read back.
 #[derive(PartialEq)]
 struct Expected {
     applied: LogId,

@@ -17,7 +17,7 @@ pub struct Case {
     pub valid_as: &'static [Role],
     /// Whether Bramble rejects the chain in every role, although etcd does not.
     pub is_unsupported: bool,
-    /// What Bramble logs after `certificate "CN={name} `, if it names a certificate.
+    /// The text that Bramble logs after `certificate "CN={name} `, if it names a certificate.
     pub logged: Option<&'static str>,
 }
 

@@ -16,7 +16,7 @@ use crate::support::command::Running;
 use crate::support::wait::{DEADLINE, until, until_within};
 use crate::support::{Certs, Security, Server};
 
-/// Who presents a chain.
+/// The role in which a chain is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// A client of a member.

@@ -112,7 +112,7 @@ fn has_no_keys(txn: &TxnRequest) -> bool {
 }
 
 /// Whether a request has a range that ends before it begins. Such a range holds no keys. Bramble
-/// permits it to whoever has the permission for its start, whereas etcd's verdict depends on the
+/// permits it to a user with the permission for its start, whereas etcd's verdict depends on the
 /// shape of its interval tree.
 pub fn has_inverted_range(method: &Method, request: &Bytes) -> bool {
     fn within(value: &Value) -> bool {

@@ -58,7 +58,7 @@ impl Acknowledged {
         self.0.iter().map(|(_, _, revision)| *revision).max().unwrap()
     }
 
-    /// Asserts that each put is in the history at the revision that its client was told.
+    /// Asserts that each put is in the history at the revision in its response.
     #[track_caller]
     pub fn assert_present(&self, client: &Client) {
         for (name, value, revision) in &self.0 {

@@ -86,7 +86,7 @@ impl Auth {
         self.setup.pop_if(|next| next == change);
     }
 
-    /// Picks the caller of a write at a member: a user, rarely with outdated credentials, or nobody.
+    /// Picks the caller of a write at a member: a user, rarely with outdated credentials, or an anonymous caller.
     /// `None` stands for the server's trusted caller.
     pub fn pick_caller(&self, rng: &mut Rng, handle: &Handle) -> Option<Caller> {
         if !self.is_used || rng.permille(300) {

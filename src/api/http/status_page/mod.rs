@@ -194,7 +194,7 @@ fn milliseconds(bound: &str) -> String {
     }
 }
 
-/// What the caller could read through the listener that it reached. A metrics listener gives no access
+/// The caller's read access on the listener that it reached. A metrics listener gives no access
 /// to keys, whatever the credentials.
 async fn read_permissions(endpoints: &HttpEndpoints, peer: &Peer, headers: &HeaderMap) -> MayRead {
     match HeaderMetadata::parse(headers) {

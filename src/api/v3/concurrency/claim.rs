@@ -24,7 +24,7 @@ use crate::server::Handle;
 const MEMORY_BUDGET: usize = 128 << 20;
 /// Bytes charged for a claim besides its key and value.
 const CLAIM_OVERHEAD: usize = 4 << 10;
-/// How often a deletion is retried while the server is overloaded, and the delay between attempts.
+/// The number of retries of a deletion while the server is overloaded, and the delay between attempts.
 const DELETE_RETRIES: usize = 50;
 const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 

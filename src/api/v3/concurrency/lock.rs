@@ -22,7 +22,7 @@ pub async fn lock(api: &Api, ctx: &RequestContext<'_>, request: LockRequest) -> 
     .await
 }
 
-/// `Unlock`: deletes the key, whoever holds it. A missing key is not an error.
+/// `Unlock`: deletes the key without checking its holder. A missing key is not an error.
 pub async fn unlock(api: &Api, ctx: &RequestContext<'_>, request: UnlockRequest) -> Result<UnaryResponse, Status> {
     serve(async {
         let response = Client::of(api, ctx).await?.txn(always(delete(&request.key))).await?;
