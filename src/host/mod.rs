@@ -9,15 +9,19 @@
 
 #[cfg(any(test, target_env = "musl"))]
 mod compare;
+mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;
 mod memory;
 mod real;
 pub mod sim;
+mod wall_clock;
 
+pub(crate) use file_system::{WritePath, disable_copy_on_write};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
 pub(crate) use real::ReadOnlyDisk;
 pub use real::{BootClock, OsDisk, OsRandom, free_bytes};
+pub(crate) use wall_clock::{TlsClock, modified_time, system_time, unix_time};
 
 use std::io;
 use std::path::Path;
@@ -63,7 +67,8 @@ pub trait Disk: Send + Sync {
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>>;
     /// Creates a file that must not exist yet, for reading and writing, mode 0600.
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>>;
-    /// Creates a directory and its parents, mode 0700. An existing directory is left as it is.
+    /// Creates a directory and its parents, mode 0700. On btrfs, its files will be overwritten in
+    /// place. An existing directory is left as it is.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
     /// Names (not paths) of the entries of a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;

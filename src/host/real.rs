@@ -4,12 +4,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use ring::rand::{SecureRandom, SystemRandom};
 use rustix::fs::{AtFlags, StatxFlags, statx};
 use rustix::time::{ClockId, clock_gettime};
 
+use super::file_system::set_nocow;
 use super::{Clock, DIRECT_ALIGN, Disk, File, Random, SECTOR, suits_direct};
 
 /// The operating system's file systems.
@@ -31,7 +32,7 @@ impl OsFile {
 ///
 /// Returns `None` unless `statx` (`STATX_DIOALIGN`, Linux 6.1) confirms support for sector-aligned
 /// direct I/O. Another file system might accept the flag but split the write into several steps.
-fn open_direct(path: &Path) -> Option<fs::File> {
+pub(super) fn open_direct(path: &Path) -> Option<fs::File> {
     // rustix defines `DSYNC` as `O_SYNC`, with which ext4 commits its journal for every timestamp
     // change, so use libc's flags.
     let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path).ok()?;
@@ -51,7 +52,12 @@ impl Disk for OsDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+        if !path.is_dir() {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+            // The server tries again at startup, and logs a failure.
+            let _ = set_nocow(path);
+        }
+        Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -194,7 +200,7 @@ impl Clock for BootClock {
     }
 
     fn unix_time(&self) -> Duration {
-        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+        super::unix_time()
     }
 }
 

@@ -19,7 +19,7 @@ use rustix::fs::{FlockOperation, flock};
 use super::bootstrap::{FirstStart, Origin};
 use crate::config::Config;
 use crate::error::Fault;
-use crate::host::{Disk, Host};
+use crate::host::{Disk, Host, OsDisk, WritePath, disable_copy_on_write};
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::wal::Wal;
 
@@ -132,6 +132,38 @@ impl Dirs {
             log::warn!(path:% = path, mode:% = mode; "other users can access the data directory: it should be 0700");
         }
         Ok(())
+    }
+
+    /// On btrfs, makes the WAL and the checkpoint overwrite their blocks in place. Call it under the
+    /// lock, before they are opened. The server also runs with copy-on-write, so a failed rewrite is
+    /// only logged.
+    pub fn disable_copy_on_write(&self) -> Result<(), Fault> {
+        let wals = WAL_NUMBERS.map(|number| wal_dir(&self.wal, number));
+        for dir in wals.iter().chain([&self.snap]) {
+            match disable_copy_on_write(dir) {
+                Ok(false) => continue,
+                Ok(true) => {}
+                Err(error) => log::warn!(
+                    path:% = dir.display(), error:% = error;
+                    "cannot turn off copy-on-write, so a full disk may block deletes and compaction; the next start tries again"
+                ),
+            }
+            // A power cut must not bring back a replaced file, which would lack later writes.
+            OsDisk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
+        }
+        Ok(())
+    }
+
+    /// Logs how writes reach the disk. `wal_number` selects the WAL in use.
+    pub fn log_write_path(&self, wal_number: u64) {
+        let (wal, checkpoint) = (WritePath::of(&wal_dir(&self.wal, wal_number)), WritePath::of(&self.snap));
+        log::info!(
+            wal_io = if wal.is_direct { "direct" } else { "buffered" },
+            wal_file_system = wal.file_system,
+            checkpoint_file_system = checkpoint.file_system,
+            copy_on_write = wal.is_copy_on_write || checkpoint.is_copy_on_write;
+            "write path"
+        );
     }
 
     /// Syncs every directory on the paths to the WAL and the checkpoint, which must be durable before
