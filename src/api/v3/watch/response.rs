@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message};
+use bytes::Bytes;
+use prost::encoding::{WireType, encoded_len_varint, message};
 
 use crate::mvcc::watch::EventBatch;
 use crate::mvcc::{Event, EventKind};
@@ -57,8 +57,8 @@ pub fn encode(
     mut message: impl FnMut(Vec<Bytes>),
 ) {
     let mut preamble = Preamble { header: last.encode(header), watch_id: batch.watch_id, fragment: false };
-    let size = preamble.len() + events(&batch.events, prev_rows).map(|event| event.len()).sum::<usize>();
-    if !batch.fragment || size < max_bytes || batch.events.len() < 2 {
+    let size = || preamble.len() + events(&batch.events, prev_rows).map(|event| event.len()).sum::<usize>();
+    if !batch.fragment || batch.events.len() < 2 || size() < max_bytes {
         return message(encode_message(&preamble, events(&batch.events, prev_rows)));
     }
     let mut rest = &batch.events[..];
@@ -88,9 +88,9 @@ fn fragment_len<'a>(events: impl Iterator<Item = EncodedEvent<'a>>, preamble_len
 
 fn encode_message<'a>(preamble: &Preamble<'_>, events: impl Iterator<Item = EncodedEvent<'a>> + Clone) -> Vec<Bytes> {
     let copied: usize = events.clone().map(|event| event.copied_len()).sum();
-    let mut parts = Parts { done: Vec::new(), open: BytesMut::with_capacity(preamble.len() + copied) };
+    let mut parts = Parts { copied: Vec::with_capacity(preamble.len() + copied), large_rows: Vec::new() };
     // `events` has the highest field number, so appending it gives prost's field order.
-    preamble.put(&mut parts.open);
+    preamble.put(&mut parts);
     for event in events {
         event.put(&mut parts);
     }
@@ -110,15 +110,13 @@ impl Preamble<'_> {
         self.header.len() + watch_id + if self.fragment { 2 } else { 0 }
     }
 
-    fn put(&self, buf: &mut BytesMut) {
-        buf.put_slice(self.header);
+    fn put(&self, parts: &mut Parts) {
+        parts.copied.extend_from_slice(self.header);
         if self.watch_id != 0 {
-            encode_key(WATCH_ID, WireType::Varint, buf);
-            encode_varint(self.watch_id.cast_unsigned(), buf);
+            parts.put_number(WATCH_ID, self.watch_id.cast_unsigned());
         }
         if self.fragment {
-            encode_key(FRAGMENT, WireType::Varint, buf);
-            encode_varint(1, buf);
+            parts.put_number(FRAGMENT, 1);
         }
     }
 }
@@ -145,15 +143,14 @@ impl<'a> EncodedEvent<'a> {
 
     /// The number of bytes that are copied, which excludes large rows.
     fn copied_len(&self) -> usize {
-        let uncopied = [Some(self.kv), self.prev_kv].into_iter().flatten().map(Bytes::len).filter(|len| *len >= LARGE_ROW);
-        self.len() - uncopied.sum::<usize>()
+        let uncopied = |row: &Bytes| if row.len() >= LARGE_ROW { row.len() } else { 0 };
+        self.len() - uncopied(self.kv) - self.prev_kv.map_or(0, uncopied)
     }
 
     fn put(&self, parts: &mut Parts) {
         parts.put_field(EVENTS, self.body_len());
         if self.is_delete {
-            encode_key(TYPE, WireType::Varint, &mut parts.open);
-            encode_varint(1, &mut parts.open);
+            parts.put_number(TYPE, 1);
         }
         parts.put_field(KV, self.kv.len());
         parts.put_row(self.kv);
@@ -171,34 +168,51 @@ fn field_len(len: usize) -> usize {
 
 /// A message under construction.
 struct Parts {
-    done: Vec<Bytes>,
-    open: BytesMut,
+    /// Everything but the large rows.
+    copied: Vec<u8>,
+    /// Each large row, with the offset in `copied` at which it belongs.
+    large_rows: Vec<(usize, Bytes)>,
 }
 
 impl Parts {
+    fn put_number(&mut self, tag: u32, value: u64) {
+        self.put_tagged(tag, WireType::Varint, value);
+    }
+
     fn put_field(&mut self, tag: u32, len: usize) {
-        encode_key(tag, WireType::LengthDelimited, &mut self.open);
-        encode_varint(len as u64, &mut self.open);
+        self.put_tagged(tag, WireType::LengthDelimited, len as u64);
+    }
+
+    /// Writes a one-byte tag and a varint. prost's functions append each byte as a slice, which costs several times more.
+    fn put_tagged(&mut self, tag: u32, wire_type: WireType, mut value: u64) {
+        self.copied.push((tag << 3) as u8 | wire_type as u8);
+        while value >= 0x80 {
+            self.copied.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.copied.push(value as u8);
     }
 
     fn put_row(&mut self, row: &Bytes) {
         if row.len() < LARGE_ROW {
-            self.open.put_slice(row);
+            self.copied.extend_from_slice(row);
         } else {
-            self.done.push(self.open.split().freeze());
-            self.done.push(row.clone());
+            self.large_rows.push((self.copied.len(), row.clone()));
         }
     }
 
-    fn finish(mut self) -> Vec<Bytes> {
-        let open = self.open.freeze();
-        if self.done.is_empty() {
-            return vec![open];
+    fn finish(self) -> Vec<Bytes> {
+        let mut rest = Bytes::from(self.copied);
+        if self.large_rows.is_empty() {
+            return vec![rest];
         }
-        if !open.is_empty() {
-            self.done.push(open);
+        let (mut parts, mut taken) = (Vec::with_capacity(2 * self.large_rows.len() + 1), 0);
+        for (offset, row) in self.large_rows {
+            parts.extend([rest.split_to(offset - taken), row]);
+            taken = offset;
         }
-        self.done
+        parts.extend(Some(rest).filter(|rest| !rest.is_empty()));
+        parts
     }
 }
 
