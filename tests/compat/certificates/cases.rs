@@ -132,11 +132,11 @@ fn purposes() -> Vec<Case> {
     vec![
         valid("root for servers", |c| c.root.extended_key_usages = vec![ServerAuth])
             .only_as(SERVERS)
-            .logs("root\" specifies an incompatible key usage"),
+            .logs("root\" is not for clientAuth"),
         valid("root for clients", |c| c.root.extended_key_usages = vec![ClientAuth]).only_as(CLIENTS),
         valid("root for anything", |c| c.root.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]),
-        invalid("intermediate for code", |c| c.intermediate().extended_key_usages = vec![CodeSigning]).logs("ca1\" specifies"),
-        valid("leaf for servers", |c| c.leaf.extended_key_usages = vec![ServerAuth]).only_as(SERVERS).logs("leaf\" specifies"),
+        invalid("intermediate for code", |c| c.intermediate().extended_key_usages = vec![CodeSigning]).logs("ca1\" is not for"),
+        valid("leaf for servers", |c| c.leaf.extended_key_usages = vec![ServerAuth]).only_as(SERVERS).logs("leaf\" is not for"),
         valid("trusted leaf for servers", |c| {
             c.leaf.extended_key_usages = vec![ServerAuth];
             c.shape = Shape::LeafTrusted;

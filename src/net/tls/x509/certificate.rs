@@ -1,13 +1,18 @@
 //! One parsed certificate. Encodings that Go's `x509.ParseCertificate` refuses are errors here too.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
+use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
-use x509_parser::asn1_rs::{Any, Tag};
+use x509_parser::asn1_rs::Oid;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::x509::X509Version;
 
-use super::{Cause, Rejection, constraints};
+use super::algorithm::Algorithm;
+use super::key::{MAX_PRESENTED_RSA_BITS, PublicKey};
+use super::{Cause, Rejection, constraints, grammar};
 
 /// Longest text from a certificate that a message quotes, in characters.
 const MAX_QUOTED_CHARS: usize = 200;
@@ -15,7 +20,7 @@ const MAX_QUOTED_CHARS: usize = 200;
 /// Finds an extension of a [`Certificate`] by its variant of `ParsedExtension`.
 macro_rules! extension {
     ($certificate:expr, $variant:ident) => {
-        $certificate.x509.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        $certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
             x509_parser::extensions::ParsedExtension::$variant(value) => Some(value),
             _ => None,
         })
@@ -27,19 +32,60 @@ pub(super) use extension;
 pub struct Certificate<'a> {
     /// The parsed fields.
     pub x509: X509Certificate<'a>,
+    key: PublicKey<'a>,
 }
 
 impl<'a> Certificate<'a> {
     /// Parses DER. The rejection names the malformed part.
     pub fn parse(der: &'a [u8]) -> Result<Certificate<'a>, Rejection> {
-        let Ok(([], x509)) = X509Certificate::from_der(der) else {
-            return Err(Rejection { subject: "?".into(), cause: Cause::Malformed("DER encoding".into()) });
+        let Ok(([], x509)) = X509Certificate::from_der(der) else { return Err(Rejection::unreadable()) };
+        let key = match &x509.tbs_certificate.subject_pki.subject_public_key.data {
+            Cow::Borrowed(bits) if grammar::is_certificate(der) => PublicKey::parse(x509.public_key(), *bits),
+            _ => Err(Cause::Malformed("DER encoding".into())),
         };
-        let certificate = Certificate { x509 };
+        let key = key.map_err(|cause| Rejection { subject: printable_subject(&x509), cause })?;
+        let certificate = Certificate { x509, key };
         match certificate.malformed_part() {
             Some(part) => Err(certificate.reject(Cause::Malformed(part))),
             None => Ok(certificate),
         }
+    }
+
+    /// Like [`Certificate::parse`], for a certificate from the remote side, whose key size is limited.
+    pub fn parse_presented(der: &'a [u8]) -> Result<Certificate<'a>, Rejection> {
+        let certificate = Certificate::parse(der)?;
+        if certificate.key.rsa_bits() > Some(MAX_PRESENTED_RSA_BITS) {
+            return Err(certificate.reject(Cause::UnsupportedKey(certificate.key.to_string())));
+        }
+        Ok(certificate)
+    }
+
+    /// The public key, if it can verify signatures.
+    pub fn usable_key(&self) -> Result<&PublicKey<'a>, Rejection> {
+        self.key.check_usable().map_err(|cause| self.reject(cause))?;
+        Ok(&self.key)
+    }
+
+    /// Verifies that the key of `issuer` signed this certificate.
+    pub fn verify_signature(&self, issuer: &Certificate<'_>) -> Result<(), Rejection> {
+        let key = issuer.usable_key()?;
+        let algorithm = Algorithm::identified_by(&self.x509.signature_algorithm).map_err(|cause| self.reject(cause))?;
+        let signature = &self.x509.signature_value;
+        let is_valid = signature.unused_bits == 0 && key.verifies(algorithm, self.x509.tbs_certificate.as_ref(), &signature.data);
+        if is_valid { Ok(()) } else { Err(self.reject(Cause::BadSignature)) }
+    }
+
+    /// Whether both certificates have the same subject, key and alternative names. A path may hold
+    /// only one of them (RFC 4158 §5.2).
+    pub fn is_same_entity(&self, other: &Certificate<'_>) -> bool {
+        self.x509.subject().as_raw() == other.x509.subject().as_raw()
+            && self.x509.public_key().raw == other.x509.public_key().raw
+            && self.alternative_names() == other.alternative_names()
+    }
+
+    /// The extensions. Go ignores any in a certificate before version 3.
+    pub fn extensions(&self) -> &[X509Extension<'a>] {
+        if self.x509.version() == X509Version::V3 { self.x509.extensions() } else { &[] }
     }
 
     /// A rejection that names this certificate.
@@ -54,47 +100,62 @@ impl<'a> Certificate<'a> {
 
     /// The OID of a critical extension whose meaning is not enforced (RFC 5280 §4.2).
     pub fn unhandled_critical_extension(&self) -> Option<String> {
-        let unhandled = self.x509.extensions().iter().find(|extension| extension.critical && !is_handled(extension))?;
-        Some(printable(&unhandled.oid.to_id_string()))
+        let unhandled = self.extensions().iter().find(|extension| extension.critical && !is_handled(extension))?;
+        Some(printable_oid(&unhandled.oid))
     }
 
     fn malformed_part(&self) -> Option<String> {
         if self.x509.raw_serial().first().is_none_or(|byte| byte & 0x80 != 0) {
             return Some("serial number (it is negative)".into());
         }
-        let mut attributes = self.x509.subject().iter_attributes().chain(self.x509.issuer().iter_attributes());
-        if !attributes.all(|attribute| is_valid_string(attribute.attr_value())) {
-            return Some("subject or issuer".into());
+        if self.x509.version().0 > X509Version::V3.0 {
+            return Some("version".into());
+        }
+        if self.x509.signature_algorithm != self.x509.tbs_certificate.signature {
+            return Some("signature algorithm (its two identifiers differ)".into());
         }
         let mut seen = HashSet::new();
-        let mut extensions = self.x509.extensions().iter();
+        let mut extensions = self.extensions().iter();
         let malformed = extensions.find(|extension| !seen.insert(extension.oid.as_bytes()) || !is_well_formed(extension))?;
-        Some(format!("or repeated extension {}", printable(&malformed.oid.to_id_string())))
+        Some(format!("or repeated extension {}", printable_oid(&malformed.oid)))
     }
 }
 
-/// Whether Go parses this extension. It skips any other that is not critical.
-fn is_known(extension: &X509Extension<'_>) -> bool {
-    const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
-    // 0x55 0x1d is the arc 2.5.29 of RFC 5280 §4.2.1.
-    matches!(extension.oid.as_bytes(), [0x55, 0x1d, 14 | 15 | 17 | 19 | 30..=33 | 35..=37 | 54] | AUTHORITY_INFO_ACCESS)
+/// Fails if Go would not parse `der` in a handshake, whether or not it verifies the chain.
+pub fn check_encoding(der: &CertificateDer<'_>) -> Result<(), Rejection> {
+    Certificate::parse_presented(der).map(drop)
+}
+
+/// The `subjectPublicKey` of a certificate: an elliptic curve point, an `RSAPublicKey` or an Ed25519
+/// key.
+pub fn public_key(der: &CertificateDer<'_>) -> Result<Vec<u8>, Rejection> {
+    Ok(Certificate::parse(der)?.x509.public_key().subject_public_key.data.to_vec())
 }
 
 fn is_handled(extension: &X509Extension<'_>) -> bool {
     match extension.parsed_extension() {
         ParsedExtension::SubjectAlternativeName(names) => names.general_names.iter().any(constraints::is_supported),
         ParsedExtension::NameConstraints(subtrees) => constraints::bases(subtrees).all(constraints::is_supported),
-        _ => is_known(extension),
+        _ => grammar::is_extension_value(extension.oid.as_bytes(), extension.value).is_some(),
     }
 }
 
 fn is_well_formed(extension: &X509Extension<'_>) -> bool {
+    let oid = extension.oid.as_bytes();
+    let Some(is_grammatical) = grammar::is_extension_value(oid, extension.value) else { return true };
+    // The verdict does not depend on the values of these four, so x509-parser need not understand them.
+    match oid {
+        // The key identifiers and authorityInfoAccess (RFC 5280 §4.2.1.1, §4.2.1.2 and §4.2.2.1).
+        [0x55, 0x1d, 14 | 35] | [0x2b, ..] => is_grammatical && !extension.critical,
+        // cRLDistributionPoints
+        [0x55, 0x1d, 31] => is_grammatical,
+        _ => is_grammatical && has_valid_value(extension),
+    }
+}
+
+fn has_valid_value(extension: &X509Extension<'_>) -> bool {
     match extension.parsed_extension() {
-        ParsedExtension::ParseError { .. } | ParsedExtension::UnsupportedExtension { .. } => !is_known(extension),
-        // RFC 5280 §4.2.1.1, §4.2.1.2 and §4.2.2.1.
-        ParsedExtension::AuthorityKeyIdentifier(_)
-        | ParsedExtension::SubjectKeyIdentifier(_)
-        | ParsedExtension::AuthorityInfoAccess(_) => !extension.critical,
+        ParsedExtension::ParseError { .. } | ParsedExtension::UnsupportedExtension { .. } => false,
         ParsedExtension::SubjectAlternativeName(names) => names.general_names.iter().all(constraints::is_valid_name),
         ParsedExtension::NameConstraints(subtrees) => {
             constraints::bases(subtrees).next().is_some() && constraints::bases(subtrees).all(constraints::is_valid_base)
@@ -107,29 +168,16 @@ fn is_well_formed(extension: &X509Extension<'_>) -> bool {
     }
 }
 
-/// Whether the value of a name attribute is a string of a type that Go reads.
-fn is_valid_string(value: &Any<'_>) -> bool {
-    let bytes = value.data;
-    match value.tag() {
-        Tag::T61String => true,
-        Tag::Utf8String => str::from_utf8(bytes).is_ok(),
-        Tag::Ia5String => bytes.is_ascii(),
-        Tag::NumericString => bytes.iter().all(|byte| byte.is_ascii_digit() || *byte == b' '),
-        // Go tolerates `*` and `&`, which X.680 does not allow.
-        Tag::PrintableString => bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
-        Tag::BmpString => {
-            let (units, rest) = bytes.as_chunks();
-            let is_character =
-                |unit: &[u8; 2]| !matches!(u16::from_be_bytes(*unit), 0xd800..=0xdfff | 0xfdd0..=0xfdef | 0xfffe..);
-            rest.is_empty() && units.iter().all(is_character)
-        }
-        _ => false,
-    }
-}
-
 /// The subject of a certificate, such as `O=home, CN=pi1`, safe for a log or a terminal.
 pub fn printable_subject(certificate: &X509Certificate<'_>) -> String {
     printable(&certificate.subject().to_string())
+}
+
+/// An object identifier in dotted form, truncated.
+pub fn printable_oid(oid: &Oid<'_>) -> String {
+    // Formatting takes quadratic time in the length of an arc.
+    let bytes = oid.as_bytes();
+    printable(&Oid::new(bytes[..bytes.len().min(MAX_QUOTED_CHARS)].into()).to_id_string())
 }
 
 /// Truncates and escapes text from a certificate, which the remote side controls.

@@ -1,7 +1,7 @@
 //! Name constraints (RFC 5280 §4.2.1.10) on the four forms of name that Go supports: DNS names, IP
 //! addresses, email addresses and URIs.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
@@ -10,9 +10,9 @@ use super::{Cause, uri};
 
 /// Checks the subject alternative names of the certificates `below` against the constraints of
 /// `issuer`.
-pub fn check(issuer: &Certificate<'_>, below: &[Certificate<'_>]) -> Result<(), Cause> {
+pub fn check(issuer: &Certificate<'_>, below: &[&Certificate<'_>]) -> Result<(), Cause> {
     let Some(constraints) = extension!(issuer, NameConstraints) else { return Ok(()) };
-    let mut names = below.iter().flat_map(Certificate::alternative_names);
+    let mut names = below.iter().flat_map(|certificate| certificate.alternative_names());
     match names.find(|name| is_supported(name) && !is_permitted(name, constraints)) {
         Some(name) => Err(Cause::NameNotPermitted(printable(&name.to_string()))),
         None => Ok(()),
@@ -62,6 +62,9 @@ fn is_permitted(name: &GeneralName<'_>, constraints: &NameConstraints<'_>) -> bo
         GeneralName::DNSName(domain) => is_valid_domain(domain),
         GeneralName::RFC822Name(address) => mailbox(address).is_some(),
         GeneralName::URI(uri) => uri_domain(uri).is_some(),
+        GeneralName::IPAddress(address) => {
+            !<[u8; 16]>::try_from(*address).is_ok_and(|address| Ipv6Addr::from(address).to_ipv4_mapped().is_some())
+        }
         _ => true,
     };
     let permitted = bases_of(constraints.permitted_subtrees.as_deref());
@@ -93,7 +96,13 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
 
 /// Whether a wildcard such as `*.example` matches the host at `base`, such as `a.example`.
 fn wildcard_overlaps(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
-    let (GeneralName::DNSName(name), GeneralName::DNSName(base)) = (name, base) else { return false };
+    let (name, base) = match (name, base) {
+        (GeneralName::DNSName(name), GeneralName::DNSName(base)) => (Some(*name), base),
+        (GeneralName::URI(uri), GeneralName::URI(base)) => (uri_domain(uri), base),
+        (GeneralName::RFC822Name(address), GeneralName::RFC822Name(base)) => (mailbox(address).map(|(_, domain)| domain), base),
+        _ => return false,
+    };
+    let name = name.unwrap_or_default();
     let parents = name.split_once('.').zip(base.split_once('.'));
     name.starts_with('*') && parents.is_some_and(|((_, one), (_, other))| one.eq_ignore_ascii_case(other))
 }
@@ -117,13 +126,32 @@ fn is_prefix_mask(mask: &[u8]) -> bool {
     rest.next().is_none_or(|byte| byte.leading_ones() + byte.trailing_zeros() == 8) && rest.all(|byte| *byte == 0)
 }
 
-/// The local part and domain of an email address (RFC 5321 §4.1.2). Quoted local parts are not
-/// supported.
-fn mailbox(address: &str) -> Option<(&str, &str)> {
-    let (local, domain) = address.split_once('@')?;
-    let is_atom_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-/=?^_`{|}~".contains(&byte);
-    let is_dot_string = local.split('.').all(|atom| !atom.is_empty() && atom.bytes().all(is_atom_byte));
-    (is_dot_string && is_valid_domain(domain)).then_some((local, domain))
+/// The unquoted local part and the domain of an email address (RFC 5321 §4.1.2).
+fn mailbox(address: &str) -> Option<(String, &str)> {
+    let (local, domain) = match address.strip_prefix('"') {
+        Some(quoted) => unquote(quoted).and_then(|(local, rest)| Some((local, rest.strip_prefix('@')?)))?,
+        None => {
+            let (local, domain) = address.split_once('@')?;
+            let is_atom_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-/=?^_`{|}~".contains(&byte);
+            let is_dot_string = local.split('.').all(|atom| !atom.is_empty() && atom.bytes().all(is_atom_byte));
+            is_dot_string.then(|| (local.to_owned(), domain))?
+        }
+    };
+    is_valid_domain(domain).then_some((local, domain))
+}
+
+/// Splits `text` at the closing quote of a quoted string, and removes the string's backslashes.
+fn unquote(text: &str) -> Option<(String, &str)> {
+    let mut chars = text.chars();
+    let mut unquoted = String::new();
+    loop {
+        let next = match chars.next()? {
+            '"' => return Some((unquoted, chars.as_str())),
+            '\\' => chars.next()?,
+            other => other,
+        };
+        unquoted.push(Some(next).filter(|next| matches!(next, ' '..='~'))?);
+    }
 }
 
 /// The host of a URI, if it is a domain name.

@@ -22,7 +22,7 @@ struct State<'a> {
 
 /// Whether a path satisfies its policy constraints. `path` starts with the leaf and excludes the
 /// trust anchor.
-pub fn are_satisfied(path: &[Certificate<'_>]) -> bool {
+pub fn are_satisfied(path: &[&Certificate<'_>]) -> bool {
     let Some((leaf, intermediates)) = path.split_first() else { return true };
     let mut state = State {
         expected: [ANY_POLICY].into(),

@@ -1,20 +1,14 @@
-//! The trusted certificates, and the search for a certification path that ends at one of them.
+//! The trusted certificates.
 
-use std::cell::Cell;
-use std::sync::Arc;
-use std::{iter, ptr};
-
+use rustls::DistinguishedName;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertStore};
-use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use x509_parser::certificate::X509CertificateParser;
+use x509_parser::nom::Parser;
 
 use super::certificate::Certificate;
+use super::search::Search;
 use super::{Purpose, Rejection, path};
-
-/// Most bytes of a rejected chain that are parsed to explain the rejection. Their signatures are not
-/// verified, and the cost of checking name constraints is quadratic.
-const MAX_DIAGNOSED_BYTES: usize = 12 * 1024;
 
 /// The certificates of a CA file.
 ///
@@ -22,29 +16,43 @@ const MAX_DIAGNOSED_BYTES: usize = 12 * 1024;
 /// runs, and an unusable one must not affect the others.
 #[derive(Debug)]
 pub struct TrustStore {
-    certificates: Vec<CertificateDer<'static>>,
-    /// webpki's view of `certificates`, in the same order.
-    anchors: RootCertStore,
-    /// The signature algorithms for certificates and handshakes.
+    anchors: Vec<Anchor>,
+    /// The signature algorithms for handshakes.
     pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+#[derive(Debug)]
+struct Anchor {
+    /// The DER of the subject.
+    subject: Vec<u8>,
+    der: CertificateDer<'static>,
+}
+
+impl Default for TrustStore {
+    fn default() -> TrustStore {
+        TrustStore::new(WebPkiSupportedAlgorithms { all: &[], mapping: &[] })
+    }
 }
 
 impl TrustStore {
     /// Creates a store that trusts nothing.
     pub fn new(algorithms: WebPkiSupportedAlgorithms) -> TrustStore {
-        TrustStore { certificates: Vec::new(), anchors: RootCertStore::empty(), algorithms }
+        TrustStore { anchors: Vec::new(), algorithms }
     }
 
-    /// Adds a trust anchor. Fails if it has no readable subject and key.
-    pub fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
-        self.anchors.add(certificate.clone())?;
-        self.certificates.push(certificate);
+    /// Adds a trust anchor, unless it is already present. Fails if it has no readable subject.
+    pub fn add(&mut self, der: CertificateDer<'static>) -> Result<(), Rejection> {
+        let parsed = X509CertificateParser::new().with_deep_parse_extensions(false).parse(&der);
+        let subject = parsed.map_err(|_| Rejection::unreadable())?.1.subject().as_raw().to_vec();
+        if !self.contains(&der) {
+            self.anchors.push(Anchor { subject, der });
+        }
         Ok(())
     }
 
     /// The subjects of the trust anchors, from which a client chooses its certificate.
     pub fn subjects(&self) -> Vec<DistinguishedName> {
-        self.anchors.subjects()
+        self.anchors.iter().map(|anchor| anchor.subject.clone().into()).collect()
     }
 
     /// Verifies that a valid path leads from `leaf` to a trust anchor. The caller checks host names.
@@ -57,117 +65,32 @@ impl TrustStore {
         intermediates: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
-    ) -> Result<(), Error> {
-        if self.certificates.iter().any(|trusted| trusted == leaf) {
-            validate([&leaf[..]], purpose, now)?;
-        } else {
-            self.find_path(leaf, intermediates, purpose, now)?;
-        }
+    ) -> Result<(), rustls::Error> {
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        let is_trusted = self.contains(leaf);
+        let leaf = Certificate::parse_presented(leaf)?;
         // Go parses every certificate that is presented, even one that is not on the path.
-        Ok(intermediates.iter().try_for_each(|der| Certificate::parse(der).map(drop))?)
-    }
-
-    /// Tries each correctly signed path until one is valid, so that a renewed CA works beside its
-    /// expired predecessor. webpki bounds the search.
-    fn find_path(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        purpose: Purpose,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let rejection = Cell::new(None);
-        let validate_path = |path: &VerifiedPath<'_>| {
-            let issuers: Vec<_> = path.intermediate_certificates().map(|issuer| issuer.der()).collect();
-            let index = self.anchors.roots.iter().position(|anchor| ptr::eq(anchor, path.anchor()));
-            let anchor = &self.certificates[index.expect("webpki returns one of the anchors that it was given")];
-            let path = iter::once(&leaf[..]).chain(issuers.iter().map(|der| &der[..])).chain([&anchor[..]]);
-            validate(path, purpose, now).map_err(|why| {
-                rejection.set(Some(why));
-                webpki::Error::UnknownIssuer
-            })
-        };
-        let usage = match purpose {
-            Purpose::Client => KeyUsage::client_auth(),
-            Purpose::Server => KeyUsage::server_auth(),
-        };
-        let found = EndEntityCert::try_from(leaf).and_then(|leaf| {
-            let (algorithms, anchors) = (self.algorithms.all, &self.anchors.roots);
-            leaf.verify_for_usage(algorithms, anchors, intermediates, now, usage, None, Some(&validate_path)).map(drop)
-        });
-        found.map_err(|error| {
-            let rejection = rejection.take().or_else(|| self.diagnose(&error, leaf, intermediates, purpose, now));
-            rejection.map_or_else(|| to_rustls(error), Error::from)
-        })
-    }
-
-    /// Names the certificate behind an error of webpki, which reports only the cause. It assumes that
-    /// the chain was presented in order, and affects only the message.
-    fn diagnose(
-        &self,
-        error: &webpki::Error,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        purpose: Purpose,
-        now: UnixTime,
-    ) -> Option<Rejection> {
-        use webpki::Error as E;
-        match error {
-            // The leaf's validity has its own TLS alert, which tells the remote side the cause.
-            E::CertExpired { .. } | E::CertNotValidYet { .. } if validate([&leaf[..]], purpose, now).is_err() => return None,
-            E::CertExpired { .. }
-            | E::CertNotValidYet { .. }
-            | E::EndEntityUsedAsCa
-            | E::PathLenConstraintViolated
-            | E::NameConstraintViolation
-            | E::UnsupportedCriticalExtension
-            | E::RequiredEkuNotFoundContext(_) => {}
-            _ => return None,
-        }
-        let presented = iter::once(leaf).chain(intermediates);
-        if presented.clone().map(|der| der.len()).sum::<usize>() > MAX_DIAGNOSED_BYTES {
-            return None;
-        }
-        let mut path: Vec<_> = presented.map_while(|der| Certificate::parse(der).ok()).collect();
-        let top = &path.last()?.x509;
-        if top.issuer().as_raw() != top.subject().as_raw() {
-            let index = self.subjects().iter().position(|subject| subject.as_ref() == top.issuer().as_raw());
-            path.extend(index.and_then(|index| Certificate::parse(&self.certificates[index]).ok()));
-        }
-        path::validate(&path, purpose, seconds(now)).err()
-    }
-}
-
-fn validate<'a>(path: impl IntoIterator<Item = &'a [u8]>, purpose: Purpose, now: UnixTime) -> Result<(), Rejection> {
-    let path: Vec<_> = path.into_iter().map(Certificate::parse).collect::<Result<_, _>>()?;
-    path::validate(&path, purpose, seconds(now))
-}
-
-fn seconds(time: UnixTime) -> i64 {
-    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
-}
-
-/// Converts the errors that have their own TLS alert or explanation.
-fn to_rustls(error: webpki::Error) -> Error {
-    use webpki::Error as E;
-    Error::InvalidCertificate(match error {
-        E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding,
-        E::CertNotValidYet { time, not_before } => CertificateError::NotValidYetContext { time, not_before },
-        E::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
-        E::InvalidCertValidity => CertificateError::Expired,
-        E::UnknownIssuer => CertificateError::UnknownIssuer,
-        E::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        E::UnsupportedSignatureAlgorithmContext(context) => CertificateError::UnsupportedSignatureAlgorithmContext {
-            signature_algorithm_id: context.signature_algorithm_id,
-            supported_algorithms: context.supported_algorithms,
-        },
-        E::UnsupportedSignatureAlgorithmForPublicKeyContext(context) => {
-            CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
-                signature_algorithm_id: context.signature_algorithm_id,
-                public_key_algorithm_id: context.public_key_algorithm_id,
+        let mut issuers = Vec::new();
+        for (index, der) in intermediates.iter().enumerate() {
+            if !intermediates[..index].contains(der) {
+                issuers.push(Certificate::parse_presented(der)?);
             }
         }
-        other => CertificateError::Other(OtherError(Arc::new(other))),
-    })
+        path::check_validity(&leaf, now).map_err(|cause| leaf.reject(cause).into_leaf_error())?;
+        if is_trusted {
+            path::validate(&[&leaf], purpose, now)?;
+        } else {
+            Search::new(self, &issuers, purpose, now).run(&leaf)?;
+        }
+        Ok(())
+    }
+
+    /// The DER of each trust anchor with this subject, in the order of the CA file.
+    pub(super) fn named(&self, subject: &[u8]) -> Vec<&[u8]> {
+        self.anchors.iter().filter(|anchor| anchor.subject == subject).map(|anchor| &anchor.der[..]).collect()
+    }
+
+    fn contains(&self, der: &CertificateDer<'_>) -> bool {
+        self.anchors.iter().any(|anchor| anchor.der == *der)
+    }
 }
