@@ -21,6 +21,7 @@ use super::{Shared, Unreachable, WARN_INTERVAL};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
 use crate::net::timers::with_timeout;
+use crate::net::tls::explain_connect_error;
 use crate::outgoing::Outgoing;
 use crate::raft::{Body, MemberId, Message};
 
@@ -297,7 +298,7 @@ pub async fn dial_and_handshake(dial: &Arc<dyn Dial>, url: &str, hello: &Hello) 
     let mut out = Outgoing::new();
     out.put(PREFACE);
     frame::put(&mut out, handshake::HELLO, hello);
-    write_all(&mut stream, &mut out).await.map_err(|error| error.to_string())?;
+    write_all(&mut stream, &mut out).await.map_err(|error| explain_connect_error(&error))?;
     let response = read_frame(&mut stream).await?;
     match response.kind {
         handshake::WELCOME => Ok(Ok(stream)),
@@ -310,10 +311,14 @@ pub async fn dial_and_handshake(dial: &Arc<dyn Dial>, url: &str, hello: &Hello) 
 pub async fn read_frame(stream: &mut Stream) -> Result<Frame, String> {
     const HEADER_LEN: usize = 5;
     let mut bytes = vec![0; HEADER_LEN];
-    let lost = |error: std::io::Error| format!("the connection closed during the handshake: {error}");
+    let lost = |error: std::io::Error| format!("the connection closed during the handshake: {}", explain_connect_error(&error));
     stream.read_exact(&mut bytes).await.map_err(lost)?;
     if bytes == b"HTTP/" {
         return Err("it speaks HTTP only: the URL belongs to an etcd member or is a client URL".into());
+    }
+    // The header of a TLS alert record (RFC 8446 §5.1).
+    if bytes.starts_with(&[21, 3]) && bytes[3..] == [0, 2] {
+        return Err("the peer expects TLS, but its URL starts with http: change the URL to https".into());
     }
     let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
     if length > handshake::LIMIT {
