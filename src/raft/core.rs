@@ -1,5 +1,5 @@
-//! The core's state and public API. Elections are in `election.rs`; replication, heartbeats and
-//! reads in `replication.rs`.
+//! The core's state and public API. Elections are in `election.rs` and `failover.rs`; replication,
+//! heartbeats and reads in `replication.rs`.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::error::Fault;
 
 use super::election::Timer;
+use super::failover::Failover;
 use super::log::{Log, footprint};
 use super::message::{Body, Message};
 use super::progress::Progress;
@@ -166,6 +167,7 @@ pub struct Core {
     pub(super) conf: ConfState,
     pub(super) log: Log,
     pub(super) timer: Timer,
+    pub(super) failover: Failover,
     /// Reads for which this follower requests a read index from the leader.
     pub(super) forwarded: Forwarded,
     /// A peer reported that this member was removed.
@@ -235,6 +237,7 @@ impl Core {
             conf,
             log,
             timer,
+            failover: Failover::default(),
             forwarded,
             removed: false,
             submitted_hard_state: hard_state,
@@ -433,7 +436,7 @@ impl Core {
         self.out.send_then.push(Message { from: self.config.id, to, term, body });
     }
 
-    fn term_is_durable(&self) -> bool {
+    pub(super) fn term_is_durable(&self) -> bool {
         let submitted = &self.submitted_hard_state;
         (submitted.term, submitted.vote) == (self.term, self.vote) && self.hard_state_seq <= self.log.durable_seq()
     }

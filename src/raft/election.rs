@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::error::Fault;
 
 use super::core::{Core, Leader, Role};
+use super::failover::Failover;
 use super::log::footprint;
 use super::message::{Body, Message};
 use super::progress::Progress;
@@ -89,6 +90,7 @@ impl Core {
         self.retry_forwarded_reads();
         if self.timer.elapsed >= self.timer.timeout {
             self.timer.restart();
+            self.failover.on_timeout();
             if self.may_campaign() {
                 self.pre_campaign();
             } else {
@@ -276,7 +278,7 @@ impl Core {
     ///
     /// Safety: with such a change pending, it would count votes by an outdated configuration, whose
     /// majorities need not overlap those of the newest one (thesis §4.1). See also `take_unsynced`.
-    fn may_campaign(&self) -> bool {
+    pub(super) fn may_campaign(&self) -> bool {
         let mut unapplied = self.log.between(self.log.applied(), self.log.committed());
         self.conf.is_voter(self.config.id) && !self.removed && !unapplied.any(|entry| entry.kind == EntryKind::ConfChange)
     }
@@ -290,17 +292,21 @@ impl Core {
 
     /// Starts the PreVote phase, which tests whether an election could succeed before a higher term
     /// deposes the leader (thesis §9.6).
-    fn pre_campaign(&mut self) {
+    pub(super) fn pre_campaign(&mut self) {
         let mut votes = Votes::default();
         votes.cast(self.config.id, true);
         if votes.outcome(&self.conf.voters) == Outcome::Won {
             return self.campaign(false);
         }
         self.set_role(Role::PreCandidate { votes });
-        let (term, last, commit) = (Term(self.term.0 + 1), self.log.last(), self.log.safe_commit_id());
         for voter in self.other_voters() {
-            self.send_then_in(term, voter, Body::PreVote { last, commit });
+            self.request_prevote(voter);
         }
+    }
+
+    pub(super) fn request_prevote(&mut self, voter: MemberId) {
+        let (term, last, commit) = (Term(self.term.0 + 1), self.log.last(), self.log.safe_commit_id());
+        self.send_then_in(term, voter, Body::PreVote { last, commit });
     }
 
     /// Starts an election (paper §5.2). The requests wait until the new term and the member's own
@@ -322,14 +328,20 @@ impl Core {
         }
     }
 
-    /// Handles a PreVote request. Changes no state, not even the election timer (thesis §9.6).
+    /// Handles a PreVote request. Changes neither the term, the vote nor the election timer (thesis §9.6).
     fn handle_prevote(&mut self, from: MemberId, term: Term, last: LogId) {
         if self.in_leader_lease() {
+            return;
+        }
+        if self.overrules_prevote(from, term, last) {
             return;
         }
         let granted = term > self.term && last >= self.log.last();
         let response_term = if granted { term } else { self.term };
         self.send_then_in(response_term, from, Body::PreVoteResponse { granted, commit: self.log.safe_commit_id() });
+        if granted {
+            self.yield_to_candidate();
+        }
     }
 
     fn handle_prevote_response(&mut self, from: MemberId, term: Term, granted: bool) {
@@ -361,6 +373,7 @@ impl Core {
         if granted {
             self.vote = Some(from);
             self.timer.reset();
+            self.yield_to_candidate();
         }
         self.send_then(from, Body::VoteResponse { granted, commit: self.log.safe_commit_id() });
     }
@@ -439,6 +452,7 @@ impl Core {
         };
         self.set_role(Role::Leader(Box::new(leader)));
         self.timer.reset();
+        self.failover = Failover::led_by(self.config.id, self.term);
         let id = LogId { term: self.term, index: noop };
         let entry = Entry { id, kind: EntryKind::Normal, data: Bytes::new() };
         self.track_uncommitted(footprint(&entry));
@@ -447,14 +461,14 @@ impl Core {
 
     /// Changes the role and fails all pending reads, both a leader's own and those that a follower
     /// forwarded.
-    fn set_role(&mut self, role: Role) {
+    pub(super) fn set_role(&mut self, role: Role) {
         self.out.lost_reads.extend(self.forwarded.take());
         if let Role::Leader(leader) = std::mem::replace(&mut self.role, role) {
             self.out.lost_reads.extend(leader.reads.into_lost());
         }
     }
 
-    fn other_voters(&self) -> Vec<MemberId> {
+    pub(super) fn other_voters(&self) -> Vec<MemberId> {
         self.conf.voters.iter().copied().filter(|&voter| voter != self.config.id).collect()
     }
 }

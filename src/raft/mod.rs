@@ -56,6 +56,7 @@
 mod conf;
 mod core;
 mod election;
+mod failover;
 mod log;
 mod message;
 mod progress;

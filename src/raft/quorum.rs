@@ -35,9 +35,13 @@ pub(super) enum Outcome {
 impl Votes {
     /// Records a vote. Only a member's first vote counts.
     pub(super) fn cast(&mut self, voter: MemberId, granted: bool) {
-        if !self.cast.iter().any(|&(member, _)| member == voter) {
+        if !self.has_responded(voter) {
             self.cast.push((voter, granted));
         }
+    }
+
+    pub(super) fn has_responded(&self, voter: MemberId) -> bool {
+        self.cast.iter().any(|&(member, _)| member == voter)
     }
 
     pub(super) fn outcome(&self, voters: &[MemberId]) -> Outcome {

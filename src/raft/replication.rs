@@ -4,6 +4,7 @@
 use crate::error::Fault;
 
 use super::core::{Core, Leader, ReadState, Role};
+use super::failover::Failover;
 use super::log::{footprint, is_contiguous};
 use super::message::Body;
 use super::progress::{Progress, State};
@@ -347,6 +348,7 @@ impl Core {
             Role::PreCandidate { .. } | Role::Candidate { .. } => self.become_follower(self.term, Some(from)),
         }
         self.timer.reset();
+        self.failover = Failover::led_by(from, self.term);
         self.removed = false;
         true
     }

@@ -1,6 +1,6 @@
 //! The commands of the scripts in `tests/golden/scripts/raft`.
 
-use bramble::raft::{Body, ConfState, Entry, EntryKind, Event, Index, LogId, MemberId, Message, Term};
+use bramble::raft::{Body, ConfState, Core, Entry, EntryKind, Event, Index, LogId, MemberId, Message, Term};
 
 use super::cluster::{Cluster, Disk, parse_conf, show_entries};
 use crate::golden::script::{Runner, run_scripts};
@@ -29,6 +29,9 @@ impl Runner for RaftRunner {
             "read" => self.0.step(id(), Event::ReadIndex(number(2))),
             "transfer" => self.0.step(id(), Event::Transfer(MemberId(number(2)))),
             "no-leader" => self.0.step(id(), Event::NoLeader),
+            "suspect" => self.call(id(), Core::suspect_leader),
+            "trust" => self.call(id(), Core::trust_leader),
+            "hasten" => (0..words.get(2).map_or(1, |_| number(2))).for_each(|_| self.call(id(), Core::hasten_election)),
             "snapshot" => self.0.send_snapshot(id(), number(2)),
             "snapshot-done" => self.0.step(id(), Event::SnapshotDone(MemberId(number(2)))),
             "recv" => self.receive(id(), &words[2..]),
@@ -69,6 +72,11 @@ impl RaftRunner {
             }
         }
         self.0.trace.push(format!("{id}: does not campaign"));
+    }
+
+    fn call(&mut self, id: u64, method: fn(&mut Core)) {
+        method(self.0.core(id).expect("running"));
+        self.0.settle(id);
     }
 
     fn propose(&mut self, id: u64, kind: EntryKind, data: &str) {
