@@ -146,6 +146,7 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         pre_vote: raw.pre_vote.unwrap_or(true),
         heartbeat_interval: timeouts.heartbeat,
         election_timeout: timeouts.election,
+        fast_failover: raw.heartbeat_interval.is_none() && raw.election_timeout.is_none(),
         min_lease_ttl: timeouts.min_lease_ttl,
         // Zero means the default, as in etcd.
         snapshot_count: raw.snapshot_count.filter(|n| *n > 0).unwrap_or(10_000),

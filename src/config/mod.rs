@@ -239,6 +239,9 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// `--election-timeout`
     pub election_timeout: Duration,
+    /// Whether a follower probes its leader and replaces one that is silent for 600 ms. Set unless
+    /// `--heartbeat-interval` or `--election-timeout` is given.
+    pub fast_failover: bool,
     /// The minimum lease TTL, in whole seconds. A lease must outlive an election, so etcd uses 1.5
     /// election timeouts: 2 s with its defaults of 100 and 1000 ms.
     ///

@@ -16,7 +16,7 @@ use crate::error::{Error, Fault};
 use crate::lease::LeaseId;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::PeerAnswer;
-use crate::raft::{LogId, MemberId, Message};
+use crate::raft::{LogId, MemberId, Message, Term};
 use crate::wal;
 
 /// Sends the result of a request to its caller. It is canceled if the caller has gone away.
@@ -38,8 +38,16 @@ pub(super) struct Proposal {
     pub data: Bytes,
     /// Receives the result of applying the command. `None` for internal and forwarded proposals.
     pub responder: Option<Responder<Applied>>,
-    /// For a proposal forwarded by another member: receives whether it was appended to the log.
-    pub accepted: Option<Responder<()>>,
+    /// Set for a proposal that another member has forwarded.
+    pub accepted: Option<Acceptance>,
+}
+
+/// The conditions and the outcome of appending a forwarded proposal.
+pub(super) struct Acceptance {
+    /// The only term in which the proposal may be appended; 0 for any.
+    pub term: Term,
+    /// Receives whether it was appended to the log.
+    pub responder: Responder<()>,
 }
 
 impl Proposal {
@@ -53,6 +61,8 @@ impl Proposal {
 pub(super) enum Input {
     /// Respond once the local state includes every write committed before this request.
     ReadIndex(Responder<()>),
+    /// Respond once a quorum has confirmed the leader. Unlike `ReadIndex`, this does not wait for the disk.
+    ConfirmLeader(Responder<()>),
     /// A Raft message from another member.
     Raft(Message),
     /// List the members that have acknowledged entries to this leader.

@@ -77,14 +77,15 @@ impl RaftStatus {
         self.local_reads.store(linearizable, Ordering::Release);
     }
 
-    /// Whether the event loop has ticked recently. If not, another leader may have been elected
-    /// without this member knowing.
+    /// Whether this member, if it is the leader, may acknowledge a lease renewal on its own: it is the
+    /// only voter, or a quorum has confirmed it so recently that any successor's lease extension covers
+    /// the renewal.
     pub fn is_fresh(&self, now: Duration) -> bool {
-        now.as_millis() <= u128::from(self.fresh_until.load(Ordering::Relaxed))
+        self.local_reads_are_linearizable() || now.as_millis() < u128::from(self.fresh_until.load(Ordering::Relaxed))
     }
 
-    pub fn set_fresh_until(&self, deadline: Duration) {
-        self.fresh_until.store(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub fn extend_fresh_until(&self, deadline: Duration) {
+        self.fresh_until.fetch_max(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     pub fn leader_loss(&self) -> &LeaderLoss {

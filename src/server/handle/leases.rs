@@ -60,23 +60,26 @@ impl Handle {
 
     /// [`Handle::lease_renew`] on the leader.
     pub(super) async fn renew_as_leader(&self, id: i64) -> Result<i64, Error> {
-        let mut is_confirmed = false;
+        let (mut has_caught_up, mut is_confirmed) = (false, false);
         loop {
             let now = self.shared.host.clock.now();
-            // A leader that was paused may have been replaced, and the new leader would not know of
-            // this renewal.
-            let renewal = match is_confirmed || self.shared.raft.is_fresh(now) {
-                true => self.shared.lessor().renew(LeaseId(id), now),
-                false => Err(Error::LeaseNotFound),
-            };
-            if renewal == Err(Error::LeaseNotFound) && !is_confirmed {
-                // Also, another member may have applied the grant first and already responded to
-                // the client.
+            let renewal = self.shared.lessor().renew(LeaseId(id), now);
+            if renewal == Err(Error::LeaseNotFound) && !has_caught_up {
+                // Another member may have applied the grant first and already responded to the
+                // client.
                 self.read_index().await?;
-                is_confirmed = true;
+                (has_caught_up, is_confirmed) = (true, true);
                 continue;
             }
             match renewal? {
+                Renewal::Renewed { .. } if !is_confirmed && !self.shared.raft.is_fresh(now) => {
+                    // This leader may have been replaced, and its successor would not know of the
+                    // renewal. One that is elected from now on starts the TTL again.
+                    let (responder, confirmed) = oneshot::channel();
+                    self.shared.inbox.push(Input::ConfirmLeader(responder));
+                    confirmed.await.unwrap_or(Err(Error::Stopped))?;
+                    is_confirmed = true;
+                }
                 Renewal::Renewed { ttl_secs } => {
                     metrics::LEASES_RENEWED.inc();
                     return Ok(ttl_secs);

@@ -12,8 +12,8 @@ use crate::pb::etcdserverpb::{
     self as pb, ClusterState, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, MemberListRequest, PeerAnswer,
     PeerQuestion,
 };
-use crate::raft::{Body, MemberId, Message};
-use crate::server::message::{Input, Proposal};
+use crate::raft::{Body, MemberId, Message, Term};
+use crate::server::message::{Acceptance, Input, Proposal};
 use crate::server::peer::{NoResponse, caller_of, denial, encode_response, error_code, voters_of};
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
@@ -87,7 +87,13 @@ impl Handle {
         }
         let mut response = PeerAnswer { supports_auth: request.features, ..PeerAnswer::default() };
         if !request.proposals.is_empty() {
-            response.taken = self.accept_forwarded(request.proposals).await;
+            response.taken = self.accept_forwarded(request.proposals, Term(request.term)).await;
+        } else if request.probe {
+            // No lock and no event loop: a leader that is only busy must still respond.
+            if self.shared.raft.leader() != Some(self.member_id()) {
+                return Err(Error::NotLeader);
+            }
+            response.leader_term = self.shared.raft.term().0;
         } else if let Some(renew) = request.renew {
             let ttl = match self.renew_as_leader(renew.id).await {
                 Err(Error::NotLeader) => {
@@ -142,10 +148,10 @@ impl Handle {
         response.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Appends forwarded proposals to the log. Returns an error code for each, 0 if it was
-    /// appended.
-    async fn accept_forwarded(&self, proposals: Vec<Bytes>) -> Vec<u32> {
-        let submitted: Vec<_> = proposals.into_iter().map(|data| self.submit_forwarded(data)).collect();
+    /// Appends forwarded proposals to the log, in `term` unless that is 0. Returns an error code for
+    /// each, 0 if it was appended.
+    async fn accept_forwarded(&self, proposals: Vec<Bytes>, term: Term) -> Vec<u32> {
+        let submitted: Vec<_> = proposals.into_iter().map(|data| self.submit_forwarded(data, term)).collect();
         let mut codes = Vec::with_capacity(submitted.len());
         for submitted in submitted {
             let result = match submitted {
@@ -157,7 +163,7 @@ impl Handle {
         codes
     }
 
-    fn submit_forwarded(&self, data: Bytes) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+    fn submit_forwarded(&self, data: Bytes, term: Term) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
         let (request, id) = Request::decode(data.clone()).map_err(|fault| {
             log::warn!(error:% = fault; "rejecting forwarded proposal");
             Error::RequestTooLarge
@@ -168,8 +174,14 @@ impl Handle {
             return Err(Error::Unhealthy);
         }
         self.shared.admit(request.command.growth())?;
-        let (accepted, result) = oneshot::channel();
-        self.shared.inbox.propose(Proposal { id, request, data, responder: None, accepted: Some(accepted) })?;
+        let (responder, result) = oneshot::channel();
+        self.shared.inbox.propose(Proposal {
+            id,
+            request,
+            data,
+            responder: None,
+            accepted: Some(Acceptance { term, responder }),
+        })?;
         Ok(result)
     }
 

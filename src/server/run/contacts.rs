@@ -60,11 +60,6 @@ impl Contacts {
         self.active_voters(core).filter(|voter| *voter != excluded).count()
     }
 
-    /// Whether a majority of the voters is active.
-    pub fn has_quorum(&self, core: &Core) -> bool {
-        2 * self.active_voters(core).count() > core.conf().voters.len()
-    }
-
     /// Whether nothing can be committed without `member`.
     pub fn is_needed_for_quorum(&self, core: &Core, member: MemberId) -> bool {
         core.conf().is_voter(member) && 2 * self.active_voters_without(core, member) <= core.conf().voters.len()

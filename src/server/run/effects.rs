@@ -52,7 +52,9 @@ impl EventLoop {
             self.apply(commit)?;
         }
         lost_reads.into_iter().for_each(|id| self.reads.on_lost(id));
-        reads.into_iter().for_each(|read| self.reads.on_confirmed(read));
+        if let Some(started) = reads.into_iter().filter_map(|read| self.reads.on_confirmed(read)).max() {
+            self.leader.on_confirmed(started);
+        }
         self.reads.serve(self.applied.index);
         snapshots.into_iter().for_each(|member| self.send_snapshot(member));
         if removed {
@@ -85,7 +87,11 @@ impl EventLoop {
 
     fn on_leadership_changed(&mut self, leadership: Leadership) {
         self.leader.on_changed(leadership, &self.core);
-        self.forwarding.clear_backoff();
+        if self.failover.follows_first_release() {
+            self.leader.on_first_release_leader_lost();
+        }
+        self.failover.on_leadership_changed(self.now(), &self.core);
+        self.forwarding.on_leader_changed(leadership.leader);
         self.leader.poll_transfer(self.now(), &self.core);
     }
 
@@ -103,6 +109,7 @@ impl EventLoop {
             self.on_members_changed();
         }
         self.proposals.retry_lost(&mut self.forwarding);
+        self.forwarding.retry_lost(self.applied.term);
         self.compact_log();
         self.shared.admission.on_applied();
         self.proposals.shrink();
@@ -231,6 +238,7 @@ impl EventLoop {
         self.applied = snapshot.last;
         self.shared.raft.set_applied(snapshot.last.index);
         self.proposals.on_snapshot_installed(snapshot.last.index);
+        self.forwarding.on_snapshot_installed();
         self.checkpoints.on_snapshot_installed(snapshot.last, self.io.wal.written_bytes());
         let following = Unsynced { hard_state: Some(self.core.hard_state()), ..following };
         let wal_seq = self.io.wal.switch_to(wal, following);

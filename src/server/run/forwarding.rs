@@ -1,19 +1,21 @@
 //! Forwards proposals to the leader, and tracks this member's other peer requests.
 //!
-//! A proposal is sent at most once per leader. It is sent again only if the leader rejected it or
-//! certainly never received it; otherwise it could be applied twice. The client gets its response
-//! when this member applies the entry. While there is no leader, everything waits.
+//! A proposal is sent again only if it certainly took no effect; otherwise it could be applied twice.
+//! That is so if the leader rejected it or never received it, or if it was *fenced* and has missed its
+//! term: a leader appends a fenced proposal only in the term that the request names. The client gets
+//! its response when this member applies the entry. While there is no leader, everything waits.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use crate::error::Error;
 use crate::metrics;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::{HashKvResponse, PeerAnswer, PeerQuestion};
-use crate::raft::MemberId;
+use crate::raft::{MemberId, Term};
 use crate::server::io::PeerIo;
 use crate::server::message::{Proposal, Responder, respond};
 use crate::server::peer::{NoResponse, decode_response, encode_request, error_from_code};
@@ -29,7 +31,7 @@ pub(super) struct Forwarding {
     /// Proposals that no leader has accepted, with their start times.
     waiting: VecDeque<(Duration, Proposal)>,
     /// Proposals sent to the leader, by request id.
-    sent: HashMap<u64, (Duration, Proposal)>,
+    sent: HashMap<u64, Sent>,
     /// Other requests for the leader that have not been sent.
     unsent: Vec<PeerRequest>,
     /// Peer requests awaiting a response, by number.
@@ -37,6 +39,20 @@ pub(super) struct Forwarding {
     last_number: u64,
     /// Backoff after the supposed leader rejected a request or was unreachable.
     not_before: Duration,
+    /// The latest term whose leader is known to support fenced proposals.
+    fenced_term: Option<Term>,
+    /// The term of the last applied entry.
+    applied_term: Term,
+}
+
+/// A proposal that was sent to a leader.
+struct Sent {
+    at: Duration,
+    proposal: Proposal,
+    /// The number of the peer request that carried it.
+    number: u64,
+    /// The only term in which it can enter the log, if this member will see that happen.
+    fence: Option<Term>,
 }
 
 /// An encoded peer request, with its start time.
@@ -46,13 +62,21 @@ pub(super) struct PeerRequest {
     pub responder: Responder<PeerAnswer>,
 }
 
+impl PeerRequest {
+    /// Whether handling the request twice does no harm. Of the requests for the leader, only a membership
+    /// change is not idempotent.
+    fn is_idempotent(&self) -> bool {
+        PeerQuestion::decode(self.body.clone()).is_ok_and(|request| request.change.is_none())
+    }
+}
+
 enum InFlight {
     /// Forwarded proposals, by request id.
     Proposals(Vec<u64>),
     /// A request for this member's hash.
     Hash(MemberId),
-    /// A request for whichever member is the leader.
-    Leader(PeerRequest),
+    /// A request for whichever member is the leader, and the member that it was sent to.
+    Leader(MemberId, PeerRequest),
     /// A request for one particular member.
     Peer(PeerRequest),
 }
@@ -79,13 +103,13 @@ impl Forwarding {
 
     /// The responder for an entry being applied, if it was forwarded from here.
     pub fn claim(&mut self, id: u64) -> Option<Responder<Applied>> {
-        if self.sent.is_empty() { None } else { self.sent.remove(&id)?.1.responder }
+        if self.sent.is_empty() { None } else { self.sent.remove(&id)?.proposal.responder }
     }
 
     /// Fails all queued requests because the event loop is stopping.
     pub fn stop(&mut self) {
         metrics::PROPOSALS_FAILED.add(self.len() as u64);
-        let sent = self.sent.drain().map(|(_, sent)| sent);
+        let sent = self.sent.drain().map(|(_, sent)| (sent.at, sent.proposal));
         self.waiting.drain(..).chain(sent).for_each(|(_, proposal)| respond(proposal.responder, Err(Error::Stopped)));
         self.unsent.drain(..).for_each(|request| respond(request.responder, Err(Error::Stopped)));
     }
@@ -96,7 +120,7 @@ impl Forwarding {
         // clients.
         self.waiting.retain(|(_, proposal)| !proposal.is_canceled());
         let is_late = |at: Duration| at + timeout <= now;
-        let late = self.sent.extract_if(|_, (at, _)| is_late(*at)).map(|(_, late)| late);
+        let late = self.sent.extract_if(|_, sent| is_late(sent.at)).map(|(_, sent)| (sent.at, sent.proposal));
         let mut late: Vec<(Duration, Proposal)> = late.collect();
         if self.waiting.iter().any(|(at, _)| is_late(*at)) {
             let (expired, waiting) =
@@ -110,7 +134,7 @@ impl Forwarding {
         }
         let unsent = self.unsent.extract_if(.., |request| is_late(request.at));
         unsent.for_each(|request| respond(request.responder, Err(cause(request.at))));
-        self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Leader(request) if request.responder.is_canceled()));
+        self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Leader(_, request) if request.responder.is_canceled()));
         // Dropping the responder fails the request.
         self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Peer(request) if request.at + PEER_TIMEOUT <= now));
     }
@@ -137,8 +161,8 @@ impl Forwarding {
         self.last_number
     }
 
-    /// Marks the next batch of proposals as sent, and returns their data and ids.
-    fn next_batch(&mut self) -> (Vec<Bytes>, Vec<u64>) {
+    /// Marks the next batch of proposals as sent in the next peer request, and returns their data and ids.
+    fn next_batch(&mut self, fence: Option<Term>) -> (Vec<Bytes>, Vec<u64>) {
         let (mut proposals, mut ids, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < BATCH_BYTES
             && let Some((at, proposal)) = self.waiting.pop_front()
@@ -149,7 +173,7 @@ impl Forwarding {
             bytes += proposal.data.len();
             proposals.push(proposal.data.clone());
             ids.push(proposal.id);
-            self.sent.insert(proposal.id, (at, proposal));
+            self.sent.insert(proposal.id, Sent { at, proposal, number: self.last_number + 1, fence });
         }
         (proposals, ids)
     }
@@ -163,24 +187,58 @@ impl Forwarding {
         now >= self.not_before
     }
 
-    /// Ends the backoff, because the leader has changed.
-    pub fn clear_backoff(&mut self) {
+    /// Ends the backoff, and requeues the idempotent requests that an earlier leader has not responded to.
+    /// If that leader has lost power, its connection takes seconds to time out.
+    pub fn on_leader_changed(&mut self, leader: Option<MemberId>) {
         self.not_before = Duration::ZERO;
+        let Some(leader) = leader else { return };
+        for (number, pending) in std::mem::take(&mut self.in_flight) {
+            match pending {
+                InFlight::Leader(to, request) if to != leader && request.is_idempotent() => self.unsent.push(request),
+                pending => drop(self.in_flight.insert(number, pending)),
+            }
+        }
     }
 
-    /// Sends all queued proposals and requests to another member that is the leader.
-    pub fn send_all(&mut self, leader: MemberId, peers: &mut dyn PeerIo) {
+    /// Records that the leader of `term` supports fenced proposals.
+    pub fn enable_fence(&mut self, term: Term) {
+        self.fenced_term = Some(term);
+    }
+
+    /// Requeues the proposals that were fenced to a term before `applied_term`. Terms in the log never
+    /// decrease, so every entry of that term that will ever commit is applied, and none claimed them.
+    pub fn retry_lost(&mut self, applied_term: Term) {
+        if std::mem::replace(&mut self.applied_term, applied_term) == applied_term {
+            return;
+        }
+        let is_lost = |sent: &Sent| sent.fence.is_some_and(|fence| fence < applied_term);
+        // Sorted by request id, which is the order of arrival.
+        let lost: BTreeSet<u64> = self.sent.iter().filter(|(_, sent)| is_lost(sent)).map(|(id, _)| *id).collect();
+        for id in lost.iter().rev() {
+            self.sent.remove(id).into_iter().for_each(|sent| self.waiting.push_front((sent.at, sent.proposal)));
+        }
+    }
+
+    /// Forgets the fences: whether the snapshot includes the sent proposals is unknown.
+    pub fn on_snapshot_installed(&mut self) {
+        self.sent.values_mut().for_each(|sent| sent.fence = None);
+    }
+
+    /// Sends all queued proposals and requests to another member that is the leader of `term`.
+    pub fn send_all(&mut self, leader: MemberId, term: Term, peers: &mut dyn PeerIo) {
+        let fence = self.fenced_term.filter(|fenced| *fenced == term);
+        let term = fence.map_or(0, |fence| fence.0);
         while !self.waiting.is_empty() {
-            let (proposals, ids) = self.next_batch();
+            let (proposals, ids) = self.next_batch(fence);
             if ids.is_empty() {
                 break;
             }
             let number = self.register(InFlight::Proposals(ids));
-            peers.request(leader, number, encode_request(&PeerQuestion { proposals, ..PeerQuestion::default() }));
+            peers.request(leader, number, encode_request(&PeerQuestion { proposals, term, ..PeerQuestion::default() }));
         }
         for request in std::mem::take(&mut self.unsent) {
             let body = request.body.clone();
-            peers.request(leader, self.register(InFlight::Leader(request)), body);
+            peers.request(leader, self.register(InFlight::Leader(leader, request)), body);
         }
     }
 
@@ -209,11 +267,11 @@ impl Forwarding {
                 });
                 return Some(PeerHash { member, hash, delivered });
             }
-            InFlight::Proposals(ids) => self.on_proposals_response(&ids, response, retry_at),
+            InFlight::Proposals(ids) => self.on_proposals_response(number, &ids, response, retry_at),
             InFlight::Peer(request) => {
                 respond(request.responder, response.map_or(Err(Error::TimeoutConnectionLost), decode_response));
             }
-            InFlight::Leader(request) => match response.map(decode_response) {
+            InFlight::Leader(_, request) => match response.map(decode_response) {
                 Ok(Err(Error::NotLeader)) | Err(NoResponse::Unheard) => {
                     self.unsent.push(request);
                     self.not_before = retry_at;
@@ -225,7 +283,7 @@ impl Forwarding {
         None
     }
 
-    fn on_proposals_response(&mut self, ids: &[u64], response: Result<Bytes, NoResponse>, retry_at: Duration) {
+    fn on_proposals_response(&mut self, number: u64, ids: &[u64], response: Result<Bytes, NoResponse>, retry_at: Duration) {
         let errors: Vec<Option<Error>> = match response.map(decode_response) {
             Ok(Ok(response)) => response.taken.into_iter().map(error_from_code).collect(),
             Err(NoResponse::Unheard) => vec![Some(Error::NotLeader); ids.len()],
@@ -234,7 +292,11 @@ impl Forwarding {
         };
         for (id, error) in ids.iter().zip(errors) {
             let Some(error) = error else { continue };
-            let Some((at, proposal)) = self.sent.remove(id) else { continue };
+            // A proposal that was sent again belongs to the later request.
+            if self.sent.get(id).is_some_and(|sent| sent.number != number) {
+                continue;
+            }
+            let Some(Sent { at, proposal, .. }) = self.sent.remove(id) else { continue };
             if matches!(error, Error::NotLeader | Error::NoLeader | Error::LeaderChanged | Error::Stopped) {
                 self.waiting.push_back((at, proposal));
                 self.not_before = retry_at;

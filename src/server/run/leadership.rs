@@ -13,6 +13,16 @@ use crate::server::shared::Shared;
 
 /// Election timeouts without a leader after which requests that require one are failed.
 const LEADER_LOSS_TIMEOUTS: u32 = 3;
+/// How long after the start of a confirmed round of heartbeats a leader renews leases on its own.
+///
+/// Safety: a successor needs the vote of a member that acknowledged that round, so it is elected later,
+/// and it extends every lease by at least [`MIN_LEASE_EXTENSION`]. Both are constants of the protocol,
+/// so members may have different timeouts. The difference allows for clock drift.
+const RENEWAL_WINDOW: Duration = Duration::from_millis(200);
+const MIN_LEASE_EXTENSION: Duration = Duration::from_millis(300);
+/// How long a partitioned leader of the first release may go on renewing leases: two of its default
+/// election timeouts.
+const FIRST_RELEASE_RENEWALS: Duration = Duration::from_secs(10);
 
 /// The leader-related state that the server keeps outside the Raft core.
 pub(super) struct LeaderState {
@@ -26,6 +36,8 @@ pub(super) struct LeaderState {
     /// Requests waiting for this leader to be established, with their start times.
     waiters: Vec<(Duration, Responder<()>)>,
     transfer: Option<Transfer>,
+    /// Until when an earlier leader that runs the first release may renew leases.
+    foreign_renewals_until: Duration,
 }
 
 struct Transfer {
@@ -44,6 +56,7 @@ impl LeaderState {
             leader_since: None,
             waiters: Vec::new(),
             transfer: None,
+            foreign_renewals_until: Duration::ZERO,
         }
     }
 
@@ -82,6 +95,22 @@ impl LeaderState {
         }
     }
 
+    /// Records that a quorum has confirmed the leader after `started`.
+    pub fn on_confirmed(&self, started: Duration) {
+        self.shared.raft.extend_fresh_until(started + RENEWAL_WINDOW);
+    }
+
+    /// Records the loss of a leader that does not keep to [`RENEWAL_WINDOW`].
+    pub fn on_first_release_leader_lost(&mut self) {
+        self.foreign_renewals_until = self.now() + FIRST_RELEASE_RENEWALS;
+    }
+
+    /// The time that a new leader adds to every lease. Clients could not renew while there was no
+    /// leader, or they renewed at the old one after it was replaced.
+    fn lease_extension(&self) -> Duration {
+        (self.election_timeout * 2).max(MIN_LEASE_EXTENSION).max(self.foreign_renewals_until.saturating_sub(self.now()))
+    }
+
     /// Establishes this leader once it has applied an entry of its own term.
     pub fn on_applied(&mut self, applied: Term, core: &Core) {
         if !core.is_leader() {
@@ -90,10 +119,8 @@ impl LeaderState {
         let is_only_voter = core.conf().voters == [core.id()];
         if applied == core.term() && !self.is_established(core) {
             self.established = Some(applied);
-            // Extend all leases. Clients could not renew while there was no leader, or they renewed at
-            // the old one, which checks its quorum once per election timeout and may need two checks to
-            // step down. A single voter was the leader throughout, apart from its restart.
-            let extension = if is_only_voter { Duration::ZERO } else { self.election_timeout * 2 };
+            // A single voter was the leader throughout, apart from its restart.
+            let extension = if is_only_voter { Duration::ZERO } else { self.lease_extension() };
             self.shared.lessor().promote(self.now(), extension);
         }
         if self.is_established(core) && is_only_voter {

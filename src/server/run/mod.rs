@@ -15,6 +15,7 @@ mod consistency;
 mod contacts;
 mod disk_space;
 mod effects;
+mod failover;
 mod forwarding;
 mod heap_trim;
 mod leadership;
@@ -47,6 +48,7 @@ pub(super) use compactor::Compactor;
 use consistency::ConsistencyCheck;
 use contacts::Contacts;
 use disk_space::DiskSpace;
+use failover::Failover;
 use forwarding::{Forwarding, PeerRequest};
 use heap_trim::HeapTrim;
 use leadership::LeaderState;
@@ -87,6 +89,7 @@ pub(super) struct EventLoop {
     // The cluster.
     leader: LeaderState,
     contacts: Contacts,
+    failover: Failover,
     presence: Presence,
     disk_space: DiskSpace,
     consistency: ConsistencyCheck,
@@ -139,6 +142,7 @@ impl EventLoop {
             outgoing: OutgoingSnapshots::default(),
             leader: LeaderState::new(shared.clone(), settings.election_timeout),
             contacts: Contacts::new(shared.host.clock.clone(), settings.election_timeout),
+            failover: Failover::new(&settings),
             presence: Presence::new(shared.clone(), &settings, now, ready),
             disk_space: DiskSpace::default(),
             consistency: ConsistencyCheck::new(shared.clone(), &settings, now),
@@ -200,6 +204,10 @@ impl EventLoop {
             self.tick(now)?;
             self.process_effects()?;
         }
+        if now >= self.failover.next_due() {
+            self.failover.poll(now, &mut self.core, &mut *self.io.peers);
+            self.process_effects()?;
+        }
         if self.reads.retry_lost(&mut self.core)? {
             self.process_effects()?;
         }
@@ -211,10 +219,10 @@ impl EventLoop {
         Ok(if self.presence.should_exit(now) { Next::Stop } else { Next::Wait })
     }
 
-    /// How long the loop may sleep without input: until the next tick, or until a requested checkpoint
-    /// may start. Leases expire on ticks, which is no later than in etcd (every 500 ms).
+    /// How long the loop may sleep without input: until the next tick or probe, or until a requested
+    /// checkpoint may start. Leases expire on ticks, which is no later than in etcd (every 500 ms).
     pub fn until_next(&self) -> Duration {
-        let tick = self.ticker.next_due(&self.settings);
+        let tick = self.ticker.next_due(&self.settings).min(self.failover.next_due());
         self.checkpoints.requested_start().map_or(tick, |due| due.min(tick)).saturating_sub(self.now())
     }
 
@@ -243,6 +251,9 @@ impl EventLoop {
     fn handle(&mut self, input: Input) -> Result<(), Fault> {
         match input {
             Input::ReadIndex(responder) => self.reads.request(&mut self.core, self.shared.host.clock.now(), responder)?,
+            Input::ConfirmLeader(responder) => {
+                self.reads.confirm_leader(&mut self.core, self.shared.host.clock.now(), responder)?
+            }
             Input::Raft(message) => self.on_raft_message(message)?,
             Input::StartedMembers(responder) => respond(responder, self.started_members()),
             Input::ChangeMembership(change, responder) => self.change_membership(change, self.now(), responder)?,
@@ -253,6 +264,11 @@ impl EventLoop {
             }
             Input::AwaitLeadership(responder) => self.leader.add_waiter(responder),
             Input::AwaitRevoke(lease, responder) => self.revoke_waiters.add(lease, self.now(), responder),
+            Input::PeerResponse(number, response) if Failover::is_probe(number) => {
+                if self.failover.on_response(number, response, &mut self.core) {
+                    self.forwarding.enable_fence(self.core.term());
+                }
+            }
             Input::PeerResponse(number, response) => {
                 let retry_at = self.now() + self.settings.tick;
                 if let Some(hash) = self.forwarding.on_response(number, response, retry_at) {
@@ -293,6 +309,10 @@ impl EventLoop {
             self.presence.check_sender_is_known(message.from)?;
         }
         self.contacts.record(message.from);
+        self.failover.on_message(&message, || self.shared.host.clock.now());
+        if self.failover.ignores(&message, &*self.io.peers) {
+            return Ok(());
+        }
         // Backpressure: while checkpoints are behind, drop appends to bound memory; the leader resends
         // them. Empty appends are dropped too, or the leader would continue at full speed.
         let is_throttled = matches!(&message.body, Body::Append { .. }) && self.shared.admission.is_backlogged();
@@ -302,7 +322,12 @@ impl EventLoop {
     fn on_peer_down(&mut self, member: MemberId) -> Result<(), Fault> {
         self.contacts.mark_down(member);
         self.leader.abort_transfer_to(member, &mut self.core)?;
-        if self.core.leader() == Some(member) { self.core.step(Event::NoLeader) } else { Ok(()) }
+        match self.core.leader() == Some(member) {
+            true if self.failover.is_watching() => self.core.suspect_leader(),
+            true => self.core.step(Event::NoLeader)?,
+            false => {}
+        }
+        Ok(())
     }
 
     fn on_wal_report(&mut self, report: wal::Report) -> Result<(), Fault> {
@@ -349,7 +374,7 @@ impl EventLoop {
         let now = self.now();
         let Some(leader) = self.core.leader().filter(|_| self.forwarding.may_send(now)) else { return false };
         if leader != self.core.id() {
-            self.forwarding.send_all(leader, &mut *self.io.peers);
+            self.forwarding.send_all(leader, self.core.term(), &mut *self.io.peers);
             return false;
         }
         for (at, proposal) in self.forwarding.take_unsent_proposals() {

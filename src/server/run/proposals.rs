@@ -64,6 +64,11 @@ impl Proposals {
     /// Appends a proposal that arrived at `at` to the log, or queues it for the leader.
     pub fn propose(&mut self, core: &mut Core, forwarding: &mut Forwarding, applied: Index, proposal: Proposal, at: Duration) {
         let Proposal { id: request_id, request, data, responder, accepted } = proposal;
+        let (term, accepted) = accepted.map(|accepted| (accepted.term, accepted.responder)).unzip();
+        if term.is_some_and(|term| term.0 != 0 && term != core.term()) {
+            // The sender may have concluded that the proposal is lost, and sent it again.
+            return respond(accepted, Err(Error::NotLeader));
+        }
         if self.queue.proposed.len() + forwarding.len() >= MAX_PENDING {
             metrics::PROPOSALS_FAILED.inc();
             respond(accepted, Err(Error::TooManyRequests));
@@ -80,7 +85,7 @@ impl Proposals {
             }
             Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) if accepted.is_none() => {
                 let data = request.encode(request_id);
-                forwarding.queue_proposal(at, Proposal { id: request_id, request, data, responder, accepted });
+                forwarding.queue_proposal(at, Proposal { id: request_id, request, data, responder, accepted: None });
             }
             Err(error) => {
                 metrics::PROPOSALS_FAILED.inc();

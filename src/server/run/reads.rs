@@ -12,20 +12,36 @@ use crate::server::message::{Responder, respond};
 #[derive(Default)]
 pub(super) struct Reads {
     next_id: u64,
-    /// Submitted to Raft: the read's id and start time.
-    submitted: VecDeque<(u64, Duration, Responder<()>)>,
+    /// Submitted to Raft, by id.
+    submitted: VecDeque<(u64, Read)>,
     /// Dropped by Raft because the leader changed or was unknown. They are retried.
-    lost: Vec<(Duration, Responder<()>)>,
+    lost: Vec<Read>,
     /// Confirmed by the leader, and waiting for this index to be applied.
-    confirmed: Vec<(Index, Duration, Responder<()>)>,
+    confirmed: Vec<(Index, Read)>,
+}
+
+struct Read {
+    at: Duration,
+    /// False if the caller only needs the leader to be confirmed.
+    awaits_apply: bool,
+    responder: Responder<()>,
 }
 
 impl Reads {
     /// Submits a read that started at `at` to Raft.
     pub fn request(&mut self, core: &mut Core, at: Duration, responder: Responder<()>) -> Result<(), Fault> {
+        self.submit(core, Read { at, awaits_apply: true, responder })
+    }
+
+    /// Like [`Reads::request`], but responds without waiting for the read index to be applied.
+    pub fn confirm_leader(&mut self, core: &mut Core, at: Duration, responder: Responder<()>) -> Result<(), Fault> {
+        self.submit(core, Read { at, awaits_apply: false, responder })
+    }
+
+    fn submit(&mut self, core: &mut Core, read: Read) -> Result<(), Fault> {
         let id = self.next_id;
         self.next_id += 1;
-        self.submitted.push_back((id, at, responder));
+        self.submitted.push_back((id, read));
         core.step(Event::ReadIndex(id))
     }
 
@@ -35,17 +51,18 @@ impl Reads {
         if self.lost.is_empty() || core.leader().is_none() {
             return Ok(false);
         }
-        for (at, responder) in std::mem::take(&mut self.lost) {
-            self.request(core, at, responder)?;
+        for read in std::mem::take(&mut self.lost) {
+            self.submit(core, read)?;
         }
         Ok(true)
     }
 
-    /// Records the index from which a read may be served.
-    pub fn on_confirmed(&mut self, read: ReadState) {
-        if let Some((at, responder)) = self.take(read.id) {
-            self.confirmed.push((read.index, at, responder));
-        }
+    /// Records the index from which a read may be served, and returns the read's start time.
+    pub fn on_confirmed(&mut self, state: ReadState) -> Option<Duration> {
+        let read = self.take(state.id)?;
+        let at = read.at;
+        self.confirmed.push((if read.awaits_apply { state.index } else { Index(0) }, read));
+        Some(at)
     }
 
     /// Queues a read that Raft has dropped for a retry.
@@ -56,32 +73,31 @@ impl Reads {
 
     /// Responds to the confirmed reads whose index has been applied.
     pub fn serve(&mut self, applied: Index) {
-        for (_, _, responder) in self.confirmed.extract_if(.., |(index, ..)| *index <= applied) {
-            respond(responder, Ok(()));
+        for (_, read) in self.confirmed.extract_if(.., |(index, ..)| *index <= applied) {
+            respond(read.responder, Ok(()));
         }
     }
 
     /// Fails the reads that are older than `timeout`.
     pub fn time_out(&mut self, now: Duration, timeout: Duration) {
-        let is_late = |at: Duration| at + timeout <= now;
-        let mut late: Vec<Responder<()>> =
-            self.lost.extract_if(.., |(at, _)| is_late(*at)).map(|(_, responder)| responder).collect();
-        late.extend(self.confirmed.extract_if(.., |(_, at, _)| is_late(*at)).map(|(_, _, responder)| responder));
+        let is_late = |read: &Read| read.at + timeout <= now;
+        let mut late: Vec<Read> = self.lost.extract_if(.., |read| is_late(read)).collect();
+        late.extend(self.confirmed.extract_if(.., |(_, read)| is_late(read)).map(|(_, read)| read));
         // Retried reads are not ordered by start time.
-        if self.submitted.iter().any(|(_, at, _)| is_late(*at)) {
+        if self.submitted.iter().any(|(_, read)| is_late(read)) {
             let expired: VecDeque<_>;
-            (expired, self.submitted) = std::mem::take(&mut self.submitted).into_iter().partition(|(_, at, _)| is_late(*at));
-            late.extend(expired.into_iter().map(|(_, _, responder)| responder));
+            (expired, self.submitted) = std::mem::take(&mut self.submitted).into_iter().partition(|(_, read)| is_late(read));
+            late.extend(expired.into_iter().map(|(_, read)| read));
         }
-        for responder in late {
+        for Read { responder, .. } in late {
             metrics::SLOW_READ_INDEXES.inc();
             metrics::READ_INDEXES_FAILED.inc();
             respond(responder, Err(Error::Timeout));
         }
     }
 
-    fn take(&mut self, id: u64) -> Option<(Duration, Responder<()>)> {
+    fn take(&mut self, id: u64) -> Option<Read> {
         let position = self.submitted.iter().position(|(submitted, ..)| *submitted == id)?;
-        self.submitted.remove(position).map(|(_, at, responder)| (at, responder))
+        self.submitted.remove(position).map(|(_, read)| read)
     }
 }

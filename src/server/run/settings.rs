@@ -14,6 +14,8 @@ pub(crate) struct Settings {
     /// Applying one batch of entries for longer than this logs a warning.
     pub warning_apply: Duration,
     pub election_timeout: Duration,
+    /// Whether a silent leader is replaced before the election timeout.
+    pub fast_failover: bool,
     /// How long shutdown waits for the WAL and checkpoint threads.
     pub shutdown_timeout: Duration,
     /// Which writes may be acknowledged before they are synced, and the longest delay of that sync.

@@ -14,23 +14,18 @@ use crate::server::message::{Job, respond};
 use crate::server::peer::encode_request;
 use crate::server::state::command::Command;
 
-/// The loop is late after this many tick intervals without a tick (etcd's value).
-const LATE_TICKS: u32 = 3;
 /// A tick that is later than this means that the process was paused. Such a tick expires no leases, so
 /// that keepalives sent during the pause are handled first.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Tracks when the loop last ticked, and whether it was late.
+/// Tracks when the loop last ticked.
 pub(super) struct Ticker {
     last: Duration,
-    /// After a late tick, another leader may have been elected unnoticed. Until this time the member
-    /// confirms its leadership before it acts on state that only the leader has.
-    stale_until: Duration,
 }
 
 impl Ticker {
     pub fn new(now: Duration) -> Ticker {
-        Ticker { last: now, stale_until: Duration::ZERO }
+        Ticker { last: now }
     }
 
     pub fn next_due(&self, settings: &Settings) -> Duration {
@@ -38,28 +33,16 @@ impl Ticker {
     }
 
     /// Records a tick and returns the time since the previous one.
-    fn advance(&mut self, now: Duration, settings: &Settings, has_peers: bool) -> Duration {
-        let elapsed = now.saturating_sub(std::mem::replace(&mut self.last, now));
-        if elapsed > settings.tick * LATE_TICKS && has_peers {
-            self.stale_until = now + settings.election_timeout * 2;
-        }
-        elapsed
-    }
-
-    fn is_stale(&self, now: Duration) -> bool {
-        now < self.stale_until
+    fn advance(&mut self, now: Duration) -> Duration {
+        now.saturating_sub(std::mem::replace(&mut self.last, now))
     }
 }
 
 impl EventLoop {
     pub(super) fn tick(&mut self, now: Duration) -> Result<(), Fault> {
-        let has_peers = !self.is_single_member();
-        let elapsed = self.ticker.advance(now, &self.settings, has_peers);
+        let elapsed = self.ticker.advance(now);
         if self.core.is_leader() && elapsed > self.settings.tick * 2 {
             metrics::LATE_HEARTBEATS.inc();
-        }
-        if !self.ticker.is_stale(now) && (!self.core.is_leader() || self.contacts.has_quorum(&self.core)) {
-            self.shared.raft.set_fresh_until(now + self.settings.tick * LATE_TICKS);
         }
         self.core.step(Event::Tick)?;
         self.time_out_requests(now);

@@ -213,6 +213,7 @@ fn settings(config: &Config, tuning: Tuning) -> Settings {
         },
         warning_apply: config.warning_apply_duration,
         election_timeout: config.election_timeout,
+        fast_failover: config.fast_failover,
         shutdown_timeout: tuning.leave_wait,
         relaxed: config.relaxed.as_ref().map(|relaxed| (RelaxedPolicy::new(relaxed), relaxed.interval)),
         name: config.name.clone(),

@@ -1,0 +1,151 @@
+//! Fast failover: a follower probes a quiet leader, and starts an early election if it stays silent.
+//!
+//! The leader's network thread responds to a probe, so silence means that its process, its board or
+//! its network is down. A leader that is only slow, with a stalled disk or a busy event loop, has the
+//! whole election timeout. Probes also make detection independent of the leader's heartbeat interval.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::settings::Settings;
+use crate::pb::etcdserverpb::PeerQuestion;
+use crate::raft::{Body, Core, MemberId, Message, Term};
+use crate::server::io::PeerIo;
+use crate::server::peer::{NoResponse, decode_response, encode_request};
+
+/// The time between probes, and between the steps of an early election.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The leader is suspected after this many intervals of silence. Intervals are counted rather than
+/// timed: after this process was paused, the leader's messages may still be waiting in the socket.
+const SILENT_INTERVALS: u32 = 6;
+/// How many election timeouts an early election lasts. Then only the randomized timer remains.
+const ELECTION_TIMEOUTS: u32 = 2;
+/// Marks the number of a peer request as a probe. The other bits hold the term in which it was sent.
+const PROBE: u64 = 1 << 63;
+
+pub(super) struct Failover {
+    /// If false, each leader is probed only once, to learn what it supports.
+    is_enabled: bool,
+    election_timeout: Duration,
+    state: State,
+    /// When to call [`Failover::poll`].
+    due: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Nothing to do until the leader changes.
+    Idle,
+    Leading,
+    /// No probe of this leader has had a response. Silence proves nothing yet, because the connection
+    /// for peer requests may be slow to open, or impossible in this direction.
+    Connecting(MemberId),
+    Watching {
+        leader: MemberId,
+        silent_intervals: u32,
+    },
+    /// The leader runs the first release, which cannot say whether it still leads.
+    FollowingFirstRelease,
+    /// The leader was lost, and an early election runs until this time.
+    Electing(Duration),
+}
+
+impl Failover {
+    pub fn new(settings: &Settings) -> Failover {
+        let Settings { fast_failover, election_timeout, .. } = *settings;
+        Failover { is_enabled: fast_failover, election_timeout, state: State::Idle, due: Duration::MAX }
+    }
+
+    /// Whether the peer request with this number is a probe.
+    pub fn is_probe(number: u64) -> bool {
+        number & PROBE != 0
+    }
+
+    pub fn next_due(&self) -> Duration {
+        self.due
+    }
+
+    pub fn follows_first_release(&self) -> bool {
+        self.state == State::FollowingFirstRelease
+    }
+
+    /// Handles a new term or leader.
+    pub fn on_leadership_changed(&mut self, now: Duration, core: &Core) {
+        self.state = match (core.leader(), self.state) {
+            (Some(leader), _) if leader == core.id() => State::Leading,
+            (Some(leader), _) => State::Connecting(leader),
+            (None, State::Electing(_)) => return,
+            (None, State::Leading | State::Connecting(_) | State::Watching { .. }) if self.is_enabled => {
+                State::Electing(now + self.election_timeout * ELECTION_TIMEOUTS)
+            }
+            (None, _) => State::Idle,
+        };
+        self.due = if matches!(self.state, State::Idle | State::Leading) { Duration::MAX } else { now };
+    }
+
+    /// Postpones the next probe if `message` shows that the leader is alive.
+    pub fn on_message(&mut self, message: &Message, now: impl FnOnce() -> Duration) {
+        if let State::Watching { leader, silent_intervals } = &mut self.state
+            && *leader == message.from
+            && matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. })
+        {
+            *silent_intervals = 0;
+            self.due = now() + INTERVAL;
+        }
+    }
+
+    /// Whether to drop `message` because an early election should not choose its sender: this member
+    /// could not forward requests to a leader that it cannot dial.
+    pub fn ignores(&self, message: &Message, peers: &dyn PeerIo) -> bool {
+        matches!((self.state, &message.body), (State::Electing(_), Body::PreVote { .. })) && !peers.can_reach(message.from)
+    }
+
+    /// Whether the loss of the current leader would start an early election.
+    pub fn is_watching(&self) -> bool {
+        matches!(self.state, State::Watching { .. })
+    }
+
+    /// Sends a probe, suspects the leader or advances the early election.
+    pub fn poll(&mut self, now: Duration, core: &mut Core, peers: &mut dyn PeerIo) {
+        self.due = now + INTERVAL;
+        match &mut self.state {
+            State::Connecting(leader) => probe(*leader, core.term(), peers),
+            State::Watching { leader, silent_intervals } => {
+                *silent_intervals += 1;
+                if *silent_intervals < SILENT_INTERVALS {
+                    return probe(*leader, core.term(), peers);
+                }
+                log::warn!(leader:% = leader, silence:? = INTERVAL * SILENT_INTERVALS; "the leader does not respond: starting an election");
+                core.suspect_leader();
+            }
+            State::Electing(until) if now < *until => core.hasten_election(),
+            State::Electing(_) => (self.state, self.due) = (State::Idle, Duration::MAX),
+            State::Idle | State::Leading | State::FollowingFirstRelease => self.due = Duration::MAX,
+        }
+    }
+
+    /// Handles the outcome of a probe. Returns true if the leader of the current term has responded, and
+    /// so shown that it checks the term of forwarded proposals.
+    pub fn on_response(&mut self, number: u64, response: Result<Bytes, NoResponse>, core: &mut Core) -> bool {
+        let is_current = number & !PROBE == core.term().0;
+        let Some(response) = response.ok().filter(|_| is_current).and_then(|bytes| decode_response(bytes).ok()) else {
+            return false;
+        };
+        if response.leader_term == 0 && matches!(self.state, State::Connecting(_)) {
+            self.state = State::FollowingFirstRelease;
+        }
+        if response.leader_term == 0 || response.leader_term != core.term().0 {
+            return false;
+        }
+        if let State::Connecting(leader) | State::Watching { leader, .. } = self.state {
+            self.state = if self.is_enabled { State::Watching { leader, silent_intervals: 0 } } else { State::Idle };
+        }
+        core.trust_leader();
+        true
+    }
+}
+
+fn probe(leader: MemberId, term: Term, peers: &mut dyn PeerIo) {
+    peers.request(leader, PROBE | term.0, encode_request(&PeerQuestion { probe: true, ..PeerQuestion::default() }));
+}
