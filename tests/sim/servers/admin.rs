@@ -5,7 +5,7 @@ use bramble::raft::MemberId;
 
 use super::clients::Operation;
 use super::machine::Machine;
-use super::world::{ADMIN, ELECTION, FAULTS_END, QUIET, SimEvent, World};
+use super::world::{ADMIN, ELECTION, FAULTS_END, SimEvent, World};
 use crate::checker::CheckResult;
 use crate::random::digest;
 
@@ -13,11 +13,11 @@ const MAX_MACHINES: u64 = 9;
 
 impl World {
     pub fn admin(&mut self) -> CheckResult {
-        if self.now < QUIET {
+        if self.now < self.quiet() {
             let pause = self.rng.between(ELECTION / 2, 4 * ELECTION);
             self.after(pause, SimEvent::Admin);
         }
-        if !self.plan.changes || self.is_waiting(ADMIN)? || self.now >= QUIET {
+        if !self.plan.changes || self.is_waiting(ADMIN)? || self.now >= self.quiet() {
             return Ok(());
         }
         let Some(id) = self.rng.pick(&self.leaders()) else { return Ok(()) };

@@ -2,16 +2,21 @@
 //! and calm periods alternate.
 
 use super::machine::{FASTEST, SLOWEST};
-use super::world::{ELECTION, FAULTS_END, SimEvent, World};
+use super::world::{ELECTION, FAULTS_END, MILLI, SimEvent, World};
 use crate::checker::CheckResult;
 use crate::random::Rng;
 
 /// The fault mix of one run.
+#[derive(Default)]
 pub struct FaultPlan {
     /// Rates of lost, duplicated and delayed messages, per thousand.
     pub loss: u64,
     pub duplicates: u64,
     pub late: u64,
+    /// The longest extra delay of every message, peer request and response.
+    pub jitter: u64,
+    /// The extra time that every WAL sync takes.
+    pub sync_time: u64,
     /// Whether the membership changes.
     pub changes: bool,
     /// Bit mask of the enabled fault kinds.
@@ -27,6 +32,8 @@ impl FaultPlan {
             loss: some(rng, 100),
             duplicates: some(rng, 100),
             late: some(rng, 60),
+            jitter: if rng.permille(200) { 200 * MILLI } else { 0 },
+            sync_time: 0,
             changes: rng.permille(500),
             kinds: rng.next() | rng.next(),
             pause: rng.between(ELECTION / 4, 4 * ELECTION),
@@ -153,7 +160,7 @@ impl World {
             && voters.iter().all(|voter| !self.machines[voter].gone && !self.machines[voter].wiped)
     }
 
-    fn cut_off(&mut self, id: u64) {
+    pub fn cut_off(&mut self, id: u64) {
         let others: Vec<u64> = self.machines.keys().copied().filter(|other| *other != id).collect();
         self.cuts.extend(others.into_iter().flat_map(|other| [(id, other), (other, id)]));
     }
@@ -175,7 +182,7 @@ impl World {
 
     /// Ends all faults.
     pub fn heal_all(&mut self) {
-        (self.plan.loss, self.plan.duplicates, self.plan.late) = (0, 0, 0);
+        (self.plan.loss, self.plan.duplicates, self.plan.late, self.plan.jitter) = (0, 0, 0, 0);
         self.cuts.clear();
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
             self.heal(id);

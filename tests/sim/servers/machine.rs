@@ -50,7 +50,7 @@ pub struct Machine {
     clock: Arc<SimClock>,
     /// The simulated time at which the clock was last advanced.
     seen: u64,
-    config: Config,
+    pub config: Config,
     /// The initial cluster in its flags, and whether it joins an existing cluster.
     joined: (Vec<u64>, bool),
     /// The member's id, once it has started.

@@ -9,16 +9,19 @@
 //! | `clients.rs`, `watchers.rs`, `admin.rs` | The workload |
 //! | `auth.rs` | Users and roles: their changes and their checks |
 //! | `faults.rs` | The injected faults |
+//! | `timing.rs`, `failover.rs` | The members' timeouts; scripted runs that check them |
 //! | `history.rs`, `leases.rs` | The checks |
 
 mod admin;
 mod auth;
 mod clients;
+mod failover;
 mod faults;
 mod history;
 mod leases;
 mod machine;
 mod network;
+mod timing;
 mod watchers;
 mod world;
 

@@ -12,6 +12,7 @@ use bramble::server::stepped::{NoResponse, PeerRequest, SnapshotReader, Snapshot
 use bytes::Bytes;
 
 use super::machine::url;
+use super::timing::Timing;
 use super::world::{ELECTION, MILLI, SECOND, SimEvent, World};
 use crate::checker::CheckResult;
 
@@ -88,13 +89,17 @@ impl World {
             let delay = self.rng.between(MILLI, 3 * ELECTION);
             self.after(delay, SimEvent::Deliver(message.clone()));
         }
-        let mut delay = self.rng.between(MILLI / 5, 5 * MILLI);
+        let mut delay = self.latency();
         if self.rng.permille(self.plan.late) {
             self.facts.coverage.hit("a message is delayed");
             delay = self.rng.between(20 * MILLI, 4 * ELECTION);
         }
         self.after(delay, SimEvent::Deliver(message));
         Ok(())
+    }
+
+    fn latency(&mut self) -> u64 {
+        self.rng.between(MILLI / 5, 5 * MILLI + self.plan.jitter)
     }
 
     pub fn deliver(&mut self, message: Message) -> CheckResult {
@@ -132,7 +137,7 @@ impl World {
     }
 
     fn send_peer_request(&mut self, by: Instance, PeerRequest { to, number, question }: PeerRequest) {
-        let delay = self.rng.between(MILLI / 5, 5 * MILLI);
+        let delay = self.latency();
         match self.number_of(to) {
             Some(to) => self.after(delay, SimEvent::PeerRequest { by, to, number, question }),
             None => self.send_response(by, number, Err(NoResponse::Unheard)),
@@ -152,6 +157,7 @@ impl World {
         };
         self.facts.coverage.hit("a peer request is delivered");
         let from = self.machines[&by.id].member.expect("the member has started");
+        let question = if self.timings[&to] == Timing::FirstRelease { as_first_release(question) } else { question };
         let response = Box::pin(async move { handle.handle_peer_request(from, question).await });
         let machine = self.machines.get_mut(&to).expect("the machine exists");
         machine.advance_clock(self.now);
@@ -163,7 +169,7 @@ impl World {
     pub fn send_response(&mut self, by: Instance, number: u64, response: Result<Bytes, NoResponse>) {
         let lost = self.rng.permille(self.plan.loss);
         let response = if lost && response.is_ok() { Err(NoResponse::Unknown) } else { response };
-        let delay = if response.is_ok() { self.rng.between(MILLI / 5, 5 * MILLI) } else { self.rng.between(MILLI, SECOND) };
+        let delay = if response.is_ok() { self.latency() } else { self.rng.between(MILLI, SECOND) };
         self.after(delay, SimEvent::PeerResponse { by, number, response });
     }
 
@@ -234,6 +240,16 @@ impl World {
         }
     }
 
+    /// Tells the other members that the process of member `id` has exited, as its closed connections would.
+    pub fn close_connections(&mut self, id: u64) {
+        for other in self.running() {
+            if let (Some(member), Some(handle)) = (self.machines[&id].member, self.reach(Some(id), Some(other))) {
+                handle.on_peer_down(member);
+                self.schedule_work(other);
+            }
+        }
+    }
+
     /// Fails the peer requests and snapshot transfers of a member that has stopped.
     pub fn fail_transfers(&mut self, id: u64, peer_requests: Vec<PendingRequest>) {
         for PendingRequest { by, number, .. } in peer_requests {
@@ -280,6 +296,12 @@ impl World {
         machine.bootstrap_query = None;
         reported.map_or(Poll::Pending, Poll::Ready)
     }
+}
+
+/// Removes the fields for failover, which the first release ignores.
+fn as_first_release(question: Bytes) -> Bytes {
+    let question: PeerQuestion = prost::Message::decode(question).expect("a peer request");
+    prost::Message::encode_to_vec(&PeerQuestion { probe: false, term: 0, ..question }).into()
 }
 
 fn query_peer(handle: Handle) -> PendingClusterState {

@@ -14,6 +14,7 @@ use super::history::History;
 use super::leases::Leases;
 use super::machine::{Machine, url};
 use super::network::{Instance, Transfer};
+use super::timing::{MIXES, Timing};
 use super::watchers::{Seen, Watcher};
 use crate::checker::{CheckResult, Checker};
 use crate::coverage::Coverage;
@@ -23,19 +24,12 @@ use crate::random::{Rng, digest};
 pub const MILLI: u64 = 1000;
 pub const SECOND: u64 = 1000 * MILLI;
 pub const NEVER: u64 = u64::MAX;
-/// The servers' election timeout.
+/// The shortest election timeout of a server, and the time scale of the faults.
 pub const ELECTION: u64 = SECOND;
 /// Faults are injected until this time.
 pub const FAULTS_END: u64 = 25 * SECOND;
-/// By this time there must be a leader, and requests must complete promptly.
-pub const SETTLED: u64 = FAULTS_END + 12 * SECOND;
-/// Clients stop at this time. Members must then converge, and all leases must expire.
-pub const QUIET: u64 = SETTLED + 3 * SECOND;
-const END: u64 = QUIET + 12 * SECOND;
-/// The longest that a request may take after [`SETTLED`].
+/// The longest that a request may take after [`World::settled`].
 const MAX_SETTLED_LATENCY: u64 = 2 * SECOND;
-/// A client abandons a request after this long. The server should have returned a timeout by then.
-const REQUEST_TIMEOUT: u64 = 20 * SECOND;
 const CLIENTS: usize = 4;
 /// Queue slots reserved at each instant for events that must run before all others.
 const PRIORITY_SLOTS: u64 = 16;
@@ -113,6 +107,11 @@ pub struct World {
     queue: BTreeMap<(u64, u64), SimEvent>,
     sequence: u64,
     pub machines: BTreeMap<u64, Machine>,
+    /// The timings from which a member's is drawn at its first start.
+    mix: &'static [Timing],
+    pub timings: BTreeMap<u64, Timing>,
+    /// The member whose event loop does not run, although its other threads do.
+    pub blocked_loop: Option<u64>,
     pub cuts: BTreeSet<(u64, u64)>,
     pub facts: Facts,
     pub plan: FaultPlan,
@@ -127,39 +126,70 @@ pub struct World {
 }
 
 impl World {
+    /// A run with random clients and faults.
     pub fn new(seed: u64, traced: bool) -> World {
         let mut rng = Rng::new(digest(&[seed, 0x5e12]));
-        let plan = FaultPlan::new(&mut rng);
-        let facts = Facts { auth: Auth::new(&mut rng), ..Facts::default() };
         let members = [1, 3, 3, 3, 5][rng.below(5) as usize];
-        let ids: Vec<u64> = (1..=members).collect();
-        let machines = ids.iter().map(|&id| (id, Machine::new(id, &ids, false, digest(&[seed, id])))).collect();
-        let roamer = |prefix| RoamingWatcher { prefix, next: 1, at: None };
-        let mut world = World {
-            seed,
-            rng,
-            now: 0,
-            queue: BTreeMap::new(),
-            sequence: PRIORITY_SLOTS,
-            machines,
-            cuts: BTreeSet::new(),
-            facts,
-            plan,
-            transfers: Vec::new(),
-            roamers: ["", "k", "k1", "l"].into_iter().map(roamer).collect(),
-            waiting: vec![None; CLIENTS + 1],
-            next_operation: 1,
-            settled_responses: 0,
-            trace: traced.then(Vec::new),
-            sum: seed,
-        };
-        (1..=members).for_each(|id| world.after(0, SimEvent::Start(id)));
+        let mut world = World::idle(seed, members, MIXES[rng.below(MIXES.len() as u64) as usize]);
+        world.plan = FaultPlan::new(&mut rng);
+        world.facts.auth = Auth::new(&mut rng);
+        world.trace = traced.then(Vec::new);
         (0..CLIENTS).for_each(|client| world.at(ELECTION + client as u64, SimEvent::Client(client)));
         (0..world.roamers.len()).for_each(|roamer| world.at(ELECTION, SimEvent::Move(roamer)));
         world.at(3 * ELECTION, SimEvent::Fault);
         world.at(4 * ELECTION, SimEvent::Admin);
         world.at(FAULTS_END, SimEvent::Settle);
         world
+    }
+
+    /// A cluster whose members are about to start, with neither clients nor faults.
+    pub fn idle(seed: u64, members: u64, mix: &'static [Timing]) -> World {
+        let ids: Vec<u64> = (1..=members).collect();
+        let machines = ids.iter().map(|&id| (id, Machine::new(id, &ids, false, digest(&[seed, id])))).collect();
+        let roamer = |prefix| RoamingWatcher { prefix, next: 1, at: None };
+        let mut world = World {
+            seed,
+            rng: Rng::new(digest(&[seed, 0x1d1e])),
+            now: 0,
+            queue: BTreeMap::new(),
+            sequence: PRIORITY_SLOTS,
+            machines,
+            cuts: BTreeSet::new(),
+            mix,
+            timings: BTreeMap::new(),
+            blocked_loop: None,
+            facts: Facts::default(),
+            plan: FaultPlan::default(),
+            transfers: Vec::new(),
+            roamers: ["", "k", "k1", "l"].into_iter().map(roamer).collect(),
+            waiting: vec![None; CLIENTS + 1],
+            next_operation: 1,
+            settled_responses: 0,
+            trace: None,
+            sum: seed,
+        };
+        (1..=members).for_each(|id| world.after(0, SimEvent::Start(id)));
+        world
+    }
+
+    /// The longest election timeout that a member may have.
+    fn election_timeout(&self) -> u64 {
+        self.mix.iter().map(|timing| timing.election_timeout()).max().expect("a mix is not empty")
+    }
+
+    /// By this time there must be a leader, and requests must complete promptly.
+    fn settled(&self) -> u64 {
+        FAULTS_END + 7 * SECOND + 5 * self.election_timeout()
+    }
+
+    /// Clients stop at this time. Members must then converge, and all leases must expire.
+    pub fn quiet(&self) -> u64 {
+        self.settled() + 3 * SECOND
+    }
+
+    /// A client abandons a request after this long. The server should have returned a timeout by then.
+    fn request_timeout(&self) -> u64 {
+        14 * SECOND + 6 * self.election_timeout()
     }
 
     pub fn at(&mut self, when: u64, what: SimEvent) {
@@ -185,10 +215,18 @@ impl World {
 
     /// Runs to the end, or until a check fails.
     pub fn run(&mut self) -> CheckResult {
-        while let Some(((when, sequence), what)) = self.queue.pop_first() {
-            if when > END {
-                break;
-            }
+        self.run_until(self.quiet() + 10 * SECOND + 2 * self.election_timeout())?;
+        let result = self.check_end();
+        if result.is_err() {
+            self.describe();
+        }
+        result
+    }
+
+    /// Handles the events up to the time `end`.
+    pub fn run_until(&mut self, end: u64) -> CheckResult {
+        while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end) {
+            let ((when, sequence), what) = next.remove_entry();
             self.now = when;
             self.sum = digest(&[self.sum, when, sequence]);
             let happened = self.handle(what);
@@ -197,11 +235,7 @@ impl World {
             }
             happened?;
         }
-        let result = self.check_end();
-        if result.is_err() {
-            self.describe();
-        }
-        result
+        Ok(())
     }
 
     /// Adds each member's Raft state to the trace.
@@ -264,6 +298,9 @@ impl World {
     }
 
     fn turn(&mut self, id: u64, incarnation: u64) -> CheckResult {
+        if self.blocked_loop == Some(id) {
+            return Ok(());
+        }
         let now = self.now;
         let Some(machine) = self.awake(id, incarnation, SimEvent::Turn) else { return Ok(()) };
         let Some(running) = &mut machine.running else { return Ok(()) };
@@ -332,6 +369,9 @@ impl World {
             self.waiting[request.client] = None;
         }
         self.fail_transfers(id, peer_requests);
+        if !power {
+            self.close_connections(id);
+        }
         for machine in self.machines.values_mut() {
             machine
                 .bootstrap_query
@@ -372,6 +412,7 @@ impl World {
         };
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         machine.advance_clock(self.now);
+        self.timings.entry(id).or_insert(Timing::pick(self.mix, self.seed, id)).apply(&mut machine.config);
         if let Err(why) = machine.start(next, reported) {
             return self.not_started(id, &why);
         }
@@ -415,7 +456,7 @@ impl World {
 
     /// Collects and checks a member's output after it has run.
     pub fn poll_member(&mut self, id: u64) -> CheckResult {
-        let now = self.now;
+        let (now, settled) = (self.now, self.settled());
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         if machine.running.is_some() && machine.disk.has_crashed() {
             return self.faulted(id, "the power has failed");
@@ -452,7 +493,7 @@ impl World {
         for at in completed.into_iter().rev() {
             let request = running.requests.swap_remove(at);
             self.waiting[request.client] = None;
-            self.settled_responses += u64::from(now > SETTLED);
+            self.settled_responses += u64::from(now > settled);
             if let Some(trace) = &mut self.trace {
                 trace.push(format!("{now:>10} {id} completes operation {}", request.operation));
             }
@@ -491,7 +532,7 @@ impl World {
             self.turn_at(id, soon);
         }
         if log {
-            let delay = self.rng.between(MILLI / 2, 8 * MILLI) * slow;
+            let delay = self.rng.between(MILLI / 2, 8 * MILLI) * slow + self.plan.sync_time;
             self.after(delay, SimEvent::Log(id, incarnation));
         }
         if checkpoint {
@@ -530,11 +571,11 @@ impl World {
     }
 
     fn client(&mut self, client: usize) -> CheckResult {
-        if self.now < QUIET {
+        if self.now < self.quiet() {
             let pause = self.rng.between(MILLI, PAUSE);
             self.after(pause, SimEvent::Client(client));
         }
-        if self.is_waiting(client)? || self.now >= QUIET {
+        if self.is_waiting(client)? || self.now >= self.quiet() {
             return Ok(());
         }
         let (leaders, mut members) = (self.leaders(), self.running());
@@ -574,10 +615,10 @@ impl World {
     /// Whether a client still waits for a response. Fails if that has taken too long.
     pub fn is_waiting(&mut self, client: usize) -> Result<bool, String> {
         let Some((id, operation, since)) = self.waiting[client] else { return Ok(false) };
-        if since > SETTLED && self.now > since + MAX_SETTLED_LATENCY {
+        if since > self.settled() && self.now > since + MAX_SETTLED_LATENCY {
             return Err(format!("operation {operation} takes longer than {MAX_SETTLED_LATENCY} after the faults"));
         }
-        if self.now < since + REQUEST_TIMEOUT {
+        if self.now < since + self.request_timeout() {
             return Ok(true);
         }
         let machine = &self.machines[&id];
@@ -607,7 +648,7 @@ impl World {
 
     fn relocate(&mut self, roamer: usize) -> CheckResult {
         let stay = self.rng.between(SECOND / 2, 10 * SECOND);
-        if self.now < QUIET {
+        if self.now < self.quiet() {
             self.after(stay, SimEvent::Move(roamer));
         }
         let Some(id) = self.rng.pick(&self.running()) else { return Ok(()) };

@@ -1,0 +1,235 @@
+//! Scripted runs that check when a leader is replaced, and when it is not. Times are simulated.
+
+use super::clients::Operation;
+use super::timing::Timing;
+use super::world::{ADMIN, MILLI, SECOND, SimEvent, World};
+
+impl World {
+    /// A cluster without faults or clients that has a leader.
+    fn calm(seed: u64, members: u64, mix: &'static [Timing]) -> World {
+        let mut world = World::idle(seed, members, mix);
+        world.wait_until(30 * SECOND, |world| !world.leaders().is_empty());
+        world.pass(2 * SECOND);
+        world
+    }
+
+    fn pass(&mut self, time: u64) {
+        let until = self.now + time;
+        self.run_until(until).unwrap_or_else(|why| panic!("seed {}: {why}", self.seed));
+        self.now = until;
+    }
+
+    /// Runs until `is_done`, and returns how long that took.
+    fn wait_until(&mut self, limit: u64, is_done: impl Fn(&World) -> bool) -> u64 {
+        let started = self.now;
+        while !is_done(self) {
+            assert!(self.now < started + limit, "seed {}: still waiting after {limit} µs", self.seed);
+            self.pass(5 * MILLI);
+        }
+        self.now - started
+    }
+
+    /// Sends a request, and returns how long its response took.
+    fn call(&mut self, id: u64, operation: Operation) -> u64 {
+        self.request(ADMIN, id, operation).unwrap();
+        self.wait_until(30 * SECOND, |world| world.waiting[ADMIN].is_none())
+    }
+
+    /// Writes through member `id`, and returns how long that took.
+    fn put(&mut self, id: u64) -> u64 {
+        let before = self.facts.history.current();
+        let took = self.call(id, Operation::Put { key: "k0".into(), lease: 0 });
+        assert_eq!(self.facts.history.current(), before + 1, "seed {}: the put must be applied once", self.seed);
+        took
+    }
+
+    fn leader(&self) -> u64 {
+        self.leaders()[0]
+    }
+
+    fn followers(&self) -> Vec<u64> {
+        self.running().into_iter().filter(|id| *id != self.leader()).collect()
+    }
+
+    fn highest_term(&self) -> u64 {
+        let cores = self.machines.values().filter_map(|machine| machine.running.as_ref()?.server.raft());
+        cores.map(|core| core.term().0).max().unwrap()
+    }
+
+    fn pause(&mut self, id: u64, time: u64) {
+        self.machines.get_mut(&id).unwrap().paused_until = self.now + time;
+    }
+
+    fn stall(&mut self, id: u64, stalled: bool) {
+        self.machines.get_mut(&id).unwrap().stalled = stalled;
+    }
+
+    /// Restarts a member with other timeouts.
+    fn restart_with(&mut self, id: u64, timing: Timing) {
+        self.end(id, false);
+        self.timings.insert(id, timing);
+        self.after(0, SimEvent::Start(id));
+        self.pass(2 * SECOND);
+    }
+}
+
+/// The put is forwarded to the silent leader, which finds it in its socket when it resumes.
+#[test]
+fn silent_leader_is_replaced_within_800_ms() {
+    for seed in 1..=8 {
+        let mut world = World::calm(seed, if seed % 4 == 0 { 5 } else { 3 }, &[Timing::Default]);
+        world.pass(seed * 37 * MILLI);
+        let (leader, follower) = (world.leader(), world.followers()[seed as usize % 2]);
+        world.put(follower);
+        world.pause(leader, 2 * SECOND);
+        let took = world.put(follower);
+        assert!(took < 800 * MILLI, "seed {seed}: writes paused for {took} µs");
+        let (revision, term) = (world.facts.history.current(), world.highest_term());
+        world.pass(4 * SECOND);
+        assert_eq!((world.facts.history.current(), world.highest_term()), (revision, term), "seed {seed}");
+    }
+}
+
+#[test]
+fn killed_leader_is_replaced_at_once() {
+    for seed in 1..=4 {
+        let mut world = World::calm(seed, if seed == 4 { 5 } else { 3 }, &[Timing::Default]);
+        let (leader, follower) = (world.leader(), world.followers()[0]);
+        world.end(leader, false);
+        let took = world.put(follower);
+        assert!(took < 300 * MILLI, "seed {seed}: writes paused for {took} µs");
+    }
+}
+
+/// The leader resumes at every stage of the election that replaces it.
+#[test]
+fn leader_that_resumes_during_the_election_leaves_no_long_gap() {
+    for seed in 1..=12 {
+        let mut world = World::calm(seed, 3, &[Timing::Default]);
+        let (leader, follower) = (world.leader(), world.followers()[0]);
+        world.put(follower);
+        world.pause(leader, (596 + 2 * seed) * MILLI);
+        let took = world.put(follower) + world.put(follower);
+        assert!(took < 2 * SECOND, "seed {seed}: writes paused for {took} µs");
+    }
+}
+
+#[test]
+fn explicit_timeouts_are_kept() {
+    let mut world = World::calm(1, 3, &[Timing::Short]);
+    let (leader, follower) = (world.leader(), world.followers()[0]);
+    world.put(follower);
+    world.pause(leader, 10 * SECOND);
+    assert!(world.put(follower) > 800 * MILLI);
+}
+
+#[test]
+fn stalls_starvation_and_jitter_cause_no_election() {
+    for seed in 1..=2 {
+        let mut world = World::calm(seed, 3, &[Timing::Default]);
+        let term = world.highest_term();
+        world.plan.jitter = 200 * MILLI;
+        for round in 0..15 {
+            let stalled = 1 + round % 3;
+            world.stall(stalled, true);
+            world.request(0, stalled, Operation::Put { key: "k1".into(), lease: 0 }).unwrap();
+            // Every member loses the CPU for up to 150 ms at a time, and one follower for much longer.
+            world.pause(world.followers()[0], 2 * SECOND);
+            for _ in 0..10 {
+                let (id, time) = (world.rng.between(1, 4), world.rng.below(150 * MILLI));
+                if world.machines[&id].paused_until <= world.now {
+                    world.pause(id, time);
+                }
+                world.pass(300 * MILLI);
+            }
+            world.stall(stalled, false);
+            world.wait_until(10 * SECOND, |world| world.waiting[0].is_none());
+        }
+        assert_eq!(world.highest_term(), term, "seed {seed}");
+    }
+}
+
+#[test]
+fn one_election_suffices_when_each_sync_takes_two_seconds() {
+    for seed in 1..=6 {
+        let mut world = World::calm(seed, if seed % 3 == 0 { 5 } else { 3 }, &[Timing::Default]);
+        let (leader, follower, term) = (world.leader(), world.followers()[0], world.highest_term());
+        world.plan.sync_time = 2 * SECOND;
+        world.pause(leader, 60 * SECOND);
+        world.wait_until(6 * SECOND, |world| world.leaders().len() == 2);
+        world.put(follower);
+        assert_eq!(world.highest_term(), term + 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn first_election_completes_when_each_sync_takes_two_seconds() {
+    for seed in 1..=4 {
+        let mut world = World::idle(seed, 3, &[Timing::Default]);
+        world.plan.sync_time = 2 * SECOND;
+        world.wait_until(60 * SECOND, |world| !world.leaders().is_empty());
+    }
+}
+
+/// Its network thread responds to probes throughout.
+#[test]
+fn leader_with_a_blocked_event_loop_has_the_election_timeout() {
+    let mut world = World::calm(1, 3, &[Timing::Default]);
+    let (leader, term) = (world.leader(), world.highest_term());
+    world.blocked_loop = Some(leader);
+    world.pass(4 * SECOND);
+    assert_eq!(world.highest_term(), term);
+    world.wait_until(8 * SECOND, |world| world.leaders().len() == 2);
+}
+
+#[test]
+fn upgraded_followers_keep_a_leader_of_the_first_release() {
+    let mut world = World::calm(1, 3, &[Timing::FirstRelease]);
+    let (leader, term) = (world.leader(), world.highest_term());
+    world.followers().into_iter().for_each(|id| world.restart_with(id, Timing::Default));
+    world.pause(leader, 3 * SECOND);
+    world.pass(10 * SECOND);
+    assert_eq!(world.highest_term(), term);
+}
+
+#[test]
+fn follower_of_the_first_release_only_delays_the_election() {
+    let mut world = World::calm(1, 3, &[Timing::Default]);
+    let (leader, followers) = (world.leader(), world.followers());
+    world.restart_with(followers[0], Timing::FirstRelease);
+    world.pause(leader, 60 * SECOND);
+    assert!(world.put(followers[1]) < 7 * SECOND);
+}
+
+/// The partitioned leader notices nothing for five seconds, and its successor extends leases by two. The
+/// lease checker fails the run if a renewal is acknowledged and not honoured.
+#[test]
+fn deposed_leader_with_longer_timeouts_renews_no_lease() {
+    let mut world = World::calm(1, 3, &[Timing::Default]);
+    let leader = world.leader();
+    world.followers().into_iter().for_each(|id| world.restart_with(id, Timing::Short));
+    world.call(leader, Operation::Grant { id: 7, ttl: 2 });
+    world.call(leader, Operation::Put { key: "l0".into(), lease: 7 });
+    let revision = world.facts.history.current();
+    world.cut_off(leader);
+    for _ in 0..30 {
+        if world.waiting[0].is_none() {
+            world.request(0, leader, Operation::Renew { id: 7 }).unwrap();
+        }
+        world.pass(300 * MILLI);
+    }
+    assert_eq!(world.facts.history.current(), revision + 1, "the lease has expired");
+}
+
+#[test]
+fn renewals_wait_for_neither_a_stalled_disk_nor_a_silent_leader() {
+    let mut world = World::calm(1, 3, &[Timing::Default]);
+    let (leader, follower) = (world.leader(), world.followers()[0]);
+    world.call(leader, Operation::Grant { id: 7, ttl: 8 });
+    world.stall(leader, true);
+    world.request(0, leader, Operation::Put { key: "k1".into(), lease: 0 }).unwrap();
+    world.pass(SECOND);
+    assert!(world.call(follower, Operation::Renew { id: 7 }) < 100 * MILLI);
+    world.pause(leader, 60 * SECOND);
+    assert!(world.call(follower, Operation::Renew { id: 7 }) < 800 * MILLI);
+}
