@@ -5,6 +5,7 @@
 //! names.rs     the process-wide metrics
 //! peers.rs     per-peer metrics
 //! backups.rs   the health of scheduled backups
+//! rejections.rs  requests and connections given up under overload
 //! day.rs       write statistics for the last 24 hours
 //! text.rs      the text exposition format
 //! process.rs   process metrics from /proc
@@ -24,6 +25,7 @@ mod kinds;
 mod names;
 mod peers;
 pub mod process;
+mod rejections;
 pub mod text;
 
 pub(crate) use backups::BACKUPS;
@@ -32,6 +34,7 @@ pub use day::{DailyWrites, WriteStats};
 pub use kinds::{Counter, Gauge, GaugeGuard, Histogram, HistogramValues, Scale};
 pub use names::*;
 pub use peers::{PeerCounts, SnapshotCounts, peer};
+pub(crate) use rejections::Rejection;
 
 // Names from the first release.
 #[doc(hidden)]

@@ -180,7 +180,7 @@ impl<const N: usize> ByOutcome<N> {
     }
 }
 
-/// Writes the process-wide, per-peer and backup metric families.
+/// Writes the process-wide, per-peer, backup and rejection metric families.
 pub fn families(text: &mut Text) {
     disk(text);
     snapshots(text);
@@ -189,6 +189,7 @@ pub fn families(text: &mut Text) {
     leases(text);
     peers::families(text);
     super::backups::families(text);
+    super::rejections::families(text);
 }
 
 fn disk(text: &mut Text) {
