@@ -11,6 +11,8 @@ use bytes::Bytes;
 const ZERO_COPY_THRESHOLD: usize = 8 * 1024;
 /// The buffer capacity that an idle connection retains, in bytes.
 const IDLE_CAPACITY: usize = 8 * 1024;
+/// The number of large bodies, and of guards, for which an idle connection retains capacity.
+const IDLE_ENTRIES: usize = 128;
 
 /// A queue of bytes to write. `H` is a guard, such as a memory reservation, that is dropped once
 /// the bytes queued before it have been written.
@@ -143,7 +145,11 @@ impl<H> Outgoing<H> {
         if self.is_empty() {
             (self.flushed, self.control_buckets) = (0, [0; 2]);
             self.buffer.clear();
-            self.buffer.shrink_to(IDLE_CAPACITY);
+            if self.buffer.capacity() > IDLE_CAPACITY {
+                self.buffer.shrink_to(IDLE_CAPACITY);
+                self.large_bodies.shrink_to(IDLE_ENTRIES);
+                self.held.shrink_to(IDLE_ENTRIES);
+            }
         } else if self.flushed > IDLE_CAPACITY && self.flushed > self.buffer.len() / 2 {
             self.buffer.drain(..self.flushed);
             self.large_bodies.iter_mut().for_each(|(offset, _)| *offset -= self.flushed);

@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn transport_overload_status_matches_etcd() {
-        assert_eq!(Status::from(Error::TooManyRequests), crate::rpc::stream::OVERLOADED);
+        assert_eq!(Status::from(Error::TooManyRequests), crate::rpc::intake::OVERLOADED);
     }
 
     #[test]

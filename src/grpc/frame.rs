@@ -13,10 +13,6 @@ use super::status::{Code, Status};
 /// Length of the message prefix (flag and length), in bytes.
 pub const PREFIX: usize = 5;
 
-/// Smallest step, in bytes, by which the buffer of a fragmented message grows. The buffer grows as
-/// data arrives, so a prefix alone allocates nothing.
-const MIN_GROWTH: usize = 64 * 1024;
-
 /// The compression of a call's request messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
@@ -51,6 +47,22 @@ pub struct Reader {
     part: Part,
 }
 
+/// A message as it was sent.
+pub(crate) struct Payload {
+    pub compressed: bool,
+    pub bytes: Bytes,
+}
+
+/// The sizes of an incomplete message, in bytes.
+pub(crate) struct Partial {
+    /// The length of its payload.
+    pub length: usize,
+    /// The part of the payload that has arrived.
+    pub received: usize,
+    /// The most that it can be after decompression.
+    pub max_decoded: usize,
+}
+
 enum Part {
     Prefix { bytes: [u8; PREFIX], have: usize },
     Body { compressed: bool, length: usize, body: BytesMut },
@@ -82,6 +94,36 @@ impl Reader {
     /// # Errors
     /// The message is too large, has invalid flags or cannot be decompressed.
     pub fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
+        match self.next_payload()? {
+            Some(Payload { compressed: true, bytes }) => self.decompress(&bytes).map(Some),
+            payload => Ok(payload.map(|payload| payload.bytes)),
+        }
+    }
+
+    /// Decompresses a payload, up to the size limit.
+    pub(crate) fn decompress(&self, payload: &[u8]) -> Result<Bytes, Status> {
+        gunzip(payload, self.limit)
+    }
+
+    /// The message whose prefix has arrived and whose payload is incomplete, if there is one.
+    pub(crate) fn partial(&self) -> Option<Partial> {
+        let Part::Body { compressed, length, body } = &self.part else { return None };
+        Some(Partial { length: *length, received: body.len(), max_decoded: if *compressed { self.limit } else { *length } })
+    }
+
+    /// Allocates the whole payload of the incomplete message. Without this call, the buffer grows as
+    /// data arrives, so a prefix alone allocates nothing.
+    pub(crate) fn allocate(&mut self) {
+        if let Part::Body { length, body, .. } = &mut self.part
+            && body.capacity() < *length
+        {
+            let start = std::mem::replace(body, BytesMut::with_capacity(*length));
+            body.extend_from_slice(&start);
+        }
+    }
+
+    /// Like [`Reader::next_message`], without decompression.
+    pub(crate) fn next_payload(&mut self) -> Result<Option<Payload>, Status> {
         loop {
             match &mut self.part {
                 Part::Prefix { bytes, have } => {
@@ -95,10 +137,10 @@ impl Reader {
                     self.start_body(flags, u32::from_be_bytes(length))?;
                 }
                 Part::Body { compressed, length, body } => {
-                    let Some(message) = fill(body, *length, &mut self.unread) else { return Ok(None) };
+                    let Some(bytes) = fill(body, *length, &mut self.unread) else { return Ok(None) };
                     let compressed = *compressed;
                     self.part = EMPTY_PREFIX;
-                    return if compressed { gunzip(&message, self.limit).map(Some) } else { Ok(Some(message)) };
+                    return Ok(Some(Payload { compressed, bytes }));
                 }
             }
         }
@@ -136,11 +178,12 @@ fn fill(body: &mut BytesMut, length: usize, unread: &mut Bytes) -> Option<Bytes>
         return Some(unread.split_to(length));
     }
     let take = unread.len().min(length - body.len());
-    if body.capacity() - body.len() < take {
-        let left = length - body.len();
-        body.reserve(left.min(take.max(body.len()).max(MIN_GROWTH)));
+    body.extend_from_slice(&unread[..take]);
+    unread.advance(take);
+    if unread.is_empty() {
+        // An empty slice would keep its buffer alive.
+        *unread = Bytes::new();
     }
-    body.extend_from_slice(&unread.split_to(take));
     (body.len() == length).then(|| std::mem::take(body).freeze())
 }
 

@@ -1,6 +1,7 @@
 //! The server side of a connection: its state and the lifecycle of its streams. `receiving` handles
-//! the client's frames and `sending` produces the server's.
+//! the client's frames, `sending` produces the server's, and `abuse` detects floods and stalls.
 
+mod abuse;
 pub(in crate::http2) mod receiving;
 mod sending;
 
@@ -19,11 +20,19 @@ use super::hpack::{Decoder, Encoder};
 use super::open_streams::OpenStreams;
 use super::stream::{Stream, StreamId, register_waker};
 use crate::outgoing::Outgoing;
+use abuse::{Probe, RateLimit};
 
 /// The initial flow-control window in both directions, in bytes (RFC 9113 §6.9.2).
 const DEFAULT_WINDOW: u32 = 65_535;
 /// The largest legal flow-control window (RFC 9113 §6.9.1).
 const MAX_WINDOW: i64 = (1 << 31) - 1;
+/// Stream errors tolerated in a burst.
+const MAX_STREAM_ERRORS: u32 = 1024;
+/// Empty DATA frames without END_STREAM tolerated in a burst.
+const MAX_EMPTY_FRAMES: u32 = 100;
+/// Changes of SETTINGS_INITIAL_WINDOW_SIZE tolerated in a burst. Each one visits every stream.
+/// Some clients keep making them while they estimate the bandwidth-delay product.
+const MAX_WINDOW_CHANGES: u32 = 100;
 /// Payload of the PING whose ACK shows that the client has received the first GOAWAY.
 const SHUTDOWN_PING: [u8; 8] = *b"leaving?";
 /// Payload of a keepalive PING.
@@ -102,6 +111,9 @@ pub struct Connection<H> {
     /// The number of client preface bytes received.
     preface: usize,
     has_settings: bool,
+    /// Whether the client must keep to the stream windows. A window below the default binds it
+    /// only once it has acknowledged the server's SETTINGS (RFC 9113 §6.9.3).
+    enforces_stream_window: bool,
     /// The bytes of an incomplete frame.
     partial: Vec<u8>,
     block: Option<PartialBlock>,
@@ -117,9 +129,14 @@ pub struct Connection<H> {
     receive_window: i64,
     /// Bytes consumed but not yet returned to the client in a WINDOW_UPDATE.
     consumed: u32,
-    stream_errors: u32,
-    empty_frames: u32,
-    window_changes: u32,
+    stream_errors: RateLimit<MAX_STREAM_ERRORS>,
+    empty_frames: RateLimit<MAX_EMPTY_FRAMES>,
+    window_changes: RateLimit<MAX_WINDOW_CHANGES>,
+    /// The time up to which the rate limits have recovered, in seconds.
+    secs: u64,
+    probe: Probe,
+    /// The stream table has grown large since it was last shrunk.
+    had_burst: bool,
     activity: Activity,
     phase: Phase,
     /// The client has sent GOAWAY.
@@ -165,6 +182,7 @@ impl<H> Connection<H> {
             settings,
             preface: 0,
             has_settings: false,
+            enforces_stream_window: settings.stream_window >= DEFAULT_WINDOW,
             partial: Vec::new(),
             block: None,
             decoder: Decoder::new(),
@@ -175,9 +193,12 @@ impl<H> Connection<H> {
             last_stream_id: 0,
             receive_window: i64::from(settings.connection_window),
             consumed: 0,
-            stream_errors: 0,
-            empty_frames: 0,
-            window_changes: 0,
+            stream_errors: RateLimit::default(),
+            empty_frames: RateLimit::default(),
+            window_changes: RateLimit::default(),
+            secs: 0,
+            probe: Probe::default(),
+            had_burst: false,
             activity: Activity::default(),
             phase: Phase::Open,
             received_goaway: false,
@@ -198,6 +219,7 @@ impl<H> Connection<H> {
     /// Processes bytes from the client. On an error it queues a GOAWAY and closes the connection;
     /// the caller must not pass in more bytes.
     pub fn receive(&mut self, bytes: &[u8]) -> Outcome {
+        self.probe.received += bytes.len() as u64;
         let outcome = self.process(bytes);
         if let Err(ConnectionError { reason, why }) = outcome {
             self.go_away(reason, why.as_bytes());
@@ -264,6 +286,10 @@ impl<H> Connection<H> {
         if stream.is_waiting {
             self.window_waiters.retain(|other| *other != slot);
         }
+        self.probe.sent_by_freed += stream.sent;
+        if self.had_burst {
+            self.shrink_after_burst();
+        }
     }
 
     /// Takes the next new request, if any.
@@ -287,19 +313,43 @@ impl<H> Connection<H> {
     /// Takes the request data received so far. Yields `None` at the end of the body, or the error
     /// code if the stream was reset.
     pub fn poll_body(&mut self, id: StreamId, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Reason>>> {
+        let polled = self.poll_body_within(id, 0, cx);
+        if let Poll::Ready(Some(Ok(body))) = &polled {
+            self.release_stream_window(id.slot, body.len() as u32);
+        }
+        polled
+    }
+
+    /// Like [`Connection::poll_body`], but the caller controls the stream's window: if no data is
+    /// buffered, the client is allowed to send up to `window` bytes. With zero it gets no more
+    /// window. Taken data always returns to the connection's window, so that a stream that is held
+    /// back does not block the others.
+    pub(crate) fn poll_body_within(
+        &mut self,
+        id: StreamId,
+        window: usize,
+        cx: &Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Reason>>> {
         let stream = &mut self.streams[id.slot];
         if let Some(reason) = stream.reset {
             return Poll::Ready(Some(Err(reason)));
         }
         if !stream.body.is_empty() {
             let body = std::mem::take(&mut stream.body);
-            self.release_stream_window(id.slot, body.len() as u32);
+            self.release_window(body.len() as u32);
             return Poll::Ready(Some(Ok(body.into())));
         }
         if stream.is_remote_closed {
             return Poll::Ready(None);
         }
         register_waker(&mut stream.reader, cx);
+        // Half of the maximum leaves room for a window that is negative, and for returned padding.
+        let window = window.min(MAX_WINDOW as usize / 2) as i64;
+        if window > 0 && stream.receive_window <= window / 2 {
+            let more = (window - stream.receive_window).min(MAX_WINDOW);
+            stream.receive_window += more;
+            self.put_window_update(id.number, more as u32);
+        }
         Poll::Pending
     }
 

@@ -44,6 +44,14 @@ pub struct Stream {
     pub writer: Option<Waker>,
     /// Whether the stream is queued for the connection's send window.
     pub is_waiting: bool,
+    /// The server has sent response headers.
+    pub has_response: bool,
+    /// The writer's last request for send window failed.
+    pub is_blocked: bool,
+    /// The stream lacked send window at the last check for a stall.
+    pub was_blocked: bool,
+    /// Response bytes since that check.
+    pub sent: u64,
     /// The number of holders that have not released the stream.
     pub holders: u8,
 }
@@ -63,6 +71,10 @@ impl Stream {
             reader: None,
             writer: None,
             is_waiting: false,
+            has_response: false,
+            is_blocked: false,
+            was_blocked: false,
+            sent: 0,
             holders: 0,
         }
     }

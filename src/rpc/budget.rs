@@ -4,7 +4,11 @@
 //! if it and all its ancestors are below their limits. Each also has a small floor that is
 //! available whatever its ancestors hold, so a light client makes progress beside a heavy one.
 //!
-//! A request that exceeds its budget is rejected. A response waits for capacity (backpressure).
+//! The floors of many connections add up, so a root has a pool on top of its limit that bounds them
+//! together. Once half of the pool is in use, memory is scarce: large responses wait, and stalled
+//! connections are closed. Once all of it is, a connection keeps only a smaller, guaranteed floor.
+//!
+//! A small request that exceeds its budget is rejected. A response waits for capacity (backpressure).
 
 use std::future::poll_fn;
 use std::iter::successors;
@@ -18,31 +22,65 @@ use event_listener::{Event, EventListener};
 /// Chunk size, in bytes, while memory is scarce.
 const SCARCE_CHUNK_BYTES: usize = 16 * 1024;
 
+/// A reservation above this many bytes waits while memory is scarce, which leaves the second half of
+/// the pool to smaller ones.
+const LARGE_RESERVATION_BYTES: usize = 128 * 1024;
+
 /// A limit on the bytes that may be held at one time.
 pub struct Budget {
     limit: usize,
-    /// Bytes that are available regardless of the parent.
+    /// Bytes that are available regardless of the parent. No other bound is lower.
     floor: usize,
+    /// Bytes that are available as long as the parent is below its ceiling.
+    pooled_floor: usize,
+    /// For a root with a pool, the bytes at which memory is scarce. Otherwise `usize::MAX`.
+    scarce_at: usize,
+    /// For a root with a pool, the bytes at which the pool is exhausted. Otherwise `usize::MAX`.
+    ceiling: usize,
     held: AtomicUsize,
     parent: Option<Arc<Budget>>,
-    /// Notified when `held` drops below `limit` or `floor`.
+    /// Notified when `held` drops below any of the bounds.
     freed: Event,
+    /// Notified when `held` reaches `scarce_at`.
+    on_scarce: Option<Arc<Event>>,
 }
 
 impl Budget {
     /// Creates a root budget of `limit` bytes.
     pub fn new(limit: usize) -> Arc<Budget> {
-        Budget::with(limit, limit, None)
+        Arc::new(Budget::with(limit, limit, None))
+    }
+
+    /// Creates a root budget of `limit` bytes, with `pool` more for the floors of its children.
+    pub(crate) fn with_pool(limit: usize, pool: usize, on_scarce: &Arc<Event>) -> Arc<Budget> {
+        let (scarce_at, ceiling) = (limit.saturating_add(pool / 2), limit.saturating_add(pool));
+        Arc::new(Budget { scarce_at, ceiling, on_scarce: Some(on_scarce.clone()), ..Budget::with(limit, limit, None) })
     }
 
     /// Creates a child budget of `limit` bytes, of which `floor` are available even if this budget
     /// is exhausted.
     pub fn child(self: &Arc<Budget>, limit: usize, floor: usize) -> Arc<Budget> {
-        Budget::with(limit, floor, Some(self.clone()))
+        self.pooled_child(limit, floor, floor)
     }
 
-    fn with(limit: usize, floor: usize, parent: Option<Arc<Budget>>) -> Arc<Budget> {
-        Arc::new(Budget { limit, floor, held: AtomicUsize::new(0), parent, freed: Event::new() })
+    /// Like [`Budget::child`], with a larger floor that lasts until this budget's pool is exhausted.
+    pub(crate) fn pooled_child(self: &Arc<Budget>, limit: usize, floor: usize, pooled_floor: usize) -> Arc<Budget> {
+        Arc::new(Budget { pooled_floor, ..Budget::with(limit, floor, Some(self.clone())) })
+    }
+
+    fn with(limit: usize, floor: usize, parent: Option<Arc<Budget>>) -> Budget {
+        let (floor, held, freed) = (floor.min(limit), AtomicUsize::new(0), Event::new());
+        Budget {
+            limit,
+            floor,
+            pooled_floor: floor,
+            scarce_at: usize::MAX,
+            ceiling: usize::MAX,
+            held,
+            parent,
+            freed,
+            on_scarce: None,
+        }
     }
 
     /// Charges `bytes` until the reservation is dropped. It ignores the limit, so use it for memory
@@ -60,15 +98,36 @@ impl Budget {
         }
     }
 
-    /// Waits until at least one byte fits, then charges all of `bytes`. Use it before allocating.
+    /// Waits until at least one byte fits and the pool has room, then charges all of `bytes`. Use it
+    /// before allocating.
     pub async fn reserve(self: &Arc<Budget>, bytes: usize) -> Reservation {
-        self.wait_for_capacity().await;
+        let mut waiter = CapacityWaiter::of(self);
+        poll_fn(|cx| waiter.poll_for(bytes, cx)).await;
         self.charge(bytes)
     }
 
     /// Whether at least one more byte fits.
     pub fn has_capacity(&self) -> bool {
         self.fits(self.held.load(Ordering::SeqCst), 1)
+    }
+
+    /// Whether half of the root's pool is in use.
+    pub(crate) fn is_scarce(&self) -> bool {
+        !self.pool_has_room(usize::MAX)
+    }
+
+    /// Whether the root's pool allows an allocation of `bytes`.
+    fn pool_has_room(&self, bytes: usize) -> bool {
+        let mut root = self;
+        while let Some(parent) = &root.parent {
+            root = parent;
+        }
+        root.held.load(Ordering::SeqCst) < if bytes > LARGE_RESERVATION_BYTES { root.scarce_at } else { root.ceiling }
+    }
+
+    /// Whether `more` bytes fit within the floor that is available regardless of the parent.
+    pub(crate) fn is_guaranteed(&self, more: usize) -> bool {
+        self.held.load(Ordering::SeqCst).saturating_add(more) <= self.floor
     }
 
     /// Whether nothing is charged.
@@ -89,7 +148,11 @@ impl Budget {
     /// Whether `more` bytes fit on top of `held`.
     fn fits(&self, held: usize, more: usize) -> bool {
         let total = held.saturating_add(more);
-        total <= self.limit && (total <= self.floor || self.parent.as_ref().is_none_or(|parent| parent.can_take(more)))
+        let parent_allows = |parent: &Arc<Budget>| {
+            parent.can_take(more)
+                || (total <= self.pooled_floor && parent.held.load(Ordering::SeqCst).saturating_add(more) <= parent.ceiling)
+        };
+        total <= self.floor || (total <= self.limit && self.parent.as_ref().is_none_or(parent_allows))
     }
 
     fn can_take(&self, more: usize) -> bool {
@@ -101,9 +164,18 @@ impl Budget {
             // All threads share the ancestors' counters, and each call charges zero several times.
             return;
         }
-        self.held.fetch_add(bytes, Ordering::SeqCst);
-        if let Some(parent) = &self.parent {
-            parent.add(bytes);
+        let before = self.held.fetch_add(bytes, Ordering::SeqCst);
+        match &self.parent {
+            Some(parent) => parent.add(bytes),
+            None if before.wrapping_add(bytes) >= self.scarce_at && before < self.scarce_at => self.report_scarcity(),
+            None => {}
+        }
+    }
+
+    #[cold]
+    fn report_scarcity(&self) {
+        if let Some(on_scarce) = &self.on_scarce {
+            on_scarce.notify(usize::MAX);
         }
     }
 
@@ -116,8 +188,11 @@ impl Budget {
         if let Some(parent) = &self.parent {
             parent.release(bytes);
         }
+        if before < self.floor {
+            return;
+        }
         let has_crossed = |bound: usize| before >= bound && before - bytes < bound;
-        if has_crossed(self.limit) || has_crossed(self.floor) {
+        if [self.limit, self.floor, self.pooled_floor, self.scarce_at, self.ceiling].into_iter().any(has_crossed) {
             self.freed.notify(usize::MAX);
         }
     }
@@ -139,8 +214,18 @@ impl CapacityWaiter {
 
     /// Ready when the budget has capacity. May be polled again afterwards.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_until(None, cx)
+    }
+
+    /// Like [`CapacityWaiter::poll`], before an allocation of up to `bytes` that may exceed the
+    /// guaranteed floor. It also waits for room in the pool.
+    pub(crate) fn poll_for(&mut self, bytes: usize, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_until(Some(bytes), cx)
+    }
+
+    fn poll_until(&mut self, allocation: Option<usize>, cx: &mut Context<'_>) -> Poll<()> {
         loop {
-            if self.budget.has_capacity() {
+            if self.budget.has_capacity() && allocation.is_none_or(|bytes| self.budget.pool_has_room(bytes)) {
                 self.listeners.clear();
                 return Poll::Ready(());
             }
@@ -181,6 +266,13 @@ impl Reservation {
     /// The number of bytes charged.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Charges or releases as much as makes the reservation `bytes`, whatever the limit.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        self.budget.add(bytes.saturating_sub(self.bytes));
+        self.bytes = self.bytes.max(bytes);
+        self.shrink_to(bytes);
     }
 
     /// Moves all bytes into a new reservation.

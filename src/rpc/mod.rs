@@ -8,6 +8,7 @@
 //! | [`call`] | Runs one unary or streaming call: deadline, cancellation, status |
 //! | [`service`] | The traits that the application implements |
 //! | [`stream`] | Request and response streams: transport-neutral traits and their HTTP/2 implementation |
+//! | [`intake`] | Makes large requests wait for memory |
 //! | [`budget`], [`route`] | Memory budgets; method ids |
 //!
 //! The memory that clients can make the server hold is bounded per connection and per process. No
@@ -17,6 +18,7 @@
 pub mod budget;
 mod call;
 pub mod conn;
+pub(crate) mod intake;
 mod route;
 pub mod service;
 pub mod stream;

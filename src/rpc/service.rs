@@ -18,6 +18,7 @@ use http::{Request, Response};
 use smol::Executor;
 
 use super::budget::Budget;
+use super::intake::Intake;
 pub use super::route::{MethodId, Route};
 use super::stream::{MessageObserver, RequestStream, ResponseSender};
 use crate::grpc::metadata::{self, Metadata};
@@ -201,6 +202,12 @@ pub trait Endpoints: Send + Sync + 'static {
     /// for `HEAD`. The host is in the URI's authority over HTTP/2, and in `Host` over HTTP/1.1.
     fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>>;
 
+    /// Whether the response to a request may be far larger than 16 KiB. Such a request waits while
+    /// memory is scarce.
+    fn has_large_response(&self, _head: &Request<()>) -> bool {
+        false
+    }
+
     /// Whether a request goes to [`Endpoints::exchange`] instead.
     fn is_exchange(&self, _head: &Request<()>) -> bool {
         false
@@ -265,8 +272,12 @@ pub struct ExchangeResources {
     pub executor: Arc<Executor<'static>>,
     /// Largest request message, in bytes.
     pub message_limit: usize,
-    /// Budget for requests being read or handled.
+    /// Budget for small requests being read or handled.
     pub requests: Arc<Budget>,
+    /// Admits large requests.
+    pub(crate) intake: Arc<Intake>,
+    /// Limits the connection's unary calls that run at once. The unit is calls, not bytes.
+    pub(crate) running: Arc<Budget>,
     /// Budget for unsent unary responses.
     pub replies: Arc<Budget>,
     /// Budget for unsent stream responses.

@@ -211,6 +211,10 @@ impl Endpoints for HttpEndpoints {
         Box::pin(async move { self.route_client(&peer, &request).await })
     }
 
+    fn has_large_response(&self, head: &Request<()>) -> bool {
+        path(head) == "/metrics"
+    }
+
     fn is_exchange(&self, head: &Request<()>) -> bool {
         self.gateway.is_some() && gateway::route_of(&path(head)).is_some()
     }

@@ -16,10 +16,17 @@ use crate::api::methods::{Mode, OnLearner, Permission, Rpc, method_table};
 use crate::api::metrics::{self, CallType};
 use crate::error::Error;
 use crate::grpc::{Code, Status};
+use crate::metrics::Rejection;
 use crate::net::BoxFuture;
 use crate::pb::etcdserverpb::RangeRequest;
+use crate::rpc::intake::{OVERLOADED, reject};
 use crate::rpc::service::{Call, MethodId, Route, Services, UnaryResponse};
 use crate::rpc::stream::{self, Inbound, Outbound, RequestStream, ResponseSender};
+
+/// The first and the longest pause before a write is tried again.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+/// How long a write waits for a backlog to clear: etcd's default request timeout.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Enforces a [`Permission`]. It expands to nothing for the frequent methods, whose handlers check keys.
 macro_rules! authorize {
@@ -73,8 +80,7 @@ macro_rules! define_dispatch {
         $variant:ident: $service:ident, $name:literal, $mode:ident, $learner:ident, $permission:ident, $handler:path, $paths:tt;
     )*) => {
         impl Api {
-            /// Runs a unary method on an encoded request. Panics if `method` is a streaming one.
-            pub(crate) async fn call_unary(
+            async fn run_unary_handler(
                 &self,
                 method: Rpc,
                 ctx: &RequestContext<'_>,
@@ -110,6 +116,27 @@ macro_rules! define_dispatch {
 method_table!(define_dispatch);
 
 impl Api {
+    /// Runs a unary method on an encoded request. Panics if `method` is a streaming one.
+    pub(crate) async fn call_unary(
+        &self,
+        method: Rpc,
+        ctx: &RequestContext<'_>,
+        message: Bytes,
+    ) -> Result<UnaryResponse, Status> {
+        let (mut delay, mut waited) = (RETRY_DELAYS.0, Duration::ZERO);
+        loop {
+            match self.run_unary_handler(method, ctx, message.clone()).await {
+                // Proposals or checkpoints are backlogged, here or on the leader. The write is in no
+                // log, so it can wait here, covered by the request budget, and be proposed again.
+                Err(status) if status == OVERLOADED && waited < BACKLOG_TIMEOUT => self.timers.sleep(delay).await,
+                Err(status) if status == OVERLOADED => return Err(reject(Rejection::WriteBacklog)),
+                outcome => return outcome,
+            }
+            waited += delay;
+            delay = (2 * delay).min(RETRY_DELAYS.1);
+        }
+    }
+
     /// Runs a streaming method until it ends, the server stops, or a leader that the client requires
     /// is lost. Panics if `method` is a unary one.
     pub(crate) fn call_stream(
@@ -170,18 +197,29 @@ impl Services for Api {
         let method = Rpc::of(method);
         // The future of `call_unary` is as large as its largest handler's, so the frequent methods get their own.
         macro_rules! own_future {
-            ($mode:ident, $handler:path) => {{
+            (read $mode:ident, $handler:path) => {{
                 debug_assert!(method.mode() == Mode::$mode && method.permission() == Permission::Keys);
                 Box::pin(async move {
                     let (api, ctx) = (&*self, &RequestContext::of(&call));
                     call_unary_handler!($mode, Keys, $handler, api, ctx, message)
                 })
             }};
+            (write $mode:ident, $handler:path) => {{
+                debug_assert!(method.mode() == Mode::$mode && method.permission() == Permission::Keys);
+                Box::pin(async move {
+                    let (api, ctx, first) = (&*self, &RequestContext::of(&call), message.clone());
+                    match call_unary_handler!($mode, Keys, $handler, api, ctx, first) {
+                        Err(status) if status == OVERLOADED => {}
+                        outcome => return outcome,
+                    }
+                    Box::pin(api.call_unary(method, ctx, message)).await
+                })
+            }};
         }
         match method {
-            Rpc::Range if !self.server.is_learner() => own_future!(Unary, kv::range),
-            Rpc::Txn if !self.server.is_learner() => own_future!(UnaryEncoded, kv::txn),
-            Rpc::Put if !self.server.is_learner() => own_future!(Unary, kv::put),
+            Rpc::Range if !self.server.is_learner() => own_future!(read Unary, kv::range),
+            Rpc::Txn if !self.server.is_learner() => own_future!(write UnaryEncoded, kv::txn),
+            Rpc::Put if !self.server.is_learner() => own_future!(write Unary, kv::put),
             _ => Box::pin(async move { self.call_unary(method, &RequestContext::of(&call), message).await }),
         }
     }

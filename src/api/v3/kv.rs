@@ -47,7 +47,8 @@ pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -
     validate::range(&request)?;
     let (RangeResult { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
     let header = api.server.header(revision);
-    let (rows, (mut first, rest)) = read(&api.server, rows, move |rows| encode_first_chunk(rows, &header)).await?;
+    let is_scarce = ctx.response_budget.is_scarce();
+    let (rows, (mut first, rest)) = read(&api.server, rows, move |rows| encode_first_chunk(rows, &header, is_scarce)).await?;
     if rows.is_empty() {
         encode::end(&mut first, more, count);
         return Ok(UnaryResponse::Whole(first.freeze()));
@@ -144,8 +145,9 @@ struct Remainder {
     longest: usize,
 }
 
-/// Encodes the start of the response, up to [`CHUNK_BYTES`], and measures the remaining rows.
-fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader) -> Result<(BytesMut, Remainder), Fault> {
+/// Encodes the start of the response, up to [`CHUNK_BYTES`], and measures the remaining rows. While
+/// memory `is_scarce`, even a single long row is left for a chunk that waits for its reservation.
+fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader, is_scarce: bool) -> Result<(BytesMut, Remainder), Fault> {
     let mut first = BytesMut::with_capacity(512);
     encode::header(&mut first, header);
     let framed = |rows: &mut Rows| {
@@ -153,7 +155,7 @@ fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader) -> Result<(Bytes
         rows.lengths(|row| rest = Remainder { bytes: rest.bytes + encode::framed_len(row), longest: rest.longest.max(row) })?;
         Ok(rest)
     };
-    if rows.len() > INLINE_ROWS {
+    if rows.len() > INLINE_ROWS || is_scarce {
         let rest = framed(rows)?;
         if rest.bytes > EAGER_BYTES {
             return Ok((first, rest));

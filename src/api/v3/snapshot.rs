@@ -9,10 +9,12 @@ use crate::api::STORAGE_VERSION;
 use crate::api::context::RequestContext;
 use crate::api::methods::Permission;
 use crate::backup::{STALL_TIMEOUT, SnapshotStream};
-use crate::error::{Error, Fault};
+use crate::error::Fault;
 use crate::grpc::{Code, Status};
+use crate::metrics::Rejection;
 use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use crate::rpc::intake::reject;
 use crate::rpc::stream::{self, ClientGone, Outbound};
 
 /// Number of downloads that run at once. Further ones wait for a permit.
@@ -31,7 +33,8 @@ pub async fn download(
     _: SnapshotRequest,
     responses: &mut impl Outbound,
 ) -> Result<(), Status> {
-    let permit = with_timeout(&*api.timers, PERMIT_TIMEOUT, api.downloads.acquire_arc()).await.ok_or(Error::TooManyRequests)?;
+    let permit = with_timeout(&*api.timers, PERMIT_TIMEOUT, api.downloads.acquire_arc()).await;
+    let permit = permit.ok_or_else(|| reject(Rejection::Snapshots))?;
     if api.server.leader().is_some() {
         // The outcome is ignored, because a backup must also be possible without a quorum.
         with_timeout(&*api.timers, CATCH_UP_TIMEOUT, api.server.read_index()).await;

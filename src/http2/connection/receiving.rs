@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::abuse::KEPT_STREAMS;
 use super::{Connection, ConnectionError, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING, connection_error};
 use crate::http2::PREFACE;
 use crate::http2::frame::{self, FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind, setting, u32_at};
@@ -9,19 +10,14 @@ use crate::http2::headers::{HeadersBuilder, HeadersResult, RequestHeaders};
 use crate::http2::hpack::Field;
 use crate::http2::stream::{Stream, StreamId};
 
-/// Stream errors tolerated per connection.
-const MAX_STREAM_ERRORS: u32 = 1024;
-/// Empty DATA frames without END_STREAM tolerated per connection.
-const MAX_EMPTY_FRAMES: u32 = 100;
-/// Changes of SETTINGS_INITIAL_WINDOW_SIZE tolerated per connection. Each one visits every stream.
-/// Some clients make a few while they estimate the bandwidth-delay product.
-const MAX_WINDOW_CHANGES: u32 = 100;
 /// Maximum CONTINUATION frames per header block.
 const MAX_CONTINUATIONS: u32 = 128;
 /// The number of decoded header blocks cached per connection.
 const CACHED_BLOCKS: usize = 4;
 /// The size of the largest header block that is cached, in bytes.
 const MAX_CACHED_BLOCK: usize = 256;
+/// The largest header list that is cached, in bytes. A short block can decode to a long list.
+const MAX_CACHED_LIST: usize = 2048;
 
 impl<H> Connection<H> {
     /// Processes bytes from the client, which may be split anywhere.
@@ -88,11 +84,8 @@ impl<H> Connection<H> {
         let number = self.non_idle_stream(header)?;
         let data = unpadded(header, payload)?;
         let ends = header.has(flag::END_STREAM);
-        if payload.is_empty() && !ends {
-            self.empty_frames += 1;
-            if self.empty_frames > MAX_EMPTY_FRAMES {
-                return connection_error(Reason::ENHANCE_YOUR_CALM, "too many empty DATA frames");
-            }
+        if payload.is_empty() && !ends && !self.empty_frames.allows() {
+            return connection_error(Reason::ENHANCE_YOUR_CALM, "too many empty DATA frames");
         }
         // Padding counts against both flow-control windows (RFC 9113 §6.1).
         let length = payload.len() as u32;
@@ -109,7 +102,7 @@ impl<H> Connection<H> {
         stream.receive_window -= i64::from(length);
         let reason = if stream.is_remote_closed {
             Some(Reason::STREAM_CLOSED)
-        } else if stream.receive_window < 0 {
+        } else if stream.receive_window < 0 && self.enforces_stream_window {
             Some(Reason::FLOW_CONTROL_ERROR)
         } else {
             stream.content_remaining = stream.content_remaining.map(|left| left.wrapping_sub(data.len() as u64));
@@ -123,7 +116,10 @@ impl<H> Connection<H> {
         stream.body.extend_from_slice(data);
         stream.is_remote_closed = ends;
         stream.wake_reader();
-        self.release_stream_window(slot, length - data.len() as u32);
+        if let padding @ 1.. = length - data.len() as u32 {
+            self.release_stream_window(slot, padding);
+            self.release_window(padding);
+        }
         self.update_stream(slot);
         Ok(())
     }
@@ -181,6 +177,7 @@ impl<H> Connection<H> {
             return Ok(());
         }
         let slot = self.streams.insert(Stream::new(number, self.settings.stream_window, self.initial_window));
+        self.had_burst |= slot >= KEPT_STREAMS;
         self.open_streams.push(number, slot);
         self.streams[slot].is_remote_closed = ends;
         let head = match read {
@@ -222,7 +219,7 @@ impl<H> Connection<H> {
             HeadersResult::Valid(head) => Arc::new(head),
             other => return Ok(Err(other)),
         };
-        if !table_changed && block.len() <= MAX_CACHED_BLOCK {
+        if !table_changed && block.len() <= MAX_CACHED_BLOCK && head.size <= MAX_CACHED_LIST {
             self.header_cache.truncate(CACHED_BLOCKS - 1);
             self.header_cache.push_front((block.into(), head.clone()));
         }
@@ -292,6 +289,7 @@ impl<H> Connection<H> {
             return connection_error(Reason::PROTOCOL_ERROR, "SETTINGS on a stream other than 0");
         }
         if header.has(flag::ACK) {
+            self.enforces_stream_window = true;
             return if payload.is_empty() {
                 Ok(())
             } else {
@@ -332,8 +330,7 @@ impl<H> Connection<H> {
 
     /// Applies a new SETTINGS_INITIAL_WINDOW_SIZE, also to open streams (RFC 9113 §6.9.2).
     fn set_initial_window(&mut self, window: i64) -> Outcome {
-        self.window_changes += 1;
-        if self.window_changes > MAX_WINDOW_CHANGES {
+        if !self.window_changes.allows() {
             return connection_error(Reason::ENHANCE_YOUR_CALM, "too many SETTINGS_INITIAL_WINDOW_SIZE changes");
         }
         let more = window - self.initial_window;
@@ -422,8 +419,7 @@ impl<H> Connection<H> {
     /// Resets a stream for a stream error (RFC 9113 §5.4.2). Too many become a connection error.
     fn stream_error(&mut self, slot: usize, reason: Reason) -> Outcome {
         self.reset_stream(slot, reason);
-        self.stream_errors += 1;
-        if self.stream_errors > MAX_STREAM_ERRORS {
+        if !self.stream_errors.allows() {
             return connection_error(Reason::ENHANCE_YOUR_CALM, "too many stream errors");
         }
         Ok(())

@@ -19,7 +19,8 @@ impl<H> Connection<H> {
         // A stream may bypass the queue only if it is empty. Otherwise a large response, woken by
         // its own stream window, would take the whole connection window every time.
         let is_next = self.turn.map_or(self.window_waiters.is_empty(), |slot| slot == id.slot);
-        if is_next && stream.send_window > 0 && self.send_window > 0 {
+        stream.is_blocked = !(is_next && stream.send_window > 0 && self.send_window > 0);
+        if !stream.is_blocked {
             self.turn = None;
             let capacity = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or(usize::MAX);
             return Poll::Ready(Ok(capacity.min(wanted)));
@@ -85,6 +86,7 @@ impl<H> Connection<H> {
             return;
         }
         stream.is_local_closed = ends;
+        stream.has_response = true;
         let mut block = std::mem::take(&mut self.scratch);
         self.encoder.begin(&mut block);
         if let Some(status) = status {
@@ -132,6 +134,7 @@ impl<H> Connection<H> {
         let length = i64::try_from(left).expect("the length of buffered data fits");
         stream.send_window -= length;
         self.send_window -= length;
+        stream.sent += left as u64;
         assert!(left == 0 || (stream.send_window >= 0 && self.send_window >= 0), "DATA exceeds the send window");
         stream.is_local_closed = ends;
         let mut prefix = Some(prefix);
@@ -155,7 +158,7 @@ impl<H> Connection<H> {
         self.update_stream(id.slot);
     }
 
-    /// Returns `count` consumed bytes to the stream's and the connection's receive windows.
+    /// Returns `count` consumed bytes to the stream's receive window.
     pub(super) fn release_stream_window(&mut self, slot: usize, count: u32) {
         let stream = &mut self.streams[slot];
         stream.consumed += count;
@@ -165,7 +168,6 @@ impl<H> Connection<H> {
             let number = stream.number;
             self.put_window_update(number, more);
         }
-        self.release_window(count);
     }
 
     /// Returns `count` consumed bytes to the connection's receive window. WINDOW_UPDATE is sent

@@ -5,6 +5,9 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::rpc::budget::Reservation;
 
+/// The number of calls for which capacity is retained between bursts.
+const KEPT_CALLS: usize = 128;
+
 /// The reservations of calls whose final frames still wait in the connection's output, where they
 /// use as much memory as the open call did.
 #[derive(Default)]
@@ -28,7 +31,10 @@ impl FinishedCalls {
     pub fn clear(&self) {
         let mut reservations = self.lock();
         reservations.new.clear();
-        reservations.old.clear();
+        reservations.new.shrink_to(KEPT_CALLS);
+        if reservations.old.capacity() > 0 {
+            reservations.old = VecDeque::new();
+        }
     }
 
     /// Releases the calls whose frames have been written. `sent` and `queued` are byte totals since

@@ -6,12 +6,17 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use smol::Executor;
 
-use super::settings::{ProcessBudgets, Settings};
+use super::settings::{ConnectionBudgets, ProcessBudgets, Settings};
 use crate::net::BoxFuture;
 use crate::net::stream::Stream;
 use crate::net::timers::Timers;
-use crate::rpc::service::{Body, Endpoints, Peer, Services};
-use crate::rpc::stream::OVERLOADED;
+use crate::rpc::budget::Budget;
+use crate::rpc::intake::OVERLOADED;
+use crate::rpc::service::{Body, Endpoints, ExchangeResources, Peer, Services};
+
+/// Most unary calls of one connection that run at once; the others wait. This keeps a single client
+/// from filling the event loop's inbox.
+const MAX_RUNNING_CALLS: usize = 2_000;
 
 /// The protocols that a listener serves.
 #[derive(Clone, Default)]
@@ -51,6 +56,24 @@ pub struct ConnectionContext {
     pub offer: ListenerServices,
     /// The client.
     pub peer: Arc<Peer>,
+}
+
+impl ConnectionContext {
+    /// Creates the resources that the requests of this connection share. Call it once.
+    pub(super) fn resources(&self, budgets: &ConnectionBudgets) -> ExchangeResources {
+        ExchangeResources {
+            peer: self.peer.clone(),
+            executor: self.executor.clone(),
+            message_limit: self.settings.message_limit(),
+            requests: budgets.requests.clone(),
+            intake: self.memory.intake(&self.timers),
+            running: Budget::new(MAX_RUNNING_CALLS),
+            replies: budgets.replies.clone(),
+            streamed: budgets.streamed.clone(),
+            lists: budgets.lists.clone(),
+            streamed_lists: budgets.streamed_lists.clone(),
+        }
+    }
 }
 
 /// The response to an HTTP request whose body exceeds the request budget.

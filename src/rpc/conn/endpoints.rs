@@ -8,9 +8,9 @@ use futures_util::StreamExt;
 use http::{Request, Response, StatusCode};
 
 use super::context::{ConnectionContext, overloaded_response, plain_text};
-use super::settings::ConnectionBudgets;
+use crate::metrics::Rejection;
 use crate::net::timers::with_timeout;
-use crate::rpc::budget::Reservation;
+use crate::rpc::budget::{Budget, Reservation};
 use crate::rpc::service::{BODY_TIMEOUT, BUFFER_GROWTH, Chunks, Endpoints, Exchange, ExchangeResources, Payload};
 
 /// Bytes reserved while a response is built: about the size of `/metrics`, which is the largest.
@@ -20,25 +20,28 @@ const HTTP_RESPONSE_BYTES: usize = 128 * 1024;
 /// [`Exchange`].
 pub async fn respond(
     conn: &ConnectionContext,
-    budgets: &ConnectionBudgets,
+    resources: &ExchangeResources,
     endpoints: Arc<dyn Endpoints>,
     head: Request<()>,
     body: Chunks,
 ) -> Response<Payload> {
     if endpoints.is_exchange(&head) {
-        return endpoints.exchange(Exchange { head, body, resources: resources(conn, budgets) }).await;
+        return endpoints.exchange(Exchange { head, body, resources: resources.clone() }).await;
     }
     let limit = conn.settings.message_limit();
-    let mut held = budgets.requests.charge(0);
+    let mut held = resources.requests.charge(0);
     let response = match with_timeout(&*conn.timers, BODY_TIMEOUT, read_body(body, limit, &mut held)).await {
         Some(Ok(body)) => {
-            let _reserved = budgets.replies.reserve(HTTP_RESPONSE_BYTES).await;
+            let _reserved = reserve_response(conn, &resources.replies, endpoints.has_large_response(&head)).await;
             endpoints.answer(conn.peer.clone(), head.map(|()| body)).await
         }
         Some(Err(BodyError::TooLong)) => {
             plain_text(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is larger than {limit} bytes\n"))
         }
-        Some(Err(BodyError::OverBudget)) => overloaded_response(),
+        Some(Err(BodyError::OverBudget)) => {
+            Rejection::RequestMemory.record();
+            overloaded_response()
+        }
         Some(Err(BodyError::Broken(error))) => {
             plain_text(StatusCode::BAD_REQUEST, format!("the body could not be read: {error}\n"))
         }
@@ -47,17 +50,14 @@ pub async fn respond(
     response.map(Payload::from)
 }
 
-fn resources(conn: &ConnectionContext, budgets: &ConnectionBudgets) -> ExchangeResources {
-    ExchangeResources {
-        peer: conn.peer.clone(),
-        executor: conn.executor.clone(),
-        message_limit: conn.settings.message_limit(),
-        requests: budgets.requests.clone(),
-        replies: budgets.replies.clone(),
-        streamed: budgets.streamed.clone(),
-        lists: budgets.lists.clone(),
-        streamed_lists: budgets.streamed_lists.clone(),
+/// Reserves memory for a response. Small responses, such as health checks, need only the
+/// connection's guarantee. So do all on listeners for metrics and peers, which have few connections.
+async fn reserve_response(conn: &ConnectionContext, budget: &Arc<Budget>, is_large: bool) -> Reservation {
+    if is_large && !conn.settings.makes_room {
+        return budget.reserve(HTTP_RESPONSE_BYTES).await;
     }
+    budget.wait_for_capacity().await;
+    budget.charge(HTTP_RESPONSE_BYTES)
 }
 
 /// Why a request body could not be read.

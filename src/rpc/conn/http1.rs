@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -23,18 +24,23 @@ use hyper::upgrade::OnUpgrade;
 
 use super::context::{ConnectionContext, plain_text};
 use super::endpoints;
-use super::settings::ConnectionBudgets;
 use super::shutdown::{Phase, Registration};
+use super::stall::GuardedStream;
+use crate::metrics::Rejection;
 use crate::net::BoxFuture;
 use crate::net::stream::{Stream, poll_read_scratch};
 use crate::net::timers::Timers;
 use crate::rpc::budget::{Budget, Reservation};
-use crate::rpc::service::{Chunks, Payload, RESPONSE_STALL_TIMEOUT, Upgrade};
+use crate::rpc::service::{BUFFER_GROWTH, Chunks, ExchangeResources, Payload, RESPONSE_STALL_TIMEOUT, Upgrade};
 
 /// How long a request's headers may take, which also limits the idle time between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of hyper's buffer, which limits a request's headers.
 const MAX_BUFFER_BYTES: usize = 64 * 1024;
+/// Most bytes per read. hyper doubles its buffer after a read that fills 16 KiB, and keeps it.
+const MAX_READ_BYTES: usize = 16 * 1024 - 1;
+/// Unparsed input that is not charged, in bytes. hyper reads this far ahead in any long body.
+const FREE_INPUT_BYTES: usize = 2 * MAX_READ_BYTES;
 
 /// How often a connection that hyper does not read is checked for a disconnect.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -42,15 +48,20 @@ const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The state that the requests of one connection share.
 struct Connection {
     conn: Arc<ConnectionContext>,
-    budgets: ConnectionBudgets,
+    resources: ExchangeResources,
+    /// Bytes read since hyper last delivered headers or a chunk of a body.
+    unparsed: Arc<AtomicUsize>,
     /// Set by a response that switches protocols.
     upgrade: Mutex<Option<(OnUpgrade, Upgrade)>>,
 }
 
 /// Serves a connection until it closes.
 pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, mut registration: Registration) {
-    let connection = Arc::new(Connection { budgets: conn.memory.of_connection(), conn, upgrade: Mutex::new(None) });
-    if let Err(error) = serve_requests(stream, &connection, &mut registration).await {
+    let (budgets, unparsed) = (conn.memory.of_connection(), Arc::<AtomicUsize>::default());
+    let stream = Stream::new(GuardedStream::new(stream, conn.clone()));
+    let io = HyperIo::new(stream, conn.timers.clone(), unparsed.clone(), budgets.unread.charge(0));
+    let connection = Arc::new(Connection { resources: conn.resources(&budgets), conn, unparsed, upgrade: Mutex::new(None) });
+    if let Err(error) = serve_requests(io, &connection, &mut registration).await {
         log::debug!("remote-addr":% = connection.conn.peer.addr, error:% = error; "HTTP/1.1 connection failed");
         return;
     }
@@ -67,7 +78,7 @@ pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, mut registratio
     future::or(serve_upgraded, registration.reached(Phase::Close)).await;
 }
 
-async fn serve_requests(stream: Stream, connection: &Arc<Connection>, registration: &mut Registration) -> hyper::Result<()> {
+async fn serve_requests(io: HyperIo, connection: &Arc<Connection>, registration: &mut Registration) -> hyper::Result<()> {
     let service = service_fn(|request| {
         let connection = connection.clone();
         async move { Ok::<_, Infallible>(connection.respond(request).await) }
@@ -75,7 +86,6 @@ async fn serve_requests(stream: Stream, connection: &Arc<Connection>, registrati
     let timers = &connection.conn.timers;
     let mut settings = http1::Builder::new();
     settings.timer(HyperTimer(timers.clone())).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
-    let io = HyperIo::new(stream, timers.clone());
     let mut served = pin!(settings.serve_connection(io, service).with_upgrades());
     let mut draining = false;
     std::future::poll_fn(|cx| {
@@ -94,12 +104,14 @@ async fn serve_requests(stream: Stream, connection: &Arc<Connection>, registrati
 
 impl Connection {
     async fn respond(&self, request: Request<Incoming>) -> Response<HyperBody> {
+        self.unparsed.store(0, Ordering::Relaxed);
         let (mut parts, body) = request.into_parts();
         let on_upgrade = parts.extensions.remove::<OnUpgrade>();
         let response = match &self.conn.offer.endpoints {
             Some(endpoints) => {
                 let head = Request::from_parts(parts, ());
-                endpoints::respond(&self.conn, &self.budgets, endpoints.clone(), head, chunks_of(body)).await
+                endpoints::respond(&self.conn, &self.resources, endpoints.clone(), head, chunks_of(body, self.unparsed.clone()))
+                    .await
             }
             None => {
                 let text = "this address serves gRPC only, over HTTP/2: use one of --listen-client-http-urls\n";
@@ -107,9 +119,9 @@ impl Connection {
             }
         };
         response.map(|payload| match payload {
-            Payload::Whole(bytes) => HyperBody::Whole(charged(bytes, &self.budgets.replies)),
-            Payload::Chunked(chunks) => HyperBody::Chunks(chunks, self.budgets.replies.clone()),
-            Payload::Streamed(chunks) => HyperBody::Chunks(chunks, self.budgets.streamed.clone()),
+            Payload::Whole(bytes) => HyperBody::Whole(charged(bytes, &self.resources.replies)),
+            Payload::Chunked(chunks) => HyperBody::Chunks(chunks, self.resources.replies.clone()),
+            Payload::Streamed(chunks) => HyperBody::Chunks(chunks, self.resources.streamed.clone()),
             Payload::Upgrade(serve) => {
                 *self.upgrade.lock().expect("lock poisoned") = on_upgrade.map(|on_upgrade| (on_upgrade, serve));
                 HyperBody::Whole(Bytes::new())
@@ -118,10 +130,13 @@ impl Connection {
     }
 }
 
-fn chunks_of(mut body: Incoming) -> Chunks {
+fn chunks_of(mut body: Incoming, unparsed: Arc<AtomicUsize>) -> Chunks {
     // Trailers are ignored.
     let data = |frame: hyper::Result<Frame<Bytes>>| Ok(frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
-    stream::poll_fn(move |cx| Pin::new(&mut body).poll_frame(cx)).map(data).boxed()
+    stream::poll_fn(move |cx| Pin::new(&mut body).poll_frame(cx))
+        .inspect(move |_| unparsed.store(0, Ordering::Relaxed))
+        .map(data)
+        .boxed()
 }
 
 /// Charges `bytes` to `budget` until hyper has written and dropped them.
@@ -180,11 +195,26 @@ struct HyperIo {
     next_check: BoxFuture<()>,
     /// Whether hyper has tried to read since the last check for a disconnect.
     was_read: bool,
+    /// Shared with [`Connection::unparsed`].
+    unparsed: Arc<AtomicUsize>,
+    /// Covers the growth of hyper's buffer, which long headers cause and which is permanent.
+    buffer: Reservation,
 }
 
 impl HyperIo {
-    fn new(stream: Stream, timers: Arc<dyn Timers>) -> HyperIo {
-        HyperIo { stream, next_check: timers.sleep(DISCONNECT_CHECK_INTERVAL), timers, stall: None, was_read: false }
+    fn new(stream: Stream, timers: Arc<dyn Timers>, unparsed: Arc<AtomicUsize>, buffer: Reservation) -> HyperIo {
+        let next_check = timers.sleep(DISCONNECT_CHECK_INTERVAL);
+        HyperIo { stream, next_check, timers, stall: None, was_read: false, unparsed, buffer }
+    }
+
+    /// Charges the buffers for `unparsed` bytes of input, unless they are already that large.
+    fn charge_input(&mut self, unparsed: usize) -> io::Result<()> {
+        let more = if unparsed > FREE_INPUT_BYTES { (BUFFER_GROWTH * unparsed).saturating_sub(self.buffer.bytes()) } else { 0 };
+        if more == 0 || self.buffer.grow(more) {
+            return Ok(());
+        }
+        Rejection::UnreadInput.record();
+        Err(io::Error::other("unparsed input exceeds the memory budget"))
     }
 
     /// Fails if hyper has stopped reading and the client has gone. An idle watch would otherwise never end.
@@ -209,6 +239,7 @@ impl HyperIo {
                 return Err(io::Error::other("the client sent too much ahead of a response"));
             }
         }
+        self.charge_input(ahead.len())?;
         self.stream.unread(ahead.into());
         Ok(())
     }
@@ -227,8 +258,12 @@ impl HyperIo {
 impl Read for HyperIo {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         self.was_read = true;
-        let most = buffer.remaining();
-        poll_read_scratch(&mut self.stream, cx, most, |bytes| buffer.put_slice(bytes)).map_ok(drop)
+        let most = buffer.remaining().min(MAX_READ_BYTES);
+        let count = ready!(poll_read_scratch(&mut self.stream, cx, most, |bytes| buffer.put_slice(bytes)))?;
+        // hyper's buffer never holds more, even if it has skipped input without delivering any.
+        let unparsed = (self.unparsed.load(Ordering::Relaxed) + count).min(MAX_BUFFER_BYTES);
+        self.unparsed.store(unparsed, Ordering::Relaxed);
+        Poll::Ready(self.charge_input(unparsed))
     }
 }
 

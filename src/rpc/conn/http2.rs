@@ -19,32 +19,33 @@ use super::http2_endpoints::{self, HttpRequest};
 use super::keepalive::{Keepalive, PingPolicy, TOO_MANY_PINGS};
 use super::settings::{CONNECTION_FLOOR, ConnectionBudgets};
 use super::shutdown::{Phase, Registration};
+use super::stall::{MIN_PROGRESS_BYTES, StallGuard};
 use crate::grpc::frame::Encoding;
 use crate::grpc::metadata::parse_timeout;
 use crate::grpc::{Code, Status};
 use crate::http2::{Reason, RequestHeaders, Settings};
+use crate::metrics::Rejection;
 use crate::net::stream::{Socket, Stream};
 use crate::net::timers::{ArmedTimer, DeadlineQueue, with_timeout};
-use crate::rpc::budget::{Budget, Reservation};
+use crate::rpc::budget::Reservation;
 use crate::rpc::call::{self, CallResources, FinishedCalls, OpenCall};
-use crate::rpc::service::{Call, Endpoints, Route};
-use crate::rpc::stream::{OVERLOADED, RequestBody, ResponseWriter, Sender, Streams};
+use crate::rpc::intake::{STREAM_WINDOW, reject};
+use crate::rpc::service::{Call, Endpoints, ExchangeResources, Route};
+use crate::rpc::stream::{RequestBody, ResponseWriter, Sender, Streams};
 
 /// How long the client's connection preface may take.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a closing connection waits for the client to read the last output.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
-const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const MAX_HEADER_LIST_BYTES: u32 = 1024 * 1024;
 /// Reading pauses while the socket is full and this much output other than response bodies is
 /// unsent. That bounds the output caused by a flood of requests, PINGs or protocol errors.
 const MAX_UNSENT_CONTROL_BYTES: usize = 32 * 1024;
-/// Most unary calls of one connection that run at once; the others wait. This keeps a single client
-/// from filling the event loop's inbox.
-const MAX_RUNNING_CALLS: usize = 2_000;
 /// Measured memory of an open call (stream, call state and task), in bytes.
 const CALL_OVERHEAD: usize = 5 * 1024;
+/// Further memory of a request other than gRPC (header map, endpoint and JSON state), in bytes.
+const HTTP_OVERHEAD: usize = 8 * 1024;
 /// Memory of one header field beyond its share of the header list size, in bytes.
 const FIELD_OVERHEAD: usize = 96;
 
@@ -67,7 +68,7 @@ fn settings(conn: &ConnectionContext) -> Settings {
     Settings {
         max_concurrent_streams: conn.settings.max_concurrent_streams,
         max_header_list_size: MAX_HEADER_LIST_BYTES,
-        stream_window: STREAM_WINDOW,
+        stream_window: STREAM_WINDOW as u32,
         connection_window: CONNECTION_WINDOW,
     }
 }
@@ -76,7 +77,7 @@ fn settings(conn: &ConnectionContext) -> Settings {
 enum Job {
     Unary(Arc<CallResources>, OpenCall),
     Stream(Arc<CallResources>, OpenCall),
-    Http(Arc<dyn Endpoints>, HttpRequest, ConnectionBudgets, Reservation, Arc<FinishedCalls>),
+    Http(Arc<dyn Endpoints>, HttpRequest, Arc<ExchangeResources>, Reservation, Arc<FinishedCalls>),
 }
 
 async fn run_job(conn: Arc<ConnectionContext>, job: Job) {
@@ -84,9 +85,9 @@ async fn run_job(conn: Arc<ConnectionContext>, job: Job) {
         Job::Unary(shared, open_call) => call::unary(&shared, open_call).await,
         // Boxed, because this future is larger than the far more numerous unary ones.
         Job::Stream(shared, open_call) => Box::pin(call::stream(shared, open_call)).await,
-        Job::Http(endpoints, request, budget, reservation, finished) => {
+        Job::Http(endpoints, request, resources, reservation, finished) => {
             // The only error is that the client is gone.
-            let _ = Box::pin(http2_endpoints::serve(&conn, endpoints, request, &budget)).await;
+            let _ = Box::pin(http2_endpoints::serve(&conn, endpoints, request, &resources)).await;
             finished.push(reservation);
         }
     }
@@ -106,6 +107,8 @@ struct Connection<A, F> {
     alarms: Arc<DeadlineQueue>,
     armed: ArmedTimer,
     budget: ConnectionBudgets,
+    resources: Arc<ExchangeResources>,
+    stall: StallGuard,
     finished: Arc<FinishedCalls>,
     keepalive: Keepalive,
     pings: PingPolicy,
@@ -122,7 +125,8 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
     fn new(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration, run_job: A) -> Self {
         let alarms = DeadlineQueue::new(conn.timers.clone());
         let (budget, finished) = (conn.memory.of_connection(), Arc::<FinishedCalls>::default());
-        let (streams, socket) = (Streams::new(settings(&conn), &budget.unread), Socket::new(stream));
+        let (resources, stall) = (Arc::new(conn.resources(&budget)), StallGuard::new(conn.clone()));
+        let (streams, socket) = (Streams::new(settings(&conn), &budget.unread, resources.intake.clone()), Socket::new(stream));
         let shared = conn.offer.services.as_ref().map(|services| {
             Arc::new(CallResources {
                 services: services.clone(),
@@ -130,7 +134,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
                 timers: conn.timers.clone(),
                 alarms: alarms.clone(),
                 requests: budget.requests.clone(),
-                running: Budget::new(MAX_RUNNING_CALLS),
+                running: resources.running.clone(),
                 replies: budget.replies.clone(),
                 streamed: budget.streamed.clone(),
                 lists: budget.lists.clone(),
@@ -155,6 +159,8 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
             alarms,
             armed,
             budget,
+            resources,
+            stall,
             finished,
             keepalive,
             pings,
@@ -179,7 +185,8 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
     }
 
     fn turn(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
-        self.streams.start_turn(cx);
+        let now = self.conn.timers.now();
+        self.streams.start_turn(now, cx);
         self.socket.begin_turn();
         match self.registration.poll_phase(cx) {
             Phase::Open => {}
@@ -199,14 +206,23 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
             log::debug!("remote-addr":% = self.conn.peer.addr; "closing a connection: keepalive PING timed out");
             return Err(Closed);
         }
-        if !self.pings.record(self.streams.take_signs(), !self.budget.calls.is_idle(), self.conn.timers.now()) {
+        if !self.pings.record(self.streams.take_signs(), !self.budget.calls.is_idle(), now) {
             log::debug!("remote-addr":% = self.conn.peer.addr; "closing a connection: too many PINGs");
             self.streams.go_away(Reason::ENHANCE_YOUR_CALM, TOO_MANY_PINGS);
             // Best effort: a client that is not reading misses the GOAWAY.
             let _ = self.streams.finish_turn(&mut self.socket, cx);
             return Err(Closed);
         }
-        match self.streams.finish_turn(&mut self.socket, cx) {
+        self.write(cx)?;
+        let stalled = self.stall.poll(cx, &mut |is_full| self.streams.probe_stall(is_full, MIN_PROGRESS_BYTES));
+        if stalled.is_ready() { Err(Closed) } else { Ok(()) }
+    }
+
+    /// Ends the turn by writing as much output as the socket accepts.
+    fn write(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
+        let written = self.streams.finish_turn(&mut self.socket, cx);
+        self.stall.set_socket_full(written.is_pending());
+        match written {
             Poll::Ready(Err(error)) => {
                 log::debug!("remote-addr":% = self.conn.peer.addr, error:% = error; "HTTP/2 connection failed");
                 Err(Closed)
@@ -220,6 +236,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
                 let (sent, queued) = self.streams.passed();
                 self.finished.release_sent(sent, queued);
                 if self.is_unresponsive() {
+                    Rejection::StalledConnection.record();
                     log::debug!("remote-addr":% = self.conn.peer.addr; "closing a connection: the client is not reading responses");
                     return Err(Closed);
                 }
@@ -303,25 +320,27 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
 
     fn start_request(&mut self, head: Arc<RequestHeaders>, body: RequestBody, writer: ResponseWriter) {
         let content_type = head.get("content-type").unwrap_or_default();
-        let cost = CALL_OVERHEAD + header_bytes(&head);
+        let is_grpc = is_grpc(content_type);
+        let cost = CALL_OVERHEAD + header_bytes(&head) + if is_grpc { 0 } else { HTTP_OVERHEAD };
         let mut reservation = self.budget.calls.charge(0);
         if !reservation.grow(cost) {
             self.finished.push(self.budget.calls.charge(CALL_OVERHEAD));
-            return Sender::new(writer, content_type).reject(200, &OVERLOADED);
+            let http = if is_grpc { 200 } else { 503 };
+            return Sender::new(writer, content_type).reject(http, &reject(Rejection::OpenCalls));
         }
         match (&self.conn.offer.endpoints, &self.shared) {
-            (_, Some(shared)) if is_grpc(content_type) => {
+            (_, Some(shared)) if is_grpc => {
                 let sender = Sender::new(writer, content_type);
                 self.start_call(shared.clone(), &head, body, sender, reservation);
             }
-            (_, None) if is_grpc(content_type) => {
+            (_, None) if is_grpc => {
                 let text = "this address serves HTTP only, no gRPC: use one of --listen-client-urls";
                 self.finished.push(reservation);
                 Sender::new(writer, content_type).reject(200, &Status::new(Code::Unimplemented, text));
             }
             (Some(endpoints), _) => {
                 let request = HttpRequest { head, body, writer };
-                let job = Job::Http(endpoints.clone(), request, self.budget.clone(), reservation, self.finished.clone());
+                let job = Job::Http(endpoints.clone(), request, self.resources.clone(), reservation, self.finished.clone());
                 self.jobs.push((self.run_job)(self.conn.clone(), job));
             }
             (None, _) => {

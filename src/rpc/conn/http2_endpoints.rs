@@ -12,12 +12,15 @@ use http::{Method, Request, StatusCode, Uri, Version};
 
 use super::context::{ConnectionContext, plain_text};
 use super::endpoints;
-use super::settings::ConnectionBudgets;
 use crate::http2::RequestHeaders;
 use crate::net::timers::with_timeout;
 use crate::rpc::budget::Budget;
-use crate::rpc::service::{Chunks, Endpoints, Payload, RESPONSE_STALL_TIMEOUT};
+use crate::rpc::intake::STREAM_WINDOW;
+use crate::rpc::service::{Chunks, Endpoints, ExchangeResources, Payload, RESPONSE_STALL_TIMEOUT};
 use crate::rpc::stream::{ClientGone, RequestBody, ResponseWriter, Segment, header_map};
+
+/// The largest flow-control window of a request body, in bytes.
+const MAX_BODY_WINDOW: usize = 256 * 1024;
 
 /// A request other than gRPC, with both halves of its stream.
 pub struct HttpRequest {
@@ -31,12 +34,12 @@ pub async fn serve(
     conn: &ConnectionContext,
     endpoints: Arc<dyn Endpoints>,
     request: HttpRequest,
-    budgets: &ConnectionBudgets,
+    resources: &ExchangeResources,
 ) -> Result<(), ClientGone> {
     let HttpRequest { head, body, mut writer } = request;
     let response = match as_http(&head) {
         Some(request) => {
-            unless_client_gone(endpoints::respond(conn, budgets, endpoints, request, chunks_of(body)), &mut writer).await?
+            unless_client_gone(endpoints::respond(conn, resources, endpoints, request, chunks_of(body)), &mut writer).await?
         }
         None => plain_text(StatusCode::BAD_REQUEST, "malformed HTTP request\n").map(Payload::from),
     };
@@ -49,12 +52,12 @@ pub async fn serve(
     }
     match payload {
         Payload::Whole(bytes) => {
-            send(&mut writer, bytes, &budgets.replies).await?;
+            send(&mut writer, bytes, &resources.replies).await?;
             writer.end();
             Ok(())
         }
-        Payload::Chunked(chunks) => send_chunks(conn, writer, chunks, &budgets.replies).await,
-        Payload::Streamed(chunks) => send_chunks(conn, writer, chunks, &budgets.streamed).await,
+        Payload::Chunked(chunks) => send_chunks(conn, writer, chunks, &resources.replies).await,
+        Payload::Streamed(chunks) => send_chunks(conn, writer, chunks, &resources.streamed).await,
         Payload::Upgrade(_) => unreachable!("only an HTTP/1.1 request is upgraded"),
     }
 }
@@ -73,8 +76,18 @@ fn as_http(head: &RequestHeaders) -> Option<Request<()>> {
     Some(request)
 }
 
+/// The window grows with the bytes that the endpoint has taken, so a request that it makes wait
+/// holds little memory, and a long one needs few round trips.
 fn chunks_of(mut body: RequestBody) -> Chunks {
-    stream::poll_fn(move |cx| body.poll(cx).map_err(|ClientGone| io::Error::from(io::ErrorKind::ConnectionReset))).boxed()
+    let mut taken = 0;
+    let chunks = stream::poll_fn(move |cx| {
+        let chunk = body.poll(taken.max(STREAM_WINDOW), cx);
+        if let Poll::Ready(Some(Ok(chunk))) = &chunk {
+            taken = (taken + chunk.len()).min(MAX_BODY_WINDOW);
+        }
+        chunk.map_err(|ClientGone| io::Error::from(io::ErrorKind::ConnectionReset))
+    });
+    chunks.boxed()
 }
 
 /// Runs `work` unless the client goes away first.

@@ -51,7 +51,7 @@ impl Keepalive {
     }
 }
 
-/// Number of early PINGs that are tolerated.
+/// Number of early PINGs that are tolerated. Each timely PING forgives one.
 const MAX_STRIKES: u32 = 2;
 /// Minimum time between the PINGs of a client with no open call.
 const IDLE_MIN_TIME: Duration = Duration::from_secs(2 * 3600);
@@ -98,6 +98,9 @@ impl PingPolicy {
         let pause = if has_calls { self.min_time } else { IDLE_MIN_TIME };
         if last.is_some_and(|last| last.saturating_add(pause) > now) {
             self.strikes += 1;
+        } else {
+            // grpc-go keeps its strikes, so that three early PINGs close a quiet connection however far apart.
+            self.strikes = self.strikes.saturating_sub(1);
         }
     }
 }
@@ -122,6 +125,12 @@ mod tests {
         let allowed: Vec<bool> = (0..4).map(|at| policy.record(PING, true, secs(at))).collect();
         assert_eq!(allowed, [true, true, true, false]);
         assert!(!self::policy().record(Activity { pings: 4, has_replied: false }, true, secs(0)), "at once");
+    }
+
+    #[test]
+    fn occasional_early_pings_do_not_add_up() {
+        let mut policy = policy();
+        assert!((0..100).all(|n| policy.record(PING, true, secs(60 * n)) && policy.record(PING, true, secs(60 * n + 1))));
     }
 
     #[test]

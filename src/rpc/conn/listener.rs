@@ -9,7 +9,7 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -289,6 +289,16 @@ fn set_socket_options(stream: &TcpStream) {
     let _ = sockopt::set_socket_keepalive(stream, true)
         .and_then(|()| sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE))
         .and_then(|()| sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE));
+    limit_unsent_bytes(stream);
+}
+
+/// Sets `TCP_NOTSENT_LOWAT`. Without it the kernel holds megabytes for each client that stops
+/// reading, and they count towards the memory limit of a container.
+fn limit_unsent_bytes(stream: &TcpStream) {
+    let bytes: libc::c_int = 32 * 1024;
+    let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    // SAFETY: The descriptor is open while `stream` is borrowed, and `value` points to `length` bytes.
+    unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
 }
 
 /// As in Go, 0.0.0.0 also listens on IPv6 where available. Clients that resolve `localhost` to ::1

@@ -14,6 +14,7 @@ mod listener;
 mod server;
 mod settings;
 mod shutdown;
+mod stall;
 
 pub use context::{ConnectionContext, ExtraProtocol, ListenerServices, MarkIdentified, overloaded_response, plain_text};
 pub use listener::Listener;

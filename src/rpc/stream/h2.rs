@@ -7,6 +7,7 @@
 use std::io::{self, IoSlice};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use http::{HeaderMap, HeaderValue};
@@ -14,14 +15,19 @@ use http::{HeaderMap, HeaderValue};
 use super::segment::Segment;
 use super::traits::ClientGone;
 use crate::http2::{Activity, Connection, ConnectionError, Reason, Request, RequestHeaders, Settings, StreamId};
+use crate::metrics::Rejection;
 use crate::net::stream::Socket;
 use crate::rpc::budget::{Budget, Reservation};
+use crate::rpc::intake::Intake;
 
 /// Most slices in one vectored write.
 const MAX_IO_SLICES: usize = 64;
 
 /// The streams of a connection.
-pub struct Streams(Mutex<State>);
+pub struct Streams {
+    state: Mutex<State>,
+    intake: Arc<Intake>,
+}
 
 struct State {
     http2: Connection<Reservation>,
@@ -56,13 +62,13 @@ impl State {
 impl Streams {
     /// Creates the state of a new connection. Request bytes that no handler has read are charged to
     /// `unread`.
-    pub fn new(settings: Settings, unread: &Arc<Budget>) -> Arc<Streams> {
+    pub fn new(settings: Settings, unread: &Arc<Budget>, intake: Arc<Intake>) -> Arc<Streams> {
         let (http2, untaken) = (Connection::new(settings), unread.charge(0));
-        Arc::new(Streams(Mutex::new(State { http2, connection_task: None, is_polling: false, untaken })))
+        Arc::new(Streams { state: Mutex::new(State { http2, connection_task: None, is_polling: false, untaken }), intake })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("lock poisoned")
+        self.state.lock().expect("lock poisoned")
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Connection<Reservation>) -> T) -> T {
@@ -75,8 +81,9 @@ impl Streams {
 
     /// Starts a turn of the connection task. Wake-ups are suppressed until
     /// [`Streams::finish_turn`].
-    pub fn start_turn(&self, cx: &Context<'_>) {
+    pub fn start_turn(&self, now: Duration, cx: &Context<'_>) {
         let mut state = self.lock();
+        state.http2.set_time(now);
         state.is_polling = true;
         if !state.connection_task.as_ref().is_some_and(|connection_task| connection_task.will_wake(cx.waker())) {
             state.connection_task = Some(cx.waker().clone());
@@ -93,6 +100,7 @@ impl Streams {
         state.release_consumed();
         let growth = state.http2.unconsumed_bytes().saturating_sub(state.untaken.bytes());
         if growth > 0 && !state.untaken.grow(growth) {
+            Rejection::UnreadInput.record();
             return Poll::Ready(Err(io::Error::other("unread requests exceed the memory budget")));
         }
         let sent = state.send(socket, cx);
@@ -162,6 +170,12 @@ impl Streams {
         self.lock().http2.byte_totals()
     }
 
+    /// Returns the total bytes written, and the result of [`Connection::probe_stall`].
+    pub fn probe_stall(&self, is_socket_full: bool, min_bytes: u64) -> (u64, bool) {
+        let http2 = &mut self.lock().http2;
+        (http2.byte_totals().0, http2.probe_stall(is_socket_full, min_bytes))
+    }
+
     /// Marks the connection as closed, which wakes the handlers of all its streams.
     pub fn end(&self) {
         self.lock().http2.close();
@@ -198,11 +212,18 @@ impl Drop for StreamRef {
 pub struct RequestBody(StreamRef);
 
 impl RequestBody {
-    /// Returns the bytes received so far, or `None` at the end of the body. Reading reopens the
-    /// flow-control window.
-    pub fn poll(&mut self, cx: &Context<'_>) -> Poll<Option<Result<Bytes, ClientGone>>> {
+    /// Returns the bytes received so far, or `None` at the end of the body. If there are none, the
+    /// client is allowed to send up to `window` bytes.
+    pub fn poll(&mut self, window: usize, cx: &Context<'_>) -> Poll<Option<Result<Bytes, ClientGone>>> {
         let StreamRef { streams, id } = &self.0;
-        streams.change(|http2| http2.poll_body(*id, cx)).map(|body| body.map(|bytes| bytes.map_err(|_| ClientGone)))
+        streams
+            .change(|http2| http2.poll_body_within(*id, window, cx))
+            .map(|body| body.map(|bytes| bytes.map_err(|_| ClientGone)))
+    }
+
+    /// The connection's access to the queue of large requests.
+    pub fn intake(&self) -> &Arc<Intake> {
+        &self.0.streams.intake
     }
 }
 

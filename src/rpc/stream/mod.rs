@@ -11,7 +11,6 @@ mod sender;
 mod traits;
 
 pub(super) use h2::{RequestBody, ResponseWriter, Streams, header_map};
-pub(crate) use requests::OVERLOADED;
 pub use requests::RequestStream;
 pub(super) use requests::{CallError, Incoming};
 pub(super) use responses::ResponseQueue;

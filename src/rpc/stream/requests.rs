@@ -3,21 +3,18 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 
 use super::h2::RequestBody;
 use super::traits::{ClientGone, Inbound, MessageObserver, missing_request};
-use crate::grpc::frame::Reader;
+use crate::grpc::frame::{Payload, Reader};
 use crate::grpc::{Code, Status};
+use crate::metrics::Rejection;
 use crate::rpc::budget::{Budget, Reservation};
+use crate::rpc::intake::{Admission, STREAM_WINDOW, reject};
 use crate::rpc::route::MethodId;
-
-/// The status of a request that exceeds a memory budget. Code and text are etcd's, because clients
-/// match on them to decide whether to retry.
-pub const OVERLOADED: Status =
-    Status { code: Code::Unknown, message: std::borrow::Cow::Borrowed("etcdserver: too many requests") };
 
 /// Why a call ended without a response.
 pub enum CallError {
@@ -54,7 +51,7 @@ pub struct RequestStream {
     observer: Arc<dyn MessageObserver>,
     method: MethodId,
     /// Covers the message returned by [`RequestStream::first`].
-    first: Option<Reservation>,
+    first: Option<(Reservation, Option<Box<Admission>>)>,
 }
 
 impl RequestStream {
@@ -78,7 +75,7 @@ impl RequestStream {
 
     async fn next_retained(&mut self) -> Option<Result<Bytes, Status>> {
         let message = self.incoming.next().await;
-        self.first = Some(self.incoming.held.take());
+        self.first = Some((self.incoming.held.take(), self.incoming.large.take()));
         self.report_message(message)
     }
 
@@ -105,11 +102,16 @@ impl Inbound for RequestStream {
     }
 }
 
-/// Splits a request body into messages and charges them to the request budget.
+/// Splits a request body into messages. A small message is charged to the request budget as it
+/// arrives. A large one gets flow-control window only once its whole length is reserved.
 pub struct Incoming {
     body: RequestBody,
     reader: Reader,
     held: Reservation,
+    /// Covers the current message if it is large.
+    large: Option<Box<Admission>>,
+    /// A compressed message that has arrived, and waits for the memory to be decompressed.
+    compressed: Option<Box<Bytes>>,
     /// The code for a stream that ends inside a message. grpc-go uses different codes for unary and
     /// streaming calls.
     truncated_code: Code,
@@ -117,39 +119,109 @@ pub struct Incoming {
 
 impl Incoming {
     pub fn new(reader: Reader, body: RequestBody, budget: &Arc<Budget>, truncated_code: Code) -> Incoming {
-        Incoming { body, reader, held: budget.charge(0), truncated_code }
+        Incoming { body, reader, held: budget.charge(0), large: None, compressed: None, truncated_code }
     }
 
     /// Returns the next message, or `None` at the end of the body.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
+    pub fn next(&mut self) -> impl Future<Output = Result<Option<Bytes>, CallError>> {
+        poll_fn(|cx| self.poll_next(cx))
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, CallError>> {
         loop {
-            if let Some(message) = self.reader.next_message()? {
-                // A decompressed message is larger than the bytes charged for it so far.
-                let more = message.len().saturating_sub(self.held.bytes());
-                if more > 0 && !self.held.grow(more) {
-                    return Err(OVERLOADED.into());
-                }
-                return Ok(Some(message));
+            if self.compressed.is_some() {
+                return Poll::Ready(Ok(Some(ready!(self.poll_decompress(cx))?)));
             }
-            match poll_fn(|cx| self.body.poll(cx)).await {
-                Some(Ok(bytes)) => self.take(bytes)?,
-                Some(Err(_)) => return Err(CallError::ClientGone),
-                None if self.reader.may_end() => return Ok(None),
-                None => return Err(Status::new(self.truncated_code, "unexpected EOF").into()),
+            match self.reader.next_payload()? {
+                Some(Payload { compressed: false, bytes }) => {
+                    if let Some(large) = &mut self.large {
+                        large.shrink_to(bytes.len());
+                    }
+                    return Poll::Ready(Ok(Some(bytes)));
+                }
+                Some(Payload { compressed: true, bytes }) => {
+                    if let Some(large) = &mut self.large {
+                        large.shrink_to(usize::MAX);
+                    }
+                    self.compressed = Some(Box::new(bytes));
+                    continue;
+                }
+                None => {}
+            }
+            let window = self.window(cx)?;
+            match self.body.poll(window, cx) {
+                Poll::Ready(Some(Ok(bytes))) => self.take(bytes)?,
+                Poll::Ready(Some(Err(ClientGone))) => return Poll::Ready(Err(CallError::ClientGone)),
+                Poll::Ready(None) if self.reader.may_end() => return Poll::Ready(Ok(None)),
+                Poll::Ready(None) => return Poll::Ready(Err(Status::new(self.truncated_code, "unexpected EOF").into())),
+                Poll::Pending => {
+                    if let Some(large) = &mut self.large {
+                        large.check_arrival(cx)?;
+                    }
+                    return Poll::Pending;
+                }
             }
         }
     }
 
-    fn take(&mut self, bytes: Bytes) -> Result<(), CallError> {
-        if !self.held.grow(bytes.len()) {
-            return Err(OVERLOADED.into());
+    /// The bytes that the client may send next: none while a large message waits for admission,
+    /// and then all the rest of it.
+    fn window(&mut self, cx: &mut Context<'_>) -> Result<usize, Status> {
+        let Some(message) = self.reader.partial().filter(|message| message.length > STREAM_WINDOW) else {
+            return Ok(STREAM_WINDOW);
+        };
+        let large = match &mut self.large {
+            Some(large) => large,
+            None => {
+                self.held.shrink_to(0);
+                self.large.insert(self.body.intake().enqueue(message.max_decoded, message.received)?)
+            }
+        };
+        if large.poll_admitted(cx)?.is_pending() {
+            return Ok(0);
+        }
+        self.reader.allocate();
+        Ok((message.length - message.received).max(STREAM_WINDOW))
+    }
+
+    fn take(&mut self, bytes: Bytes) -> Result<(), Status> {
+        match &mut self.large {
+            Some(large) => large.receive(bytes.len())?,
+            None if self.held.grow(bytes.len()) => {}
+            None => return Err(reject(Rejection::RequestMemory)),
         }
         self.reader.push(bytes);
         Ok(())
     }
 
-    /// Releases the reservation for the messages that were returned.
+    /// Decompresses the message in `compressed`. Its size is known only afterwards, so a large
+    /// result that is not admitted at once is dropped, and computed again after the wait.
+    #[cold]
+    fn poll_decompress(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
+        if let Some(large) = &mut self.large {
+            ready!(large.poll_admitted(cx))?;
+        }
+        let payload = self.compressed.as_ref().expect("checked by the caller");
+        let message = self.reader.decompress(payload)?;
+        match &mut self.large {
+            Some(large) if large.reserved() >= message.len() => large.shrink_to(message.len()),
+            _ if message.len() > STREAM_WINDOW => {
+                // Waiting while holding a reservation could deadlock.
+                self.large = None;
+                self.held.shrink_to(self.reader.held());
+                let large = self.large.insert(self.body.intake().enqueue(message.len(), payload.len())?);
+                ready!(large.poll_admitted(cx))?;
+            }
+            _ if self.held.grow(message.len().saturating_sub(self.held.bytes())) => {}
+            _ => return Poll::Ready(Err(reject(Rejection::RequestMemory))),
+        }
+        self.compressed = None;
+        Poll::Ready(Ok(message))
+    }
+
+    /// Releases the reservations for the messages that were returned.
     fn release_consumed(&mut self) {
-        self.held.shrink_to(self.reader.held());
+        self.large = None;
+        self.held.resize(self.reader.held());
     }
 }

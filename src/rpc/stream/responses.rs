@@ -68,7 +68,7 @@ impl ResponseSender {
     /// Waits like [`ResponseSender::ready`], then reserves `bytes` for a message that is about to
     /// be built. Also returns the size to aim for, which is smaller while memory is scarce.
     pub async fn reserve(&mut self, bytes: usize) -> Result<(Reservation, usize), ClientGone> {
-        self.ready().await?;
+        poll_fn(|cx| self.poll_ready_for_bulk(cx)).await?;
         Ok(self.charge(bytes))
     }
 
@@ -86,6 +86,13 @@ impl ResponseSender {
 impl Outbound for ResponseSender {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
         ResponseSender::poll_ready(self, cx)
+    }
+
+    fn poll_ready_for_bulk(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
+        if self.queue.poll_closed(cx).is_ready() {
+            return Poll::Ready(Err(ClientGone));
+        }
+        self.capacity.poll_for(usize::MAX, cx).map(Ok)
     }
 
     fn send(&mut self, parts: Vec<Bytes>) -> Result<(), ClientGone> {

@@ -37,6 +37,12 @@ pub trait Outbound {
     /// Ready when one message may be sent.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>>;
 
+    /// Like [`Outbound::poll_ready`], before a message that needs much new memory, such as rows read
+    /// from the disk. It also waits while memory is scarce.
+    fn poll_ready_for_bulk(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
+        self.poll_ready(cx)
+    }
+
     /// Sends the concatenation of `parts` as one message. Call it at most once after each
     /// successful [`Outbound::poll_ready`].
     ///
@@ -74,7 +80,7 @@ pub async fn send(responses: &mut impl Outbound, message: Bytes) -> Result<(), C
 
 /// Waits until the client can take a message, then calls [`Outbound::reserve_message`].
 pub async fn reserve(responses: &mut impl Outbound, bytes: usize) -> Result<(Option<Reservation>, usize), ClientGone> {
-    poll_fn(|cx| responses.poll_ready(cx)).await?;
+    poll_fn(|cx| responses.poll_ready_for_bulk(cx)).await?;
     Ok(responses.reserve_message(bytes))
 }
 

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 
 use super::errors;
 use super::metadata::HeaderMetadata;
-use super::requests::JsonRequests;
+use super::requests::{Framing, JsonRequests, RequestCharge};
 use super::responses::{BATCH_BYTES, Envelope, Transcoder, to_json};
 use super::routes::Route;
 use crate::api::context::RequestContext;
@@ -60,8 +60,8 @@ impl Call {
     }
 
     /// Runs the call until its first response or its failure.
-    pub async fn run(self, body: Chunks) -> Reply {
-        let requests = JsonRequests::new(body, self.route.request.clone(), &self.resources);
+    pub async fn run(self, body: Chunks, framing: Framing) -> Reply {
+        let requests = JsonRequests::new(body, framing, self.route.request.clone(), &self.resources);
         let method = self.route.method;
         if self.streams_requests() {
             return self.stream(StreamedRequests { requests, method, has_message: false, is_discarding: false }).await;
@@ -89,6 +89,7 @@ impl Call {
                 Box::pin(self.api.call_stream(method, &ctx, request, SingleResponse(&mut response))).await?;
                 UnaryResponse::Whole(response.into())
             } else {
+                let _running = self.resources.running.reserve(1).await;
                 self.api.call_unary(method, &ctx, request.take().expect("the request is taken once")).await?
             };
             let length = match &response {
@@ -206,7 +207,7 @@ impl Drop for CallReport<'_> {
 struct SingleRequest {
     message: Option<Bytes>,
     method: Rpc,
-    _reservation: Reservation,
+    _reservation: RequestCharge,
 }
 
 impl SingleRequest {
@@ -283,7 +284,12 @@ struct ResponseQueue<'a> {
 
 impl Outbound for ResponseQueue<'_> {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
-        self.capacity.poll(cx).map(Ok)
+        // Transcoding copies every message, so even one that shares its rows needs room in the pool.
+        self.capacity.poll_for(BATCH_BYTES, cx).map(Ok)
+    }
+
+    fn poll_ready_for_bulk(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
+        self.capacity.poll_for(usize::MAX, cx).map(Ok)
     }
 
     fn send(&mut self, parts: Vec<Bytes>) -> Result<(), ClientGone> {

@@ -2,39 +2,87 @@
 //!
 //! tungstenite allocates a frame's declared length as soon as it has the header, and its read buffer
 //! never shrinks. So the largest message is charged from its headers, until the connection closes.
+//! A large message is read on only once it has an [`Admission`].
 
 use std::io::{self, Cursor};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use async_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use async_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 use futures_lite::{AsyncRead, AsyncWrite};
 
+use crate::grpc::Status;
+use crate::metrics::Rejection;
 use crate::net::stream::Stream;
 use crate::rpc::budget::Reservation;
-use crate::rpc::service::BUFFER_GROWTH;
+use crate::rpc::intake::{Admission, Intake, STREAM_WINDOW, reject};
+use crate::rpc::service::{BUFFER_GROWTH, ExchangeResources};
 
-/// A connection that carries a WebSocket. A read fails with `OutOfMemory` if the budget is exhausted.
+/// The memory of a large message in multiples of its length: tungstenite's buffer, and the encoded request.
+const LARGE_COPIES: usize = BUFFER_GROWTH + 1;
+
+/// A connection that carries a WebSocket. A read fails with `OutOfMemory` if a message is rejected.
 pub struct ChargedStream {
     stream: Stream,
     meter: FrameMeter,
+    /// Covers small messages.
     held: Reservation,
+    /// Covers messages of up to `covered` bytes.
+    large: Option<Box<Admission>>,
+    covered: usize,
+    intake: Arc<Intake>,
 }
 
 impl ChargedStream {
     /// `frame_limit` is the length, in bytes, above which tungstenite rejects a frame without allocating.
-    pub fn new(stream: Stream, frame_limit: usize, held: Reservation) -> ChargedStream {
-        ChargedStream { stream, meter: FrameMeter { frame_limit, ..FrameMeter::default() }, held }
+    pub fn new(stream: Stream, frame_limit: usize, resources: &ExchangeResources) -> ChargedStream {
+        let (meter, held) = (FrameMeter { frame_limit, ..FrameMeter::default() }, resources.requests.charge(0));
+        ChargedStream { stream, meter, held, large: None, covered: 0, intake: resources.intake.clone() }
+    }
+
+    /// Charges the messages that `bytes` begin or continue.
+    fn charge(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        let before = self.meter.largest;
+        self.meter.observe(bytes);
+        let FrameMeter { frame_limit, largest, fragments, .. } = self.meter;
+        if largest <= STREAM_WINDOW {
+            let more = (BUFFER_GROWTH * largest).saturating_sub(self.held.bytes());
+            return if more == 0 || self.held.grow(more) { Ok(()) } else { Err(reject(Rejection::RequestMemory)) };
+        }
+        if largest > self.covered && self.covered < frame_limit {
+            // Waiting while holding a reservation could deadlock, so the length of a fragmented
+            // message is not reserved step by step.
+            self.large = None;
+            self.held.shrink_to(0);
+            self.covered = if fragments > 0 { frame_limit } else { largest };
+            self.large = Some(self.intake.enqueue(self.covered.saturating_mul(LARGE_COPIES), before)?);
+        }
+        let Some(large) = &mut self.large else { return Ok(()) };
+        large.receive(bytes.len())?;
+        if !self.meter.is_in_message() {
+            self.covered = largest;
+            large.shrink_to(largest.saturating_mul(LARGE_COPIES));
+        }
+        Ok(())
     }
 }
 
 impl AsyncRead for ChargedStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let count = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        self.meter.observe(&buffer[..count]);
-        let more = self.meter.largest.saturating_mul(BUFFER_GROWTH).saturating_sub(self.held.bytes());
-        Poll::Ready(if more == 0 || self.held.grow(more) { Ok(count) } else { Err(io::ErrorKind::OutOfMemory.into()) })
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let rejected = |_: Status| io::Error::from(io::ErrorKind::OutOfMemory);
+        if let Some(large) = &mut this.large {
+            ready!(large.poll_admitted(cx)).map_err(rejected)?;
+        }
+        let read = Pin::new(&mut this.stream).poll_read(cx, buffer)?;
+        match (read, &mut this.large) {
+            (Poll::Ready(count), _) => this.charge(&buffer[..count]).map_err(rejected)?,
+            (Poll::Pending, Some(large)) if this.meter.is_in_message() => large.check_arrival(cx).map_err(rejected)?,
+            (Poll::Pending, _) => {}
+        }
+        read.map(Ok)
     }
 }
 
@@ -67,6 +115,10 @@ struct FrameMeter {
 }
 
 impl FrameMeter {
+    fn is_in_message(&self) -> bool {
+        self.payload_left > 0 || self.fragments > 0
+    }
+
     fn observe(&mut self, mut bytes: &[u8]) {
         loop {
             let skipped = self.payload_left.min(bytes.len());

@@ -37,6 +37,7 @@ use crate::rpc::service::{Body, Chunks, Exchange, ExchangeResources, Payload, Pe
 use crate::server::Handle;
 use call::{Call, Reply};
 pub use metadata::HeaderMetadata;
+use requests::Framing;
 use routes::Route;
 pub use routes::route_of;
 
@@ -92,7 +93,7 @@ impl Gateway {
             Ok(self.call(route, HeaderMetadata::parse(head.headers())?, resources))
         });
         let reply = match call {
-            Ok(call) => call.run(body).await,
+            Ok(call) => call.run(body, Framing::of(head.headers())).await,
             Err(status) => Reply::Error(status),
         };
         http_response(reply)

@@ -1,21 +1,25 @@
 //! Reads the JSON objects of a request body and encodes each as a protobuf message.
 //!
-//! The text of an object is charged to the request budget as it arrives, and its decoded form
-//! before it is parsed. serde_json limits the nesting to 128 levels.
+//! The text of a small object is charged to the request budget as it arrives. A large object is
+//! read on only once it has an [`Admission`] for its greatest possible length. The decoded form is
+//! charged before it is parsed. serde_json limits the nesting to 128 levels.
 
 use std::future::poll_fn;
 use std::mem;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
+use http::{HeaderMap, header};
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 
 use crate::grpc::{Code, Status};
+use crate::metrics::Rejection;
 use crate::rpc::budget::Reservation;
+use crate::rpc::intake::{Admission, Intake, STREAM_WINDOW, reject};
 use crate::rpc::service::{BUFFER_GROWTH, Chunks, ExchangeResources};
-use crate::rpc::stream::OVERLOADED;
 
 /// Memory of a decoded object, in bytes: one B-tree node of a `DynamicMessage`.
 const OBJECT_BYTES: usize = 1024;
@@ -30,9 +34,32 @@ pub fn json_limit(message_limit: usize) -> usize {
     message_limit.saturating_add(message_limit / 2)
 }
 
+/// What the transport tells about the size of a body.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Framing {
+    /// The body has this many bytes.
+    Length(usize),
+    /// The length is unknown.
+    Chunked,
+    /// Each chunk is a WebSocket message, and a large one has been admitted already.
+    WebSocket,
+}
+
+impl Framing {
+    /// The framing of an HTTP body.
+    pub fn of(headers: &HeaderMap) -> Framing {
+        let length = headers.get(header::CONTENT_LENGTH).filter(|_| !headers.contains_key(header::TRANSFER_ENCODING));
+        length.and_then(|length| length.to_str().ok()?.parse().ok()).map_or(Framing::Chunked, Framing::Length)
+    }
+}
+
+/// Covers a request message, small or large.
+pub type RequestCharge = (Reservation, Option<Box<Admission>>);
+
 /// The request messages of one call.
 pub struct JsonRequests {
     body: Chunks,
+    framing: Framing,
     is_body_over: bool,
     descriptor: MessageDescriptor,
     message_limit: usize,
@@ -43,12 +70,16 @@ pub struct JsonRequests {
     scanner: Scanner,
     /// Covers `unread`, `object` and the message that was returned last.
     held: Reservation,
+    /// Takes the place of `held` for a large object.
+    large: Option<Box<Admission>>,
+    intake: Arc<Intake>,
 }
 
 impl JsonRequests {
-    pub fn new(body: Chunks, descriptor: MessageDescriptor, resources: &ExchangeResources) -> JsonRequests {
+    pub fn new(body: Chunks, framing: Framing, descriptor: MessageDescriptor, resources: &ExchangeResources) -> JsonRequests {
         JsonRequests {
             body,
+            framing,
             is_body_over: false,
             descriptor,
             message_limit: resources.message_limit,
@@ -56,6 +87,8 @@ impl JsonRequests {
             object: Vec::new(),
             scanner: Scanner::default(),
             held: resources.requests.charge(0),
+            large: None,
+            intake: resources.intake.clone(),
         }
     }
 
@@ -64,9 +97,10 @@ impl JsonRequests {
     ///
     /// # Errors
     /// As [`JsonRequests::poll_next`].
-    pub async fn single(mut self) -> Result<(Bytes, Reservation), Status> {
+    pub async fn single(mut self) -> Result<(Bytes, RequestCharge), Status> {
         let message = poll_fn(|cx| self.poll_next(cx)).await.unwrap_or_else(|| Ok(Bytes::new()));
         let reservation = self.held.split(message.as_ref().map_or(0, Bytes::len).min(self.held.bytes()));
+        let large = self.large.take().filter(|_| message.is_ok());
         // A client that is still sending when the connection closes may never see the response. And
         // HTTP/1.1 notices a disconnect during the call only if the body was read to its end.
         let mut left = json_limit(self.message_limit).saturating_mul(MAX_DISCARDED_REQUESTS);
@@ -74,7 +108,7 @@ impl JsonRequests {
             let Some(rest) = left.checked_sub(bytes?) else { return Err(self.too_large()) };
             left = rest;
         }
-        Ok((message?, reservation))
+        Ok((message?, (reservation, large)))
     }
 
     /// Returns the next message, or `None` at the end of the body. The message stays charged until
@@ -82,12 +116,15 @@ impl JsonRequests {
     ///
     /// # Errors
     /// `InvalidArgument` for malformed JSON, `ResourceExhausted` for a message over the size limit,
-    /// `Canceled` for an incomplete body, and [`OVERLOADED`] if the request budget is exhausted.
+    /// `Canceled` for an incomplete body, and `too many requests` if there is no memory for it.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
             if self.object.is_empty() {
                 self.unread.advance(self.unread.len() - self.unread.trim_ascii_start().len());
-                self.held.shrink_to(BUFFER_GROWTH * self.unread.len());
+                match self.large.take() {
+                    Some(_) => self.held.resize(BUFFER_GROWTH * self.unread.len()),
+                    None => self.held.shrink_to(BUFFER_GROWTH * self.unread.len()),
+                }
             }
             if !self.unread.is_empty() {
                 match self.scan().transpose() {
@@ -95,23 +132,54 @@ impl JsonRequests {
                     None => continue,
                 }
             }
-            return Poll::Ready(match ready!(self.poll_body(cx)) {
-                Some(Ok(chunk)) if self.held.grow(BUFFER_GROWTH * chunk.len()) => {
-                    self.unread = chunk;
-                    continue;
+            if self.object.len() >= STREAM_WINDOW {
+                ready!(self.poll_admitted(cx))?;
+            }
+            match self.poll_body(cx)? {
+                Poll::Ready(Some(chunk)) => self.take(chunk)?,
+                Poll::Ready(None) if self.object.is_empty() => return Poll::Ready(None),
+                Poll::Ready(None) => return Poll::Ready(Some(Err(malformed("unexpected EOF")))),
+                Poll::Pending => {
+                    if let Some(large) = &mut self.large {
+                        large.check_arrival(cx)?;
+                    }
+                    return Poll::Pending;
                 }
-                Some(Ok(_)) => Some(Err(OVERLOADED)),
-                Some(Err(status)) => Some(Err(status)),
-                None if self.object.is_empty() => None,
-                None => Some(Err(malformed("unexpected EOF"))),
-            });
+            }
         }
+    }
+
+    /// Ready when there is memory for the rest of the current object. Until then the body is not read.
+    fn poll_admitted(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        let large = match &mut self.large {
+            Some(large) => large,
+            None => {
+                let limit = json_limit(self.message_limit);
+                let longest = if let Framing::Length(length) = self.framing { length.min(limit) } else { limit };
+                self.object.shrink_to_fit();
+                self.held.shrink_to(0);
+                self.large.insert(self.intake.enqueue(longest.saturating_mul(BUFFER_GROWTH), self.object.len())?)
+            }
+        };
+        large.poll_admitted(cx)
+    }
+
+    fn take(&mut self, chunk: Bytes) -> Result<(), Status> {
+        match &mut self.large {
+            Some(large) => large.receive(chunk.len())?,
+            None if self.framing == Framing::WebSocket && chunk.len() > STREAM_WINDOW => {}
+            None if self.held.grow(BUFFER_GROWTH * chunk.len()) => {}
+            None => return Err(reject(Rejection::RequestMemory)),
+        }
+        self.unread = chunk;
+        Ok(())
     }
 
     /// Frees the buffers and drops the next chunk. Returns its length, or `None` at the end of the body.
     pub fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<usize, Status>>> {
         (self.unread, self.object) = (Bytes::new(), Vec::new());
         self.held.shrink_to(0);
+        self.large = None;
         self.poll_body(cx).map_ok(|chunk| chunk.len())
     }
 
@@ -148,7 +216,7 @@ impl JsonRequests {
         const OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
         let mut decoded_form = self.held.split(0);
         if !decoded_form.grow(mem::take(&mut self.scanner).decoded_bytes) {
-            return Err(OVERLOADED);
+            return Err(reject(Rejection::RequestMemory));
         }
         let object = mem::take(&mut self.object);
         let mut parser = serde_json::Deserializer::from_slice(&object);
@@ -159,6 +227,9 @@ impl JsonRequests {
         if encoded.len() > self.message_limit {
             let text = format!("grpc: received message larger than max ({} vs. {})", encoded.len(), self.message_limit);
             return Err(Status::new(Code::ResourceExhausted, text));
+        }
+        if let Some(large) = &mut self.large {
+            large.shrink_to(encoded.len() + self.unread.len());
         }
         Ok(encoded.into())
     }

@@ -22,7 +22,7 @@ use smol::channel;
 use super::call::{Call, Reply};
 use super::charged_stream::ChargedStream;
 use super::errors;
-use super::requests::json_limit;
+use super::requests::{Framing, json_limit};
 use crate::api::http::error;
 use crate::grpc::Status;
 use crate::net::stream::Stream;
@@ -98,15 +98,15 @@ async fn serve(stream: Stream, call: Result<Call, Status>, resources: ExchangeRe
         .max_write_buffer_size(4 * MAX_FRAME_BYTES)
         .max_message_size(Some(limit))
         .max_frame_size(Some(limit));
-    let socket = ChargedStream::new(stream, limit, resources.requests.charge(0));
+    let socket = ChargedStream::new(stream, limit, &resources);
     let (sender, mut receiver) = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await.split();
     let mut writer = Writer { sender, timers: &*timers, budget: &resources.streamed, in_message: false };
     let (requests, body) = channel::bounded(1);
     let respond = async {
         let reply = match call {
-            Ok(call) if call.streams_requests() => call.run(body.boxed()).await,
+            Ok(call) if call.streams_requests() => call.run(body.boxed(), Framing::WebSocket).await,
             // A WebSocket cannot be half-closed, so the first message is the whole body.
-            Ok(call) => call.run(body.take(1).boxed()).await,
+            Ok(call) => call.run(body.take(1).boxed(), Framing::WebSocket).await,
             Err(status) => Reply::Error(status),
         };
         writer.send_reply(reply).await

@@ -14,6 +14,7 @@ use super::Failure;
 use super::client::{Client, delete, if_created_at};
 use crate::error::Error;
 use crate::grpc::Status;
+use crate::metrics::Rejection;
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::rpc::budget::{Budget, Reservation};
@@ -82,6 +83,7 @@ impl Claims {
     /// `TooManyRequests` if the memory budget is exhausted.
     pub fn open(self: &Arc<Self>, key: Bytes, value_bytes: usize) -> Result<Claim, Error> {
         if !self.budget.has_capacity() {
+            Rejection::Locks.record();
             return Err(Error::TooManyRequests);
         }
         // The encoded transaction contains the key or its prefix five times.

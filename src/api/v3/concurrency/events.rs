@@ -9,6 +9,7 @@ use smol::lock::Semaphore;
 
 use super::client::report;
 use crate::error::Error;
+use crate::metrics::Rejection;
 use crate::mvcc::Event;
 use crate::mvcc::watch::{Delivery, NewWatch, WatchStream};
 use crate::server::Handle;
@@ -42,7 +43,10 @@ impl Events {
                 None => self.catch_up().await?,
                 Some(Delivery::Events(batch)) => return Ok(Some(batch.events)),
                 Some(Delivery::Compacted { .. }) => return Ok(None),
-                Some(Delivery::Refused { .. }) => return Err(Error::TooManyRequests),
+                Some(Delivery::Refused { .. }) => {
+                    Rejection::Watches.record();
+                    return Err(Error::TooManyRequests);
+                }
                 Some(_) => {}
             }
         }

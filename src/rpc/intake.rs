@@ -1,0 +1,286 @@
+//! Backpressure for large requests.
+//!
+//! A client may send [`STREAM_WINDOW`] bytes of a request unasked. A longer request needs an
+//! [`Admission`], which reserves its whole length at once. Until then the request gets no more
+//! flow-control window, or its socket is not read. An admitted request needs no further memory to
+//! arrive, so partly received requests cannot deadlock.
+//!
+//! Small requests have another budget and never wait here.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use event_listener::Event;
+
+use super::budget::{Budget, Reservation};
+use crate::grpc::{Code, Status};
+use crate::metrics::Rejection;
+use crate::net::BoxFuture;
+use crate::net::timers::Timers;
+
+/// Bytes of a request that a client may send before it is admitted: the initial flow-control
+/// window of an HTTP/2 stream. Each waiting request holds this much.
+pub const STREAM_WINDOW: usize = 16 * 1024;
+
+/// How often a request that waits or arrives is checked for progress.
+const TICK: Duration = Duration::from_secs(1);
+/// While others wait, an admitted request fails after this many ticks in which its connection has
+/// delivered less than [`STREAM_WINDOW`] bytes.
+const STALL_TICKS: u32 = 3;
+/// The queue counts as stuck after this many ticks without an admission.
+const STUCK_TICKS: u32 = 10;
+/// Most ticks for which an admitted request may be arriving while others wait, and for which a
+/// request waits in a queue that is stuck or out of order.
+const MAX_TICKS: u32 = 60;
+/// Number of admissions after a stall that go to the newest request. The requests that queued up
+/// behind a stalled sender have often stalled too, and each would take its full time to fail.
+const NEWEST_FIRST_ADMISSIONS: u32 = 64;
+
+/// The status of a request that exceeds a memory budget. Code and text are etcd's, because clients
+/// match on them to decide whether to retry.
+pub const OVERLOADED: Status =
+    Status { code: Code::Unknown, message: std::borrow::Cow::Borrowed("etcdserver: too many requests") };
+
+/// Counts and logs a rejection, and returns its status.
+pub fn reject(reason: Rejection) -> Status {
+    reason.record();
+    OVERLOADED
+}
+
+/// The process-wide budget for large requests, with the requests that wait for it.
+pub struct RequestQueue {
+    limit: usize,
+    state: Mutex<QueueState>,
+    is_stuck: AtomicBool,
+    /// Notified when the queue becomes stuck.
+    on_stuck: Arc<Event>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    /// Bytes reserved by admitted requests.
+    held: usize,
+    /// The size and task of each waiting request, by ticket.
+    waiting: BTreeMap<u64, (usize, Option<Waker>)>,
+    tickets: u64,
+    /// Total admissions. It wraps.
+    admissions: usize,
+    /// Remaining admissions that go to the newest request.
+    newest_first: u32,
+}
+
+impl RequestQueue {
+    /// Creates a queue that admits `limit` bytes at a time. A larger request is admitted alone.
+    pub fn new(limit: usize, on_stuck: Arc<Event>) -> Arc<RequestQueue> {
+        Arc::new(RequestQueue { limit, state: Mutex::default(), is_stuck: AtomicBool::new(false), on_stuck })
+    }
+
+    /// Whether requests have been waiting for long, while none was admitted.
+    pub fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Ordering::SeqCst)
+    }
+
+    /// Admits waiting requests in order, up to the first that does not fit.
+    fn admit(&self, state: &mut QueueState) {
+        while let Some(next) = if state.newest_first > 0 { state.waiting.last_entry() } else { state.waiting.first_entry() } {
+            if state.held > 0 && state.held.saturating_add(next.get().0) > self.limit {
+                return;
+            }
+            let (bytes, waker) = next.remove();
+            state.held += bytes;
+            state.admissions = state.admissions.wrapping_add(1);
+            state.newest_first = state.newest_first.saturating_sub(1);
+            self.is_stuck.store(false, Ordering::SeqCst);
+            waker.into_iter().for_each(Waker::wake);
+        }
+        state.newest_first = 0;
+        self.is_stuck.store(false, Ordering::SeqCst);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        self.state.lock().expect("lock poisoned")
+    }
+}
+
+/// One connection's access to the [`RequestQueue`].
+pub struct Intake {
+    queue: Arc<RequestQueue>,
+    /// Budget for what has arrived of requests that wait.
+    waiting: Arc<Budget>,
+    timers: Arc<dyn Timers>,
+    /// Total bytes of large requests received. It wraps. Progress is measured per connection,
+    /// because a client may send its streams one after another.
+    received: AtomicUsize,
+}
+
+impl Intake {
+    pub(super) fn new(queue: Arc<RequestQueue>, waiting: Arc<Budget>, timers: Arc<dyn Timers>) -> Arc<Intake> {
+        Arc::new(Intake { queue, waiting, timers, received: AtomicUsize::new(0) })
+    }
+
+    /// Asks for `bytes` for a request of which `buffered` bytes are already in memory.
+    ///
+    /// # Errors
+    /// [`OVERLOADED`] if the request must wait and too many others do.
+    pub fn enqueue(self: &Arc<Intake>, bytes: usize, buffered: usize) -> Result<Box<Admission>, Status> {
+        let mut state = self.queue.lock();
+        state.tickets += 1;
+        let ticket = state.tickets;
+        state.waiting.insert(ticket, (bytes, None));
+        self.queue.admit(&mut state);
+        let (is_waiting, seen) = (state.waiting.contains_key(&ticket), state.admissions);
+        drop(state);
+        let progress = Progress { seen, ..Progress::default() };
+        let mut admission =
+            Box::new(Admission { intake: self.clone(), ticket, bytes, buffer: self.waiting.charge(0), is_waiting, progress });
+        if !is_waiting {
+            admission.start_arrival();
+        } else if self.waiting.is_guaranteed(bytes) {
+            // The connection's guarantee covers the whole request, so a light client need not queue.
+            admission.shrink_to(0);
+            admission.buffer = self.waiting.charge(bytes);
+        } else {
+            admission.buffer(buffered)?;
+        }
+        Ok(admission)
+    }
+}
+
+/// A large request's place in the queue, and then its reservation. Both end on drop.
+pub struct Admission {
+    intake: Arc<Intake>,
+    ticket: u64,
+    /// Bytes asked of the queue.
+    bytes: usize,
+    /// Covers the bytes that are in memory without the queue's admission.
+    buffer: Reservation,
+    is_waiting: bool,
+    progress: Progress,
+}
+
+/// Watches a counter: the queue's admissions while a request waits, then its connection's bytes.
+#[derive(Default)]
+struct Progress {
+    timer: Option<BoxFuture<()>>,
+    /// The counter's value when it last advanced.
+    seen: usize,
+    ticks: u32,
+    /// Ticks since the counter last advanced.
+    idle_ticks: u32,
+}
+
+impl Progress {
+    /// Returns whether a tick has passed. If not, the task is woken at the next one.
+    fn poll_tick(&mut self, timers: &dyn Timers, cx: &mut Context<'_>) -> bool {
+        let has_passed = self.timer.get_or_insert_with(|| timers.sleep(TICK)).as_mut().poll(cx).is_ready();
+        if has_passed {
+            self.timer = None;
+        }
+        has_passed
+    }
+
+    /// Records a tick. The counter has advanced if it is at least `step` above its earlier value.
+    fn record(&mut self, counter: usize, step: usize) {
+        self.ticks += 1;
+        self.idle_ticks += 1;
+        if counter.wrapping_sub(self.seen) >= step {
+            (self.seen, self.idle_ticks) = (counter, 0);
+        }
+    }
+}
+
+impl Admission {
+    /// The bytes that are reserved for the request.
+    pub fn reserved(&self) -> usize {
+        self.buffer.bytes() + if self.is_waiting { 0 } else { self.bytes }
+    }
+
+    /// Ready once the request is admitted. May be polled again afterwards.
+    ///
+    /// # Errors
+    /// [`OVERLOADED`] if the request has waited for a minute and the queue is not advancing in order.
+    pub fn poll_admitted(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        if !self.is_waiting {
+            return Poll::Ready(Ok(()));
+        }
+        let queue = &self.intake.queue;
+        let mut state = queue.lock();
+        let Some((_, waker)) = state.waiting.get_mut(&self.ticket) else {
+            drop(state);
+            self.buffer.shrink_to(0);
+            self.start_arrival();
+            return Poll::Ready(Ok(()));
+        };
+        *waker = Some(cx.waker().clone());
+        while self.progress.poll_tick(&*self.intake.timers, cx) {
+            self.progress.record(state.admissions, 1);
+            if self.progress.idle_ticks >= STUCK_TICKS && !queue.is_stuck.swap(true, Ordering::SeqCst) {
+                queue.on_stuck.notify(usize::MAX);
+            }
+            if self.progress.ticks >= MAX_TICKS && (queue.is_stuck() || state.newest_first > 0) {
+                drop(state);
+                return Poll::Ready(Err(reject(Rejection::RequestQueue)));
+            }
+        }
+        Poll::Pending
+    }
+
+    fn start_arrival(&mut self) {
+        self.is_waiting = false;
+        self.progress = Progress { seen: self.intake.received.load(Ordering::Relaxed), ..Progress::default() };
+    }
+
+    /// Accounts for `bytes` of the request that have arrived.
+    ///
+    /// # Errors
+    /// [`OVERLOADED`] if the request is waiting and they do not fit.
+    pub fn receive(&mut self, bytes: usize) -> Result<(), Status> {
+        self.intake.received.fetch_add(bytes, Ordering::Relaxed);
+        if self.is_waiting { self.buffer(bytes) } else { Ok(()) }
+    }
+
+    fn buffer(&mut self, bytes: usize) -> Result<(), Status> {
+        if self.buffer.grow(bytes) { Ok(()) } else { Err(reject(Rejection::RequestQueue)) }
+    }
+
+    /// Call this whenever the next bytes of the request are pending. It wakes the task for the next check.
+    ///
+    /// # Errors
+    /// [`OVERLOADED`] if the client has stalled while other requests wait for its reservation.
+    pub fn check_arrival(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        while !self.is_waiting && self.bytes > 0 && self.progress.poll_tick(&*self.intake.timers, cx) {
+            self.progress.record(self.intake.received.load(Ordering::Relaxed), STREAM_WINDOW);
+            let mut state = self.intake.queue.lock();
+            if !state.waiting.is_empty() && (self.progress.idle_ticks >= STALL_TICKS || self.progress.ticks >= MAX_TICKS) {
+                state.newest_first = NEWEST_FIRST_ADMISSIONS;
+                drop(state);
+                return Err(reject(Rejection::StalledSender));
+            }
+        }
+        Ok(())
+    }
+
+    /// Call this once the request has arrived. Returns all but `bytes` of the reservation to the
+    /// queue. A request that arrived without admission leaves the queue, and its buffer stays charged.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        let mut state = self.intake.queue.lock();
+        if state.waiting.remove(&self.ticket).is_some() {
+            self.bytes = 0;
+        }
+        let surplus = self.bytes.saturating_sub(bytes);
+        state.held -= surplus;
+        self.bytes -= surplus;
+        self.intake.queue.admit(&mut state);
+        drop(state);
+        (self.is_waiting, self.progress) = (false, Progress::default());
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
