@@ -10,7 +10,8 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 
 use crate::error::Fault;
 use crate::mvcc::Rows;
-use crate::pb::etcdserverpb::{PutResponse, ResponseHeader};
+use crate::pb::etcdserverpb::response_op::Response;
+use crate::pb::etcdserverpb::{PutResponse, ResponseHeader, ResponseOp, TxnResponse};
 use crate::rpc::service::UnaryResponse;
 
 /// The tag of every response's `header`, and of `RangeStreamResponse.range_response`: field 1,
@@ -22,6 +23,12 @@ const KVS: u8 = 2 << 3 | 2;
 const MORE: u8 = 3;
 /// `RangeResponse.count`.
 const COUNT: u8 = 4;
+/// `TxnResponse.succeeded`.
+const SUCCEEDED: u8 = 2;
+/// `TxnResponse.responses`.
+const RESPONSES: u8 = 3 << 3 | 2;
+/// `ResponseOp.response_put`.
+const RESPONSE_PUT: u8 = 2 << 3 | 2;
 /// `LeaseKeepAliveResponse.ID`.
 const ID: u8 = 2;
 /// `LeaseKeepAliveResponse.TTL`.
@@ -88,6 +95,21 @@ pub fn put(response: &PutResponse) -> UnaryResponse {
     let mut short = StackMessage::new();
     short.header(header);
     UnaryResponse::Whole(Bytes::copy_from_slice(short.bytes()))
+}
+
+/// Encodes a `TxnResponse`. Each create and update of Kubernetes is a transaction with one put.
+pub fn txn(response: &TxnResponse) -> UnaryResponse {
+    let [ResponseOp { response: Some(Response::ResponsePut(put)) }] = &response.responses[..] else { return message(response) };
+    let (Some(header), Some(put_header), None) = (&response.header, &put.header, &put.prev_kv) else { return message(response) };
+    let (mut outer, mut inner) = (StackMessage::new(), StackMessage::new());
+    inner.header(put_header);
+    outer.header(header);
+    outer.number(SUCCEEDED, u64::from(response.succeeded));
+    // A header is so short that both lengths take one byte.
+    for byte in [RESPONSES, inner.length as u8 + 2, RESPONSE_PUT, inner.length as u8] {
+        outer.push(byte);
+    }
+    UnaryResponse::Whole([outer.bytes(), inner.bytes()].concat().into())
 }
 
 /// Encodes a `LeaseKeepAliveResponse`.
@@ -194,6 +216,11 @@ mod tests {
             let prev_kv = Some(KeyValue { key: "key".into(), ..KeyValue::default() });
             for response in [PutResponse { header: Some(header), prev_kv: None }, PutResponse { header: Some(header), prev_kv }] {
                 assert_eq!(whole(put(&response)), response.encode_to_vec());
+                let op = ResponseOp { response: Some(Response::ResponsePut(response)) };
+                for (succeeded, puts) in [(false, 1), (true, 0), (true, 1), (true, 2)] {
+                    let response = TxnResponse { header: Some(header), succeeded, responses: vec![op.clone(); puts] };
+                    assert_eq!(whole(txn(&response)), response.encode_to_vec());
+                }
             }
             for number in NUMBERS {
                 let response = LeaseKeepAliveResponse { header: Some(header), id: number, ttl: number };

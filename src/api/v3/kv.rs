@@ -329,7 +329,7 @@ async fn run_txn(
     metrics::observe_txn(read_only, outcome.is_ok(), api.timers.now().saturating_sub(start));
     let BudgetedResponse { mut response, held } = outcome?;
     response.header = Some(api.complete_header(response.header));
-    Ok(charge_if_large(ctx, encode::message(&response), held))
+    Ok(charge_if_large(ctx, encode::txn(&response), held))
 }
 
 /// Runs a read-only transaction, on the blocking pool if it has a `permit`.
