@@ -4,8 +4,10 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_varint, encoded_len_varint, skip_field};
+use bytes::Bytes;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encoded_len_varint, skip_field};
+
+use crate::pb::field;
 
 const KEY: u32 = 1;
 const CREATE_REVISION: u32 = 2;
@@ -83,14 +85,14 @@ impl<'a> RowFields<'a> {
 /// Encodes a row (or, with the zeros of a tombstone, the key alone). Field order and omitted zeros are those of etcd's encoder, so
 /// that equal stores have equal hashes.
 pub fn encode_row(fields: &RowFields<'_>) -> Bytes {
-    let mut row = BytesMut::with_capacity(encoded_len(fields));
+    let mut row = Vec::with_capacity(encoded_len(fields));
     put_bytes(&mut row, KEY, fields.key);
     put_number(&mut row, CREATE_REVISION, fields.create_revision);
     put_number(&mut row, MOD_REVISION, fields.mod_revision);
     put_number(&mut row, VERSION, fields.version);
     put_bytes(&mut row, VALUE, fields.value);
     put_number(&mut row, LEASE, fields.lease);
-    row.freeze()
+    row.into()
 }
 
 /// Encodes the `kv` of a delete event: the key and the revision that deleted it.
@@ -127,18 +129,16 @@ fn encoded_len(fields: &RowFields<'_>) -> usize {
         + number(fields.lease)
 }
 
-fn put_bytes(row: &mut BytesMut, tag: u32, bytes: &[u8]) {
+fn put_bytes(row: &mut Vec<u8>, tag: u32, bytes: &[u8]) {
     if !bytes.is_empty() {
-        row.put_u8((tag << 3 | WireType::LengthDelimited as u32) as u8);
-        encode_varint(bytes.len() as u64, row);
-        row.put_slice(bytes);
+        field::put_length(row, tag, bytes.len());
+        row.extend_from_slice(bytes);
     }
 }
 
-fn put_number(row: &mut BytesMut, tag: u32, number: i64) {
+fn put_number(row: &mut Vec<u8>, tag: u32, number: i64) {
     if number != 0 {
-        row.put_u8((tag << 3 | WireType::Varint as u32) as u8);
-        encode_varint(number.cast_unsigned(), row);
+        field::put_number(row, tag, number.cast_unsigned());
     }
 }
 

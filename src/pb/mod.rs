@@ -1,6 +1,8 @@
 //! etcd's protobuf messages, generated from the `.proto` files in this directory. This module has
 //! no dependencies within the crate, so any module may use it.
 
+pub(crate) mod field;
+
 /// The encoded `FileDescriptorSet` of all messages, without source info.
 pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::encoding::{WireType, encoded_len_varint, message};
+use prost::encoding::{encoded_len_varint, message};
 
 use crate::mvcc::watch::EventBatch;
 use crate::mvcc::{Event, EventKind};
 use crate::pb::etcdserverpb::ResponseHeader;
+use crate::pb::field::{put_length, put_number};
 
 /// Field numbers of `mvccpb.Event` and `WatchResponse`. All are below 16, so each tag takes one
 /// byte.
@@ -113,10 +114,10 @@ impl Preamble<'_> {
     fn put(&self, parts: &mut Parts) {
         parts.copied.extend_from_slice(self.header);
         if self.watch_id != 0 {
-            parts.put_number(WATCH_ID, self.watch_id.cast_unsigned());
+            put_number(&mut parts.copied, WATCH_ID, self.watch_id.cast_unsigned());
         }
         if self.fragment {
-            parts.put_number(FRAGMENT, 1);
+            put_number(&mut parts.copied, FRAGMENT, 1);
         }
     }
 }
@@ -148,14 +149,14 @@ impl<'a> EncodedEvent<'a> {
     }
 
     fn put(&self, parts: &mut Parts) {
-        parts.put_field(EVENTS, self.body_len());
+        put_length(&mut parts.copied, EVENTS, self.body_len());
         if self.is_delete {
-            parts.put_number(TYPE, 1);
+            put_number(&mut parts.copied, TYPE, 1);
         }
-        parts.put_field(KV, self.kv.len());
+        put_length(&mut parts.copied, KV, self.kv.len());
         parts.put_row(self.kv);
         if let Some(row) = self.prev_kv {
-            parts.put_field(PREV_KV, row.len());
+            put_length(&mut parts.copied, PREV_KV, row.len());
             parts.put_row(row);
         }
     }
@@ -175,24 +176,6 @@ struct Parts {
 }
 
 impl Parts {
-    fn put_number(&mut self, tag: u32, value: u64) {
-        self.put_tagged(tag, WireType::Varint, value);
-    }
-
-    fn put_field(&mut self, tag: u32, len: usize) {
-        self.put_tagged(tag, WireType::LengthDelimited, len as u64);
-    }
-
-    /// Writes a one-byte tag and a varint. prost's functions append each byte as a slice, which costs several times more.
-    fn put_tagged(&mut self, tag: u32, wire_type: WireType, mut value: u64) {
-        self.copied.push((tag << 3) as u8 | wire_type as u8);
-        while value >= 0x80 {
-            self.copied.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.copied.push(value as u8);
-    }
-
     fn put_row(&mut self, row: &Bytes) {
         if row.len() < LARGE_ROW {
             self.copied.extend_from_slice(row);

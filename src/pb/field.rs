@@ -1,0 +1,27 @@
+//! Appends protobuf fields to a vector, for the hand-written encoders of rows and events.
+//!
+//! prost's functions append each byte as a slice, which takes several times more instructions. Field numbers must be below
+//! 16, so that a tag takes one byte.
+
+use prost::encoding::WireType;
+
+/// Appends a varint field.
+pub(crate) fn put_number(buf: &mut Vec<u8>, field: u32, number: u64) {
+    put_tagged(buf, field, WireType::Varint, number);
+}
+
+/// Appends the tag and length of a length-delimited field. The caller appends its `len` bytes.
+pub(crate) fn put_length(buf: &mut Vec<u8>, field: u32, len: usize) {
+    put_tagged(buf, field, WireType::LengthDelimited, len as u64);
+}
+
+#[inline]
+fn put_tagged(buf: &mut Vec<u8>, field: u32, wire_type: WireType, mut value: u64) {
+    debug_assert!(field < 16, "the tag of field {field} takes two bytes");
+    buf.push((field << 3) as u8 | wire_type as u8);
+    while value >= 0x80 {
+        buf.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    buf.push(value as u8);
+}
