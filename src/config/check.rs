@@ -183,6 +183,7 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         },
         unsafe_no_fsync: raw.unsafe_no_fsync.unwrap_or(false),
         relaxed: relaxed(&raw, notices)?,
+        wal_page_size: wal_page_size(raw.wal_page_size.unwrap_or(0))?,
         max_learners: size("max-learners", raw.max_learners.map_or(1, |n| u64::try_from(n).unwrap_or(0)))?,
         name,
         log,
@@ -427,6 +428,12 @@ fn warn_unsafe_flags(raw: &RawArgs, notices: &mut Vec<Notice>) {
     if raw.unsafe_no_fsync == Some(true) {
         notices.push(Notice::warn("--unsafe-no-fsync: writes are acknowledged before they are on disk; a power cut loses them"));
     }
+}
+
+fn wal_page_size(bytes: u64) -> Result<u32, String> {
+    let is_valid = |bytes: &u32| *bytes == 0 || bytes.is_power_of_two() && (4096..=65536).contains(bytes);
+    let size = u32::try_from(bytes).ok().filter(is_valid);
+    size.ok_or_else(|| format!("--wal-page-size must be 0 or a power of two from 4096 to 65536 (set to {bytes})"))
 }
 
 fn relaxed(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Relaxed>, String> {

@@ -308,6 +308,8 @@ pub struct Config {
     pub max_learners: usize,
     /// Relaxed durability. With `None`, every write is synced before it is acknowledged.
     pub relaxed: Option<Relaxed>,
+    /// `--wal-page-size` in bytes: 0, or a power of two from 4096 to 65536.
+    pub wal_page_size: u32,
     /// Tokens and password hashing.
     pub auth: Auth,
     /// `--enable-grpc-gateway`

@@ -301,6 +301,9 @@ flags! {
     "Memory (not in etcd)" {
         "memory-limit" memory_limit: i64 = "0", "memory use in bytes at which writes are rejected. The memory budgets for client requests and responses scale with it. 0 means half of the machine's or container's memory (at most 512 MiB for a 32-bit binary); a negative value disables the limit. The minimum is 201326592 (192 MiB).";
     }
+    "Flash storage (not in etcd)" {
+        "wal-page-size" wal_page_size: u64 = "0", "size of the disk's flash page in bytes, usually 16384. If set, no two WAL syncs share a page, so a power cut that destroys the page being written loses no acknowledged write. Increases flash wear. 0 packs syncs into 512-byte sectors.";
+    }
     "Relaxed durability (not in etcd)" {
         "relaxed-prefixes" relaxed_prefixes: List = "", "comma-separated key prefixes whose writes are acknowledged before they are synced to disk. A power cut may lose the most recent of these writes, but no others. Reduces flash wear from node leases, leader election and events. Empty disables relaxed durability.";
         "relaxed-leases" relaxed_leases: bool = "false", "also use relaxed durability for granting leases, and for revoking leases that hold only relaxed keys. Requires --relaxed-prefixes.";
