@@ -71,8 +71,16 @@ fn write_back(file: &File, at: usize, len: usize) -> io::Result<()> {
     match unsafe { libc::sync_file_range(file.as_raw_fd(), at as i64, len as i64, all) } {
         0 => Ok(()),
         _ => match io::Error::last_os_error() {
-            // The file system does not support it, so the final sync does all the work.
-            error if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EINVAL | libc::ESPIPE)) => Ok(()),
+            // The call is advisory. If the file system lacks it or a sandbox denies it, the final sync
+            // does all the work.
+            error
+                if matches!(
+                    error.raw_os_error(),
+                    Some(libc::ENOSYS | libc::EPERM | libc::EINVAL | libc::ESPIPE | libc::EOPNOTSUPP)
+                ) =>
+            {
+                Ok(())
+            }
             error => Err(error),
         },
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -119,9 +119,11 @@ impl Schedule {
     /// postpone backups forever nor rotate the old ones out.
     fn resume(&self) -> Result<Duration, Fault> {
         let Some(newest) = self.directory.scan()?.pop() else { return Ok(Duration::ZERO) };
-        let modified = fs::metadata(&newest.path).and_then(|metadata| metadata.modified());
+        let modified = crate::host::modified_time(&newest.path);
         // A backup from the future means that the clock is not set yet, and its age is unknown.
-        let Some(age) = modified.ok().and_then(|modified| modified.elapsed().ok()) else { return Ok(FIRST_RETRY * 10) };
+        let Some(age) = modified.ok().and_then(|modified| crate::host::system_time().duration_since(modified).ok()) else {
+            return Ok(FIRST_RETRY * 10);
+        };
         BACKUPS.succeeded(newest.revision, age);
         Ok(self.settings.interval.saturating_sub(age))
     }
@@ -169,7 +171,7 @@ impl Schedule {
         let view = self.reading_store(|| self.view())?;
         let revision = view.keyspace.revision();
         let mut stream = SnapshotStream::start(view, ())?;
-        let path = self.directory.next_path(newest, SystemTime::now(), revision);
+        let path = self.directory.next_path(newest, crate::host::system_time(), revision);
         let unwritable = |error| Fault::io("write", &path, &error);
         let shares_disk = device(parent(&path)).is_some_and(|device| self.data_devices.contains(&device));
         let mut encoder = GzEncoder::new(PendingFile::create(&path)?, Compression::fast());
