@@ -80,6 +80,11 @@ pub trait Disk: Send + Sync {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Bytes that an unprivileged process may still write on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// A value that changes when the machine boots, and so tells a killed process from a power cut.
+    /// `None` if it is unknown.
+    fn boot_id(&self) -> Option<u128> {
+        None
+    }
 }
 
 /// An open file.
@@ -106,6 +111,17 @@ pub trait File: Send {
     fn len(&self) -> io::Result<u64>;
     /// Truncates the file, or extends it with a hole, to `len` bytes.
     fn set_len(&self, len: u64) -> io::Result<()>;
+    /// Attaches a note to the file's inode, if that costs no extra write to the device. The note
+    /// survives the process, and is never synced.
+    fn set_note(&self, _note: u128) {}
+    /// The last value of [`File::set_note`], if it was kept.
+    fn note(&self) -> Option<u128> {
+        None
+    }
+    /// Evicts the file's clean pages from the page cache, so that reads return what the disk holds.
+    fn drop_cache(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// 2026-05-01 as Unix time: a date that is certainly in the past. A wall clock that reads less has

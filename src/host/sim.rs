@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::{Clock, Host, Random};
 
+pub use content::FlashPages;
 pub use disk::{Counts, SimDisk};
 
 /// Random numbers from a seed (SplitMix64).

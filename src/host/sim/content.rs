@@ -1,7 +1,9 @@
 //! The contents of a simulated file: as readers see them, and as the disk holds them.
 
+use std::collections::BTreeSet;
+
 use super::SimRandom;
-use crate::host::SECTOR;
+use crate::host::{Random, SECTOR};
 
 #[derive(Clone, Default)]
 pub(super) struct Content {
@@ -9,6 +11,18 @@ pub(super) struct Content {
     pub durable: Vec<u8>,
     /// Unsynced changes, in order.
     pub dirty: Vec<Dirty>,
+    /// The contents at the last rename, which a destroyed flash page may revert to.
+    pub stale: Vec<u8>,
+    pub note: Option<u128>,
+}
+
+/// The geometry of the flash pages under every file.
+#[derive(Clone, Copy, Debug)]
+pub struct FlashPages {
+    /// The page size in bytes.
+    pub size: usize,
+    /// How far a file starts from the start of a page, in bytes.
+    pub shift: usize,
 }
 
 #[derive(Clone)]
@@ -61,6 +75,29 @@ impl Content {
         let live = self.live.clone();
         self.lose(random);
         self.live = live;
+    }
+
+    /// Simulates a power cut that may also destroy each flash page with an unsynced write. The page
+    /// then holds noise, zeros, ones or stale contents.
+    pub(super) fn lose_pages(&mut self, FlashPages { size, shift }: FlashPages, random: &SimRandom) {
+        let pages = |dirty: &Dirty| match dirty {
+            Dirty::Write(at, data) => (at + shift) / size..(at + shift + data.len()).div_ceil(size),
+            Dirty::SetLen(_) => 0..0,
+        };
+        let written: BTreeSet<usize> = self.dirty.iter().flat_map(pages).collect();
+        self.lose(random);
+        for page in written.into_iter().filter(|_| random.below(3) > 0) {
+            let kind = random.below(4);
+            for at in (page * size).saturating_sub(shift)..((page + 1) * size - shift).min(self.durable.len()) {
+                self.durable[at] = match kind {
+                    0 => random.next_u64().to_le_bytes()[0],
+                    1 => 0,
+                    2 => 0xff,
+                    _ => self.stale.get(at).copied().unwrap_or(0),
+                };
+            }
+        }
+        self.live = self.durable.clone();
     }
 
     /// Simulates a power cut. Each sector of each unsynced write is kept, lost or torn.

@@ -1,11 +1,12 @@
-//! A simulated disk that can lose, reorder and tear unsynced writes, fail syncs, fill up and stall.
+//! A simulated disk that can lose, reorder and tear unsynced writes, destroy flash pages, fail syncs,
+//! fill up and stall.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-use super::content::{Content, Dirty, put};
+use super::content::{Content, Dirty, FlashPages, put};
 use super::{SimRandom, lock};
 use crate::host::{Disk, File, suits_direct};
 
@@ -52,6 +53,9 @@ struct State {
     refuses_writes: bool,
     /// Whether direct writes are supported.
     direct: bool,
+    /// If set, a power cut may destroy the pages being written.
+    flash_pages: Option<FlashPages>,
+    power_cuts: u64,
     changes_until_crash: Option<u64>,
     /// Number of changes until one fails.
     changes_until_failure: Option<u64>,
@@ -174,6 +178,8 @@ impl SimDisk {
             capacity: None,
             refuses_writes: false,
             direct: seed % 2 == 1,
+            flash_pages: None,
+            power_cuts: 0,
             changes_until_crash: None,
             changes_until_failure: None,
             changes_until_full: None,
@@ -208,6 +214,12 @@ impl SimDisk {
     /// Enables or disables direct writes.
     pub fn set_direct(&self, direct: bool) {
         self.state().direct = direct;
+    }
+
+    /// Lets a power cut destroy the whole flash pages that have unsynced writes, including their synced
+    /// contents. With `None`, it harms only the sectors being written.
+    pub fn set_flash_pages(&self, pages: Option<FlashPages>) {
+        self.state().flash_pages = pages;
     }
 
     /// While set, every write and file creation fails with `StorageFull`, as on a full
@@ -262,7 +274,15 @@ impl SimDisk {
                 state.durable.apply(change);
             }
         }
-        state.files.iter_mut().for_each(|file| file.lose(&random));
+        let pages = state.flash_pages;
+        for file in &mut state.files {
+            match pages {
+                Some(pages) => file.lose_pages(pages, &random),
+                None => file.lose(&random),
+            }
+            file.note = None;
+        }
+        state.power_cuts += 1;
         let Tree { dirs, files } = &mut state.durable;
         files.retain(|path, _| path.parent().is_some_and(|dir| dirs.contains(dir)));
         state.live = state.durable.clone();
@@ -309,7 +329,7 @@ impl SimDisk {
     /// Durably replaces or creates a file, bypassing counts and faults.
     pub fn set_bytes(&self, path: &Path, bytes: Vec<u8>) {
         let mut state = self.state();
-        let content = Content { durable: bytes.clone(), live: bytes, dirty: Vec::new() };
+        let content = Content { durable: bytes.clone(), live: bytes, ..Content::default() };
         if let Ok(file) = state.live.file(path) {
             state.files[file] = content;
             return;
@@ -412,7 +432,10 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.live.file(from)?;
+        let file = state.live.file(from)?;
+        if state.flash_pages.is_some() {
+            state.files[file].stale = state.files[file].durable.clone();
+        }
         state.change_tree(Change::Rename(from.to_path_buf(), to.to_path_buf()))
     }
 
@@ -442,6 +465,10 @@ impl Disk for SimDisk {
         let state = self.state();
         state.alive()?;
         Ok(state.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used())))
+    }
+
+    fn boot_id(&self) -> Option<u128> {
+        Some(self.state().power_cuts.into())
     }
 }
 
@@ -557,6 +584,24 @@ impl File for SimFile {
             return state.alive();
         }
         self.sync(&mut state, Content::sync)
+    }
+
+    fn set_note(&self, note: u128) {
+        if let Ok(mut state) = self.state() {
+            state.files[self.file].note = Some(note);
+        }
+    }
+
+    fn note(&self) -> Option<u128> {
+        self.state().ok()?.files[self.file].note
+    }
+
+    fn drop_cache(&self) -> io::Result<()> {
+        let content = &mut self.state()?.files[self.file];
+        if content.dirty.is_empty() {
+            content.live = content.durable.clone();
+        }
+        Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
