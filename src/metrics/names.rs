@@ -14,6 +14,8 @@ pub static WAL_FSYNC: Histogram = Histogram::new(Scale::seconds(1000, 14));
 pub static WAL_WRITE: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Bytes written to the WAL, padding included.
 pub static WAL_BYTES: Counter = Counter::new();
+/// 1 if startup found that the end of the WAL may have been lost.
+pub static WAL_TAIL_SUSPECT: Gauge = Gauge::new();
 /// Latency of checkpoint commits to LMDB.
 pub static BACKEND_COMMIT: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Write statistics for the last 24 hours.
@@ -197,6 +199,11 @@ fn disk(text: &mut Text) {
     text.histogram("etcd_disk_wal_fsync_duration_seconds", "Latency of WAL syncs.", &WAL_FSYNC);
     text.histogram("etcd_disk_wal_write_duration_seconds", "Latency of WAL writes, excluding the sync.", &WAL_WRITE);
     text.value("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", WAL_BYTES.get() as f64);
+    text.gauge(
+        "bramble_wal_tail_suspect",
+        "1 if a power cut or disk fault before this start may have destroyed the last writes in the WAL, else 0.",
+        &WAL_TAIL_SUSPECT,
+    );
     text.histogram("etcd_disk_backend_commit_duration_seconds", "Latency of checkpoint commits to the backend.", &BACKEND_COMMIT);
     text.histogram("etcd_disk_backend_defrag_duration_seconds", "Time taken to defragment the backend.", &DEFRAG);
     text.gauge("etcd_disk_defrag_inflight", "1 while the backend is being defragmented, else 0.", &DEFRAGS_INFLIGHT);

@@ -2,7 +2,8 @@
 //! startup.
 //!
 //! The WAL assumes this of the disk: a synced write persists; an unsynced write may be lost,
-//! reordered or torn within its own sectors, and affects no others; a rename is atomic.
+//! reordered or torn; a rename is atomic. A power cut may also destroy the flash pages being written,
+//! and the synced frames in them. `page_loss.rs` bounds that loss, and format 3 avoids it.
 //!
 //! Invariants:
 //!
@@ -13,14 +14,17 @@
 //!   at a new sector.
 //! - Frames overwrite space that was already written and synced. An append therefore allocates
 //!   nothing, and only segment creation can find the disk full.
-//! - Recovery truncates the torn tail of the newest segment, which was never synced, and nothing
-//!   else. It reports any other corruption with file, offset and remedy.
+//! - Recovery truncates only the tail of the newest segment, and tells its caller if synced frames
+//!   may be missing there. It reports any other corruption with file, offset and remedy.
 //! - A failed sync is never retried, because the kernel may have marked the unwritten pages clean.
 //!
 //! `segment.rs`, `frame.rs` and `record.rs` define the format. [`Writer`] runs a [`Wal`] on its own
 //! thread.
 
+mod boot;
 mod frame;
+mod open;
+mod page_loss;
 mod record;
 mod recover;
 mod relaxed;
@@ -46,12 +50,14 @@ use crate::raft::{Entry, HardState, Index, LogId};
 
 use frame::{Buffer, Kind, Written};
 use record::Payload;
-use recover::{Listing, Replayed};
+use recover::Listing;
 use relaxed::Run;
-use rotation::first_segment;
 use segment::{Header, Name, SECTOR, Segment};
 use spare::{Closed, Pool};
 
+pub(crate) use boot::BootMarker;
+pub(crate) use open::{Checkpointed, Layout, Recovery};
+pub(crate) use page_loss::{MAX_LOST_ENTRIES, MAX_LOST_TERMS};
 pub(crate) use recover::inspect::{read_only, readable_prefix};
 pub use spare::{FileJob, FileJobResult};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
@@ -96,13 +102,6 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options { segment_bytes: 4 << 20, max_spares: 4, buffer_bytes: 1 << 20, no_fsync: false, max_unsynced: 0 }
-    }
-}
-
-impl Options {
-    fn normalized(self) -> Options {
-        let segment_bytes = self.segment_bytes.next_multiple_of(SECTOR as u64).max(4 * SECTOR as u64);
-        Options { segment_bytes, ..self }
     }
 }
 
@@ -168,6 +167,8 @@ pub struct Wal {
     host: Host,
     dir: PathBuf,
     options: Options,
+    /// [`Layout::page_bytes`]
+    page_bytes: u32,
     current: Segment,
     /// The previous segment, until its seal is written.
     unsealed: Option<Segment>,
@@ -181,11 +182,15 @@ pub struct Wal {
     run: Run,
     /// Whether the last record is a clean-shutdown marker.
     clean: bool,
-    /// Whether the next append should rotate because the current segment's `max_unsynced` differs
-    /// from the options.
+    /// Whether the next append should rotate because the current segment's format differs from the
+    /// options.
     needs_new_format: bool,
+    /// Whether frames may use the page before the trailer. See [`Wal::append_in_recovery`].
+    may_use_reserve: bool,
     /// Whether a write or sync has failed. No further I/O is attempted then.
     failed: bool,
+    /// The boot marker, until the [`Writer`] takes it.
+    marker: Option<BootMarker>,
 }
 
 impl Wal {
@@ -218,124 +223,6 @@ impl Wal {
         Ok(true)
     }
 
-    /// Creates a WAL in `dir`, whose first entry will follow `base`. The directory may already
-    /// exist.
-    ///
-    /// # Errors
-    /// Fails if `dir` already contains a WAL, or on an I/O error, including a full disk.
-    pub fn create(host: &Host, dir: &Path, identity: Identity, base: LogId, options: Options) -> Result<Wal, Fault> {
-        let options = options.normalized();
-        let disk = &*host.disk;
-        disk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error))?;
-        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
-        if let Some(&sequence) = listing.segments.first() {
-            let path = Name::Segment(sequence).path(dir);
-            return Err(Fault::new(format!("cannot create a WAL: {} already exists", path.display())));
-        }
-        let spares = listing.spares(disk, dir, options.segment_bytes)?;
-        let pool = Pool::new(host.disk.clone(), dir.to_path_buf(), options, spares, listing.next_spare());
-        let header = Header {
-            identity,
-            sequence: 1,
-            len: options.segment_bytes,
-            nonce: host.random.next_u64(),
-            previous: 0,
-            base,
-            hard_state: HardState { term: base.term, vote: None, commit: base.index },
-            max_unsynced: options.max_unsynced,
-        };
-        let current = first_segment(host, dir, header, options)?;
-        Ok(Wal {
-            host: host.clone(),
-            dir: dir.to_path_buf(),
-            options,
-            run: Run::at_end_of(&current),
-            current,
-            unsealed: None,
-            closed: VecDeque::new(),
-            pool,
-            buffer: Buffer::new(options.buffer_bytes),
-            last: base,
-            hard_state: header.hard_state,
-            clean: false,
-            needs_new_format: false,
-            failed: false,
-        })
-    }
-
-    /// Opens the WAL in `dir`, truncates a torn tail, and reads the entries after `after`, the
-    /// checkpoint's last index.
-    ///
-    /// # Errors
-    /// Fails if the WAL is missing or corrupt, or if its identity differs from `expected`.
-    pub fn open(
-        host: &Host,
-        dir: &Path,
-        expected: Option<Identity>,
-        after: Index,
-        options: Options,
-    ) -> Result<(Wal, Recovered), Fault> {
-        let options = options.normalized();
-        let disk = &*host.disk;
-        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
-        let replayed = recover::replay(disk, dir, &listing, expected, after)?;
-        let Replayed { identity, current, last_run, wipe_to, closed, unsealed, last, hard_state, entries, torn, clean } =
-            replayed;
-        let spares = listing.spares(disk, dir, options.segment_bytes)?;
-        let pool = Pool::new(host.disk.clone(), dir.to_path_buf(), options, spares, listing.next_spare());
-        let torn = torn.then(|| (current.path.clone(), current.end));
-        let may_have_lost = if clean { 0 } else { current.header.max_unsynced };
-        let mut wal = Wal {
-            host: host.clone(),
-            dir: dir.to_path_buf(),
-            options,
-            run: Run::at_end_of(&current),
-            needs_new_format: current.header.max_unsynced != options.max_unsynced,
-            current,
-            unsealed,
-            closed: closed.into(),
-            pool,
-            buffer: Buffer::new(options.buffer_bytes),
-            last,
-            hard_state,
-            clean,
-            failed: false,
-        };
-        wal.make_durable(last_run, wipe_to)?;
-        wal.seal()?;
-        wal.release(after);
-        Ok((wal, Recovered { identity, hard_state, last, entries, torn, may_have_lost }))
-    }
-
-    /// Makes the frames that recovery has just read durable.
-    ///
-    /// After a failed sync, the page cache may hold clean pages that never reached the disk. Only
-    /// the last run can be affected, and rewriting its bytes dirties those pages again. The torn
-    /// remainder of the run, up to `wipe_to`, is zeroed so that it cannot be mistaken for a later
-    /// frame.
-    fn make_durable(&mut self, last_run: Option<u64>, wipe_to: u64) -> Result<(), Fault> {
-        let wipe_to = wipe_to.max(self.current.next_sector());
-        let Segment { path, file, end, .. } = &self.current;
-        let mut at = last_run.unwrap_or(*end);
-        let mut chunk = vec![0; self.options.buffer_bytes.clamp(SECTOR, 64 * 1024)];
-        while at < wipe_to {
-            let until = if at < *end { *end } else { wipe_to };
-            let now = chunk.len().min(usize::try_from(until - at).unwrap_or(usize::MAX));
-            if at < *end {
-                file.read_at(&mut chunk[..now], at).map_err(|error| Fault::io("read", path, &error))?;
-            } else {
-                chunk[..now].fill(0);
-            }
-            file.write_at(&chunk[..now], at).map_err(|error| Fault::io("write", path, &error))?;
-            at += now as u64;
-        }
-        if !self.options.no_fsync {
-            file.sync_data().map_err(|error| Fault::io("sync", path, &error))?;
-        }
-        self.end_run();
-        self.sync_dir()
-    }
-
     /// Makes a hard state and entries durable with one frame and one sync.
     ///
     /// If the first entry's index is not above the last index, the entries replace the log's tail.
@@ -363,12 +250,14 @@ impl Wal {
         if self.failed {
             return Err(Fault::new(format!("cannot write to the WAL in {}: an earlier write failed", self.dir.display())).into());
         }
-        let appended = self.append_frame(mode, Payload::new(hard_state, entries));
-        match &appended {
-            Ok(_) => {
+        let mut appended = self.append_frame(mode, Payload::new(hard_state, entries));
+        match &mut appended {
+            Ok(appended) => {
+                let term = self.hard_state.term;
                 self.clean = false;
                 self.last = last;
                 self.hard_state = hard_state.unwrap_or(self.hard_state);
+                appended.bytes += self.pad_after_term_jump(term)?;
             }
             Err(AppendError::Full) => {}
             Err(AppendError::Fault(_)) => self.failed = true,
@@ -400,7 +289,9 @@ impl Wal {
     fn append_frame(&mut self, mode: SyncMode, payload: Payload<'_>) -> Result<Appended, AppendError> {
         let payload = Payload { in_run: self.in_run(), ..payload };
         let bytes = frame::total(payload.size(), self.current.header.unit());
-        let (fits, needs_new_format) = (bytes <= self.current.remaining_bytes(), std::mem::take(&mut self.needs_new_format));
+        let fits = bytes <= self.current.remaining_bytes()
+            || self.may_use_reserve && self.current.end + bytes <= self.current.header.trailer_at();
+        let needs_new_format = std::mem::take(&mut self.needs_new_format);
         if !fits || needs_new_format {
             match self.rotate(payload) {
                 // The disk has no space for a segment in the new format, so continue in the current
@@ -408,7 +299,7 @@ impl Wal {
                 Err(AppendError::Full) if needs_new_format => return self.append_frame(mode, payload),
                 rotated => {
                     let sync = rotated?;
-                    return Ok(Appended { bytes: self.current.next_sector(), sync });
+                    return Ok(Appended { bytes: self.current.end, sync });
                 }
             }
         }
@@ -491,7 +382,9 @@ impl Wal {
     pub fn awaits_file_job(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
         let payload = Payload { in_run: self.in_run(), ..Payload::new(hard_state, entries) };
         let bytes = frame::total(payload.size(), SECTOR);
-        self.pool.has_outstanding_job() && bytes > self.current.remaining_bytes() && !self.pool.has(bytes + 2 * SECTOR as u64)
+        self.pool.has_outstanding_job()
+            && bytes > self.current.remaining_bytes()
+            && !self.pool.has(segment::len_for(bytes, self.page_bytes))
     }
 
     /// Bytes of frames that fit in the current segment and the spares, and so can be appended even

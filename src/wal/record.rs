@@ -58,6 +58,8 @@ pub(super) struct Payload<'a> {
     pub entries: &'a [Entry],
     /// Whether to add the clean-shutdown marker.
     pub clean_shutdown: bool,
+    /// Number of further copies of the hard state, which only take up space.
+    pub repeats: usize,
 }
 
 impl<'a> Payload<'a> {
@@ -66,10 +68,15 @@ impl<'a> Payload<'a> {
         Payload { hard_state, entries, ..Payload::default() }
     }
 
+    /// A payload of more than `bytes` bytes that only repeats the current hard state.
+    pub(super) fn padding(current: HardState, bytes: usize) -> Payload<'a> {
+        Payload { hard_state: Some(current), repeats: bytes / HARD_STATE_BYTES, ..Payload::default() }
+    }
+
     /// The encoded size in bytes.
     pub(super) fn size(&self) -> usize {
         self.in_run.map_or(0, |_| IN_RUN_BYTES)
-            + self.hard_state.map_or(0, |_| HARD_STATE_BYTES)
+            + self.hard_state.map_or(0, |_| HARD_STATE_BYTES * (1 + self.repeats))
             + pairs(self.entries).map(|(before, entry)| entry_size(before, entry)).sum::<usize>()
             + if self.clean_shutdown { CLEAN_SHUTDOWN_BYTES } else { 0 }
     }
@@ -87,7 +94,7 @@ impl<'a> Payload<'a> {
             bytes[1..9].copy_from_slice(&state.term.0.to_le_bytes());
             bytes[9..17].copy_from_slice(&state.vote.map_or(0, |member| member.0).to_le_bytes());
             bytes[17..25].copy_from_slice(&state.commit.0.to_le_bytes());
-            put(&bytes)?;
+            (0..=self.repeats).try_for_each(|_| put(&bytes))?;
         }
         for (before, entry) in pairs(self.entries) {
             let len = u32::try_from(entry.data.len()).expect("an entry is far smaller than 4 GiB").to_le_bytes();
@@ -198,7 +205,8 @@ mod tests {
             Entry { id: later, kind: EntryKind::Normal, data: Bytes::new() },
         ];
         let in_run = InRun { back: 4096, chain: 0x0102_0304 };
-        let written = Payload { in_run: Some(in_run), hard_state: Some(state), entries: &entries, clean_shutdown: true };
+        let written =
+            Payload { in_run: Some(in_run), hard_state: Some(state), entries: &entries, clean_shutdown: true, repeats: 0 };
         let mut payload = Vec::new();
         written
             .encode(|chunk| {

@@ -2,7 +2,8 @@
 //!
 //! A power cut can tear only the frames written since the last sync: the last run of the newest
 //! segment. `tail.rs` distinguishes that torn tail, which is truncated, from corruption. Any other
-//! failed check is corruption, and recovery fails.
+//! failed check is corruption, and recovery fails. `page_loss.rs` describes the exception: a power
+//! cut that destroys a whole flash page.
 
 pub(super) mod inspect;
 
@@ -15,12 +16,13 @@ use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
 use crate::host::Disk;
 use crate::raft::{Entry, HardState, Index, LogId};
 
-use super::Identity;
+use super::boot::LastExit;
 use super::frame::Kind;
 use super::record::{self, InRun, Record};
 use super::segment::{Header, Name, SECTOR, Segment};
 use super::spare::{Closed, Spare};
 use super::tail::{Frame, Tail, Window};
+use super::{Checkpointed, Identity, MAX_LOST_ENTRIES, Recovered, Recovery};
 
 /// The WAL files in a directory, by number.
 #[derive(Default)]
@@ -80,115 +82,170 @@ impl Listing {
     }
 }
 
+/// What recovery should read.
+#[derive(Clone, Copy)]
+pub(super) struct Wanted {
+    pub checkpoint: Checkpointed,
+    /// `None` makes no allowance for destroyed flash pages.
+    pub last_exit: Option<LastExit>,
+}
+
 /// The result of reading the WAL.
 pub(super) struct Replayed {
-    pub identity: Identity,
-    /// The newest segment, positioned for the next append.
+    pub recovery: Recovery,
+    /// The newest segment, positioned at the end of its last frame.
     pub current: Segment,
     /// Offset of the last run, if the current segment has frames.
     pub last_run: Option<u64>,
     /// Frames of the truncated run may remain between the last accepted frame and this offset.
     pub wipe_to: u64,
+    /// Offset at which the current segment lacks its header or the header's copy.
+    pub missing_header: Option<u64>,
+    /// Whether the WAL has lost entries that the checkpoint covers, and must restart after them.
+    pub restart: bool,
     /// All older segments, oldest first, including those that were not read.
     pub closed: Vec<Closed>,
     /// A segment without a seal, because the process crashed between rotation and sealing.
     pub unsealed: Option<Segment>,
-    pub last: LogId,
-    pub hard_state: HardState,
-    pub entries: Vec<Entry>,
-    /// Whether the current segment ends with a torn tail.
-    pub torn: bool,
     /// Whether the WAL ends with a clean-shutdown marker.
     pub clean: bool,
 }
 
-/// Reads the entries after `after`, starting at the segment that contains the first of them.
-pub(super) fn replay(
-    disk: &dyn Disk,
-    dir: &Path,
-    listing: &Listing,
-    expected: Option<Identity>,
-    after: Index,
-) -> Result<Replayed, Fault> {
-    let opened = open_needed(disk, dir, listing, expected, after)?;
-    let first = &opened[0].header;
-    let mut log = Log { after, last: first.base, hard_state: first.hard_state, entries: Vec::new(), clean: false };
-    let identity = first.identity;
-    let mut closed = older(disk, dir, listing, first)?;
-    let mut unsealed = None;
-
-    let mut segments = opened.into_iter().peekable();
-    while let Some(mut segment) = segments.next() {
-        let end = log.read(&mut segment)?;
-        let Some(next) = segments.peek() else {
-            if end.sealed {
-                return Err(missing_successor(&segment));
-            }
-            let Tail { torn, wipe_to } = Tail::scan(&segment)?;
-            let Log { last, hard_state, entries, clean, .. } = log;
-            let (current, last_run) = (segment, end.last_run);
-            return Ok(Replayed {
-                identity,
-                current,
-                last_run,
-                wipe_to,
-                closed,
-                unsealed,
-                last,
-                hard_state,
-                entries,
-                torn,
-                clean: clean && !torn,
-            });
-        };
-        log.check_continuity(&segment, next)?;
-        closed.push(Closed { sequence: segment.header.sequence, len: segment.header.len, until: log.last.index });
-        // The seal gets its own sector, because a synced sector is never rewritten.
-        segment.end = segment.next_sector();
-        unsealed = (!end.sealed).then_some(segment);
+/// Makes reads of the newest segment come from the disk, if it has format 3. After a failed sync, the
+/// page cache may hold frames that the disk lacks, and that format does not allow rewriting them.
+pub(super) fn bypass_cache_if_paged(disk: &dyn Disk, dir: &Path, listing: &Listing) -> Result<(), Fault> {
+    let open = |&sequence: &u64| open_segment(disk, Name::Segment(sequence).path(dir), sequence, None, HeaderAt::Start).ok();
+    match listing.segments.last().and_then(open) {
+        Some(Segment { header, path, file, .. }) if header.page_bytes > 0 => {
+            file.sync_data().and_then(|()| file.drop_cache()).map_err(|error| Fault::io("sync", &path, &error))
+        }
+        _ => Ok(()),
     }
-    unreachable!("there is a newest segment")
 }
 
-/// Opens segments from the newest back to the one where the entries after `after` start. Returns
-/// them oldest first.
-fn open_needed(
-    disk: &dyn Disk,
-    dir: &Path,
-    listing: &Listing,
-    expected: Option<Identity>,
-    after: Index,
-) -> Result<Vec<Segment>, Fault> {
-    let newest = *listing
+/// Reads the entries that the checkpoint wants, starting at the segment that contains the first.
+pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -> Result<Replayed, Fault> {
+    let Checkpointed { kept, applied, .. } = wanted.checkpoint;
+    let (mut current, header_at) = open_newest(disk, dir, listing, wanted)?;
+    let earlier = open_earlier(disk, dir, listing, &current, wanted.checkpoint)?;
+    let first = earlier.first().unwrap_or(&current).header;
+    let mut log = Log::new(&first, kept.max(first.base.index));
+    let mut closed = older(disk, dir, listing, &first)?;
+    let mut unsealed = None;
+    let mut earlier = earlier.into_iter().peekable();
+    while let Some(mut segment) = earlier.next() {
+        let end = log.read(&mut segment)?;
+        log.check_continuity(&segment, earlier.peek().unwrap_or(&current))?;
+        closed.push(Closed { sequence: segment.header.sequence, len: segment.header.len, until: log.last.index });
+        unsealed = (!end.sealed).then_some(segment);
+    }
+
+    let End { last_run, sealed } = log.read(&mut current)?;
+    if sealed {
+        return Err(missing_successor(&current));
+    }
+    let is_tail_suspect = header_at == HeaderAt::Trailer || wanted.last_exit.is_some_and(|exit| is_suspect(&current, exit));
+    let Tail { torn, wipe_to } = Tail::scan(&current, is_tail_suspect)?;
+    let restart = is_tail_suspect && log.restart_if_behind(applied);
+    let missing_header = match header_at {
+        HeaderAt::Start => lacks_copy(&current).then(|| current.header.trailer_at()),
+        HeaderAt::Trailer => Some(0),
+    };
+    let clean = log.clean && !torn;
+    let base = log.base.filter(|base| base.index > kept);
+    let log = Recovered {
+        identity: first.identity,
+        hard_state: log.hard_state,
+        last: log.last,
+        entries: log.entries,
+        torn: torn.then(|| (current.path.clone(), current.end)),
+        may_have_lost: if clean { 0 } else { current.header.max_unsynced },
+    };
+    let recovery = Recovery { log, base, is_tail_suspect };
+    Ok(Replayed { recovery, current, last_run, wipe_to, missing_header, restart, closed, unsealed, clean })
+}
+
+/// Whether acknowledged frames may be missing from the end of the newest segment.
+fn is_suspect(newest: &Segment, last_exit: LastExit) -> bool {
+    let loses_nothing = newest.header.page_bytes > 0 && newest.header.max_unsynced == 0;
+    match last_exit {
+        LastExit::Recovering => true,
+        LastExit::PowerCut if !loses_nothing => true,
+        LastExit::PowerCut | LastExit::Harmless => newest.was_synced_further(),
+    }
+}
+
+/// Whether the trailer of the newest segment should hold a copy of the header, and does not.
+fn lacks_copy(newest: &Segment) -> bool {
+    let Segment { header, file, .. } = newest;
+    let mut sector = [0; SECTOR];
+    newest.may_write_trailer() && (file.read_at(&mut sector, header.trailer_at()).is_err() || sector != header.encode())
+}
+
+/// Where a segment's header is read from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HeaderAt {
+    Start,
+    Trailer,
+}
+
+/// Opens the newest segment, by the copy of its header if its whole first page is destroyed.
+fn open_newest(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -> Result<(Segment, HeaderAt), Fault> {
+    let sequence = *listing
         .segments
         .last()
         .ok_or_else(|| Fault::corrupt(format!("{} holds no WAL (is --wal-dir right?)", dir.display())))?;
-    let mut expected = expected;
+    let open = |at| open_segment(disk, Name::Segment(sequence).path(dir), sequence, wanted.checkpoint.identity, at);
+    let has_no_frames = |segment: &Segment| {
+        let mut window = Window::new(&*segment.file, &segment.header);
+        window.following(segment.end, segment.chain).is_ok_and(|first| first.is_none())
+    };
+    match open(HeaderAt::Start) {
+        Ok(segment) => Ok((segment, HeaderAt::Start)),
+        Err(fault) if wanted.last_exit.is_some() && fault.is_corruption() => {
+            open(HeaderAt::Trailer).ok().filter(has_no_frames).map(|segment| (segment, HeaderAt::Trailer)).ok_or(fault)
+        }
+        Err(fault) => Err(fault),
+    }
+}
+
+/// Opens the segments before `newest`, back to the one where the wanted entries start, or where the
+/// WAL restarted within the checkpoint. Returns them oldest first.
+fn open_earlier(
+    disk: &dyn Disk,
+    dir: &Path,
+    listing: &Listing,
+    newest: &Segment,
+    Checkpointed { kept, applied, .. }: Checkpointed,
+) -> Result<Vec<Segment>, Fault> {
     let mut opened = Vec::new();
-    for sequence in (0..=newest).rev() {
+    let mut next = newest.header;
+    while next.base.index > if next.previous == 0 { applied.index.max(kept) } else { kept } {
+        let sequence = next.sequence.saturating_sub(1);
         let path = Name::Segment(sequence).path(dir);
-        if listing.segments.binary_search(&sequence).is_err() {
-            return Err(missing(&path, opened.last(), after));
+        if sequence == next.sequence || listing.segments.binary_search(&sequence).is_err() {
+            return Err(missing(&path, next.base.index, kept));
         }
-        let segment = open_segment(disk, path, sequence, expected)?;
-        expected = Some(segment.header.identity);
-        let reached = segment.header.base.index <= after;
+        let segment = open_segment(disk, path, sequence, Some(next.identity), HeaderAt::Start)?;
+        next = segment.header;
         opened.push(segment);
-        if reached {
-            break;
-        }
     }
     opened.reverse();
     Ok(opened)
 }
 
-fn missing(path: &Path, next: Option<&Segment>, after: Index) -> Fault {
-    let base = next.map_or(after, |segment| segment.header.base.index);
+fn missing(path: &Path, base: Index, after: Index) -> Fault {
     let path = path.display();
     Fault::corrupt(format!("{path} is missing, and the checkpoint is at index {after}: the entries up to {base} are lost"))
 }
 
-fn open_segment(disk: &dyn Disk, path: PathBuf, sequence: u64, expected: Option<Identity>) -> Result<Segment, Fault> {
+fn open_segment(
+    disk: &dyn Disk,
+    path: PathBuf,
+    sequence: u64,
+    expected: Option<Identity>,
+    at: HeaderAt,
+) -> Result<Segment, Fault> {
     let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.clone(), at, what, REMEDY);
     let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
     let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
@@ -196,7 +253,8 @@ fn open_segment(disk: &dyn Disk, path: PathBuf, sequence: u64, expected: Option<
         return Err(corrupt(len, "the file ends within its header"));
     }
     let mut sector = [0; SECTOR];
-    file.read_at(&mut sector, 0).map_err(|error| Fault::unreadable(&path, &error))?;
+    let offset = if at == HeaderAt::Start { 0 } else { len - SECTOR as u64 };
+    file.read_at(&mut sector, offset).map_err(|error| Fault::unreadable(&path, &error))?;
     let header = Header::decode(&sector).map_err(|what| corrupt(0, &what))?;
     if header.sequence != sequence {
         return Err(corrupt(32, &format!("the file is segment {:016x} under another name", header.sequence)));
@@ -244,6 +302,8 @@ struct End {
 /// The Raft log as reconstructed so far.
 struct Log {
     after: Index,
+    /// The entry at index `after`, once it has been read.
+    base: Option<LogId>,
     last: LogId,
     hard_state: HardState,
     /// The consecutive entries after `after`.
@@ -253,6 +313,28 @@ struct Log {
 }
 
 impl Log {
+    /// The log at the start of the segment with this header.
+    fn new(first: &Header, after: Index) -> Log {
+        let base = (first.base.index == after).then_some(first.base);
+        Log { after, base, last: first.base, hard_state: first.hard_state, entries: Vec::new(), clean: false }
+    }
+
+    /// Makes the log continue from the checkpoint if it has lost the checkpoint's last entry, and
+    /// returns whether it did. It may instead hold an entry that a lost one had replaced.
+    fn restart_if_behind(&mut self, applied: LogId) -> bool {
+        let has_applied = self.last.index >= applied.index
+            && self.base.into_iter().chain(self.entries.iter().map(|entry| entry.id)).any(|id| id == applied);
+        if has_applied || applied.index.0.saturating_sub(self.last.index.0) > MAX_LOST_ENTRIES.into() {
+            return false;
+        }
+        let HardState { term, vote, .. } = self.hard_state;
+        self.hard_state =
+            HardState { term: term.max(applied.term), vote: vote.filter(|_| term >= applied.term), commit: applied.index };
+        (self.after, self.base, self.last) = (applied.index, Some(applied), applied);
+        self.entries.clear();
+        true
+    }
+
     /// Reads frames until the CRC chain ends, and leaves `segment` positioned for the next append.
     fn read(&mut self, segment: &mut Segment) -> Result<End, Fault> {
         let Segment { header, path, file, end, chain } = segment;
@@ -262,7 +344,8 @@ impl Log {
         loop {
             let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
             let Some((offset, Frame { header: frame, crc, payload, end: frame_end })) = next else {
-                return Ok(End { last_run, sealed: false });
+                let sealed = window.is_trailer_sealed().map_err(|error| Fault::unreadable(path, &error))?;
+                return Ok(End { last_run, sealed });
             };
             let corrupt = |what: &str| Fault::corrupt_at(path.clone(), offset, what, REMEDY);
             if frame.kind == Kind::Seal {
@@ -309,6 +392,8 @@ impl Log {
         self.entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
         if id.index > self.after {
             self.entries.push(Entry { id, kind, data: Bytes::copy_from_slice(data) });
+        } else if id.index == self.after {
+            self.base = Some(id);
         }
         self.last = id;
         Ok(())

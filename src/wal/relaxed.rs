@@ -131,9 +131,10 @@ impl Wal {
         (back > 0).then_some(InRun { back, chain })
     }
 
-    /// Records that all frames are durable. The next frame starts a new run in a new sector.
+    /// Records that all frames are durable. The next frame starts a new run in a new sector or page.
     pub(super) fn end_run(&mut self) {
-        self.current.end = self.current.next_sector();
+        self.current.end = self.current.next_run();
+        self.current.note_synced();
         self.run = Run::at_end_of(&self.current);
     }
 }

@@ -9,7 +9,7 @@ use crate::host::Host;
 
 use super::frame::{self, Kind};
 use super::record::Payload;
-use super::segment::{Header, Name, SECTOR, Segment};
+use super::segment::{self, Header, Name, SECTOR, Segment};
 use super::spare::{self, Closed, Spare};
 use super::{AppendError, Options, Wal, failed, write_frame};
 
@@ -21,7 +21,7 @@ impl Wal {
         self.sync()?;
         self.seal()?;
         let payload = Payload { in_run: None, ..payload };
-        let spare = self.pool.take(frame::total(payload.size(), SECTOR) + 2 * SECTOR as u64)?;
+        let spare = self.pool.take(segment::len_for(frame::total(payload.size(), SECTOR), self.page_bytes))?;
         let header = Header {
             sequence: self.current.header.sequence + 1,
             len: spare.len,
@@ -30,6 +30,7 @@ impl Wal {
             base: self.last,
             hard_state: self.hard_state,
             max_unsynced: self.options.max_unsynced,
+            page_bytes: self.page_bytes,
             ..self.current.header
         };
         let path = spare.path.clone();
@@ -63,8 +64,8 @@ impl Wal {
         payload: &Payload<'_>,
     ) -> Result<(Segment, Duration), (Spare, AppendError)> {
         let Spare { path, file, .. } = spare;
-        let mut segment = Segment { header, path, file, end: SECTOR as u64, chain: header.chain() };
-        let written = segment.file.write_at(&header.encode(), 0).map_err(|error| failed("write", &segment.path, &error));
+        let mut segment = Segment::empty(header, path, file);
+        let written = segment.write_header().map_err(|error| failed("write", &segment.path, &error));
         let written = written.and_then(|()| write_frame(&mut self.buffer, &segment, false, payload));
         match written.and_then(|written| Ok((written, self.sync_file(&segment)?))) {
             Ok((written, sync)) => {
@@ -94,10 +95,16 @@ impl Wal {
 
     fn write_seal(&mut self, segment: &Segment) -> Result<(), AppendError> {
         let header = frame::Header { kind: Kind::Seal, payload: 0, nonce: segment.header.nonce, previous: segment.chain };
-        let unit = segment.header.unit();
-        let written = self.buffer.write(&*segment.file, segment.end, false, header, unit, &Payload::default());
-        written.map_err(|error| failed("write", &segment.path, &error))?;
-        self.sync_file(segment)?;
+        let (at, through) = match (segment.header.has_trailer(), segment.may_write_trailer()) {
+            (true, true) => (segment.header.trailer_at(), !self.options.no_fsync),
+            (true, false) => return Ok(()),
+            // The seal gets its own sector, because a synced sector is never rewritten.
+            (false, _) => (segment.next_run(), false),
+        };
+        let written = self.buffer.write(&*segment.file, at, through, header, segment.header.unit(), &Payload::default());
+        if !written.map_err(|error| failed("write", &segment.path, &error))?.durable {
+            self.sync_file(segment)?;
+        }
         Ok(())
     }
 }
@@ -116,9 +123,10 @@ pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Op
         }
         AppendError::Fault(fault) => fault,
     })?;
-    file.write_at(&header.encode(), 0).map_err(|error| Fault::io("write", &unfinished, &error))?;
+    let segment = Segment::empty(header, path.clone(), file);
+    segment.write_header().map_err(|error| Fault::io("write", &unfinished, &error))?;
     if !options.no_fsync {
-        file.sync_data().map_err(|error| Fault::io("sync", &unfinished, &error))?;
+        segment.file.sync_data().map_err(|error| Fault::io("sync", &unfinished, &error))?;
     }
     disk.rename(&unfinished, &path).map_err(|error| Fault::io("rename", &unfinished, &error))?;
     if !options.no_fsync {
@@ -127,5 +135,5 @@ pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Op
             disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
         }
     }
-    Ok(Segment { header, path, file, end: SECTOR as u64, chain: header.chain() })
+    Ok(segment)
 }

@@ -2,8 +2,14 @@
 //!
 //! A segment starts as a spare (`spare.rs`). Its header and first frame are written and synced
 //! under the spare's name, and the rename to `.wal` commits both. A `.wal` file therefore always
-//! has a complete header, and an invalid one is corruption.
+//! has a complete header.
+//!
+//! The last sector is the *trailer*, and no frame shares its flash page. While the segment is the
+//! newest, the trailer holds a copy of the header, because a power cut during an early append can
+//! destroy the original. The seal later replaces the copy. A segment too short to spare a page has
+//! no trailer, and its seal follows its last frame.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::host::{self, File};
@@ -20,9 +26,19 @@ const MAGIC: [u8; 8] = *b"BRMBLWAL";
 const STRICT: u32 = 1;
 /// Format version in which a run of several frames may be synced together.
 const RELAXED: u32 = 2;
+/// Format version in which runs share no flash page.
+const PAGED: u32 = 3;
+/// The largest flash page, in bytes, that formats 1 and 2 allow for.
+pub(super) const FLASH_PAGE: usize = 16 << 10;
+/// The file system's allocation unit in bytes. File offsets line up with flash pages only to this
+/// precision.
+const BLOCK: u64 = 4096;
+/// Length in bytes of the shortest segment of format 1 or 2 that has a trailer.
+const MIN_LEN_WITH_TRAILER: u64 = 4 * FLASH_PAGE as u64;
 /// Offset of the header's CRC, in this format version and all later ones.
 const CRC_AT: usize = SECTOR - 4;
 const MAX_UNSYNCED_AT: usize = 96;
+const PAGE_BYTES_AT: usize = 100;
 /// Highest accepted file number. Numbers count up from 1, so the limit only rules out overflow.
 const MAX_FILE_NUMBER: u64 = u64::MAX >> 1;
 
@@ -39,7 +55,7 @@ pub(super) struct Header {
     /// A random number that every frame repeats, so that stale frames in a recycled file are never
     /// accepted.
     pub nonce: u64,
-    /// The CRC chain at the end of the previous segment, or 0 in the first segment.
+    /// The CRC chain at the end of the previous segment, or 0 if this segment starts a new chain.
     pub previous: u32,
     /// The log's last entry before this segment.
     pub base: LogId,
@@ -48,6 +64,8 @@ pub(super) struct Header {
     /// Maximum number of acknowledged but unsynced entries. 0 selects format 1, and any other value
     /// format 2.
     pub max_unsynced: u32,
+    /// The flash page size in bytes, or 0. Any other value selects format 3.
+    pub page_bytes: u32,
 }
 
 impl Header {
@@ -56,7 +74,7 @@ impl Header {
         let mut sector = [0; SECTOR];
         let mut put = |at: usize, bytes: &[u8]| sector[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, &MAGIC);
-        put(8, &if self.max_unsynced == 0 { STRICT } else { RELAXED }.to_le_bytes());
+        put(8, &format_version(self.max_unsynced, self.page_bytes).to_le_bytes());
         put(12, &self.previous.to_le_bytes());
         put(16, &self.identity.cluster_id.to_le_bytes());
         put(24, &self.identity.member_id.to_le_bytes());
@@ -69,6 +87,7 @@ impl Header {
         put(80, &self.hard_state.vote.map_or(0, |member| member.0).to_le_bytes());
         put(88, &self.hard_state.commit.0.to_le_bytes());
         put(MAX_UNSYNCED_AT, &self.max_unsynced.to_le_bytes());
+        put(PAGE_BYTES_AT, &self.page_bytes.to_le_bytes());
         let crc = crc32c::crc32c(&sector[..CRC_AT]);
         sector[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
         sector
@@ -84,10 +103,11 @@ impl Header {
         }
         let version = u32_at(sector, 8);
         let max_unsynced = u32_at(sector, MAX_UNSYNCED_AT);
-        let known = version == if max_unsynced == 0 { STRICT } else { RELAXED };
-        if !known || sector[MAX_UNSYNCED_AT + 4..CRC_AT].iter().any(|&byte| byte != 0) {
+        let page_bytes = u32_at(sector, PAGE_BYTES_AT);
+        let known = version == format_version(max_unsynced, page_bytes) && u64::from(page_bytes).is_multiple_of(BLOCK);
+        if !known || sector[PAGE_BYTES_AT + 4..CRC_AT].iter().any(|&byte| byte != 0) {
             return Err(format!(
-                "the segment has format version {version} or a newer feature, and this build reads only versions {STRICT} and {RELAXED}"
+                "the segment has format version {version} or a newer feature, and this build reads only versions {STRICT} to {PAGED}"
             ));
         }
         let vote = u64_at(sector, 80);
@@ -104,6 +124,7 @@ impl Header {
                 commit: Index(u64_at(sector, 88)),
             },
             max_unsynced,
+            page_bytes,
         })
     }
 
@@ -115,6 +136,56 @@ impl Header {
     /// The start of this segment's CRC chain: the header's own CRC.
     pub(super) fn chain(&self) -> u32 {
         u32_at(&self.encode(), CRC_AT)
+    }
+
+    /// The offset of the run that follows data which ends at `end`.
+    pub(super) fn run_after(&self, end: u64) -> u64 {
+        run_after(end, self.page_bytes)
+    }
+
+    /// Whether the last sector is a trailer.
+    pub(super) fn has_trailer(&self) -> bool {
+        reserved_bytes(self.len, self.page_bytes) > SECTOR as u64
+    }
+
+    /// The offset of the last sector.
+    pub(super) fn trailer_at(&self) -> u64 {
+        self.len.saturating_sub(SECTOR as u64)
+    }
+}
+
+fn format_version(max_unsynced: u32, page_bytes: u32) -> u32 {
+    match (max_unsynced, page_bytes) {
+        (0, 0) => STRICT,
+        (_, 0) => RELAXED,
+        _ => PAGED,
+    }
+}
+
+/// The next sector or, in format 3, the first block that shares no page with the bytes before
+/// `end`, whichever block a page starts at.
+fn run_after(end: u64, page_bytes: u32) -> u64 {
+    match page_bytes {
+        0 => end.next_multiple_of(SECTOR as u64),
+        _ => end.next_multiple_of(BLOCK) + u64::from(page_bytes) - BLOCK,
+    }
+}
+
+/// Bytes at the end of a segment of `len` bytes that hold no frames.
+fn reserved_bytes(len: u64, page_bytes: u32) -> u64 {
+    match page_bytes {
+        0 if len < MIN_LEN_WITH_TRAILER => SECTOR as u64,
+        0 => FLASH_PAGE as u64,
+        _ => page_bytes.into(),
+    }
+}
+
+/// A length in bytes such that every segment at least as long can hold a frame of `frame` bytes.
+pub(super) fn len_for(frame: u64, page_bytes: u32) -> u64 {
+    let end = run_after(SECTOR as u64, page_bytes) + frame;
+    match end + reserved_bytes(MIN_LEN_WITH_TRAILER, page_bytes) {
+        len if page_bytes == 0 && len <= MIN_LEN_WITH_TRAILER => end + SECTOR as u64,
+        len => len.next_multiple_of(BLOCK),
     }
 }
 
@@ -130,21 +201,54 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// Bytes still available for frames. The last sector is reserved for the seal.
-    pub(super) fn remaining_bytes(&self) -> u64 {
-        frame_capacity(self.header.len).saturating_sub(self.end - SECTOR as u64)
+    /// A segment without frames.
+    pub(super) fn empty(header: Header, path: PathBuf, file: Box<dyn File>) -> Segment {
+        Segment { header, path, file, end: header.run_after(SECTOR as u64), chain: header.chain() }
     }
 
-    /// The first sector boundary at or after `end`. A new frame never shares a sector with a synced
-    /// one.
-    pub(super) fn next_sector(&self) -> u64 {
-        self.end.next_multiple_of(SECTOR as u64)
+    /// Writes the header, and its copy if there is a trailer.
+    pub(super) fn write_header(&self) -> io::Result<()> {
+        let sector = self.header.encode();
+        self.file.write_at(&sector, 0)?;
+        if self.header.has_trailer() { self.file.write_at(&sector, self.header.trailer_at()) } else { Ok(()) }
+    }
+
+    /// The offset that frames must end by.
+    fn frames_end(&self) -> u64 {
+        self.header.len.saturating_sub(reserved_bytes(self.header.len, self.header.page_bytes))
+    }
+
+    /// Bytes still available for frames.
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        self.frames_end().saturating_sub(self.end)
+    }
+
+    /// Whether a write to the trailer endangers no frame. Older releases filled segments further.
+    pub(super) fn may_write_trailer(&self) -> bool {
+        self.header.page_bytes > 0 || self.header.has_trailer() && self.end <= self.frames_end()
+    }
+
+    /// Where the next run starts if the last one ends at `end`.
+    pub(super) fn next_run(&self) -> u64 {
+        self.header.run_after(self.end)
+    }
+
+    /// Notes in the file's inode that everything before the next run, at `end`, is synced.
+    pub(super) fn note_synced(&self) {
+        self.file.set_note(u128::from(self.header.nonce) << 64 | u128::from(self.end));
+    }
+
+    /// Whether the file's note proves that frames were synced beyond the last one, which ends at
+    /// `end`.
+    pub(super) fn was_synced_further(&self) -> bool {
+        let start = u128::from(self.header.nonce) << 64;
+        self.file.note().is_some_and(|note| note >> 64 == start >> 64 && note > start | u128::from(self.next_run()))
     }
 }
 
-/// Bytes available for frames in a segment of `len` bytes: all but the header and the seal.
+/// Bytes available for frames in a segment of format 1 or 2 with `len` bytes.
 pub(super) fn frame_capacity(len: u64) -> u64 {
-    len.saturating_sub(2 * SECTOR as u64)
+    len.saturating_sub(SECTOR as u64 + reserved_bytes(len, 0))
 }
 
 /// The name of a file in the WAL directory.
@@ -208,6 +312,7 @@ mod tests {
             base: LogId { term: Term(7), index: Index(8) },
             hard_state: HardState { term: Term(9), vote: Some(MemberId(10)), commit: Index(8) },
             max_unsynced: 0,
+            page_bytes: 0,
         }
     }
 
@@ -234,12 +339,14 @@ mod tests {
 
     #[test]
     fn unknown_version_is_reported() {
-        assert!(changed(8, 3).unwrap_err().contains("format version 3"));
+        assert!(changed(8, 4).unwrap_err().contains("format version 4"));
     }
 
     #[test]
     fn unknown_feature_is_rejected() {
-        assert!(changed(MAX_UNSYNCED_AT + 4, 1).is_err());
+        assert!(changed(PAGE_BYTES_AT + 4, 1).is_err());
+        assert!(changed(PAGE_BYTES_AT + 1, 16).is_err(), "version 1 with a field of version 3");
+        assert!(changed(8, 3).is_err(), "version 3 without its field");
         assert!(changed(MAX_UNSYNCED_AT, 1).is_err(), "version 1 with a field of version 2");
         assert!(changed(8, 2).is_err(), "version 2 without its field");
     }

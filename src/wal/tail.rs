@@ -8,6 +8,9 @@
 //! than X was synced, or its run continues from a frame other than the last one read, then synced
 //! bytes are lost: that is corruption. Otherwise everything after X was written since the last
 //! sync, and can be truncated.
+//!
+//! If the tail is suspect (`page_loss.rs`), the page in which the last run starts may be destroyed,
+//! together with the synced frames that end in it. Later frames of that run are then truncated too.
 
 use std::io;
 
@@ -32,19 +35,22 @@ pub(super) struct Tail {
 
 impl Tail {
     /// Scans the newest segment after its last accepted frame. Fails if a later frame proves that
-    /// synced data is lost.
-    pub(super) fn scan(segment: &Segment) -> Result<Tail, Fault> {
+    /// synced data is lost, and a destroyed page does not explain it.
+    pub(super) fn scan(segment: &Segment, is_suspect: bool) -> Result<Tail, Fault> {
         let Segment { header, path, file, end, .. } = segment;
         let io = |error| Fault::unreadable(path, &error);
         let mut window = Window::new(&**file, header);
         let mut tail = Tail { torn: false, wipe_to: *end };
-        for offset in [*end, segment.next_sector()] {
+        for offset in [*end, segment.next_run()] {
             tail.torn |= window.header(offset).map_err(io)?.is_some();
         }
-        let mut at = *end;
+        let (mut at, mut damaged_run) = (*end, None);
         while let Some((offset, frame)) = window.next_from(at).map_err(io)? {
-            if !may_be_truncated(segment, offset, &frame) {
-                let what = match offset == segment.next_sector() {
+            let continues_damaged_run = is_suspect
+                && header.page_bytes == 0
+                && run_of(offset, &frame).is_some_and(|(start, _)| start == *damaged_run.get_or_insert(start));
+            if !continues_damaged_run && !may_be_truncated(segment, offset, &frame) {
+                let what = match offset == segment.next_run() {
                     true => "a frame does not follow the one before it".to_owned(),
                     false => format!("no valid frame is here, but one follows at byte {offset}"),
                 };
@@ -60,13 +66,18 @@ impl Tail {
 /// Whether the valid frame at `offset`, beyond the readable end of the WAL, was written while
 /// nothing beyond that end was synced.
 fn may_be_truncated(segment: &Segment, offset: u64, frame: &Frame<'_>) -> bool {
-    let (synced, chain) = match record::decode(frame.payload).next() {
-        Some(Ok(Record::InRun(InRun { back, chain }))) => (offset.saturating_sub(back.into()), chain),
-        _ => (offset, frame.header.previous),
-    };
-    // A run starts at a sector boundary. If everything readable was synced, that is the first
-    // boundary after the end.
-    synced < segment.next_sector() || (synced == segment.next_sector() && chain == segment.chain)
+    let (synced, chain) = run_of(offset, frame).unwrap_or((offset, frame.header.previous));
+    // If everything readable was synced, the frame's run is the first after the end.
+    synced < segment.next_run() || (synced == segment.next_run() && chain == segment.chain)
+}
+
+/// The start of the run that the frame at `offset` continues, and the CRC chain there. `None` if the
+/// frame starts a run.
+fn run_of(offset: u64, frame: &Frame<'_>) -> Option<(u64, u32)> {
+    match record::decode(frame.payload).next() {
+        Some(Ok(Record::InRun(InRun { back, chain }))) => Some((offset.saturating_sub(back.into()), chain)),
+        _ => None,
+    }
 }
 
 /// A frame with a valid CRC.
@@ -81,23 +92,21 @@ pub(super) struct Frame<'a> {
 /// A sliding read buffer over a segment. It grows only for a frame that is larger than the buffer.
 pub(super) struct Window<'a> {
     file: &'a dyn File,
-    len: u64,
-    nonce: u64,
-    unit: usize,
+    segment: Header,
     start: u64,
     bytes: Vec<u8>,
 }
 
 impl<'a> Window<'a> {
     pub(super) fn new(file: &'a dyn File, header: &Header) -> Window<'a> {
-        Window { file, len: header.len, nonce: header.nonce, unit: header.unit(), start: 0, bytes: Vec::new() }
+        Window { file, segment: *header, start: 0, bytes: Vec::new() }
     }
 
     /// Returns `count` bytes from offset `at`. The range must lie within the file.
     fn get(&mut self, at: u64, count: usize) -> io::Result<&[u8]> {
         let inside = at >= self.start && at + count as u64 <= self.start + self.bytes.len() as u64;
         if !inside {
-            let left = usize::try_from(self.len - at).unwrap_or(usize::MAX);
+            let left = usize::try_from(self.segment.len - at).unwrap_or(usize::MAX);
             self.start = at;
             self.bytes.resize(count.max(WINDOW).min(left), 0);
             self.file.read_at(&mut self.bytes, at)?;
@@ -109,11 +118,11 @@ impl<'a> Window<'a> {
     /// Returns the offset and contents of the successor of the frame that ends at `at` with CRC
     /// `chain`.
     ///
-    /// The successor is at `at`, or at the next sector if a sync came between them. A write that a
+    /// The successor is at `at`, or at the next run if a sync came between them. A write that a
     /// full disk cut short may also have left a header at `at`; that frame was then rewritten at
-    /// the next sector.
+    /// the next run.
     pub(super) fn following(&mut self, at: u64, chain: u32) -> io::Result<Option<(u64, Frame<'_>)>> {
-        let mut offset = at.next_multiple_of(SECTOR as u64);
+        let mut offset = self.segment.run_after(at);
         if at != offset && self.frame(at)?.is_some_and(|frame| frame.header.previous == chain) {
             offset = at;
         }
@@ -121,20 +130,25 @@ impl<'a> Window<'a> {
         Ok(frame.map(|frame| (offset, frame)))
     }
 
+    /// Whether the trailer holds the seal.
+    pub(super) fn is_trailer_sealed(&mut self) -> io::Result<bool> {
+        Ok(self.frame(self.segment.trailer_at())?.is_some_and(|frame| frame.header.kind == Kind::Seal))
+    }
+
     /// The frame header at `at`, if it has this segment's nonce. The frame itself may be invalid.
     fn header(&mut self, at: u64) -> io::Result<Option<frame::Header>> {
-        if at + frame::HEADER as u64 > self.len {
+        if at + frame::HEADER as u64 > self.segment.len {
             return Ok(None);
         }
-        let nonce = self.nonce;
+        let nonce = self.segment.nonce;
         Ok(frame::Header::decode(self.get(at, frame::HEADER)?, nonce))
     }
 
     /// The frame at `at`, if it is valid and belongs to this segment. Does not check the CRC chain.
     fn frame(&mut self, at: u64) -> io::Result<Option<Frame<'_>>> {
         let Some(header) = self.header(at)? else { return Ok(None) };
-        let total = frame::total(header.payload as usize, self.unit);
-        if at + total > self.len {
+        let total = frame::total(header.payload as usize, self.segment.unit());
+        if at + total > self.segment.len {
             return Ok(None);
         }
         let Ok(count) = usize::try_from(total) else { return Ok(None) };
@@ -152,17 +166,17 @@ impl<'a> Window<'a> {
                 let frame = self.frame(offset)?.expect("the frame was just validated");
                 return Ok(Some((offset, frame)));
             }
-            at = offset + self.unit as u64;
+            at = offset + self.segment.unit() as u64;
         }
         Ok(None)
     }
 
     /// Returns the first aligned offset at or after `at` that holds a frame magic.
     fn next_magic(&mut self, at: u64) -> io::Result<Option<u64>> {
-        let mut at = at.next_multiple_of(self.unit as u64);
-        let unit = self.unit;
-        while at + frame::HEADER as u64 <= self.len {
-            let left = usize::try_from(self.len - at).unwrap_or(usize::MAX);
+        let mut at = at.next_multiple_of(self.segment.unit() as u64);
+        let unit = self.segment.unit();
+        while at + frame::HEADER as u64 <= self.segment.len {
+            let left = usize::try_from(self.segment.len - at).unwrap_or(usize::MAX);
             let chunk = self.get(at, SECTOR.min(left))?;
             let starts = (0..chunk.len()).step_by(unit).filter(|from| from + 4 <= chunk.len());
             if let Some(from) = starts.into_iter().find(|from| Kind::of(&chunk[*from..]).is_some()) {

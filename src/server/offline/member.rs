@@ -16,10 +16,12 @@ use crate::raft::Index;
 use crate::server::state::{LoadedState, StateView};
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::wal_dir;
-use crate::wal::{self, Identity};
+use crate::wal::{self, Checkpointed, Identity};
 
 /// A data directory that no server can open while this value exists. It must outlive any view taken from it.
 pub(crate) struct StoppedMember {
+    /// The `member` directory.
+    pub(super) member: PathBuf,
     pub(super) db: PathBuf,
     pub(super) wal: PathBuf,
     scratch_parent: PathBuf,
@@ -60,13 +62,14 @@ impl StoppedMember {
             scratch_parent: scratch_parent.to_owned(),
             scratch: Vec::new(),
             _lock: lock,
+            member,
         })
     }
 
     /// A `member` directory that the caller is still building, and has locked.
     pub fn staged(member: &Path, wal: &Path) -> StoppedMember {
         let (db, wal) = (member.join("snap/db"), wal.to_owned());
-        StoppedMember { db, wal, scratch_parent: member.to_owned(), scratch: Vec::new(), _lock: None }
+        StoppedMember { member: member.to_owned(), db, wal, scratch_parent: member.to_owned(), scratch: Vec::new(), _lock: None }
     }
 
     /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and replays the WAL in memory.
@@ -75,14 +78,17 @@ impl StoppedMember {
         let Stored { identity, applied, log, kept, leases, tables } = Stored::read(&backend)?;
         let mut replay = Replay::new(LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
         let dir = wal_dir(&self.wal, log);
-        let log = wal::read_only(&dir, identity, kept.index)?;
-        if log.last.index < applied.index {
-            let (dir, last) = (dir.display(), log.last);
+        let mut recovery = wal::read_only(&dir, Checkpointed { identity, kept: kept.index, applied }, Some(&self.member))?;
+        if recovery.log.last.index < applied.index {
+            let (dir, last) = (dir.display(), recovery.log.last);
             return Err(Fault::corrupt(format!("the WAL in {dir} ends at {last}, before the checkpoint at {applied}")));
         }
-        replay.apply(log.entries)?;
-        replay.skip_revisions(log.may_have_lost)?;
+        replay.apply_recovered(&mut recovery)?;
         let mut notes = Vec::new();
+        if recovery.is_tail_suspect {
+            notes.push("a power cut or disk fault may have destroyed the last acknowledged writes".to_owned());
+        }
+        let log = recovery.log;
         if let Some((path, offset)) = log.torn {
             notes.push(format!("{} ends with an unfinished write at byte {offset}, which is ignored", path.display()));
         }

@@ -115,7 +115,8 @@ impl MemberBuilder {
         backend.sync()?;
         let Stored { applied, kept, leases, tables, .. } = Stored::read(&backend)?;
         let state = ReplicatedState::new(LoadedState::load(backend.clone(), leases, tables, LEASE_CONFIG)?.check_leases()?);
-        let log = wal::read_only(&wal_dir(&wal_root, start.wal_number), Some(start.identity), kept.index)?;
+        let checkpoint = wal::Checkpointed { identity: Some(start.identity), kept: kept.index, applied };
+        let log = wal::read_only(&wal_dir(&wal_root, start.wal_number), checkpoint, None)?.log;
         if Expected::of(&state, applied) != expected || (log.last, log.hard_state) != (last, start.hard_state) {
             return Err(Fault::new(
                 "verification failed: the new files differ from what was written. Check the disk and the memory",

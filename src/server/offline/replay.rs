@@ -4,12 +4,13 @@ use bytes::Bytes;
 
 use crate::error::Fault;
 use crate::host::BootClock;
-use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{Entry, EntryKind, LogId};
 use crate::server::state::apply::Applier;
 use crate::server::state::command::Command;
 use crate::server::state::request::Request;
 use crate::server::state::{LoadedState, ReplicatedState, StateView};
+use crate::server::storage::revision_skip;
+use crate::wal::Recovery;
 
 /// A state and the last entry applied to it.
 pub(super) struct Replay {
@@ -42,12 +43,18 @@ impl Replay {
         Ok(())
     }
 
-    /// Skips the revisions that relaxed writes may have used before a power cut, as startup does on a single member.
-    pub fn skip_revisions(&self, count: u32) -> Result<(), Fault> {
-        if count == 0 || self.state.members().list().len() > 1 {
-            return Ok(());
+    /// Applies a recovered WAL. Then skips the revisions that lost writes may have used, as startup does on a sole voter.
+    pub fn apply_recovered(&mut self, recovery: &mut Recovery) -> Result<(), Fault> {
+        self.apply(std::mem::take(&mut recovery.log.entries))?;
+        let members = self.state.members();
+        let (count, voters) = (members.list().len(), members.voters().count());
+        drop(members);
+        match revision_skip(recovery) {
+            Some(skip) if count <= 1 || skip.compact && voters == 1 => {
+                self.execute(Request::internal(Command::SkipRevisions(skip)))
+            }
+            _ => Ok(()),
         }
-        self.execute(Request::internal(Command::SkipRevisions(SkipRevisionsRequest { count, ..SkipRevisionsRequest::default() })))
     }
 
     /// Executes an encoded command outside the log, and returns whether the state machine accepted it.

@@ -160,10 +160,10 @@ impl StoppedMember {
     /// Applies the readable entries after the checkpoint, and describes the unreadable ones.
     fn replay_wal(&self, replay: &mut Replay, stored: &Stored) -> Result<Option<String>, Fault> {
         let (dir, after) = (wal_dir(&self.wal, stored.log), stored.applied.index);
-        match wal::read_only(&dir, stored.identity, after) {
-            Ok(log) if log.last.index >= after => {
-                replay.apply(log.entries)?;
-                return replay.skip_revisions(log.may_have_lost).map(|()| None);
+        let checkpoint = wal::Checkpointed { identity: stored.identity, kept: after, applied: stored.applied };
+        match wal::read_only(&dir, checkpoint, Some(&self.member)) {
+            Ok(mut recovery) if recovery.log.last.index >= after => {
+                return replay.apply_recovered(&mut recovery).map(|()| None);
             }
             Err(fault) if !fault.is_corruption() => return Err(fault),
             _ => {}

@@ -71,6 +71,7 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
     }
     dirs.create(&*host.disk)?;
     let locks = dirs.lock(config.wal_dir.is_some())?;
+    dirs.disable_copy_on_write()?;
     if dirs.is_restored() && !config.unsafe_no_fsync {
         dirs.sync_restored()?;
     }
@@ -83,7 +84,9 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
         max_unsynced: if config.relaxed.is_some() { MAX_UNSYNCED } else { 0 },
         ..wal::Options::default()
     };
-    let mut log = open_wal(config, host, &dirs, &stored, &first, wal_options)?;
+    let wal_layout = wal::Layout { options: wal_options, page_bytes: config.wal_page_size };
+    let mut log = open_wal(config, host, &dirs, &stored, &first, wal_layout)?;
+    dirs.log_write_path(stored.log);
     log.wal.retain_released();
     dirs.clear_restored_marker(&*host.disk)?;
     let own = MemberId(log.identity.member_id);
@@ -100,7 +103,7 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
     let paths = Paths { data_dir: config.data_dir.clone(), db: dirs.db.clone(), wal: dirs.wal.clone() };
-    let storage = Arc::new(Storage::new(host.clone(), log.identity, paths, options, wal_options, stored.log));
+    let storage = Arc::new(Storage::new(host.clone(), log.identity, paths, options, wal_layout, stored.log));
     let limits = Limits { quota_bytes, memory_bytes: config.memory_limit, request_bytes: config.max_request_bytes };
     let (lifecycle, stopping) = Lifecycle::new();
     let applied = stored.applied.index;
@@ -122,7 +125,7 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
     });
     let mut core = Core::new(
         raft_config(config, &log, host),
-        Restored { hard_state: log.hard_state, conf, base: stored.kept, entries: log.entries },
+        Restored { hard_state: log.hard_state, conf, base: log.base, entries: log.entries },
     )?;
     core.restore_applied(stored.applied.index);
     Ok(Opened {

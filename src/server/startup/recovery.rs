@@ -7,14 +7,15 @@ use super::data_dir::Dirs;
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Host, MIN_VALID_UNIX_TIME};
+use crate::metrics;
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 use crate::server::state::command::Command;
 use crate::server::state::membership::{Change, Member, Membership};
 use crate::server::state::request::Request;
 use crate::server::storage::checkpoint::Stored;
-use crate::server::storage::{FIRST_TERM, WAL_NUMBERS, wal_dir};
-use crate::wal::{self, Wal};
+use crate::server::storage::{FIRST_TERM, WAL_NUMBERS, revision_skip, wal_dir};
+use crate::wal::{self, BootMarker, Checkpointed, MAX_LOST_TERMS, Recovery, Wal};
 
 /// The minimum revision bump after a restore from a backup. It covers 1000 writes per second for
 /// eleven days, and is the value that etcd recommends for `--bump-revision`.
@@ -30,7 +31,9 @@ pub(super) struct RecoveredWal {
     pub wal: Wal,
     pub identity: wal::Identity,
     pub hard_state: HardState,
-    /// The entries after [`Stored::kept`]. The checkpoint may already cover the first of them.
+    /// [`Stored::kept`], unless the WAL has lost entries that the checkpoint covers.
+    pub base: LogId,
+    /// The entries after `base`. The checkpoint may already cover the first of them.
     pub entries: Vec<Entry>,
 }
 
@@ -44,7 +47,22 @@ pub(super) fn open_wal(
     dirs: &Dirs,
     stored: &Stored,
     first: &FirstStart<'_>,
-    options: wal::Options,
+    layout: wal::Layout,
+) -> Result<RecoveredWal, Fault> {
+    let mut marker = BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync);
+    let mut log = create_or_recover(config, host, dirs, stored, first, layout, &mut marker)?;
+    log.wal.start_running(marker)?;
+    Ok(log)
+}
+
+fn create_or_recover(
+    config: &Config,
+    host: &Host,
+    dirs: &Dirs,
+    stored: &Stored,
+    first: &FirstStart<'_>,
+    layout: wal::Layout,
+    marker: &mut BootMarker,
 ) -> Result<RecoveredWal, Fault> {
     let dir = wal_dir(&dirs.wal, stored.log);
     let others = WAL_NUMBERS.into_iter().filter(|number| *number != stored.log).map(|number| wal_dir(&dirs.wal, number));
@@ -74,50 +92,78 @@ pub(super) fn open_wal(
         if !config.unsafe_no_fsync {
             dirs.sync_ancestors(&*host.disk)?;
         }
-        let wal = Wal::create(host, &dir, origin.identity, LogId::default(), options)?;
+        let wal = Wal::create_with(host, &dir, origin.identity, LogId::default(), layout)?;
         return bootstrap(config, wal, origin);
     }
     // These are left over from a snapshot installation that finished or was interrupted.
     others.into_iter().try_for_each(|other| Wal::remove(host, &other))?;
-    let (wal, recovered) = Wal::open(host, &dir, stored.identity, stored.kept.index, options)?;
+    let checkpoint = Checkpointed { identity: stored.identity, kept: stored.kept.index, applied: stored.applied };
+    let (wal, recovery) = Wal::recover(host, &dir, checkpoint, layout, Some(marker))?;
+    let skip = revision_skip(&recovery);
+    let Recovery { log: recovered, base, is_tail_suspect } = recovery;
     if let Some((path, at)) = &recovered.torn {
-        let reason = if recovered.may_have_lost > 0 { "it was never synced" } else { "it was never acknowledged" };
+        let reason = match recovered.may_have_lost {
+            _ if is_tail_suspect => "it was interrupted or is damaged",
+            0 => "it was never acknowledged",
+            _ => "it was never synced",
+        };
         log::warn!(path:% = path.display(), offset = *at; "truncated a torn write at the end of the WAL: {reason}");
     }
-    if recovered.last.index == Index(0) {
-        // The first start was interrupted before its first write.
-        if !config.unsafe_no_fsync {
-            dirs.sync_ancestors(&*host.disk)?;
-        }
-        if config.join_existing || recovered.hard_state.term > Term(0) {
-            // The member has joined but has not received any entries yet.
-            let (identity, hard_state) = (recovered.identity, recovered.hard_state);
-            return Ok(RecoveredWal { wal, identity, hard_state, entries: Vec::new() });
-        }
-        let origin = dirs.origin(first)?;
-        if origin.identity != recovered.identity {
-            return Err(Fault::new(format!(
-                "the WAL was created for {}, but the flags now specify {}: delete the data directory, or restore the flags",
-                recovered.identity, origin.identity
-            )));
-        }
-        return bootstrap(config, wal, origin);
-    }
-    if recovered.last.index < stored.applied.index {
+    let wal::Recovered { identity, hard_state, last, entries, .. } = recovered;
+    let mut log = RecoveredWal { wal, identity, hard_state, base: base.unwrap_or(stored.kept), entries };
+    if last.index == Index(0) {
+        log = resume_first_start(config, host, dirs, first, log)?;
+    } else if last.index < stored.applied.index {
         return Err(Fault::corrupt(format!(
-            "the WAL in {} ends at {}, but the checkpoint in {} covers entries up to {}: the WAL is older than the checkpoint",
+            "the WAL in {} ends at {last}, but the checkpoint in {} covers entries up to {}: the WAL is older than the checkpoint",
             dir.display(),
-            recovered.last,
             dirs.snap.display(),
             stored.applied
         )));
-    }
-    let may_have_lost = recovered.may_have_lost;
-    let mut log =
-        RecoveredWal { wal, identity: recovered.identity, hard_state: recovered.hard_state, entries: recovered.entries };
-    if config.force_new_cluster {
+    } else if config.force_new_cluster {
         log.force_new_cluster(stored)?;
     }
+    if last.index > Index(0) || is_tail_suspect {
+        cover_lost_writes(config, host, dirs, stored, &mut log, skip)?;
+    }
+    Ok(log)
+}
+
+/// Handles a WAL without entries: the first start was interrupted before its first write.
+fn resume_first_start(
+    config: &Config,
+    host: &Host,
+    dirs: &Dirs,
+    first: &FirstStart<'_>,
+    log: RecoveredWal,
+) -> Result<RecoveredWal, Fault> {
+    if !config.unsafe_no_fsync {
+        dirs.sync_ancestors(&*host.disk)?;
+    }
+    if config.join_existing || log.hard_state.term > Term(0) {
+        // The member has joined but has not received any entries yet.
+        return Ok(log);
+    }
+    let origin = dirs.origin(first)?;
+    if origin.identity != log.identity {
+        return Err(Fault::new(format!(
+            "the WAL was created for {}, but the flags now specify {}: delete the data directory, or restore the flags",
+            log.identity, origin.identity
+        )));
+    }
+    bootstrap(config, log.wal, origin)
+}
+
+/// Ensures that no revision or term is used again which clients or peers may have seen, but which
+/// the WAL lacks because of a restore or a power cut. `skip` is the result of [`revision_skip`].
+fn cover_lost_writes(
+    config: &Config,
+    host: &Host,
+    dirs: &Dirs,
+    stored: &Stored,
+    log: &mut RecoveredWal,
+    skip: Option<SkipRevisionsRequest>,
+) -> Result<(), Fault> {
     let members = log.members(stored, Index(u64::MAX))?.list();
     let is_single_member = members.len() == 1 && members[0].id.0 == log.identity.member_id;
     if is_single_member && config.initial_cluster.len() > 1 {
@@ -150,15 +196,35 @@ pub(super) fn open_wal(
         }
         log::warn!("restored from backup: revision bumped and history compacted; watchers must re-list");
         let at_least = i64::try_from(now.as_micros()).unwrap_or(0);
-        log.skip_revisions(stored, SkipRevisionsRequest { count: RESTORE_REVISION_BUMP, compact: true, at_least })?;
-    } else if may_have_lost > 0 && is_single_member {
+        return log.skip_revisions(stored, SkipRevisionsRequest { count: RESTORE_REVISION_BUMP, compact: true, at_least });
+    }
+    let Some(skip) = skip else { return Ok(()) };
+    if !skip.compact {
+        if !is_single_member || !log.is_sole_voter(stored)? {
+            return Ok(());
+        }
         log::warn!(
-        skipped_revisions = may_have_lost;
+        skipped_revisions = skip.count;
         "unclean shutdown: writes with relaxed durability may have been lost if the power failed; revision bumped"
         );
-        log.skip_revisions(stored, SkipRevisionsRequest { count: may_have_lost, ..SkipRevisionsRequest::default() })?;
+        return log.skip_revisions(stored, skip);
     }
-    Ok(log)
+    metrics::WAL_TAIL_SUSPECT.set(1);
+    if log.is_sole_voter(stored)? {
+        log::warn!(
+        skipped_revisions = skip.count;
+        "a power cut or disk fault may have destroyed the last acknowledged writes: revision bumped and history compacted; \
+         watchers must re-list. --wal-page-size prevents this loss at a power cut"
+        );
+        return log.skip_revisions(stored, skip);
+    }
+    log::warn!(
+        "a power cut or disk fault may have destroyed the end of the WAL: term raised, so that a newly elected leader sends the \
+         missing entries. --wal-page-size prevents this loss at a power cut"
+    );
+    // This member has neither voted nor acknowledged anything in the new term, so it can break no
+    // promise there. The current leader steps down, and its successor probes this log afresh.
+    log.append(HardState { term: Term(log.hard_state.term.0 + MAX_LOST_TERMS), vote: None, ..log.hard_state }, Vec::new())
 }
 
 impl RecoveredWal {
@@ -177,6 +243,13 @@ impl RecoveredWal {
             }
         }
         Ok(members)
+    }
+
+    /// Whether this member alone decides what is committed. An uncommitted removal of the last other
+    /// voter does not suffice: that voter may have committed other entries since.
+    fn is_sole_voter(&self, stored: &Stored) -> Result<bool, Fault> {
+        let is_at = |index| Ok(self.members(stored, index)?.conf_state().voters == [MemberId(self.identity.member_id)]);
+        Ok(is_at(self.hard_state.commit)? && is_at(Index(u64::MAX))?)
     }
 
     /// The last entry.
@@ -235,7 +308,7 @@ impl RecoveredWal {
     }
 
     fn append(&mut self, hard_state: HardState, entries: Vec<Entry>) -> Result<(), Fault> {
-        match self.wal.append(Some(hard_state), &entries) {
+        match self.wal.append_in_recovery(hard_state, &entries) {
             Ok(_) => {}
             Err(wal::AppendError::Full) => {
                 return Err(Fault::new("cannot append to the WAL during recovery: the disk is full. Free some space"));
@@ -251,8 +324,12 @@ impl RecoveredWal {
     /// clients may have seen their revisions, which must not be reused. Logging the skip before
     /// anything else makes every replay count the same way. A single voter may do this: it acts as
     /// the leader of a new term that has only this entry.
+    ///
+    /// A skip that compacts follows the loss of synced entries, and so of their terms, which it skips
+    /// too. The WAL pads such a jump, so that no later power cut destroys the entry.
     fn skip_revisions(&mut self, stored: &Stored, request: SkipRevisionsRequest) -> Result<(), Fault> {
-        let id = LogId { term: Term(self.hard_state.term.0 + 1), index: Index(self.last_entry(stored).index.0 + 1) };
+        let terms = if request.compact { MAX_LOST_TERMS } else { 1 };
+        let id = LogId { term: Term(self.hard_state.term.0 + terms), index: Index(self.last_entry(stored).index.0 + 1) };
         let entry = Entry { id, kind: EntryKind::Normal, data: Request::internal(Command::SkipRevisions(request)).encode(0) };
         let hard_state = HardState { term: id.term, vote: Some(MemberId(self.identity.member_id)), commit: id.index };
         self.append(hard_state, vec![entry])
@@ -265,7 +342,7 @@ impl RecoveredWal {
 fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<RecoveredWal, Fault> {
     let identity = origin.identity;
     if origin.members.is_empty() {
-        return Ok(RecoveredWal { wal, identity, hard_state: HardState::default(), entries: Vec::new() });
+        return Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state: HardState::default(), entries: Vec::new() });
     }
     let entry = |(n, member): (usize, &Member)| Entry {
         id: LogId { term: FIRST_TERM, index: Index(n as u64 + 1) },
@@ -275,7 +352,8 @@ fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<Recovered
     let entries: Vec<Entry> = origin.members.iter().enumerate().map(entry).collect();
     let hard_state = HardState { term: FIRST_TERM, vote: None, commit: Index(entries.len() as u64) };
     match wal.append(Some(hard_state), &entries) {
-        Ok(_) => Ok(RecoveredWal { wal, identity, hard_state, entries }),
+        // A member that lost these entries could not bootstrap again once its peers know it.
+        Ok(_) => wal.pad().map(|_| RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries }),
         Err(wal::AppendError::Full) => {
             Err(Fault::new(format!("cannot write the first WAL entry: the disk of {} is full", config.data_dir.display())))
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::backend;
 use crate::error::Fault;
 use crate::host::Host;
+use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::Term;
 use crate::wal::{self, Identity};
 
@@ -33,6 +34,13 @@ pub(super) fn wal_dir(root: &Path, number: u64) -> PathBuf {
     if number == 0 { root.to_owned() } else { root.join(number.to_string()) }
 }
 
+/// The revisions that a sole voter must skip after this recovery, if any. An entry creates at most
+/// one revision. If synced entries may be lost, the skip also compacts, so that watchers re-list.
+pub(super) fn revision_skip(recovery: &wal::Recovery) -> Option<SkipRevisionsRequest> {
+    let count = if recovery.is_tail_suspect { wal::MAX_LOST_ENTRIES } else { recovery.log.may_have_lost };
+    (count > 0).then_some(SkipRevisionsRequest { count, compact: recovery.is_tail_suspect, at_least: 0 })
+}
+
 fn next_wal_number(number: u64) -> u64 {
     if number == 1 { 2 } else { 1 }
 }
@@ -52,7 +60,7 @@ pub(crate) struct Storage {
     identity: Identity,
     paths: Paths,
     db_options: backend::Options,
-    wal_options: wal::Options,
+    wal_layout: wal::Layout,
     /// The number of the WAL that the checkpoint on disk names.
     wal_number: AtomicU64,
     /// Whether a [`ReceivePermit`] exists.
@@ -76,7 +84,7 @@ impl Storage {
         identity: Identity,
         paths: Paths,
         db_options: backend::Options,
-        wal_options: wal::Options,
+        wal_layout: wal::Layout,
         wal_number: u64,
     ) -> Storage {
         Storage {
@@ -84,7 +92,7 @@ impl Storage {
             identity,
             paths,
             db_options,
-            wal_options,
+            wal_layout,
             wal_number: wal_number.into(),
             receiving: false.into(),
             snapshot_needs: Mutex::default(),
@@ -131,7 +139,7 @@ impl Storage {
             return Err(Fault::new("still not enough disk space for the snapshot"));
         }
         // Check this first. The WAL is created last, after the whole snapshot has been written.
-        if self.host.disk.free_bytes(&self.paths.wal).is_ok_and(|free| free < self.wal_options.segment_bytes) {
+        if self.host.disk.free_bytes(&self.paths.wal).is_ok_and(|free| free < self.wal_layout.options.segment_bytes) {
             return Err(Fault::new(format!("not enough disk space in {} for the snapshot's WAL", self.paths.wal.display())));
         }
         Ok(permit)

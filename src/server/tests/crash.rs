@@ -1,6 +1,6 @@
 //! Crashes a server under a random workload. After each restart, every acknowledged or observed
 //! write must be present, every other write must be applied once or not at all, and the history
-//! must be unchanged.
+//! must be unchanged. `page_loss.rs` covers the default format, in which a power cut skips revisions.
 //!
 //! The seed determines the workload, the crash point and what the disk loses. Thread scheduling
 //! decides which requests share a sync, so a replay is approximate. `CRASH_SEED` runs one seed, and
@@ -255,7 +255,7 @@ fn crash(rig: &Rig, random: &SimRandom) {
 
 fn run(seed: u64, restarts: u64) {
     let random = SimRandom::new(seed);
-    let rig = Rig::small(seed);
+    let rig = Rig::paged(seed);
     let mut model = Model { revision: 1, next: 1000, ..Model::default() };
     for _ in 0..restarts {
         let server = start(&rig, &random);

@@ -53,7 +53,8 @@ fn first_start_survives_a_crash_at_any_point() {
                         rig.start().unwrap_or_else(|fault| panic!("interrupted after {changes} changes: {fault}"))
                     }
                 };
-                assert_eq!(put(&server.handle(), "a", "1"), Ok(2));
+                let skipped = put(&server.handle(), "a", "1").unwrap() - 2;
+                assert!(skipped == 0 || power_cut && skipped == i64::from(crate::wal::MAX_LOST_ENTRIES), "{skipped}");
                 assert_eq!(server.handle().members()[0].name, "default");
                 stop(server);
             }

@@ -197,7 +197,7 @@ struct Reference {
 
 fn reference() -> Reference {
     let steps = scenario();
-    let rig = Rig::small(1);
+    let rig = Rig::paged(1);
     let server = rig.start().unwrap();
     let mut observed = vec![Observed::of(&server.handle())];
     for (at, step) in steps.iter().enumerate() {
@@ -285,7 +285,9 @@ fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
 /// Runs the scenario with one fault at one point.
 fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally) {
     let Reference { steps, observed, .. } = reference;
-    let rig = Rig::small(point * 31 + 7);
+    // Without a page size, a power cut would skip revisions and compact.
+    let keeps_power = matches!(injected, Injected::Killed | Injected::Io | Injected::Full);
+    let rig = if keeps_power && point.is_multiple_of(2) { Rig::small(point * 31 + 7) } else { Rig::paged(point * 31 + 7) };
     match injected {
         Injected::Io | Injected::IoAndPowerCut => rig.disk.fail_change_after(point),
         Injected::Full => rig.disk.fill_up_after(point, 2),
@@ -305,9 +307,10 @@ fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally)
         }
         Err(_) => {}
     }
-    match injected {
-        Injected::Killed | Injected::Io | Injected::Full => rig.disk.kill(),
-        _ => rig.disk.power_cut(),
+    if keeps_power {
+        rig.disk.kill();
+    } else {
+        rig.disk.power_cut();
     }
     if let Injected::Twice(second) = injected {
         rig.disk.crash_after(second);

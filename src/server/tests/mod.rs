@@ -8,6 +8,7 @@ mod disk;
 mod each_io;
 mod net;
 mod order;
+mod page_loss;
 mod relaxed;
 mod rig;
 

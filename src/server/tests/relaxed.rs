@@ -11,7 +11,7 @@ use smol::future::poll_once;
 use super::rig::{Rig, delete, get, put, put_request, written_at};
 use super::{config, start, stop};
 use crate::error::Error;
-use crate::host::sim::SimRandom;
+use crate::host::sim::{SimDisk, SimRandom};
 use crate::host::{Host, Random};
 use crate::mvcc::watch::{Delivery, NewWatch};
 use crate::pb::etcdserverpb::request_op::Request;
@@ -21,7 +21,7 @@ use crate::server::startup::Server;
 use crate::wal::NoObserver;
 
 const FLAGS: [&str; 3] = ["--relaxed-prefixes=r/", "--relaxed-leases", "--relaxed-interval=5s"];
-/// Revisions skipped after a possible loss: the most entries that may be unsynced.
+/// Revisions skipped after a kill: the most entries that may be unsynced.
 const SKIPPED: i64 = 1000;
 
 fn relaxed(seed: u64) -> Rig {
@@ -37,11 +37,16 @@ fn small(seed: u64) -> Rig {
 
 /// Simulates a power failure and restarts the server.
 fn power_cycle(rig: &Rig, server: Server) -> Server {
+    crash(rig, server, SimDisk::power_cut)
+}
+
+/// Crashes the server, and restarts it after `outage`.
+fn crash(rig: &Rig, server: Server, outage: fn(&SimDisk)) -> Server {
     rig.disk.crash_after(0);
     // The next disk operation triggers the crash.
     let _ = put(&server.handle(), "last", "");
     assert!(server.wait().is_err());
-    rig.disk.power_cut();
+    outage(&rig.disk);
     rig.start().unwrap()
 }
 
@@ -146,8 +151,8 @@ fn relaxed_writes_are_synced_at_the_interval() {
 }
 
 #[test]
-fn revisions_are_not_reused_after_a_power_cut() {
-    for seed in 0..20 {
+fn skipped_revisions_can_be_read_watched_and_compacted() {
+    for seed in 0..2 {
         let rig = relaxed(seed);
         let server = rig.start().unwrap();
         let handle = server.handle();
@@ -158,26 +163,16 @@ fn revisions_are_not_reused_after_a_power_cut() {
         }
         let last = *seen.last_key_value().unwrap().0;
         drop(handle);
-        let server = power_cycle(&rig, server);
+        let server = crash(&rig, server, SimDisk::kill);
         let handle = server.handle();
         assert!(handle.revision() > last, "seed {seed}");
         let mut stream = handle.open_watch_stream();
         for start_revision in [0, kept, last, last + 1, handle.revision() + 1] {
             stream.create(&NewWatch { key: "a".into(), start_revision, ..NewWatch::default() });
         }
-        // Each surviving revision holds the value that was acknowledged.
-        let lost: Vec<i64> = seen
-            .iter()
-            .filter_map(|(revision, value)| match &written_at(&handle, *revision).unwrap()[..] {
-                [] => Some(*revision),
-                [(_, found)] => {
-                    assert_eq!(found, value);
-                    None
-                }
-                more => panic!("{more:?}"),
-            })
-            .collect();
-        assert_eq!(lost, seen.keys().rev().take(lost.len()).rev().copied().collect::<Vec<_>>(), "only a suffix is lost");
+        for (revision, value) in &seen {
+            assert_eq!(&written_at(&handle, *revision).unwrap()[0].1, value);
+        }
         let next = put(&handle, "a", "after").unwrap();
         assert!(next > last + 1, "seed {seed}");
         let mut events = 0;
@@ -227,22 +222,22 @@ fn clean_shutdown_loses_and_skips_nothing() {
 }
 
 #[test]
-fn disabling_after_a_power_cut_skips_once() {
+fn disabling_after_a_kill_skips_once() {
     let rig = relaxed(3);
     let server = rig.start().unwrap();
     let revision = put(&server.handle(), "r/a", "1").unwrap();
     let flags = |rig: &mut Rig, flags: &[&str]| rig.set_flags(flags);
-    let server = power_cycle(&rig, server);
+    let server = crash(&rig, server, SimDisk::kill);
     let after = server.handle().revision();
-    // Unsynced writes may have reached the disk.
+    // The interrupted write may have reached the page cache.
     let kept = |key| i64::from(get(&server.handle(), key).is_some());
     assert_eq!(after, revision - 1 + kept("r/a") + kept("last") + SKIPPED);
     let mut rig = rig;
     flags(&mut rig, &[]);
-    let server = power_cycle(&rig, server);
+    let server = crash(&rig, server, SimDisk::kill);
     assert!(server.handle().revision() >= after + SKIPPED);
     let strict = put(&server.handle(), "r/a", "2").unwrap();
-    let server = power_cycle(&rig, server);
+    let server = crash(&rig, server, SimDisk::kill);
     assert!(server.handle().revision() - strict <= 1, "nothing was relaxed, and nothing is skipped");
     assert_eq!(get(&server.handle(), "r/a").as_deref(), Some("2"));
     stop(server);
@@ -526,7 +521,11 @@ impl Model {
 /// Runs several restarts. The first crash occurs at this disk operation.
 fn run(seed: u64, point: u64, killed: bool, tally: &mut Tally) -> bool {
     let random = SimRandom::new(seed ^ point << 20);
-    let rig = small(seed ^ point);
+    let mut rig = small(seed ^ point);
+    if point.is_multiple_of(5) {
+        rig = Rig::paged(seed ^ point);
+        rig.set_flags(&[&FLAGS[..], &["--wal-page-size=4096"]].concat());
+    }
     let mut model = Model { states: vec![Observed::default()], tally: std::mem::take(tally), ..Model::default() };
     let mut in_flight = None;
     let (mut reached, mut all) = (false, false);

@@ -13,7 +13,7 @@ use smol::future::poll_once;
 use super::config;
 use crate::error::{Error, Fault};
 use crate::host::Host;
-use crate::host::sim::{SimClock, SimDisk, SimRandom};
+use crate::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
 use crate::mvcc::RowFields;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use crate::server::handle::Handle;
@@ -51,6 +51,17 @@ impl Rig {
         rig.tuning.checkpoint_recent_bytes = 6 << 10;
         rig.tuning.checkpoint_wal_bytes = 24 << 10;
         rig.tuning.wal_segment_bytes = 8 << 10;
+        rig
+    }
+
+    /// Like [`Rig::small`], on a disk whose power cuts destroy whole pages. `--wal-page-size` is set, so
+    /// they must neither lose a write nor skip a revision.
+    pub fn paged(seed: u64) -> Rig {
+        let mut rig = Rig::small(seed);
+        rig.set_flags(&["--wal-page-size=4096"]);
+        rig.disk.set_flash_pages(Some(FlashPages { size: 4096, shift: 0 }));
+        rig.tuning.checkpoint_wal_bytes = 72 << 10;
+        rig.tuning.wal_segment_bytes = 32 << 10;
         rig
     }
 

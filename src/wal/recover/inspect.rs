@@ -2,27 +2,21 @@
 
 use std::path::Path;
 
-use super::{Listing, Log, open_segment, replay};
+use super::{HeaderAt, Listing, Log, Wanted, open_segment, replay};
 use crate::error::Fault;
 use crate::host::ReadOnlyDisk;
 use crate::raft::{Entry, Index};
+use crate::wal::boot::LastExit;
 use crate::wal::record::{self, Record};
 use crate::wal::segment::{Name, SECTOR, Segment};
 use crate::wal::tail::Window;
-use crate::wal::{Identity, Recovered};
+use crate::wal::{Checkpointed, Identity, Recovery};
 
-/// Returns what [`Wal::open`](crate::wal::Wal::open) would recover, or the error that it would
-/// report.
-pub(crate) fn read_only(dir: &Path, expected: Option<Identity>, after: Index) -> Result<Recovered, Fault> {
-    let log = replay(&ReadOnlyDisk, dir, &Listing::read_if_exists(&ReadOnlyDisk, dir)?, expected, after)?;
-    Ok(Recovered {
-        identity: log.identity,
-        hard_state: log.hard_state,
-        last: log.last,
-        entries: log.entries,
-        may_have_lost: if log.clean { 0 } else { log.current.header.max_unsynced },
-        torn: log.torn.then_some((log.current.path, log.current.end)),
-    })
+/// Returns what [`Wal::recover`](crate::wal::Wal::recover) would recover, or the error that it would
+/// report. `marker_dir` holds the boot marker.
+pub(crate) fn read_only(dir: &Path, checkpoint: Checkpointed, marker_dir: Option<&Path>) -> Result<Recovery, Fault> {
+    let wanted = Wanted { checkpoint, last_exit: marker_dir.map(|dir| LastExit::read(&ReadOnlyDisk, dir)).transpose()? };
+    Ok(replay(&ReadOnlyDisk, dir, &Listing::read_if_exists(&ReadOnlyDisk, dir)?, wanted)?.recovery)
 }
 
 /// The usable part of a corrupt WAL.
@@ -37,14 +31,15 @@ pub(crate) struct Prefix {
 /// Reads the entries above `after` until a frame or a segment is corrupt, unreadable or missing.
 pub(crate) fn readable_prefix(dir: &Path, expected: Option<Identity>, after: Index) -> Prefix {
     let listing = Listing::read(&ReadOnlyDisk, dir).unwrap_or_default();
-    let open = |sequence: &u64| open_segment(&ReadOnlyDisk, Name::Segment(*sequence).path(dir), *sequence, expected).ok();
+    let open = |sequence: &u64| {
+        open_segment(&ReadOnlyDisk, Name::Segment(*sequence).path(dir), *sequence, expected, HeaderAt::Start).ok()
+    };
     let mut segments: Vec<Segment> = listing.segments.iter().filter_map(open).collect();
     let last_seen = segments.last().map_or(Index(0), last_index);
     let Some(first) = segments.iter().rposition(|segment| segment.header.base.index <= after) else {
         return Prefix { entries: Vec::new(), last_seen };
     };
-    let header = segments[first].header;
-    let mut log = Log { after, last: header.base, hard_state: header.hard_state, entries: Vec::new(), clean: false };
+    let mut log = Log::new(&segments[first].header, after);
     let mut rest = &mut segments[first..];
     while let [segment, later @ ..] = rest
         && log.read(segment).is_ok()

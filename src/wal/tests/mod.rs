@@ -4,6 +4,7 @@ mod append;
 mod corruption;
 mod edge_cases;
 mod model;
+mod page_loss;
 mod relaxed;
 mod retention;
 mod writer;

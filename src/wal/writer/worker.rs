@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::{Observer, Queue, Report, Shared, State, Synced, nanos};
 use crate::error::Fault;
 use crate::raft::{Entry, Index};
-use crate::wal::{AppendError, Appended, FileJob, Wal, record};
+use crate::wal::boot::Phase;
+use crate::wal::{AppendError, Appended, BootMarker, FileJob, Wal, record};
 
 /// A frame ends with the entry that takes it to this many bytes. The limit bounds memory use, not
 /// the size of an entry.
@@ -19,6 +20,8 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// The state owned by the WAL thread. All its work happens in [`Worker::step`].
 pub(super) struct Worker {
     wal: Wal,
+    /// Outlives a switch to another WAL.
+    marker: Option<BootMarker>,
     pub(super) shared: Arc<Shared>,
     observer: Arc<dyn Observer>,
     report: Box<dyn FnMut(Report) + Send>,
@@ -61,13 +64,14 @@ enum Wait {
 impl Worker {
     /// Returns the worker and a channel of file jobs, which the caller must arrange to run.
     pub(super) fn new(
-        wal: Wal,
+        mut wal: Wal,
         observer: Arc<dyn Observer>,
         report: Box<dyn FnMut(Report) + Send>,
     ) -> (Worker, Receiver<FileJob>) {
         let shared = Arc::new(Shared::new(wal.host.clock.clone(), &wal));
         let (jobs, jobs_rx) = mpsc::channel();
         let worker = Worker {
+            marker: wal.marker.take(),
             wal,
             shared,
             observer,
@@ -147,10 +151,11 @@ impl Worker {
         Ok(Wait::Nothing)
     }
 
-    /// Syncs the WAL and writes the clean-shutdown marker.
+    /// Syncs the WAL and records the clean shutdown.
     fn shut_down(&mut self) -> Result<Wait, Fault> {
         self.sync()?;
         self.wal.mark_clean_shutdown()?;
+        self.marker.iter_mut().try_for_each(|marker| marker.record(Phase::Stopped))?;
         Ok(Wait::Stopped)
     }
 

@@ -3,6 +3,7 @@
 //! linearizability means comparing revision numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bramble::mvcc::RowFields;
 
@@ -29,8 +30,8 @@ pub struct Change {
 
 #[derive(Default)]
 pub struct History {
-    /// The changes of each revision, starting at [`FIRST`].
-    revisions: Vec<Vec<Change>>,
+    /// The changes of each revision, starting at [`FIRST`]. A skip ends with a revision without changes.
+    revisions: BTreeMap<i64, Vec<Change>>,
     /// Each key's revisions and values.
     keys: BTreeMap<String, Vec<(i64, Option<Value>)>>,
     /// The revision that each operation created.
@@ -41,10 +42,14 @@ pub struct History {
     claimed: BTreeSet<i64>,
     /// The highest revision for which compaction was requested.
     pub compactable: i64,
+    /// Power cuts that no skip has been attributed to.
+    pub power_cuts: i64,
 }
 
 /// The revision of the first write.
 const FIRST: i64 = 2;
+/// The revisions that a sole voter skips after a power cut.
+pub const SKIP: i64 = 1_000_000;
 
 impl Value {
     /// Reads a row.
@@ -65,12 +70,34 @@ impl Value {
 impl History {
     /// The latest revision applied on any member.
     pub fn current(&self) -> i64 {
-        FIRST - 1 + self.revisions.len() as i64
+        self.revisions.last_key_value().map_or(FIRST - 1, |(revision, _)| *revision)
+    }
+
+    /// The number of revisions, not counting skipped ones.
+    pub fn count(&self) -> u64 {
+        self.revisions.values().filter(|changes| !changes.is_empty()).count() as u64
+    }
+
+    /// The first of `revisions` that changes a key with this prefix.
+    pub fn first_change(&self, prefix: &str, revisions: RangeInclusive<i64>) -> Option<i64> {
+        let mut within = self.revisions.range(revisions.start()..).take_while(|(revision, _)| *revision <= revisions.end());
+        within.find(|(_, changes)| changes.iter().any(|change| change.key.starts_with(prefix))).map(|(at, _)| *at)
+    }
+
+    /// Records that a member has reached `revision` without changes. Only power cuts allow that.
+    pub fn skip_to(&mut self, revision: i64) -> CheckResult {
+        let gap = revision - self.current();
+        if gap < 0 || gap % SKIP != 0 || gap / SKIP > self.power_cuts {
+            return Err(format!("a member goes from revision {} to {revision} without changes", self.current()));
+        }
+        self.power_cuts -= gap / SKIP;
+        self.revisions.entry(revision).or_default();
+        Ok(())
     }
 
     /// The changes of one revision.
     pub fn changes(&self, revision: i64) -> &[Change] {
-        usize::try_from(revision - FIRST).ok().and_then(|at| self.revisions.get(at)).map_or(&[], Vec::as_slice)
+        self.revisions.get(&revision).map_or(&[], Vec::as_slice)
     }
 
     /// A key's value at a revision.
@@ -87,9 +114,7 @@ impl History {
 
     /// Records the next revision's changes. Returns the values that it deleted.
     pub fn extend(&mut self, revision: i64, changes: Vec<Change>) -> Result<Vec<Value>, String> {
-        if revision != self.current() + 1 {
-            return Err(format!("revision {revision} is reported before {}", self.current() + 1));
-        }
+        self.skip_to(revision - 1)?;
         let mut deleted = Vec::new();
         for change in &changes {
             let before = self.at(&change.key, revision - 1).cloned();
@@ -108,7 +133,7 @@ impl History {
             }
             self.keys.entry(change.key.clone()).or_default().push((revision, change.value.clone()));
         }
-        self.revisions.push(changes);
+        self.revisions.insert(revision, changes);
         Ok(deleted)
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble::config::{Command, Config, Program, read};
-use bramble::host::sim::{SimClock, SimDisk, SimRandom};
+use bramble::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
 use bramble::host::{Disk, Host};
 use bramble::pb::etcdserverpb::ClusterState;
 use bramble::raft::MemberId;
@@ -14,8 +14,9 @@ use bramble::server::stepped::{Discovery, Stepped};
 
 use super::auth::Version;
 use super::clients::Request;
+use super::history::{History, SKIP};
 use super::network::{BootstrapQuery, PendingRequest};
-use super::watchers::Watcher;
+use super::watchers::{Seen, Watcher};
 use super::world::{ELECTION, MILLI, NEVER};
 
 /// The range of clock rates, in thousandths of the true rate.
@@ -85,11 +86,30 @@ impl Default for Due {
     }
 }
 
+impl Running {
+    /// Adds the revisions that the member has applied or skipped to the history.
+    pub fn poll_history(&mut self, history: &mut History) -> Result<Seen, String> {
+        let stats = self.server.handle().store_stats();
+        let has_skipped = |history: &History| stats.current >= history.current() + SKIP;
+        if has_skipped(history) {
+            history.compactable = history.compactable.max(stats.compacted);
+        }
+        let seen = self.full_watch.poll(history)?;
+        if has_skipped(history) {
+            history.skip_to(stats.current)?;
+        }
+        Ok(seen)
+    }
+}
+
 impl Machine {
     /// Creates the machine for member `id` of a new cluster of `members`, or with `joins` of an
     /// existing one.
     pub fn new(id: u64, members: &[u64], joins: bool, seed: u64) -> Machine {
         let disk = SimDisk::new(seed);
+        // Without `--wal-page-size`, a destroyed page may lose a committed write, which no checker allows.
+        let page_size = if seed % 8 < 2 { 4096 } else { 0 };
+        disk.set_flash_pages((page_size > 0).then_some(FlashPages { size: page_size, shift: 0 }));
         let clock = Arc::new(SimClock::default());
         let random = Arc::new(SimRandom::new(seed ^ 0x5eed));
         let host = Host { disk: Arc::new(disk.clone()), clock: clock.clone(), random };
@@ -104,6 +124,7 @@ impl Machine {
             "--heartbeat-interval=200".to_owned(),
             format!("--election-timeout={}", ELECTION / MILLI),
             "--snapshot-catchup-entries=50".to_owned(),
+            format!("--wal-page-size={page_size}"),
             // Corruption checks must not raise false alarms.
             "--corrupt-check-time=3s".to_owned(),
             "--compact-hash-check-time=2s".to_owned(),
@@ -170,9 +191,9 @@ impl Machine {
     pub fn start(&mut self, next: i64, reported: Option<ClusterState>) -> Result<(), String> {
         let tuning = Tuning {
             checkpoint_recent_bytes: 4 << 10,
-            checkpoint_wal_bytes: 24 << 10,
+            checkpoint_wal_bytes: if self.config.wal_page_size > 0 { 144 << 10 } else { 24 << 10 },
             checkpoint_interval: Duration::from_secs(20),
-            wal_segment_bytes: 8 << 10,
+            wal_segment_bytes: if self.config.wal_page_size > 0 { 48 << 10 } else { 8 << 10 },
             ..Tuning::default()
         };
         let discovery = Discovery { ask: &|_| reported.clone(), ..Discovery::EMPTY };

@@ -94,8 +94,7 @@ impl Watcher {
 
     /// Checks that no event up to `revision` was skipped, and advances past it.
     fn passed(&mut self, revision: i64, history: &History) -> Result<(), String> {
-        let of_ours = |revision: &i64| history.changes(*revision).iter().any(|change| change.key.starts_with(self.prefix));
-        if let Some(missed) = (self.next..=revision).find(of_ours) {
+        if let Some(missed) = history.first_change(self.prefix, self.next..=revision) {
             return Err(format!("a watch of {:?} skipped revision {missed} on its way to {revision}", self.prefix));
         }
         self.next = self.next.max(revision + 1);

@@ -364,6 +364,7 @@ impl World {
             .iter_mut()
             .filter(|roamer| roamer.at.as_ref().is_some_and(|(at, _)| *at == id))
             .for_each(RoamingWatcher::leave);
+        self.facts.history.power_cuts += i64::from(power);
         let (requests, peer_requests) = self.machines.get_mut(&id).expect("the machine exists").end(power);
         for request in requests {
             self.waiting[request.client] = None;
@@ -445,6 +446,9 @@ impl World {
         } else if machine.wiped && PERMANENT_REFUSALS.iter().any(|reason| why.contains(reason)) {
             machine.gone = true;
             self.facts.coverage.hit("a member that has lost its disk is refused");
+        } else if why.contains("during recovery: the disk is full") {
+            // These segments are too short to have the reserve that recovery uses on a full disk.
+            self.after(ELECTION, SimEvent::Start(id));
         } else if machine.member.is_none() && RETRIED_START_ERRORS.iter().any(|reason| why.contains(reason)) {
             self.after(ELECTION, SimEvent::Start(id));
         } else {
@@ -477,7 +481,7 @@ impl World {
             .auth
             .observe(&running.server.handle(), &mut running.auth_seen)
             .map_err(|why| format!("at member {id}: {why}"))?;
-        let seen = running.full_watch.poll(&mut self.facts.history).map_err(|why| format!("at member {id}: {why}"))?;
+        let seen = running.poll_history(&mut self.facts.history).map_err(|why| format!("at member {id}: {why}"))?;
         check_lease_deletions(&seen, now, &mut self.facts)?;
         if seen.compacted.is_some() {
             running.full_watch =
@@ -711,14 +715,11 @@ impl World {
             // A member that was removed while partitioned receives no more events.
             let at_member = |(id, _): &&(u64, Watcher)| members.iter().any(|member| Some(member.id) == self.machines[id].member);
             let Some((id, watcher)) = roamer.at.as_ref().filter(at_member) else { continue };
-            let missed = (watcher.next()..=current).find(|&revision| {
-                self.facts.history.changes(revision).iter().any(|change| change.key.starts_with(roamer.prefix))
-            });
-            if let Some(missed) = missed {
+            if let Some(missed) = self.facts.history.first_change(roamer.prefix, watcher.next()..=current) {
                 return Err(format!("a watcher of {:?} at member {id} never received revision {missed}", roamer.prefix));
             }
         }
-        self.facts.coverage.add("revisions", current.unsigned_abs());
+        self.facts.coverage.add("revisions", self.facts.history.count());
         self.facts.coverage.hit(&format!("a run of {} members", self.machines.len()));
         self.facts.raft.count(&mut self.facts.coverage);
         Ok(())

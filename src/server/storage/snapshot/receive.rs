@@ -190,7 +190,7 @@ impl SnapshotReceiver {
         let dir = wal_dir(&storage.paths.wal, log);
         // An earlier snapshot may have been abandoned at this point.
         Wal::remove(&storage.host, &dir)?;
-        let mut wal = Wal::create(&storage.host, &dir, storage.identity, applied, storage.wal_options)?;
+        let mut wal = Wal::create_with(&storage.host, &dir, storage.identity, applied, storage.wal_layout)?;
         wal.retain_released();
         storage.set_snapshot_needs(None);
         let commit = SnapshotCommit { backend, applied, log, old_log, _permit: self.permit };

@@ -1,0 +1,121 @@
+//! A single member on a flash card whose power cuts destroy the whole page being written.
+
+use super::rig::{Rig, get, put};
+use super::stop;
+use crate::host::sim::{FlashPages, SimRandom};
+use crate::mvcc::watch::{Delivery, NewWatch};
+use crate::server::handle::Handle;
+use crate::server::startup::Server;
+
+const SKIPPED: i64 = crate::wal::MAX_LOST_ENTRIES as i64;
+const PAGED: &str = "--wal-page-size=16384";
+
+fn flash(seed: u64, size: usize) -> Rig {
+    let mut rig = Rig::small(seed);
+    rig.tuning.wal_segment_bytes = 128 << 10;
+    rig.disk.set_flash_pages(Some(FlashPages { size, shift: seed as usize * 4096 % size }));
+    rig
+}
+
+/// Overwrites one key with a rising counter until the machine crashes. Returns the last
+/// acknowledged counter and its revision.
+fn write_until_crash(rig: &Rig, server: Server, random: &SimRandom) -> (u64, i64) {
+    let handle = server.handle();
+    let mut last = (counter(&handle), handle.revision());
+    rig.disk.crash_after(random.below(60));
+    while let Ok(revision) = put(&handle, "counter", &format!("{:1$}", last.0 + 1, random.below(1200) as usize)) {
+        assert_eq!(revision, last.1 + 1);
+        last = (last.0 + 1, revision);
+    }
+    drop(handle);
+    assert!(server.wait().is_err());
+    last
+}
+
+fn counter(handle: &Handle) -> u64 {
+    get(handle, "counter").map_or(0, |value| value.trim().parse().unwrap())
+}
+
+/// Starts the member, after up to two more power cuts during recovery.
+fn recover(rig: &Rig, random: &SimRandom) -> Server {
+    for _ in 0..random.below(3) {
+        rig.disk.crash_after(random.below(50));
+        if let Ok(server) = rig.start() {
+            if rig.disk.cancel_crash() {
+                return server;
+            }
+            server.stop();
+            drop(server.wait());
+        }
+        rig.disk.power_cut();
+    }
+    rig.start().unwrap()
+}
+
+fn must_relist(handle: &Handle, start_revision: i64) -> bool {
+    let mut stream = handle.open_watch_stream();
+    stream.create(&NewWatch { key: "counter".into(), start_revision, ..NewWatch::default() });
+    while let Some(catch_up) = stream.catch_up() {
+        stream.finish_catch_up(catch_up.read()).unwrap();
+    }
+    std::iter::from_fn(|| stream.pop()).any(|delivery| matches!(delivery, Delivery::Compacted { .. }))
+}
+
+#[test]
+fn power_cut_reuses_no_revision_and_makes_watchers_relist() {
+    let mut lossy_cuts = 0;
+    for seed in 0..8 {
+        let (rig, random) = (flash(seed, [4096, 16384][seed as usize / 4]), SimRandom::new(seed));
+        let mut server = rig.start().unwrap();
+        for _ in 0..5 {
+            let (acknowledged, seen) = write_until_crash(&rig, server, &random);
+            rig.disk.power_cut();
+            server = recover(&rig, &random);
+            let handle = server.handle();
+            assert!(handle.revision() > seen + SKIPPED / 2, "seed {seed}: {} after {seen}", handle.revision());
+            assert!(must_relist(&handle, seen + 1) && !must_relist(&handle, handle.revision() + 1), "seed {seed}");
+            assert!(counter(&handle) <= acknowledged + 1, "seed {seed}");
+            lossy_cuts += u64::from(counter(&handle) < acknowledged);
+        }
+        stop(server);
+    }
+    assert!(lossy_cuts > 0, "the fault is too weak");
+}
+
+#[test]
+fn kill_and_clean_shutdown_skip_nothing() {
+    for seed in 0..4 {
+        let (rig, random) = (flash(seed, 16384), SimRandom::new(seed));
+        let (acknowledged, seen) = write_until_crash(&rig, rig.start().unwrap(), &random);
+        rig.disk.kill();
+        let server = rig.start().unwrap();
+        let revision = server.handle().revision();
+        assert!((seen..=seen + 1).contains(&revision) && counter(&server.handle()) >= acknowledged, "seed {seed}");
+        stop(server);
+        rig.disk.power_cut();
+        let server = rig.start().unwrap();
+        assert!(server.handle().revision() == revision && !must_relist(&server.handle(), 1), "seed {seed}");
+        stop(server);
+    }
+}
+
+#[test]
+fn page_size_loses_nothing_and_can_be_switched() {
+    for seed in 0..4 {
+        let (mut rig, random) = (flash(seed, 16384), SimRandom::new(seed));
+        for paged in [false, true, true, false, true] {
+            rig.set_flags(if paged { &[PAGED] } else { &[] });
+            let (acknowledged, seen) = write_until_crash(&rig, rig.start().unwrap(), &random);
+            rig.disk.power_cut();
+            let server = recover(&rig, &random);
+            let handle = server.handle();
+            if paged {
+                assert!((seen..=seen + 1).contains(&handle.revision()) && counter(&handle) >= acknowledged, "seed {seed}");
+            } else {
+                assert!(must_relist(&handle, seen + 1), "seed {seed}");
+            }
+            drop(handle);
+            stop(server);
+        }
+    }
+}

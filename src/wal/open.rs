@@ -1,0 +1,214 @@
+//! Creates a WAL, or opens one and prepares its end for the next append.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use crate::error::Fault;
+use crate::host::Host;
+use crate::raft::{HardState, Index, LogId};
+
+use super::boot::{BootMarker, Phase};
+use super::frame::Buffer;
+use super::recover::{self, Listing, Replayed, Wanted};
+use super::relaxed::Run;
+use super::rotation::first_segment;
+use super::segment::{Header, Name, SECTOR, Segment};
+use super::spare::Pool;
+use super::{Identity, Options, Recovered, Wal};
+
+/// [`Options`], and the page size that the WAL keeps its syncs apart by.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layout {
+    pub options: Options,
+    /// The flash page size in bytes, a multiple of 4096. No two runs in a new segment share such a
+    /// page (format 3). With 0, runs only start at a new sector.
+    pub page_bytes: u32,
+}
+
+/// What the checkpoint expects of the WAL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Checkpointed {
+    /// The owner. `None` if the checkpoint is empty.
+    pub identity: Option<Identity>,
+    /// The entries after this index are wanted.
+    pub kept: Index,
+    /// The last entry that the checkpoint covers.
+    pub applied: LogId,
+}
+
+/// The result of a recovery that allows for destroyed flash pages.
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    pub log: Recovered,
+    /// The entry before `log.entries`, if the WAL lost entries that the checkpoint covers and now
+    /// starts later than requested.
+    pub base: Option<LogId>,
+    /// Whether synced entries, terms and votes may be missing from the end. See `page_loss.rs`.
+    pub is_tail_suspect: bool,
+}
+
+impl Layout {
+    /// The layout without page isolation.
+    pub(super) fn packed(options: Options) -> Layout {
+        Layout { options, page_bytes: 0 }
+    }
+
+    fn normalized(self) -> Layout {
+        let unit = u64::from(self.page_bytes).max(SECTOR as u64);
+        let segment_bytes = self.options.segment_bytes.next_multiple_of(unit).max(4 * unit);
+        Layout { options: Options { segment_bytes, ..self.options }, ..self }
+    }
+}
+
+impl Wal {
+    /// Creates a WAL in `dir`, whose first entry will follow `base`. The directory may already
+    /// exist.
+    ///
+    /// # Errors
+    /// Fails if `dir` already contains a WAL, or on an I/O error, including a full disk.
+    pub fn create(host: &Host, dir: &Path, identity: Identity, base: LogId, options: Options) -> Result<Wal, Fault> {
+        Wal::create_with(host, dir, identity, base, Layout::packed(options))
+    }
+
+    /// Like [`Wal::create`], with a page size.
+    pub(crate) fn create_with(host: &Host, dir: &Path, identity: Identity, base: LogId, layout: Layout) -> Result<Wal, Fault> {
+        let layout = layout.normalized();
+        let disk = &*host.disk;
+        disk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error))?;
+        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
+        if let Some(&sequence) = listing.segments.first() {
+            let path = Name::Segment(sequence).path(dir);
+            return Err(Fault::new(format!("cannot create a WAL: {} already exists", path.display())));
+        }
+        let pool = open_pool(host, dir, &listing, layout.options)?;
+        let header = Header {
+            identity,
+            sequence: 1,
+            len: layout.options.segment_bytes,
+            nonce: host.random.next_u64(),
+            previous: 0,
+            base,
+            hard_state: HardState { term: base.term, vote: None, commit: base.index },
+            max_unsynced: layout.options.max_unsynced,
+            page_bytes: layout.page_bytes,
+        };
+        Ok(Wal::new(host, dir, layout, pool, first_segment(host, dir, header, layout.options)?))
+    }
+
+    /// A WAL that consists of `current`, in the state of that segment's header.
+    fn new(host: &Host, dir: &Path, Layout { options, page_bytes }: Layout, pool: Pool, current: Segment) -> Wal {
+        let header = current.header;
+        Wal {
+            host: host.clone(),
+            dir: dir.to_path_buf(),
+            options,
+            page_bytes,
+            run: Run::at_end_of(&current),
+            current,
+            unsealed: None,
+            closed: VecDeque::new(),
+            pool,
+            buffer: Buffer::new(options.buffer_bytes),
+            last: header.base,
+            hard_state: header.hard_state,
+            clean: false,
+            needs_new_format: (header.max_unsynced, header.page_bytes) != (options.max_unsynced, page_bytes),
+            may_use_reserve: false,
+            failed: false,
+            marker: None,
+        }
+    }
+
+    /// Opens the WAL in `dir`, truncates a torn tail, and reads the entries after `after`, the
+    /// checkpoint's last index. Assumes that a power cut harms only the sectors being written.
+    ///
+    /// # Errors
+    /// Fails if the WAL is missing or corrupt, or if its identity differs from `expected`.
+    pub fn open(
+        host: &Host,
+        dir: &Path,
+        expected: Option<Identity>,
+        after: Index,
+        options: Options,
+    ) -> Result<(Wal, Recovered), Fault> {
+        let checkpoint = Checkpointed { identity: expected, kept: after, applied: LogId { index: after, ..LogId::default() } };
+        let (wal, recovery) = Wal::recover(host, dir, checkpoint, Layout::packed(options), None)?;
+        Ok((wal, recovery.log))
+    }
+
+    /// Like [`Wal::open`]. With a `marker`, it also allows for destroyed flash pages. If the tail is
+    /// suspect, it stays so on every start until the caller calls [`Wal::start_running`].
+    pub(crate) fn recover(
+        host: &Host,
+        dir: &Path,
+        checkpoint: Checkpointed,
+        layout: Layout,
+        marker: Option<&mut BootMarker>,
+    ) -> Result<(Wal, Recovery), Fault> {
+        let layout = layout.normalized();
+        let disk = &*host.disk;
+        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
+        if !layout.options.no_fsync {
+            recover::bypass_cache_if_paged(disk, dir, &listing)?;
+        }
+        let last_exit = marker.as_ref().map(|marker| marker.last_exit()).transpose()?;
+        let Replayed { recovery, current, last_run, wipe_to, missing_header, restart, closed, unsealed, clean } =
+            recover::replay(disk, dir, &listing, Wanted { checkpoint, last_exit })?;
+        if let Some(marker) = marker {
+            marker.record(if recovery.is_tail_suspect { Phase::Recovering } else { Phase::Running })?;
+        }
+        let pool = open_pool(host, dir, &listing, layout.options)?;
+        let Recovered { last, hard_state, .. } = recovery.log;
+        let mut wal =
+            Wal { unsealed, closed: closed.into(), last, hard_state, clean, ..Wal::new(host, dir, layout, pool, current) };
+        missing_header.into_iter().try_for_each(|at| wal.restore_header(at))?;
+        if !(recovery.is_tail_suspect && wal.leave_suspect_segment(restart)?) {
+            wal.make_durable(last_run, wipe_to)?;
+        }
+        wal.seal()?;
+        wal.release(checkpoint.kept);
+        Ok((wal, recovery))
+    }
+
+    /// Records that startup is complete. The WAL's [`Writer`](super::Writer) records a clean
+    /// shutdown in the same marker.
+    pub(crate) fn start_running(&mut self, mut marker: BootMarker) -> Result<(), Fault> {
+        marker.record(Phase::Running)?;
+        self.marker = Some(marker);
+        Ok(())
+    }
+
+    /// Makes the frames that recovery has just read durable.
+    ///
+    /// After a failed sync, the page cache may hold clean pages that never reached the disk. Only
+    /// the last run can be affected, and rewriting its bytes dirties those pages again. The torn
+    /// remainder of the run, up to `wipe_to`, is zeroed so that it cannot be mistaken for a later
+    /// frame.
+    ///
+    /// Format 3 never writes to the pages of a synced run, and was read from the disk itself.
+    fn make_durable(&mut self, last_run: Option<u64>, wipe_to: u64) -> Result<(), Fault> {
+        let wipe_to = wipe_to.max(self.current.next_run());
+        let Segment { header, path, file, end, .. } = &self.current;
+        let mut at = if header.page_bytes > 0 { self.current.next_run() } else { last_run.unwrap_or(*end) };
+        let mut chunk = vec![0; self.options.buffer_bytes.clamp(SECTOR, 64 * 1024)];
+        while at < wipe_to {
+            let until = if at < *end { *end } else { wipe_to };
+            let now = chunk.len().min(usize::try_from(until - at).unwrap_or(usize::MAX));
+            if at < *end {
+                file.read_at(&mut chunk[..now], at).map_err(|error| Fault::io("read", path, &error))?;
+            } else {
+                chunk[..now].fill(0);
+            }
+            file.write_at(&chunk[..now], at).map_err(|error| Fault::io("write", path, &error))?;
+            at += now as u64;
+        }
+        self.sync_file(&self.current)?;
+        self.end_run();
+        self.sync_dir()
+    }
+}
+
+fn open_pool(host: &Host, dir: &Path, listing: &Listing, options: Options) -> Result<Pool, Fault> {
+    let spares = listing.spares(&*host.disk, dir, options.segment_bytes)?;
+    Ok(Pool::new(host.disk.clone(), dir.to_path_buf(), options, spares, listing.next_spare()))
+}

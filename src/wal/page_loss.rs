@@ -1,0 +1,104 @@
+//! Limits the damage of a power cut that destroys the flash pages being written, and with them the
+//! synced frames that those pages hold.
+//!
+//! Such a loss cannot be seen: a destroyed page may look like one that was never written. Unless
+//! each run has its own pages (format 3), recovery therefore *suspects* the tail after every power
+//! cut. The caller must then skip [`MAX_LOST_ENTRIES`] revisions and [`MAX_LOST_TERMS`] terms.
+//!
+//! The loss stays within those bounds, however often the power fails:
+//!
+//! - Recovery continues a suspect WAL in a new segment, so it puts no further page at risk.
+//! - A frame that raises the term by much, as the caller's skip does, is followed by a page of
+//!   padding before anybody learns of it. No later write shares a page with it.
+//! - A seal shares no page with a frame, and a header has a copy that shares none (`segment.rs`).
+
+use crate::error::Fault;
+use crate::raft::{Entry, HardState, Term};
+
+use super::record::Payload;
+use super::segment::FLASH_PAGE;
+use super::{AppendError, Appended, SyncMode, Wal};
+
+/// More entries than a suspect tail can have lost.
+///
+/// The loss is one page of frames, the frame that ends in that page, and at most two more runs: the
+/// unsynced one, and one that recovery was rewriting. A frame or run holds 1 MiB plus one entry,
+/// and an entry takes at least 5 bytes, which gives under 640,000 entries.
+pub(crate) const MAX_LOST_ENTRIES: u32 = 1_000_000;
+
+/// More terms than a suspect tail can have lost: every change of term starts a new sector, so fewer
+/// than 40 are lost, and each is a step of at most [`MAX_UNPADDED_TERM_STEP`].
+pub(crate) const MAX_LOST_TERMS: u64 = 1000;
+
+/// The largest rise of the term that is not followed by padding.
+const MAX_UNPADDED_TERM_STEP: u64 = 16;
+
+impl Wal {
+    /// Like [`Wal::append`], but on a full disk it may use the page that separates the frames from the
+    /// trailer. The segment then stays unsealed. A member must start, because only then can it free space.
+    pub(crate) fn append_in_recovery(&mut self, hard_state: HardState, entries: &[Entry]) -> Result<Appended, AppendError> {
+        let mut appended = self.append(Some(hard_state), entries);
+        if matches!(appended, Err(AppendError::Full)) && self.current.header.page_bytes == 0 {
+            self.may_use_reserve = true;
+            appended = self.append(Some(hard_state), entries);
+            self.may_use_reserve = false;
+        }
+        appended
+    }
+
+    /// Appends a page of padding, so that a power cut cannot destroy the frames before it. Does
+    /// nothing if the format needs no padding, or the disk has no space for it.
+    pub(crate) fn pad(&mut self) -> Result<Appended, Fault> {
+        let header = &self.current.header;
+        if header.page_bytes > 0 || !header.has_trailer() {
+            return Ok(Appended::default());
+        }
+        match self.append_frame(SyncMode::Immediate, Payload::padding(self.hard_state, FLASH_PAGE)) {
+            Ok(appended) => Ok(appended),
+            Err(AppendError::Full) => Ok(Appended::default()),
+            Err(AppendError::Fault(fault)) => {
+                self.failed = true;
+                Err(fault)
+            }
+        }
+    }
+
+    /// Pads the WAL if the last append raised the term far above `before`. Returns the bytes added.
+    pub(super) fn pad_after_term_jump(&mut self, before: Term) -> Result<u64, Fault> {
+        if self.hard_state.term.0 - before.0 > MAX_UNPADDED_TERM_STEP { Ok(self.pad()?.bytes) } else { Ok(0) }
+    }
+
+    /// Continues in a new segment, without writing near the current one's frames. Returns false if
+    /// the disk has no space for one.
+    ///
+    /// With `restart`, the new segment does not continue the current one, but starts a new chain at
+    /// the WAL's last entry.
+    pub(super) fn leave_suspect_segment(&mut self, restart: bool) -> Result<bool, Fault> {
+        self.sync_file(&self.current)?;
+        self.sync_dir()?;
+        if restart {
+            self.current.chain = 0;
+        }
+        match self.rotate(Payload::default()) {
+            Ok(_) => {
+                (self.needs_new_format, self.clean) = (false, false);
+                Ok(true)
+            }
+            Err(AppendError::Full) if restart => Err(Fault::new(format!(
+                "cannot recover the WAL in {}: the disk has no space for a new segment. Free {} bytes",
+                self.dir.display(),
+                self.options.segment_bytes
+            ))),
+            Err(AppendError::Full) => Ok(false),
+            Err(AppendError::Fault(fault)) => Err(fault),
+        }
+    }
+
+    /// Rewrites the current segment's header or its copy, if a power cut destroyed the one or an
+    /// older release did not write the other.
+    pub(super) fn restore_header(&self, at: u64) -> Result<(), Fault> {
+        let segment = &self.current;
+        segment.file.write_at(&segment.header.encode(), at).map_err(|error| Fault::io("write", &segment.path, &error))?;
+        self.sync_file(segment).map(drop)
+    }
+}
