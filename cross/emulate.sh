@@ -15,14 +15,19 @@ for name in "$@"; do
 $(grep "^$name " "$root/cross/targets")
 EOF
     case $name in
-    x86_64) emulator= ;;
-    aarch64) emulator="qemu-aarch64-static -cpu $cpu" ;;
-    *) emulator="qemu-arm-static -cpu $cpu" ;;
+    x86_64 | aarch64) qemu=qemu-$name ;;
+    *) qemu='qemu-arm' ;;
     esac
-    [ -z "$emulator" ] || command -v "${emulator%% *}" >/dev/null || {
-        echo "cross/emulate.sh: ${emulator%% *} is missing: install qemu-user-static" >&2
+    # Prefer the dynamically linked emulator, whose clock libfaketime can move.
+    qemu=$(command -v "$qemu" || command -v "$qemu-static") || qemu=
+    emulator="$qemu -cpu $cpu"
+    if [ "$name" = x86_64 ]; then
+        # It runs natively, unless a test traces its system calls.
+        emulator="\${QEMU_STRACE:+${qemu:-qemu-x86_64}}"
+    elif [ -z "$qemu" ]; then
+        echo "cross/emulate.sh: the emulator for $name is missing: install qemu-user" >&2
         exit 1
-    }
+    fi
     printf '#!/bin/sh\nexec %s "%s" "$@"\n' "$emulator" "$out/$target/$profile/bramble" >"$out/cross/$name"
     chmod +x "$out/cross/$name"
     echo "$out/cross/$name"

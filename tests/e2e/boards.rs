@@ -4,6 +4,9 @@
 //! `BOARDS` lists the binaries, which `cross/emulate.sh` prepares. `make test-dist` covers all of
 //! them.
 
+mod sandbox;
+mod year_2038;
+
 use std::path::PathBuf;
 
 use bramble::pb::etcdserverpb::{DefragmentRequest, LeaseTimeToLiveRequest, StatusRequest};
