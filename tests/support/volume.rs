@@ -40,7 +40,7 @@ impl Sub for Written {
     }
 }
 
-/// An ext4 file system on a loop device. Declare it before the server that uses it, so that it is
+/// A file system on a loop device. Declare it before the server that uses it, so that it is
 /// dropped after the server.
 pub struct Volume {
     mount: PathBuf,
@@ -50,7 +50,7 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Mounts a volume of `bytes` bytes. Reports a skipped test and returns `None` if mounting is
+    /// Mounts an ext4 volume of `bytes` bytes. Reports a skipped test and returns `None` if mounting is
     /// not permitted.
     pub fn mount(bytes: u64) -> Option<Volume> {
         Volume::mount_with(bytes, "noatime")
@@ -58,27 +58,34 @@ impl Volume {
 
     /// Like [`Volume::mount`], with the given mount options.
     pub fn mount_with(bytes: u64, options: &str) -> Option<Volume> {
-        let dir = tempfile::Builder::new().prefix("bramble-volume-").tempdir().unwrap();
-        let image = dir.path().join("image");
-        File::create(&image).and_then(|file| file.set_len(bytes)).unwrap();
+        let (image, dir) = create_image(bytes);
         Volume::mount_image(&image, options, dir)
+    }
+
+    /// Like [`Volume::mount`], with btrfs. It has no write counters.
+    pub fn mount_btrfs(bytes: u64) -> Option<Volume> {
+        let (image, dir) = create_image(bytes);
+        Volume::format_and_mount(Command::new("mkfs.btrfs").arg("-q"), &image, "noatime", dir)
     }
 
     /// Formats and mounts an existing image file. `dir` holds the mount point and scratch files.
     pub fn mount_image(image: &Path, options: &str, dir: TempDir) -> Option<Volume> {
+        // Disable lazy initialisation, whose background writes would be counted.
+        let mut mkfs = Command::new("mkfs.ext4");
+        mkfs.args(["-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"]);
+        let mut volume = Volume::format_and_mount(&mut mkfs, image, options, dir)?;
+        let before = volume.settle();
+        volume.settling = volume.settle() - before;
+        Some(volume)
+    }
+
+    fn format_and_mount(mkfs: &mut Command, image: &Path, options: &str, dir: TempDir) -> Option<Volume> {
         let mount = dir.path().join("mount");
         std::fs::create_dir(&mount).unwrap();
-        // Disable lazy initialisation, whose background writes would be counted.
-        let made =
-            run(Command::new("mkfs.ext4").args(["-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(image))
-                .and_then(|()| run(Command::new("mount").args(["-o", &format!("loop,{options}")]).arg(image).arg(&mount)));
+        let made = run(mkfs.arg(image))
+            .and_then(|()| run(Command::new("mount").args(["-o", &format!("loop,{options}")]).arg(image).arg(&mount)));
         match made {
-            Ok(()) => {
-                let mut volume = Volume { mount, settling: Written::default(), dir };
-                let before = volume.settle();
-                volume.settling = volume.settle() - before;
-                Some(volume)
-            }
+            Ok(()) => Some(Volume { mount, settling: Written::default(), dir }),
             Err(why) => {
                 super::skipped(&format!("cannot mount a loop device: {why}"));
                 None
@@ -193,6 +200,14 @@ pub fn on_disk(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let bytes = |path: &Path| path.metadata().unwrap().blocks() * 512;
     bytes(dir) + entries.map(|path| if path.is_dir() { on_disk(&path) } else { bytes(&path) }).sum::<u64>()
+}
+
+/// Creates a sparse image file in a new directory.
+fn create_image(bytes: u64) -> (PathBuf, TempDir) {
+    let dir = tempfile::Builder::new().prefix("bramble-volume-").tempdir().unwrap();
+    let image = dir.path().join("image");
+    File::create(&image).and_then(|file| file.set_len(bytes)).unwrap();
+    (image, dir)
 }
 
 fn run(command: &mut Command) -> Result<(), String> {

@@ -158,10 +158,10 @@ impl Dirs {
     pub fn log_write_path(&self, wal_number: u64) {
         let (wal, checkpoint) = (WritePath::of(&wal_dir(&self.wal, wal_number)), WritePath::of(&self.snap));
         log::info!(
-            wal_io = if wal.is_direct { "direct" } else { "buffered" },
-            wal_file_system = wal.file_system,
-            checkpoint_file_system = checkpoint.file_system,
-            copy_on_write = wal.is_copy_on_write || checkpoint.is_copy_on_write;
+            "wal-io" = if wal.is_direct { "direct" } else { "buffered" },
+            "wal-file-system" = wal.file_system,
+            "checkpoint-file-system" = checkpoint.file_system,
+            "copy-on-write" = wal.is_copy_on_write || checkpoint.is_copy_on_write;
             "write path"
         );
     }

@@ -1,5 +1,7 @@
 //! Full disks and stalled disks.
 
+mod btrfs;
+
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -70,6 +70,7 @@ fn system_small_put_writes_one_sector() {
         return crate::support::skipped("statx does not report sector-aligned direct I/O for ext4 (needs Linux 6.1)");
     }
     let server = Server::builder().data_dir(volume.path().join("data")).start();
+    assert!(server.log().contains(r#""wal-io":"direct","wal-file-system":"ext4""#), "{}", server.log());
     let client = server.client();
     client.call(&put("first", ""));
     let before = volume.settle();
