@@ -35,12 +35,13 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
-//! | [`net`] | Sockets, TLS, timers and the poller | [`config`], [`host`], [`error`] |
-//! | [`logging`] | Log formats and outputs | [`config`], [`json`], [`error`] |
+//! | [`net`] | Sockets, TLS, timers and the poller | [`config`], [`host`], [`escape`], [`error`] |
+//! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`error`] |
 //! | [`host`] | File system, clocks and randomness, replaceable in tests | |
 //! | [`metrics`] | Counters, histograms and Prometheus's text format | |
 //! | [`json`] | JSON with Go's escaping | |
+//! | [`escape`] | Escapes untrusted text for terminals and logs | |
 //! | [`outgoing`] | The output buffer of a connection | |
 //! | [`error`] | `Error`, which goes to a client, and `Fault`, which ends the process | |
 //!
@@ -60,6 +61,7 @@ pub mod client;
 pub mod config;
 pub mod ctl;
 pub mod error;
+mod escape;
 pub mod grpc;
 pub mod host;
 pub mod http2;

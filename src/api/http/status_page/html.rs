@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::{MemberRow, MemberStatus, milliseconds, span, yearly_estimate};
 use crate::config::value::format_bytes;
+use crate::escape;
 
 /// Most key prefixes shown.
 const PREFIXES: usize = 8;
@@ -31,7 +32,7 @@ pub fn write(status: &MemberStatus) -> String {
 }
 
 fn escaped(text: &str) -> String {
-    text.chars().fold(String::with_capacity(text.len()), |mut escaped, c| {
+    escape::text(text).chars().fold(String::with_capacity(text.len()), |mut escaped, c| {
         match c {
             '&' => escaped.push_str("&amp;"),
             '<' => escaped.push_str("&lt;"),

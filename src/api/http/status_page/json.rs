@@ -102,5 +102,5 @@ pub fn write(status: &MemberStatus) -> String {
         syncs: status.syncs.iter().map(|(bound, count)| SyncBucket { seconds: bound, count: *count }).collect(),
         backups,
     };
-    crate::json::to_string(&json) + "\n"
+    crate::escape::json(&crate::json::to_string(&json)) + "\n"
 }

@@ -4,13 +4,14 @@ use std::fmt::Write as _;
 
 use super::{MemberStatus, milliseconds, span, yearly_estimate};
 use crate::config::value::format_bytes;
+use crate::escape;
 
 /// Most key prefixes shown.
 const PREFIXES: usize = 10;
 
 pub fn write(status: &MemberStatus) -> String {
     let mut text = String::new();
-    let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<10}{value}");
+    let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<10}{}", escape::text(&value));
     line("member", format!("{} ({:x})", status.name(), status.member));
     line("health", if status.errors.is_empty() { "healthy".to_owned() } else { status.errors.join("; ") });
     for warning in &status.warnings {
