@@ -10,9 +10,9 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, Notice, Program};
+use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, Notice, Program, lossless};
 use crate::error::Fault;
-use crate::{ctl, host, logging};
+use crate::{ctl, escape, host, logging};
 
 pub use serve::serve;
 
@@ -33,18 +33,13 @@ pub fn run(
     let path = args.next().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
     let program = Program::named(&path);
     let name = name(program);
-    let args = match args.map(OsString::into_string).collect::<Result<Vec<String>, OsString>>() {
-        Ok(args) => args,
-        Err(arg) => return usage_error(name, &format!("argument is not UTF-8: {}", arg.to_string_lossy())),
-    };
+    let encode = |text: OsString| lossless::encode(text.as_encoded_bytes());
+    let args: Vec<String> = args.map(encode).collect();
     if let Some(command @ ("gateway" | "grpc-proxy")) = args.first().map(String::as_str) {
         print_error(&format!("{name} {command} is not supported: point clients directly at the cluster members\n"));
         return ExitCode::from(FAILURE);
     }
-    // A variable that is not UTF-8 is converted rather than skipped, so that it still causes a
-    // warning or a conflict with its flag.
-    let env: Vec<(String, String)> =
-        env.into_iter().map(|(key, value)| (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
+    let env: Vec<(String, String)> = env.into_iter().map(|(key, value)| (encode(key), encode(value))).collect();
     let tool = tool_name(&path);
     if tool.is_some() || ctl::is_command(&args) {
         return ExitCode::from(ctl::run(tool.unwrap_or(name), &args, &env));
@@ -75,7 +70,7 @@ fn name(program: Program) -> &'static str {
 fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> ExitCode {
     // Logging may start a thread, which must not get a malloc arena of its own.
     host::share_one_heap();
-    if let Err(fault) = logging::install(&config.log) {
+    if let Err(fault) = logging::install_with_rotation(&config.log, config.log_rotation.as_ref()) {
         print_error(&format!("{fault}\n"));
         return ExitCode::from(FAILURE);
     }
@@ -94,11 +89,13 @@ fn report_config_error(name: &str, error: &ConfigError) -> ExitCode {
     }
     if let Err(fault) = logging::install(&error.log) {
         print_error(&format!("{fault}\n"));
+        // The configuration error must still be reported. This cannot fail, as it opens no file.
+        _ = logging::install(&config::Log { outputs: vec!["stderr".into()], ..error.log.clone() });
     }
     log_notices(&error.notices);
     match &error.cause {
         ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) => {
-            log::error!(error = text.as_str(); "failed to verify flags")
+            log::error!(error = lossless::lossy(text).as_str(); "failed to verify flags")
         }
         ConfigErrorKind::Conflict(variable) => log::error!(
             target: logging::FATAL,
@@ -137,7 +134,7 @@ impl log::kv::Source for Fields<'_> {
 }
 
 fn usage_error(name: &str, text: &str) -> ExitCode {
-    print_error(&format!("{text}\n{}\n", config::usage(name)));
+    print_error(&format!("{}\n{}\n", escape::bytes(&lossless::bytes(text)), config::usage(name)));
     ExitCode::from(USAGE)
 }
 

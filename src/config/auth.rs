@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::Notice;
 use super::table::RawArgs;
 use super::value::{duration, quote};
+use super::{Notice, lossless};
 
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
 const DEFAULT_BCRYPT_COST: u32 = 10;
@@ -97,8 +97,8 @@ impl JwtOptions {
         let ttl = take("ttl").map(duration).transpose().map_err(|cause| format!("has an invalid ttl: {cause}"))?;
         let parsed = JwtOptions {
             sign_method: take("sign-method").unwrap_or_default().to_owned(),
-            private_key: take("priv-key").map(PathBuf::from),
-            public_key: take("pub-key").map(PathBuf::from),
+            private_key: take("priv-key").map(lossless::path),
+            public_key: take("pub-key").map(lossless::path),
             ttl: ttl.map_or(DEFAULT_TOKEN_TTL, |ttl| ttl.to_duration()),
         };
         notices

@@ -7,12 +7,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use log::LevelFilter;
-
 use super::table::RawArgs;
 use super::url::{Origins, Url, Urls};
 use super::value::{ClusterState, FallbackProxy, Gates, List, Nanos, Set, duration, format_duration, quote};
-use super::{AutoCompaction, Config, ListenUrl, Log, Notice, Program, Relaxed, bootstrap, memory, tls};
+use super::{AutoCompaction, Config, ListenUrl, Log, LogRotation, Notice, Relaxed, bootstrap, lossless, memory, tls};
 
 /// Inputs of the validation besides the flag values.
 pub struct Context {
@@ -35,53 +33,6 @@ const DEFAULT_RELAXED_INTERVAL: Nanos = Nanos(10_000_000_000);
 const LARGE_QUOTA: u64 = 8 << 30;
 const LARGE_REQUEST: usize = 10 << 20;
 const MAX_ELECTION_MS: u64 = 50_000;
-
-/// Validates the logging flags. They come first, so that other errors are logged as configured.
-pub fn log(raw: &RawArgs, program: Program, notices: &mut Vec<Notice>) -> Result<Log, String> {
-    match raw.logger.as_deref() {
-        None | Some("zap") => {}
-        Some("capnslog") => return Err("--logger=capnslog is removed in v3.5".into()),
-        Some(other) => return Err(format!("unknown logger option {}", quote(other))),
-    }
-    let outputs = match &raw.log_outputs {
-        None => vec!["default".to_owned()],
-        Some(Set(outputs)) if outputs.is_empty() => vec!["default".to_owned()],
-        Some(Set(outputs)) => outputs.clone(),
-    };
-    if outputs.len() > 1 && outputs.iter().any(|o| o == "default") {
-        return Err("multi logoutput for \"default\" is not supported yet".into());
-    }
-    let files = outputs.iter().filter(|o| !matches!(o.as_str(), "default" | "stderr" | "stdout")).count();
-    if raw.enable_log_rotation == Some(true) && (files > 1 || (outputs.len() == 1 && files == 0)) {
-        return Err("--log-outputs requires a single file path when --log-rotate-config-json is defined".into());
-    }
-    let json = match raw.log_format.as_deref() {
-        Some("console") => false,
-        Some("json") => true,
-        None | Some("") => program == Program::Etcd || raw.logger.is_some(),
-        Some(other) => return Err(format!("unknown log format: {other}, supported values json, console")),
-    };
-    let level = match raw.log_level.as_deref() {
-        Some("debug" | "DEBUG") => LevelFilter::Debug,
-        None | Some("info" | "INFO" | "") => LevelFilter::Info,
-        Some("warn" | "WARN") => LevelFilter::Warn,
-        // The `log` crate has no level above error.
-        Some("error" | "ERROR" | "dpanic" | "DPANIC" | "panic" | "PANIC" | "fatal" | "FATAL") => LevelFilter::Error,
-        Some(other) => return Err(format!("unrecognized level: {}", quote(other))),
-    };
-    Ok(Log { json, level, outputs: outputs.into_iter().map(|output| resolve_output(output, notices)).collect() })
-}
-
-fn resolve_output(output: String, notices: &mut Vec<Notice>) -> String {
-    match output.as_str() {
-        "default" => "stderr".into(),
-        "systemd/journal" => {
-            notices.push(Notice::info("logging to stderr, which systemd forwards to the journal").with("log-output", &output));
-            "stderr".into()
-        }
-        _ => output,
-    }
-}
 
 /// Validates all flags other than the logging flags.
 pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notice>) -> Result<Config, String> {
@@ -187,6 +138,7 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         max_learners: size("max-learners", raw.max_learners.map_or(1, |n| u64::try_from(n).unwrap_or(0)))?,
         name,
         log,
+        log_rotation: LogRotation::from_flags(&raw, notices),
         notices: Vec::new(),
     })
 }
@@ -288,7 +240,7 @@ fn is_set(text: &Option<String>) -> bool {
 
 /// The path in a flag, unless the flag is unset or empty.
 pub fn path(text: &Option<String>) -> Option<PathBuf> {
-    text.as_deref().filter(|text| !text.is_empty()).map(PathBuf::from)
+    text.as_deref().filter(|text| !text.is_empty()).map(lossless::path)
 }
 
 fn endpoints(raw: &RawArgs) -> &[String] {

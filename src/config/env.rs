@@ -3,10 +3,12 @@
 //! As in etcd, setting both a flag and its variable is an error. Otherwise an empty variable counts
 //! as unset.
 
-use super::Notice;
+use std::path::Path;
+
 use super::flags::{Setting, setting};
 use super::table::{Lookup, lookup, variable};
 use super::value::quote;
+use super::{Notice, lossless};
 
 /// The environment: names and values.
 pub type Env = [(String, String)];
@@ -54,7 +56,7 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
             notices.push(unrecognized(key, value));
             continue;
         }
-        match setting(found, &name, value, notices) {
+        match setting(found, &name, &usable(found, value), notices) {
             Ok(Some(setting)) => {
                 let notice = Notice::info("recognized and used environment variable");
                 notices.push(notice.with("variable-name", key).with("variable-value", redact(key, value)));
@@ -65,6 +67,16 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
         }
     }
     malformed.map_or(Ok(()), |text| Err(EnvError::Value(text)))
+}
+
+/// Replaces the bytes that are not UTF-8 with U+FFFD, unless the value holds a path.
+///
+/// Earlier releases replaced them in paths too. A member that created its data directory under such
+/// a name keeps using it, instead of starting empty.
+fn usable(found: Lookup, value: &str) -> String {
+    let lossy = lossless::lossy(value);
+    let is_renamed = || !lossless::path(value).exists() && Path::new(&lossy).exists();
+    if lossy != value && found.takes_paths() && !is_renamed() { value.to_owned() } else { lossy }
 }
 
 fn unrecognized(key: &str, value: &str) -> Notice {

@@ -2,18 +2,19 @@
 //! and discovery, as in the files of kubeadm, k3s and etcd's sample.
 //!
 //! A file yields the same [`Setting`]s as a command line. Unknown keys are ignored, as in etcd, but
-//! with a warning. Errors name the file and line. Booleans and numbers must have their YAML type. A
+//! with a warning. So is an unusable value under a key that etcd does not read. Errors name the file
+//! and line. Booleans and numbers must have their YAML type. A
 //! duration is integer nanoseconds (the only form that etcd accepts) or a string such as `5s`.
 
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use super::Notice;
 use super::flags::{Setting, setting};
 use super::table::{Lookup, lookup};
 use super::value::Form;
 use super::yaml::{self, Entry, Node};
+use super::{Notice, lossless};
 
 /// Maximum file size, so that a wrong path cannot exhaust memory.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -55,21 +56,35 @@ const KEYS: [(&str, &str); 22] = [
 /// Flags that etcd does not recognize at the top level of a file.
 const NOT_AT_TOP_LEVEL: [&str; 4] = ["config-file", "version", "socket-reuse-port", "socket-reuse-address"];
 
+/// Top-level keys that etcd no longer reads, and whose flags would prevent startup.
+const RETIRED: [&str; 3] = ["discovery", "discovery-endpoints", "discovery-token"];
+
 /// Reads and parses the file. An error names the path and, where known, the line.
 pub fn read(path: &str, notices: &mut Vec<Notice>) -> Result<Vec<Setting>, String> {
-    let text =
-        read_text(Path::new(path)).map_err(|(operation, error)| format!("{operation} {path}: {}", go_error_text(&error)))?;
+    let text = read_text(&lossless::path(path))
+        .map_err(|(operation, error)| format!("{operation} {path}: {}", go_error_text(&error)))?;
     parse(path, &text, notices)
 }
 
 fn read_text(path: &Path) -> Result<String, (&'static str, io::Error)> {
     let file = File::open(path).map_err(|e| ("open", e))?;
-    let mut text = String::new();
-    let read = file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(|e| ("read", e))?;
+    let mut bytes = Vec::new();
+    let read = file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| ("read", e))?;
     if read as u64 > MAX_FILE_BYTES {
         return Err(("read", io::Error::other("the file is larger than 1 MiB, the limit for a configuration file")));
     }
-    Ok(text)
+    decode(bytes).ok_or_else(|| ("read", io::Error::other("the file is neither UTF-8 nor UTF-16: save it as UTF-8")))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
+fn decode(bytes: Vec<u8>) -> Option<String> {
+    let unit = match bytes[..] {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).ok(),
+    };
+    let (pairs, []) = bytes.as_chunks::<2>() else { return None };
+    String::from_utf16(&pairs.iter().map(|pair| unit(*pair)).collect::<Vec<_>>()).ok()
 }
 
 fn go_error_text(error: &io::Error) -> String {
@@ -83,8 +98,11 @@ fn go_error_text(error: &io::Error) -> String {
 
 /// Parses the contents of a file. `path` is used only in error messages.
 pub fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result<Vec<Setting>, String> {
-    let document =
+    let (document, has_more) =
         yaml::parse(text).map_err(|(line, why)| format!("{path}:{}: not valid YAML: {}", line.max(1), why.replace('\n', " ")))?;
+    if has_more {
+        notices.push(Notice::warn("the configuration file has more than one document - ignoring all but the first"));
+    }
     let mut settings = Settings { path, notices, settings: Vec::new() };
     match &document {
         Node::Null => {}
@@ -123,23 +141,68 @@ impl Settings<'_> {
     fn entry(&mut self, key: &str, line: usize, node: &Node) -> Result<(), String> {
         let Some((name, found)) = flag_of(key) else {
             self.notices.push(Notice::warn("unknown key in the configuration file - ignoring").with("key", key));
+            if is_tls_key(key) {
+                let text = "TLS setting is not in force: move it into client-transport-security or peer-transport-security";
+                self.notices.push(Notice::warn(text).with("key", key));
+            }
             return Ok(());
         };
-        let form = match found {
-            Lookup::Flag(flag) | Lookup::Deprecated(flag) => flag.form,
-            Lookup::Removed { .. } => Form::Text,
+        let found = if RETIRED.contains(&key) && *node != Node::Text(String::new()) {
+            Lookup::Removed { takes_value: true }
+        } else {
+            found
         };
-        let value = match found {
-            Lookup::Removed { .. } => String::new(),
-            _ => text_as(form, node).map_err(|expected| self.error(line, &format!("{key}: expected {expected}")))?,
+        match self.setting(&name, found, node) {
+            Ok(setting) => self.settings.extend(setting),
+            Err(why) if matches!(found, Lookup::Deprecated(_)) || is_unchecked_by_etcd(key) => {
+                let notice = Notice::warn("unusable value of an obsolete key in the configuration file - ignoring");
+                self.notices.push(notice.with("key", key).with("error", &self.error(line, &why)));
+            }
+            Err(why) => return Err(self.error(line, &format!("{key}: {why}"))),
+        }
+        Ok(())
+    }
+
+    /// Converts the value of the flag `name`. Returns `None` if it leaves the default in place.
+    fn setting(&mut self, name: &str, found: Lookup, node: &Node) -> Result<Option<Setting>, String> {
+        let (Lookup::Flag(flag) | Lookup::Deprecated(flag)) = found else { return setting(found, name, "", self.notices) };
+        let value = match node {
+            // Tools that follow YAML 1.1 rewrite `proxy: off` like this.
+            Node::Bool(false) if name == "proxy" => "off".to_owned(),
+            _ => text_as(flag.form, node).map_err(|expected| format!("expected {expected}"))?,
         };
         // In Go, an empty value leaves the field's default in place.
-        if value.is_empty() && !matches!(found, Lookup::Removed { .. }) && name != "auto-compaction-mode" {
-            return Ok(());
+        let has_items = matches!(node, Node::List(items) if !items.is_empty());
+        if value.is_empty() && !has_items && name != "auto-compaction-mode" {
+            return Ok(None);
         }
-        let setting = setting(found, &name, &value, self.notices).map_err(|why| self.error(line, &format!("{key}: {why}")))?;
-        self.settings.extend(setting);
-        Ok(())
+        // Files generated from etcd 3.5's structure hold this zero, which the current key rejects.
+        if name == "experimental-compact-hash-check-time" && value == "0ns" {
+            return Ok(None);
+        }
+        setting(found, name, &value, self.notices)
+    }
+}
+
+/// Whether etcd starts whatever the value of this key is. Bramble's own keys are checked.
+fn is_unchecked_by_etcd(key: &str) -> bool {
+    const TOP_LEVEL: [&str; 7] = [
+        "compact-hash-check-enabled",
+        "initial-corrupt-check",
+        "peer-skip-client-san-verification",
+        "proxy",
+        "raft-read-timeout",
+        "raft-write-timeout",
+        "v2-deprecation",
+    ];
+    const IN_TLS_BLOCKS: [&str; 3] = ["allowed-cn", "allowed-hostname", "skip-client-san-verification"];
+    match key.split_once('.') {
+        None => {
+            TOP_LEVEL.contains(&key) || key.ends_with("-crl-file") || (key.starts_with("discovery-") && key != "discovery-srv")
+        }
+        Some(("discovery-config", key)) => key != "token" && !key.ends_with("endpoints"),
+        Some(("socket-options", _)) => false,
+        Some((_, key)) => !is_tls_key(key) && !IN_TLS_BLOCKS.contains(&key),
     }
 }
 
@@ -190,8 +253,9 @@ fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
         (Form::List, Node::List(items)) => items
             .iter()
             .map(|item| match item {
-                Node::Text(text) if !text.contains(',') => Ok(text.as_str()),
-                _ => Err("a list of strings without commas"),
+                Node::Text(text) => Ok(text.replace(',', lossless::COMMA)),
+                Node::Null => Ok(String::new()),
+                _ => Err("a list of strings"),
             })
             .collect::<Result<Vec<_>, _>>()
             .map(|items| items.join(",")),

@@ -6,9 +6,9 @@
 
 use argh::FromArgs;
 
-use super::Notice;
 use super::table::{FLAGS, Flag, Lookup, RawArgs, lookup};
 use super::value::{Form, quote};
+use super::{Notice, lossless};
 
 /// A flag, and a value that `flag.check` accepts.
 #[derive(Clone, Debug)]
@@ -63,6 +63,9 @@ pub fn read(args: &[String]) -> Result<CommandLine, String> {
             None if boolean => "true",
             None => rest.next().ok_or_else(|| format!("flag needs an argument: -{name}"))?,
         };
+        if !lossless::is_utf8(value) && !found.takes_paths() {
+            return Err(format!("argument is not UTF-8: --{name}={}", lossless::lossy(value)));
+        }
         if let Some(setting) = setting(found, name, value, &mut notices).map_err(|why| {
             let kind = if boolean { "boolean value" } else { "value" };
             let flag = if boolean { "" } else { "flag " };
@@ -117,14 +120,4 @@ pub fn raw_args(settings: &[Setting]) -> Result<RawArgs, String> {
         args.push(value);
     }
     RawArgs::from_args(&["etcd"], &args).map_err(|exit| exit.output.trim_end().to_owned())
-}
-
-/// Returns one notice for each flag that is set but has no effect.
-pub fn no_effect(settings: &[Setting]) -> Vec<Notice> {
-    FLAGS
-        .iter()
-        .filter(|flag| settings.iter().any(|setting| setting.flag.name == flag.name))
-        .filter_map(|flag| flag.no_effect.map(|why| (flag, why)))
-        .map(|(flag, why)| Notice::info("flag has no effect in Bramble").with("flag-name", flag.name).with("reason", why))
-        .collect()
 }

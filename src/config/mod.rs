@@ -19,6 +19,9 @@ mod env;
 mod file;
 mod flags;
 mod help;
+mod ignored;
+mod logs;
+pub(crate) mod lossless;
 mod memory;
 mod table;
 mod tls;
@@ -34,6 +37,7 @@ pub use backups::Backups;
 pub use bootstrap::same_urls;
 pub use env::Env;
 pub use help::{help, usage};
+pub use logs::LogRotation;
 pub use url::{Scheme, Url};
 
 // Names from the first release.
@@ -123,7 +127,7 @@ impl Notice {
     }
 
     fn with(mut self, key: &'static str, value: &str) -> Notice {
-        self.fields.push((key, value.to_owned()));
+        self.fields.push((key, lossless::lossy(value)));
         self
     }
 }
@@ -175,7 +179,9 @@ impl Reader {
         if let Some(path) = &file {
             notices.clear();
             let read = file::read(path, &mut notices);
-            settings = read.map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
+            let from_file = read.map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
+            ignored::replaced_by_file(&settings, env, &from_file, &mut notices);
+            settings = from_file;
             let loaded = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
             notices.insert(0, Notice::info(loaded).with("path", path));
         } else {
@@ -187,9 +193,9 @@ impl Reader {
                 refuse(cause, &default_log, &notices)
             })?;
         }
-        notices.extend(flags::no_effect(&settings));
+        ignored::no_effect(&settings, &mut notices);
         let raw = raw(&settings)?;
-        let log = check::log(&raw, self.program, &mut notices)
+        let log = logs::log(&raw, self.program, &mut notices)
             .map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
         let context = check::Context { from_file: file.is_some(), default_host: self.default_host, memory: self.memory };
         match check::config(raw, log.clone(), &context, &mut notices) {
@@ -318,6 +324,8 @@ pub struct Config {
     pub backups: Option<Backups>,
     /// The log format, level and outputs.
     pub log: Log,
+    /// Rotation of the log file; `None` without `--enable-log-rotation`.
+    pub log_rotation: Option<LogRotation>,
     /// Messages to log at startup, such as ignored flags and adjusted values.
     pub notices: Vec<Notice>,
 }

@@ -49,6 +49,17 @@ pub enum Lookup {
     },
 }
 
+impl Lookup {
+    /// Whether the flag's value may contain a path, which need not be UTF-8.
+    pub fn takes_paths(self) -> bool {
+        let Lookup::Flag(Flag { name, .. }) = self else { return false };
+        name.ends_with("-file")
+            || name.ends_with("-dir")
+            || name.starts_with("listen-")
+            || ["log-outputs", "auth-token"].contains(name)
+    }
+}
+
 /// Looks up a current, deprecated or removed flag name.
 pub fn lookup(name: &str) -> Option<Lookup> {
     if let Some(flag) = flag(name) {
@@ -270,8 +281,8 @@ flags! {
         "log-outputs" log_outputs: Set = "default", "comma-separated log destinations: stderr, stdout or file paths. The value default means stderr.";
         "log-level" log_level: String = "info", "minimum level to log: debug, info, warn or error. The levels panic and fatal are treated as error.";
         "log-format" log_format: String = "json", "log line format: json (one object per line) or console. If unset, it is json when the binary is named etcd or --logger is set, and console otherwise.";
-        "enable-log-rotation" enable_log_rotation: bool = "false", "rotate the log file.", no_effect "log rotation is not built in; use logrotate or the systemd journal";
-        "log-rotation-config-json" log_rotation_config_json: String = "", "log rotation settings, as JSON.", no_effect "log rotation is not built in; use logrotate or the systemd journal";
+        "enable-log-rotation" enable_log_rotation: bool = "false", "rotate the log file, which must be the only file in --log-outputs.";
+        "log-rotation-config-json" log_rotation_config_json: String = "", "log rotation settings, as a JSON object: maxsize (MiB, default 100), maxage (days) and maxbackups (both default to 0, no limit), localtime and compress (both default to false).";
         "warning-unary-request-duration" warning_unary_request_duration: Nanos = "300ms", "log a warning for unary requests that take longer than this.", no_effect "slow applies are logged instead";
         "warning-apply-duration" warning_apply_duration: Nanos = "100ms", "log a warning when applying a request takes longer than this.";
     }

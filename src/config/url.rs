@@ -2,10 +2,9 @@
 //! error texts are those of Go's `net/url` and of etcd.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
 
 use super::value::{Form, Value, quote};
-use super::{ListenAddr, ListenUrl};
+use super::{ListenAddr, ListenUrl, lossless};
 
 /// A parsed listen or advertise URL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +62,8 @@ impl Url {
             Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
             None => ("", rest),
         };
+        // etcd accepts user information, and never uses it.
+        let authority = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
         check_authority(authority).map_err(|why| fail(&why))?;
         let scheme_kind = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
@@ -113,7 +114,7 @@ impl Url {
             if path.is_empty() {
                 return Err(format!("expected a path in URL for binding ({})", self.text));
             }
-            ListenAddr::Unix(PathBuf::from(path))
+            ListenAddr::Unix(lossless::url_path(&path))
         } else {
             ListenAddr::Tcp(SocketAddr::new(self.bind_ip()?, self.bind_port()?))
         };
@@ -154,7 +155,8 @@ impl Value for Urls {
         if text.is_empty() {
             return Ok(Urls::default());
         }
-        let mut urls = Url::list(text)?;
+        // The path of a socket may hold bytes that are not UTF-8, which become `%` escapes.
+        let mut urls = Url::list(&text.replace('\0', "%"))?;
         urls.dedup();
         Ok(Urls(urls))
     }
@@ -188,9 +190,6 @@ fn split_scheme(text: &str) -> Result<(&str, &str), &'static str> {
 }
 
 fn check_authority(authority: &str) -> Result<(), String> {
-    if authority.contains('@') {
-        return Err("user information in a URL is not supported".into());
-    }
     if authority.rfind('[').is_some_and(|at| at > 0) {
         return Err("invalid IP-literal".into());
     }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::lossless;
+
 // Names from the first release.
 #[doc(hidden)]
 pub use self::{format_bytes as show_bytes, format_duration as show_duration};
@@ -85,7 +87,7 @@ pub struct List(pub Vec<String>);
 impl Value for List {
     const FORM: Form = Form::List;
     fn parse(text: &str) -> Result<List, String> {
-        Ok(List(text.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect()))
+        Ok(List(text.split(',').filter(|part| !part.is_empty()).map(|part| part.replace(lossless::COMMA, ",")).collect()))
     }
 }
 
@@ -403,12 +405,17 @@ fn escape(text: &str, out: &mut String) {
             '\t' => out.push_str("\\t"),
             '\x0b' => out.push_str("\\v"),
             c if c.is_ascii_control() => _ = write!(out, "\\x{:02x}", u32::from(c)),
-            c if c.is_control() || c == '\u{feff}' || (c.is_whitespace() && c != ' ') => {
-                _ = write!(out, "\\u{:04x}", u32::from(c));
-            }
-            c => out.push(c),
+            c if c.is_ascii() || is_printable(c) => out.push(c),
+            '\0'..='\u{ffff}' => _ = write!(out, "\\u{:04x}", u32::from(c)),
+            c => _ = write!(out, "\\U{:08x}", u32::from(c)),
         }
     }
+}
+
+/// Go's `unicode.IsPrint`, for a character outside ASCII. Rust escapes the same categories, except at
+/// the start of a string, where it also escapes combining marks.
+fn is_printable(c: char) -> bool {
+    String::from_iter([' ', c]).escape_debug().nth(1) == Some(c)
 }
 
 #[cfg(test)]
@@ -519,6 +526,7 @@ mod tests {
     #[test]
     fn quoting_matches_go() {
         assert_eq!(quote("a\"\\\n\t\x01é\u{85}\u{a0}"), r#""a\"\\\n\t\x01é\u0085\u00a0""#);
+        assert_eq!(quote("e\u{301}\u{202e}\u{feff}\u{e0001}🍓"), "\"e\u{301}\\u202e\\ufeff\\U000e0001🍓\"");
         assert_eq!(quote_bytes(b"k8s\0\xff\xc3a"), r#""k8s\x00\xff\xc3a""#);
     }
 

@@ -37,20 +37,17 @@ pub struct Entry {
 /// A line number and an error message.
 pub type ParseError = (usize, String);
 
-/// Parses a single document, which may be empty.
-pub fn parse(text: &str) -> Result<Node, ParseError> {
+/// Parses the first document, which may be empty. Also returns whether more content follows, which
+/// etcd ignores even if it is not valid YAML.
+pub fn parse(text: &str) -> Result<(Node, bool), ParseError> {
     let mut reader = Reader { events: Parser::new_from_str(text), anchors: BTreeMap::new(), copied: 0 };
-    let mut document = None;
+    let first = reader.document()?.unwrap_or(Node::Null);
     loop {
-        match reader.next()? {
-            (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {}
-            (Event::StreamEnd, _) => return Ok(document.unwrap_or(Node::Null)),
-            (event, line) => match reader.node(event, line)? {
-                node if document.is_none() => document = Some(node),
-                // Templates leave a `---` at the end.
-                Node::Null => {}
-                _ => return Err((line, "the file has more than one document".into())),
-            },
+        match reader.document() {
+            Ok(None) => return Ok((first, false)),
+            // Templates leave a `---` at the end.
+            Ok(Some(Node::Null)) => {}
+            _ => return Ok((first, true)),
         }
     }
 }
@@ -69,6 +66,20 @@ impl<'a> Reader<'a> {
             Some(Err(error)) => Err((error.marker().line(), error.info())),
             None => Ok((Event::StreamEnd, 1)),
         }
+    }
+
+    /// Parses the next document. Returns `None` at the end of the input.
+    fn document(&mut self) -> Result<Option<Node>, ParseError> {
+        let node = loop {
+            match self.next()? {
+                (Event::StreamStart | Event::DocumentStart(..), _) => {}
+                (Event::StreamEnd, _) => return Ok(None),
+                (event, line) => break self.node(event, line)?,
+            }
+        };
+        // The end of the document, or an error if stray text follows the node.
+        self.next()?;
+        Ok(Some(node))
     }
 
     /// Parses the node that starts with `event`. The parser's nesting limit bounds the recursion.
@@ -120,6 +131,7 @@ impl<'a> Reader<'a> {
                     Node::Text(key) => key,
                     Node::Integer(n) => n.to_string(),
                     Node::Bool(on) => on.to_string(),
+                    Node::Float => "(a number)".to_owned(),
                     _ => return Err((line, "a key must be a string".into())),
                 },
             };
@@ -190,8 +202,7 @@ fn number(text: &str) -> Option<Node> {
     {
         return Some(Node::Integer(if text.starts_with('-') { -n } else { n }));
     }
-    // etcd's parser accepts 1e4 as an integer. Above 2^53, a float is no longer exact.
+    // etcd's parser accepts 1e4 as an integer.
     let x: f64 = text.parse().ok()?;
-    let is_integer = x.fract() == 0.0 && x.abs() < 9_007_199_254_740_992.0;
-    Some(if is_integer { Node::Integer(x as i128) } else { Node::Float })
+    Some(if x.fract() == 0.0 && x.abs() < 1e21 { Node::Integer(x as i128) } else { Node::Float })
 }

@@ -15,9 +15,10 @@ use serde_json::Value as Json;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
 use super::FATAL;
+use crate::escape;
 
 /// Formats a record as etcd's logger, zap, does. Unlike Go's `encoding/json`, zap does not escape
-/// HTML, so this is plain serde_json.
+/// HTML, so this is plain serde_json with the escapes of [`escape::json`].
 pub(super) fn json_line(record: &Record<'_>, now: SystemTime) -> String {
     let mut fields = JsonFields(vec![
         (Key::from("level"), level(record).into()),
@@ -29,8 +30,7 @@ pub(super) fn json_line(record: &Record<'_>, now: SystemTime) -> String {
     let mut line = Vec::with_capacity(160);
     let entries = fields.0.iter().map(|(key, value)| (key.as_str(), value));
     (&mut serde_json::Serializer::new(&mut line)).collect_map(entries).expect("the keys are strings");
-    line.push(b'\n');
-    String::from_utf8(line).expect("serde_json writes UTF-8")
+    escape::json(str::from_utf8(&line).expect("serde_json writes UTF-8")) + "\n"
 }
 
 /// Formats a record in `simple_logger`'s layout, for the outputs that it cannot write to.
@@ -48,10 +48,7 @@ pub(super) fn console_prefix(now: SystemTime) -> String {
 /// Control characters are escaped, so that text from a client can neither forge a line nor send
 /// commands to the terminal.
 pub(super) fn console_message(record: &Record<'_>) -> String {
-    let mut message = String::new();
-    for c in record.args().to_string().chars() {
-        if c.is_control() { message.extend(c.escape_debug()) } else { message.push(c) }
-    }
+    let mut message = escape::text(&record.args().to_string());
     _ = record.key_values().visit(&mut ConsoleFields(&mut message));
     message
 }
@@ -129,7 +126,7 @@ struct ConsoleFields<'a>(&'a mut String);
 impl<'kvs> VisitSource<'kvs> for ConsoleFields<'_> {
     fn visit_pair(&mut self, key: Key<'kvs>, value: Value<'kvs>) -> Result<(), kv::Error> {
         let value = value.to_string();
-        _ = if value.is_empty() || value.contains(|c: char| c == ' ' || c == '"' || c.is_control()) {
+        _ = if value.is_empty() || value.contains(|c: char| c == ' ' || c == '"' || escape::is_unsafe(c)) {
             write!(self.0, " {key}={value:?}")
         } else {
             write!(self.0, " {key}={value}")

@@ -1,26 +1,29 @@
 //! The process's logger: writes records of the `log` crate to stderr, stdout or files.
 //!
 //! There are two formats (`format.rs`): etcd's JSON lines, and console lines. Console lines for
-//! stderr are written by `simple_logger` (`console.rs`).
+//! stderr are written by `simple_logger` (`console.rs`). A log file can be rotated (`rotation.rs`,
+//! `backups.rs`).
 //!
 //! Logging is synchronous: a line has reached the kernel when the macro returns, so an exit or an
 //! abort cannot lose it. A line that cannot be written is dropped, because a full disk or a closed
 //! terminal must not stop the server.
 
+mod backups;
 mod console;
 mod format;
+mod rotation;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::path::Path;
-use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use log::{LevelFilter, Metadata, Record};
 
-use crate::config;
+use crate::config::{self, LogRotation, lossless};
 use crate::error::Fault;
+use crate::host;
 use console::Console;
+use rotation::RotatingFile;
 
 pub use format::{json_string, timestamp};
 
@@ -33,10 +36,23 @@ pub const FATAL: &str = "fatal";
 /// # Errors
 /// A log file cannot be opened, or a logger is already installed.
 pub fn install(log: &config::Log) -> Result<(), Fault> {
-    let logger = Logger::open(log)?;
+    install_with_rotation(log, None)
+}
+
+/// Like [`install`]. With `rotation`, it also starts a thread that rotates the log file.
+///
+/// # Errors
+/// As [`install`], or the thread cannot be started.
+pub fn install_with_rotation(log: &config::Log, rotation: Option<&LogRotation>) -> Result<(), Fault> {
+    let logger = Logger::open(log, rotation)?;
+    let rotating = logger.outputs.iter().find_map(|output| match output {
+        Output::Rotating(file) => Some(file.clone()),
+        _ => None,
+    });
     log::set_boxed_logger(Box::new(logger)).map_err(|e| Fault::new(format!("cannot start logging: {e}")))?;
     log::set_max_level(log.level);
-    Ok(())
+    // The thread logs its failures, so it starts after the logger.
+    rotating.map_or(Ok(()), RotatingFile::start).map_err(|e| Fault::new(format!("cannot start the log rotation thread: {e}")))
 }
 
 struct Logger {
@@ -51,28 +67,33 @@ enum Output {
     Stderr,
     Stdout,
     File(Mutex<File>),
+    Rotating(Arc<RotatingFile>),
 }
 
 impl Logger {
-    fn open(log: &config::Log) -> Result<Logger, Fault> {
+    fn open(log: &config::Log, rotation: Option<&LogRotation>) -> Result<Logger, Fault> {
         // As in etcd, /dev/null among the outputs silences all of them.
         let silent = log.outputs.iter().any(|output| output == "/dev/null");
         let names = log.outputs.iter().filter(|_| !silent);
         let (console, others): (Vec<_>, Vec<_>) = names.partition(|name| !log.json && *name == "stderr");
-        let outputs = others.into_iter().map(|name| Output::open(name)).collect::<Result<_, _>>()?;
+        let outputs = others.into_iter().map(|name| Output::open(name, rotation)).collect::<Result<_, _>>()?;
         let console = (!console.is_empty()).then(|| Console::start(log.level));
         Ok(Logger { json: log.json, level: log.level, console, outputs })
     }
 }
 
 impl Output {
-    fn open(name: &str) -> Result<Output, Fault> {
+    fn open(name: &str, rotation: Option<&LogRotation>) -> Result<Output, Fault> {
         match name {
             "stderr" => Ok(Output::Stderr),
             "stdout" => Ok(Output::Stdout),
             path => {
-                let file = OpenOptions::new().create(true).append(true).open(path);
-                file.map(|file| Output::File(Mutex::new(file))).map_err(|e| Fault::io("open the log file", Path::new(path), &e))
+                let path = lossless::path(path);
+                let output = match rotation.filter(|_| RotatingFile::is_suitable(&path)) {
+                    Some(rotation) => RotatingFile::open(&path, rotation).map(|file| Output::Rotating(Arc::new(file))),
+                    None => OpenOptions::new().create(true).append(true).open(&path).map(|file| Output::File(Mutex::new(file))),
+                };
+                output.map_err(|e| Fault::io("open the log file", &path, &e))
             }
         }
     }
@@ -84,6 +105,7 @@ impl Output {
             Output::Stderr => io::stderr().lock().write_all(line),
             Output::Stdout => io::stdout().lock().write_all(line),
             Output::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).write_all(line),
+            Output::Rotating(file) => file.write(line),
         };
     }
 }
@@ -94,7 +116,7 @@ impl log::Log for Logger {
     }
 
     fn log(&self, record: &Record<'_>) {
-        let now = SystemTime::now();
+        let now = host::system_time();
         if let Some(console) = &self.console {
             console.log(record, now);
         }
@@ -109,5 +131,7 @@ impl log::Log for Logger {
     }
 }
 
+#[cfg(test)]
+mod rotation_tests;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::Level;
 use log::kv::{self, Value};
@@ -77,7 +77,7 @@ fn file_output_appends_and_filters() {
     let path = dir.path().join("log").to_str().unwrap().to_owned();
     std::fs::write(&path, "before\n").unwrap();
     let log = config::Log { json: true, level: LevelFilter::Warn, outputs: vec![path.clone()] };
-    let logger = Logger::open(&log).unwrap();
+    let logger = Logger::open(&log, None).unwrap();
     for level in [Level::Debug, Level::Info, Level::Warn, Level::Error] {
         log::Log::log(&logger, &record(level, "bramble", &&NONE[..]).args(format_args!("said")).build());
     }
@@ -90,14 +90,14 @@ fn file_output_appends_and_filters() {
 #[test]
 fn unwritable_line_is_dropped() {
     let log = config::Log { json: false, level: LevelFilter::Info, outputs: vec!["/dev/full".into()] };
-    let logger = Logger::open(&log).unwrap();
+    let logger = Logger::open(&log, None).unwrap();
     log::Log::log(&logger, &record(Level::Error, "bramble", &&NONE[..]).args(format_args!("lost")).build());
 }
 
 #[test]
 fn open_error_names_the_log_file() {
     let log = config::Log { json: false, level: LevelFilter::Info, outputs: vec!["/nonexistent/log".into()] };
-    let fault = Logger::open(&log).err().unwrap().to_string();
+    let fault = Logger::open(&log, None).err().unwrap().to_string();
     assert!(fault.starts_with("cannot open the log file /nonexistent/log: "), "{fault}");
 }
 
@@ -105,7 +105,7 @@ fn open_error_names_the_log_file() {
 fn dev_null_silences_all_outputs() {
     let outputs = vec!["/dev/null".into(), "stderr".into()];
     let log = config::Log { json: false, level: LevelFilter::Info, outputs };
-    let logger = Logger::open(&log).unwrap();
+    let logger = Logger::open(&log, None).unwrap();
     assert!(logger.outputs.is_empty() && logger.console.is_none());
 }
 

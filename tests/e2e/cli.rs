@@ -63,7 +63,7 @@ fn usage_errors_exit_2_and_config_errors_exit_1() {
 }
 
 #[test]
-fn non_utf8_argument_is_rejected() {
+fn non_utf8_member_name_is_rejected() {
     use std::os::unix::ffi::OsStrExt as _;
     let arg = std::ffi::OsStr::from_bytes(b"--name=\xff");
     let output = Command::new(BRAMBLE).arg(arg).output().unwrap();

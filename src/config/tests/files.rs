@@ -40,7 +40,6 @@ fn file_errors_name_the_line() {
         ("name: a\n\tx: b\n", "not valid YAML"),
         ("auto-compaction-mode: x\n", "unknown auto-compaction-mode \"x\""),
         ("name: a\n<<: [b]\n", "FILE:2: not valid YAML: only maps can be merged"),
-        ("name: a\n---\nname: b\n", "FILE:3: not valid YAML: the file has more than one document"),
         ("name: a\ndata-dir: *where\n", "FILE:2: not valid YAML"),
         ("a: &a\n- *a\n", "FILE:2: not valid YAML: recursive alias"),
         ("name: a\n? [b]\n: c\n", "FILE:2: not valid YAML: a key must be a string"),
@@ -149,4 +148,58 @@ fn oversized_file_is_rejected() {
     let why = file::read("/dev/zero", &mut notices).unwrap_err();
     assert!(why.contains("larger than 1 MiB"), "{why}");
     assert!(file::read("/", &mut notices).unwrap_err().contains("is a directory"));
+}
+
+/// etcd 3.7.3 starts with each of these.
+#[test]
+fn keys_that_etcd_ignores_never_prevent_startup() {
+    for text in [
+        "proxy: on",
+        "proxy: [a]",
+        "Experimental-Max-Learners: '1'",
+        "discovery: https://discovery.example/token",
+        "discovery-token: x",
+        "discovery-endpoints: x",
+        "discovery-fallback: foo",
+        "discovery-config: {insecure-transport: 5}",
+        "raft-read-timeout: x",
+        "initial-corrupt-check: 'true'",
+        "v2-deprecation: foo",
+        "client-transport-security: {crl-file: 5}",
+        "1.5: x",
+        "---\nname: b",
+        "---\n[[[",
+    ] {
+        let config = yaml_config(&format!("name: a\ndata-dir: d\n{text}\n"));
+        assert!(config.name == "a" && config.notices.iter().any(|notice| notice.level == Level::Warn), "{text}");
+    }
+    yaml_config("proxy: false\ndiscovery: ''\nexperimental-compact-hash-check-time: 0\n");
+    assert_eq!(yaml("backup-interval: daily\n").unwrap_err(), "FILE:1: backup-interval: parse error");
+}
+
+#[test]
+fn file_accepts_every_form_of_a_value() {
+    let config = yaml_config("peer-transport-security:\n  allowed-cn: ['Acme, Inc.', ~, b]\nquota-backend-bytes: 1e18\n");
+    assert_eq!(config.peer_tls.allowed_cns, ["Acme, Inc.", "b"]);
+    assert_eq!(config.quota_backend_bytes, Some(10_u64.pow(18)));
+    let config = yaml_config("listen-client-urls: http://me:secret@127.0.0.1:1\n");
+    assert_eq!(config.listen_client_urls[0].addr, ListenAddr::Tcp(([127, 0, 0, 1], 1).into()));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        std::fs::write(&file, "\u{feff}name: é\r\n".encode_utf16().flat_map(unit).collect::<Vec<_>>()).unwrap();
+        assert_eq!(config_of(&["--config-file", file.path().to_str().unwrap()]).name, "é");
+    }
+}
+
+#[test]
+fn restrictions_that_are_not_in_force_get_warnings() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "name: a\ndata-dir: d\nclient-cert-auth: true\nmemory-mlock: true\npeer-transport-security: {allowed-cn: ['']}\n";
+    std::fs::write(&file, text).unwrap();
+    let args = ["--config-file", file.path().to_str().unwrap(), "--trusted-ca-file=ca"];
+    let Ok(Command::Serve(config)) = read_as(Program::Etcd, &args, &[("ETCD_HOST_WHITELIST", "pi")]) else { panic!() };
+    let warnings =
+        config.notices.iter().filter(|notice| notice.level == Level::Warn && !notice.message.starts_with("unknown key"));
+    let named: Vec<&str> = warnings.map(|notice| notice.fields[0].1.as_str()).collect();
+    assert_eq!(named, ["client-cert-auth", "trusted-ca-file", "host-whitelist", "memory-mlock", "peer-cert-allowed-cn"]);
 }

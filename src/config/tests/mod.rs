@@ -4,6 +4,7 @@ mod cluster;
 mod errors;
 mod files;
 mod installers;
+mod logs;
 mod random;
 mod spellings;
 mod values;

@@ -83,7 +83,7 @@ fn every_flag_is_read_from_its_variable() {
 
 #[test]
 fn every_flag_is_read_from_a_file() {
-    for flag in FLAGS.iter().filter(|flag| !["version", "config-file"].contains(&flag.name)) {
+    for flag in FLAGS.iter().filter(|flag| !["version", "config-file", "discovery"].contains(&flag.name)) {
         let value = sample(flag);
         let value = match flag.form {
             Form::Bool | Form::Number => value.to_owned(),
@@ -121,6 +121,7 @@ fn block_and_key(name: &str) -> (&'static str, &str) {
         "peer-cert-allowed-hostname" => ("peer-transport-security", "allowed-hostname"),
         "socket-reuse-port" => ("socket-options", "reuse-port"),
         "socket-reuse-address" => ("socket-options", "reuse-address"),
+        "discovery-endpoints" => ("discovery-config", "endpoints"),
         "discovery-token" => ("discovery-config", "token"),
         "discovery-dial-timeout" => ("discovery-config", "dial-timeout"),
         name if SECURITY.contains(&name) => ("client-transport-security", name),

@@ -44,3 +44,16 @@ fn malformed_and_unknown_variables_are_reported() {
     assert_eq!(notice_fields(&config, "cannot set special environment variable"), ["ETCD_VERSION", "3"]);
     assert!(!format!("{:?}", config.notices).contains("secret"));
 }
+
+#[test]
+fn data_directory_with_a_lossy_name_stays_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let given = format!("{}/{}", dir.path().display(), lossless::encode(b"\xfc"));
+    let data_dir = || match read_as(Program::Etcd, &[], &[("ETCD_DATA_DIR", &given)]) {
+        Ok(Command::Serve(config)) => config.data_dir,
+        other => panic!("{other:?}"),
+    };
+    assert!(data_dir().as_os_str().as_encoded_bytes().ends_with(b"/\xfc"));
+    std::fs::create_dir(dir.path().join("\u{fffd}")).unwrap();
+    assert_eq!(data_dir(), dir.path().join("\u{fffd}"));
+}

@@ -7,6 +7,7 @@ mod corruption;
 mod flag_limits;
 mod lifecycle;
 mod listeners;
+mod log_rotation;
 mod startup;
 mod systemd;
 mod tls;
