@@ -1,10 +1,12 @@
 //! Notifications for a systemd service of `Type=notify` (sd_notify(3)): readiness, shutdown and the
 //! watchdog. Without systemd they do nothing.
 
-use std::fs;
+use std::ffi::OsStr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{env, fs, io, thread};
 
 use async_io::Timer;
 use futures_lite::future;
@@ -32,10 +34,21 @@ pub(super) fn stopping() {
 }
 
 fn notify(states: &[NotifyState<'_>]) {
+    let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     // A failed notification is no reason to stop serving.
-    if let Err(error) = sd_notify::notify(states) {
-        log::warn!(error:% = error; "cannot notify systemd");
+    if let Err(error) = send(&socket, states) {
+        log::warn!(socket:% = socket.display(), error:% = error; "cannot notify systemd");
     }
+}
+
+/// Sends to a path, or to the abstract socket that follows an `@`, which `sd_notify::notify` cannot.
+fn send(socket: &OsStr, states: &[NotifyState<'_>]) -> io::Result<()> {
+    let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(socket)?,
+    };
+    let message: String = states.iter().map(|state| state.to_string() + "\n").collect();
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(drop)
 }
 
 /// Starts the watchdog thread if the unit sets `WatchdogSec=`.

@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::TcpListener;
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 use rustix::fs::{FlockOperation, flock};
@@ -70,6 +71,15 @@ fn ready_and_stopping_are_reported() {
     assert!(server.is_serving());
     server.terminate();
     assert_eq!(manager.recv(), "STOPPING=1\nSTATUS=stopping\n");
+}
+
+#[test]
+fn abstract_socket_is_notified() {
+    let name = format!("bramble-test-{}-{}", std::process::id(), free_port());
+    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    let _server = Server::builder().env("NOTIFY_SOCKET", format!("@{name}")).start();
+    Manager { socket }.expect("READY=1");
 }
 
 #[test]
