@@ -18,7 +18,7 @@ use super::kv::prefix_end;
 use super::lock::signals;
 use super::session::Session;
 use crate::client::{Client, Failure, block_on};
-use crate::config::value::{Form, quote};
+use crate::config::value::{Form, quote, quote_bytes};
 use crate::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 
 /// Flags of `check perf`.
@@ -70,20 +70,20 @@ impl Load {
 
 /// `check perf`
 pub fn perf(line: &CommandLine) -> Result<(), Exit> {
-    let (load, duration, prefix) = (Load::parse(line.text("load"))?, line.duration("duration"), line.text("prefix"));
+    let (load, duration, prefix) = (Load::parse(line.text("load"))?, line.duration("duration"), line.bytes("prefix"));
     if duration.is_zero() {
         return Err(Exit::bad_args("--duration must be positive"));
     }
     let mut session = Session::open(line)?;
-    let key = Bytes::from(if prefix.is_empty() { "\0" } else { prefix }.to_owned());
-    let range_end = Bytes::from(prefix_end(prefix.as_bytes()));
+    let key = Bytes::from(if prefix.is_empty() { vec![0] } else { prefix.clone() });
+    let range_end = Bytes::from(prefix_end(&prefix));
     let first = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit: 1, ..RangeRequest::default() };
     if !session.call(&first)?.kvs.is_empty() {
-        let remedy = format!("Delete with '{} del --prefix {prefix}' first", line.program);
-        return Err(Exit::invalid_input(format!("prefix {} has keys. {remedy}", quote(prefix))));
+        let remedy = format!("Delete with '{} del --prefix {}' first", line.program, line.text("prefix"));
+        return Err(Exit::invalid_input(format!("prefix {} has keys. {remedy}", quote_bytes(&prefix))));
     }
 
-    let (samples, elapsed) = measure(&session, load, prefix, duration)?;
+    let (samples, elapsed) = measure(&session, load, &prefix, duration)?;
     let cleaned = clean_up(line, &mut session, &DeleteRangeRequest { key, range_end, prev_kv: false });
     let (report, has_passed) = samples.judge(load, elapsed);
     report.iter().for_each(|line| session.out.line(line));
@@ -94,7 +94,7 @@ pub fn perf(line: &CommandLine) -> Result<(), Exit> {
 
 /// Writes keys until `duration` is over or a signal arrives. Returns the results and the time that
 /// it took, once no request is in flight.
-fn measure(session: &Session, load: Load, prefix: &str, duration: Duration) -> Result<(Samples, Duration), Exit> {
+fn measure(session: &Session, load: Load, prefix: &[u8], duration: Duration) -> Result<(Samples, Duration), Exit> {
     // The largest load needs more descriptors than the usual soft limit allows.
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     _ = rustix::process::setrlimit(
@@ -140,7 +140,7 @@ async fn show_progress(start: Instant, duration: Duration) {
 
 /// The schedule and the results that all connections share.
 struct Writer<'a> {
-    prefix: &'a str,
+    prefix: &'a [u8],
     /// The time limit of a request.
     timeout: Duration,
     /// The time between two requests.
@@ -164,7 +164,7 @@ impl Writer<'_> {
                 return;
             }
             Timer::at(due).await;
-            let mut key = [self.prefix.as_bytes(), &random.hash_one(due).to_be_bytes()].concat();
+            let mut key = [self.prefix, &random.hash_one(due).to_be_bytes()].concat();
             key.resize(self.prefix.len() + KEY_BYTES, 0);
             let put = PutRequest { key: key.into(), value: Bytes::from_static(&[0; VALUE_BYTES]), ..PutRequest::default() };
             let sent = Instant::now();
@@ -231,9 +231,9 @@ impl Samples {
 /// Deletes the keys, then compacts and defragments if the flags ask for it.
 fn clean_up(line: &CommandLine, session: &mut Session, delete: &DeleteRangeRequest) -> Result<(), Exit> {
     session.timeout = session.timeout.max(CLEANUP_TIMEOUT);
-    let deleted = session
-        .call(delete)
-        .map_err(|exit| Exit::error(format!("cannot delete the keys under {}: {}", quote(line.text("prefix")), exit.text)))?;
+    let deleted = session.call(delete).map_err(|exit| {
+        Exit::error(format!("cannot delete the keys under {}: {}", quote_bytes(&line.bytes("prefix")), exit.text))
+    })?;
     if line.is_on("auto-compact") {
         let revision = deleted.header.unwrap_or_default().revision;
         println_lossy!("Compacting with revision {revision}");

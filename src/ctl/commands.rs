@@ -1,5 +1,7 @@
 //! The command table, and dispatch from a command line to a command.
 
+use std::io::{self, Write as _};
+
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag};
 use super::help::{global_flags, usage};
@@ -12,6 +14,7 @@ use super::{
     auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, role, session, snapshot, txn, user, watch,
 };
 use crate::config::ETCD_VERSION;
+use crate::config::lossless;
 use crate::config::value::{Form, quote};
 
 /// A command or a group of commands.
@@ -304,7 +307,9 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
     }
     line.args.extend(words.map(str::to_owned));
     match path[path.len() - 1].action {
-        Action::Run(run) if !line.wants_help => exit_code(apply_env(&mut line, env).and_then(|()| run(&line))),
+        Action::Run(run) if !line.wants_help => {
+            exit_code(apply_env(&mut line, env).and_then(|()| check_strings(&path, &line)).and_then(|()| run(&line)))
+        }
         _ => {
             println_lossy!("{}\n\n{}", path[path.len() - 1].about, usage(name, &path));
             0
@@ -324,6 +329,16 @@ fn initial_line(root: &Command, args: &[String]) -> CommandLine {
     if is_restore { restore } else { line }
 }
 
+/// Checks the arguments that the protocol sends as strings. Keys, values and paths may hold any bytes.
+fn check_strings(path: &[&Command], line: &CommandLine) -> Result<(), Exit> {
+    let [_, group, command] = path else { return Ok(()) };
+    match group.name {
+        "user" | "member" => line.require_utf8(command.flags, usize::MAX),
+        "role" => line.require_utf8(&[], 1),
+        _ => Ok(()),
+    }
+}
+
 /// Applies the `ETCDCTL_*` environment variables.
 fn apply_env(line: &mut CommandLine, env: &[(String, String)]) -> Result<(), Exit> {
     line.allow(watch::VARIABLES);
@@ -337,7 +352,7 @@ fn apply_env(line: &mut CommandLine, env: &[(String, String)]) -> Result<(), Exi
 fn exit_code(outcome: Result<(), Exit>) -> u8 {
     let Err(exit) = outcome else { return 0 };
     if !exit.text.is_empty() {
-        eprintln_lossy!("Error: {}", exit.text);
+        _ = io::stderr().write_all(&lossless::bytes(&format!("Error: {}\n", exit.text)));
     }
     exit.code
 }

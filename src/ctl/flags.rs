@@ -7,6 +7,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use super::Exit;
+use crate::config::lossless;
 use crate::config::value::{Form, Value, duration, quote};
 
 /// The declaration of a flag.
@@ -41,7 +42,7 @@ pub struct CommandLine {
     given: Vec<(&'static str, String)>,
     /// The name under which the program runs.
     pub program: String,
-    /// The positional arguments.
+    /// The positional arguments. Like the values of flags, they are in the encoding of [`lossless`].
     pub args: Vec<String>,
     /// The number of positional arguments before `--`, if `--` is present.
     pub before_dashes: Option<usize>,
@@ -178,14 +179,25 @@ impl CommandLine {
         given.unwrap_or_else(|| self.flags.iter().find(|flag| flag.name == name).expect("the flag is declared").default)
     }
 
+    /// The bytes of a flag that holds a key.
+    pub fn bytes(&self, name: &str) -> Vec<u8> {
+        lossless::bytes(self.text(name))
+    }
+
+    /// Checks that the flags `names` and the first `count` positional arguments are UTF-8.
+    pub fn require_utf8(&self, names: &[Flag], count: usize) -> Result<(), Exit> {
+        names.iter().try_for_each(|flag| require_utf8(self.text(flag.name), &format!("--{}", flag.name)))?;
+        self.args.iter().take(count).try_for_each(|arg| require_utf8(arg, "an argument"))
+    }
+
     /// All values of a list flag, which may be repeated or comma-separated.
     pub fn list(&self, name: &str) -> Vec<String> {
         let given: Vec<&str> = self.given.iter().filter(|(given, _)| *given == name).map(|(_, value)| value.as_str()).collect();
         let values = if given.is_empty() { vec![self.text(name)] } else { given };
         values
             .iter()
-            .flat_map(|value| value.split(','))
-            .map(|part| part.trim().to_owned())
+            .flat_map(|value| split_list(value))
+            .map(|part| part.trim().trim_matches('"').to_owned())
             .filter(|part| !part.is_empty())
             .collect()
     }
@@ -208,11 +220,25 @@ impl CommandLine {
     /// The positional argument at `index`, or else all of stdin. `None` if stdin is empty too.
     pub fn arg_or_stdin(&self, index: usize) -> Option<Vec<u8>> {
         if let Some(arg) = self.args.get(index) {
-            return Some(arg.clone().into_bytes());
+            return Some(lossless::bytes(arg));
         }
         let mut bytes = Vec::new();
         std::io::stdin().read_to_end(&mut bytes).ok().filter(|count| *count > 0).map(|_| bytes)
     }
+}
+
+/// Splits a list at the commas outside double quotes, because etcdctl reads lists as CSV.
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    list.split(move |c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    })
+}
+
+/// Rejects an argument that is not UTF-8, for a name or password that the protocol sends as a string.
+pub fn require_utf8(text: &str, what: &str) -> Result<(), Exit> {
+    if lossless::is_utf8(text) { Ok(()) } else { Err(Exit::error(format!("{what} contains invalid UTF-8"))) }
 }
 
 /// Parses an integer like Go's `strconv.ParseInt` or `ParseUint` (named by `function`), with the

@@ -8,7 +8,8 @@ use super::flags::{CommandLine, Flag, flag, lease_id, switch};
 use super::output::Format;
 use super::session::Session;
 use crate::client::{Failure, RANGE_STREAM, block_on, timeout_after};
-use crate::config::value::{Form, quote};
+use crate::config::lossless;
+use crate::config::value::{Form, quote, quote_bytes};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse};
 
@@ -52,14 +53,14 @@ pub const DEL: &[Flag] = &[
 
 /// Returns the key and range end selected by the arguments, `--prefix` and `--from-key`.
 fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), Exit> {
-    let key = line.args[0].clone().into_bytes();
+    let key = lossless::bytes(&line.args[0]);
     let (prefix, from_key) = (line.is_on("prefix"), line.is_on("from-key"));
     if let Some(end) = line.args.get(1) {
         if prefix || from_key {
             let why = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
             return Err(Exit::bad_args(why));
         }
-        return Ok((key, end.clone().into_bytes()));
+        return Ok((key, lossless::bytes(end)));
     }
     Ok(match (prefix, from_key) {
         (false, false) => (key, Vec::new()),
@@ -182,7 +183,7 @@ fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeRe
 /// Builds the request of `put`. Reads the value from stdin if it is not an argument.
 pub fn put_request(line: &CommandLine) -> Result<PutRequest, Exit> {
     let too_few = || Exit::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
-    let key = line.args.first().ok_or_else(too_few)?.clone();
+    let key = lossless::bytes(line.args.first().ok_or_else(too_few)?);
     let ignore_value = line.is_on("ignore-value");
     if ignore_value && line.args.len() > 1 {
         return Err(Exit::bad_args("put command needs only 1 argument when 'ignore-value' is set"));
@@ -214,14 +215,12 @@ pub fn delete_request(line: &CommandLine) -> Result<DeleteRangeRequest, Exit> {
     }
     check_exclusive(line, "prefix", "from-key")?;
     let (key, range_end) = range(line)?;
-    if let [from, to] = &line.args[..]
-        && !line.is_on("range")
-    {
+    if line.args.len() == 2 && !line.is_on("range") {
         eprintln_lossy!(
             "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. You can \
              provide `--range` flag to avoid the delay.",
-            quote(from),
-            quote(to)
+            quote_bytes(&key),
+            quote_bytes(&range_end)
         );
         thread::sleep(Duration::from_secs(2));
     }

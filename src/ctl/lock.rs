@@ -19,6 +19,7 @@ use super::session::Session;
 use super::watch::ended;
 use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, block_on};
+use crate::config::lossless;
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{
@@ -105,7 +106,8 @@ impl Queue {
     /// it.
     async fn first(&mut self, is_awaited: impl Fn(Option<&KeyValue>) -> bool) -> Result<RangeResponse, Exit> {
         let client = &mut self.session.client;
-        let (key, range_end) = (Bytes::from(self.prefix.clone()), Bytes::from(prefix_end(self.prefix.as_bytes())));
+        let prefix = lossless::bytes(&self.prefix);
+        let (key, range_end) = (Bytes::from(prefix.clone()), Bytes::from(prefix_end(&prefix)));
         let oldest = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
@@ -149,7 +151,7 @@ impl Queue {
         });
 
         let key = format!("{}{:x}", self.prefix, lease.id);
-        let (own_key, value) = (Bytes::from(key.clone()), Bytes::from(value.to_owned()));
+        let (own_key, value) = (Bytes::from(lossless::bytes(&key)), Bytes::from(lossless::bytes(value)));
         let acquired = async {
             let put = PutRequest { key: own_key.clone(), value, lease: lease.id, ..PutRequest::default() };
             let written = self.session.client.call(&put, None).await?.header.unwrap_or_default().revision;
@@ -173,9 +175,11 @@ impl Queue {
             };
             return block_on(future::or(interrupted, async { Err(expired.as_mut().await) }));
         };
-        let mut command = Command::new(program);
-        command.args(args).stdin(Stdio::null());
-        command.env("ETCD_LOCK_KEY", key).env("ETCD_LOCK_REV", response.header.unwrap_or_default().revision.to_string());
+        let mut command = Command::new(lossless::os_string(program));
+        command.args(args.iter().map(|arg| lossless::os_string(arg))).stdin(Stdio::null());
+        command
+            .env("ETCD_LOCK_KEY", lossless::os_string(&key))
+            .env("ETCD_LOCK_REV", response.header.unwrap_or_default().revision.to_string());
         let done = smol::unblock(move || command.status());
         // The command keeps running if the lease expires. Revoking the lease then reports the loss.
         let lost = async {

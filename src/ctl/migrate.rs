@@ -1,6 +1,6 @@
 //! `migrate`: creates a data directory from another store's data.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use argh::{ArgsInfo, FromArgs};
 
@@ -10,6 +10,7 @@ use super::native::Run;
 use super::output::Format;
 use super::progress::with_steps;
 use super::snapshot::server_config;
+use crate::config::lossless;
 use crate::config::value::format_bytes;
 use crate::migrate::{Options, Outcome, Report, migrate};
 
@@ -28,7 +29,7 @@ pub struct Migrate {
     from: String,
     /// etcd's WAL directory, if it is outside its data directory
     #[argh(option, arg_name = "dir")]
-    from_wal_dir: Option<PathBuf>,
+    from_wal_dir: Option<String>,
     /// data directory to create, which must be missing or empty (required)
     #[argh(option, arg_name = "dir", default = "String::new()")]
     data_dir: String,
@@ -77,7 +78,11 @@ impl Run for Migrate {
             return Err(Exit::bad_feature("migrate supports only --write-out=simple"));
         }
         let config = server_config(&self.server_flags())?;
-        let options = Options { from: self.from.into(), from_wal_dir: self.from_wal_dir, dry_run: self.dry_run };
+        let options = Options {
+            from: lossless::path(&self.from),
+            from_wal_dir: self.from_wal_dir.as_deref().map(lossless::path),
+            dry_run: self.dry_run,
+        };
         let report = with_steps(|progress| migrate(&options, &config, progress))?;
         print_source(&report);
         print_outcome(&report.outcome, &config.data_dir);
@@ -106,30 +111,30 @@ impl Migrate {
 }
 
 fn print_source(Report { path, source, .. }: &Report) {
-    println_lossy!("Source: {} {path:?}", source.description);
+    println_escaped!("Source: {} {path:?}", source.description);
     let history = if source.compacted < 0 { "never compacted".to_owned() } else { format!("compacted at {}", source.compacted) };
-    println_lossy!(
+    println_escaped!(
         "Contents: {} keys and {} leases at revision {}, {history}; about {}",
         source.keys,
         source.leases,
         source.revision,
         format_bytes(source.store_bytes)
     );
-    source.notes.iter().for_each(|note| println_lossy!("Note: {note}"));
+    source.notes.iter().for_each(|note| println_escaped!("Note: {note}"));
 }
 
 fn print_outcome(outcome: &Outcome, data_dir: &Path) {
     match outcome {
         Outcome::Checked => {
-            println_lossy!("Dry run: the data fits into {data_dir:?}. Nothing was written");
-            println_lossy!("Next: run the command again without --dry-run");
+            println_escaped!("Dry run: the data fits into {data_dir:?}. Nothing was written");
+            println_escaped!("Next: run the command again without --dry-run");
             return;
         }
-        Outcome::AlreadyMigrated => println_lossy!("Already migrated into {data_dir:?}. Nothing was written"),
+        Outcome::AlreadyMigrated => println_escaped!("Already migrated into {data_dir:?}. Nothing was written"),
         Outcome::Migrated { identity, revision, keys, leases } => {
-            println_lossy!("Migrated {keys} keys and {leases} leases at revision {revision} into {data_dir:?}, as {identity}");
-            println_lossy!("Verified against the source, which is unchanged");
+            println_escaped!("Migrated {keys} keys and {leases} leases at revision {revision} into {data_dir:?}, as {identity}");
+            println_escaped!("Verified against the source, which is unchanged");
         }
     }
-    println_lossy!("Next: start Bramble with --data-dir {data_dir:?}, and keep the old store stopped");
+    println_escaped!("Next: start Bramble with --data-dir {data_dir:?}, and keep the old store stopped");
 }

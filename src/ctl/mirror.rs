@@ -13,6 +13,7 @@ use super::kv::prefix_end;
 use super::session::{Session, TlsFlags, log_in, login, tls};
 use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, Endpoint, Failure, Options, block_on};
+use crate::config::lossless;
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
@@ -113,8 +114,8 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
     };
     let mut mirror = Mirror {
         destination: Client::new(options),
-        prefix: prefix.into(),
-        new_prefix: new_prefix.into(),
+        prefix: lossless::bytes(prefix),
+        new_prefix: lossless::bytes(new_prefix),
         max_ops: usize::try_from(line.number("max-txn-ops")).ok().filter(|max| *max > 0).unwrap_or(1),
         pending: Vec::new(),
         bytes: 0,

@@ -33,6 +33,13 @@ macro_rules! eprintln_lossy {
     }};
 }
 
+/// Prints one line of a report that may quote stored text.
+macro_rules! println_escaped {
+    ($($text:tt)*) => {
+        println_lossy!("{}", $crate::escape::text(&format!($($text)*)))
+    };
+}
+
 mod auth;
 mod check;
 mod commands;
@@ -66,6 +73,7 @@ mod watch_stream;
 
 use crate::client::Failure;
 use crate::error::Fault;
+use crate::escape;
 
 pub use commands::{is_command, run};
 
@@ -116,7 +124,7 @@ impl Exit {
 
 impl From<Fault> for Exit {
     fn from(fault: Fault) -> Exit {
-        Exit::error(fault.to_string())
+        Exit::error(escape::text(&fault.to_string()))
     }
 }
 
@@ -125,7 +133,7 @@ impl From<Failure> for Exit {
         match failure {
             Failure::Options(why) => Exit::bad_args(why),
             Failure::TimedOut { because: Some(why) } => {
-                eprintln_lossy!("{why}");
+                eprintln_lossy!("{}", escape::text(&why));
                 Exit::error(Failure::TimedOut { because: None }.to_string())
             }
             failure => Exit::error(failure.to_string()),

@@ -10,7 +10,9 @@ use argh::{ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, Fro
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::help::global_flags_hint;
-use crate::config::value::Form;
+use crate::config::lossless;
+use crate::config::value::{Form, quote_bytes};
+use crate::escape;
 
 /// The parsed arguments of a command that argh declares.
 pub trait Run: ArgsInfo + FromArgs {
@@ -54,7 +56,8 @@ impl Native {
         }
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         match (self.parse_and_run)(&[program, name], &args, &line) {
-            Ok(result) => result,
+            // The message may quote stored text.
+            Ok(result) => result.map_err(|exit| Exit { text: escape::bytes(&lossless::bytes(&exit.text)), ..exit }),
             Err(EarlyExit { output, status: Ok(()) }) => {
                 println_lossy!("{output}\n{}", global_flags_hint(program));
                 Ok(())
@@ -103,6 +106,9 @@ fn normalise<'w>(
     }
     // As with etcdctl's `member list`, a command that requires no argument ignores surplus ones.
     if command.positionals.iter().all(|positional| positional.optionality == Optionality::Optional) {
+        for surplus in line.args.iter().skip(command.positionals.len()) {
+            eprintln_lossy!("Warning: ignoring the surplus argument {}", quote_bytes(&lossless::bytes(surplus)));
+        }
         line.args.truncate(command.positionals.len());
     }
     args.push("--".to_owned());

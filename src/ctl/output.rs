@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Stdout, Write as _};
 
 use super::Exit;
 use super::flags::CommandLine;
+use crate::escape;
 
 /// An output format, selected by `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +75,11 @@ impl Output {
     /// Writes `text` and a newline.
     pub fn line(&mut self, text: impl Display) {
         self.bytes(format!("{text}\n").as_bytes());
+    }
+
+    /// Like [`line`](Output::line), for stored text in one of Bramble's own views.
+    pub fn escaped_line(&mut self, text: impl Display) {
+        self.line(escape::text(&text.to_string()));
     }
 
     /// Writes one line of the `fields` format: `"Name" : value`.

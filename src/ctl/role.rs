@@ -7,6 +7,7 @@ use super::flags::{CommandLine, Flag, switch};
 use super::format::{Acknowledged, RoleDetails};
 use super::kv::prefix_end;
 use super::session::Session;
+use crate::config::lossless;
 use crate::pb::authpb::{Permission, permission};
 use crate::pb::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
@@ -81,9 +82,9 @@ pub fn revoke_permission(line: &CommandLine) -> Result<(), Exit> {
     let (key, range_end) = range(line, start, rest.first())?;
     // The end of a prefix need not be UTF-8.
     let keys = match &range_end[..] {
-        [] => format!("key {start}").into_bytes(),
-        [0] => format!("range [{start}, <open ended>").into_bytes(),
-        end => [b"range [", start.as_bytes(), b", ", end, b")"].concat(),
+        [] => lossless::bytes(&format!("key {start}")),
+        [0] => lossless::bytes(&format!("range [{start}, <open ended>")),
+        end => [&b"range ["[..], &lossless::bytes(start), b", ", end, b")"].concat(),
     };
     let mut session = Session::open(line)?;
     let response = session.call(&AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end })?;
@@ -98,12 +99,12 @@ fn range(line: &CommandLine, key: &str, end: Option<&String>) -> Result<(Bytes, 
     let (start, end) = if key.is_empty() { ("\0", None) } else { (key, end) };
     let range_end = match (end, line.is_on("prefix"), line.is_on("from-key")) {
         (None, false, false) => Vec::new(),
-        (None, true, false) => prefix_end(key.as_bytes()),
+        (None, true, false) => prefix_end(&lossless::bytes(key)),
         (None, false, true) => vec![0],
         (None, true, true) => return Err(Exit::bad_args("--from-key and --prefix flags are mutually exclusive")),
-        (Some(end), false, false) => end.clone().into_bytes(),
+        (Some(end), false, false) => lossless::bytes(end),
         (Some(_), true, _) => return Err(Exit::bad_args("unexpected endkey argument with --prefix flag")),
         (Some(_), false, true) => return Err(Exit::bad_args("unexpected endkey argument with --from-key flag")),
     };
-    Ok((Bytes::copy_from_slice(start.as_bytes()), range_end.into()))
+    Ok((lossless::bytes(start).into(), range_end.into()))
 }

@@ -1,14 +1,14 @@
 //! The global flags, and the client and output that they configure.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
+use super::flags::{CommandLine, Flag, flag, require_utf8, switch};
 use super::format::Printable;
 use super::output::{Format, Output};
 use super::password;
 use crate::client::{Client, Credentials, Endpoint, Options, Unary, block_on};
+use crate::config::lossless;
 use crate::config::value::Form;
 use crate::config::{Tls, TlsVersion};
 
@@ -21,7 +21,7 @@ pub const FLAGS: &[Flag] = &[
         "endpoints",
         Form::List,
         "127.0.0.1:2379",
-        "members to connect to, comma-separated: HOST:PORT or an http, https, unix or unixs URL",
+        "members to connect to, comma-separated: HOST:PORT, :PORT, or an http, https, unix or unixs URL",
     ),
     Flag {
         short: Some('w'),
@@ -161,7 +161,7 @@ pub fn tls(line: &CommandLine, names: &TlsFlags) -> Result<Tls, Exit> {
     let file = |name: &str| match line.text(name) {
         "" if line.is_given(name) => Err(Exit::bad_args(format!("empty string is passed to --{name} option"))),
         "" => Ok(None),
-        path => Ok(Some(PathBuf::from(path))),
+        path => Ok(Some(lossless::path(path))),
     };
     let (client_cert_file, client_key_file) = (file(names.cert)?, file(names.key)?);
     if client_cert_file.is_some() != client_key_file.is_some() {
@@ -176,6 +176,7 @@ pub fn tls(line: &CommandLine, names: &TlsFlags) -> Result<Tls, Exit> {
 /// Builds the credentials. A token takes precedence over a user name.
 pub fn credentials(token: &str, user: &str, password: &str) -> Result<Credentials, Exit> {
     if !token.is_empty() {
+        require_utf8(token, "the token")?;
         return Ok(Credentials::Token(token.to_owned()));
     }
     login(user, password, "Password: ")
@@ -190,6 +191,8 @@ pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, Ex
         Some((name, password)) => (name, password.to_owned()),
         None => (user, password::ask(prompt).map_err(Exit::error)?),
     };
+    require_utf8(name, "the user name")?;
+    require_utf8(&password, "the password")?;
     // etcd's Go client then sends no token either, which leaves the certificate as the identity.
     let is_incomplete = name.is_empty() || password.is_empty();
     Ok(if is_incomplete { Credentials::None } else { Credentials::User(name.to_owned(), password) })

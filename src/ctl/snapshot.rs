@@ -1,6 +1,6 @@
 //! `snapshot save`, `snapshot status` and `snapshot restore`, with the flags and output of etcdctl and etcdutl.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::Instant;
 
@@ -12,9 +12,11 @@ use super::session::{Session, show};
 use super::verify::open_member;
 use crate::backup::{self, PendingFile, Progress, RestoreOptions, SnapshotStatus, Verifier};
 use crate::client::{Failure, Method, block_on, timeout_after};
+use crate::config::lossless;
 use crate::config::value::Form;
 use crate::config::{self, Command, Config, ConfigErrorKind, Program};
 use crate::error::Fault;
+use crate::escape;
 use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
 const WAL_DIR: Flag = flag("wal-dir", Form::Text, "", "the member's WAL directory, if it is outside the data directory");
@@ -41,16 +43,16 @@ pub const RESTORE: &[Flag] = &[
 pub fn save(line: &CommandLine) -> Result<(), Exit> {
     let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot save expects one argument <filename>")) };
     let version = if line.is_given("data-dir") || line.is_given("wal-dir") {
-        save_stopped(line, Path::new(path))?;
+        save_stopped(line, &lossless::path(path))?;
         String::new()
     } else {
         let mut session = Session::open(line)?;
         // etcdctl has one exit code for every failure of the transfer.
-        save_running(line, &mut session, Path::new(path)).map_err(|exit| Exit::interrupted(exit.text))?
+        save_running(line, &mut session, &lossless::path(path)).map_err(|exit| Exit::interrupted(exit.text))?
     };
-    println_lossy!("Snapshot saved at {path}");
+    _ = io::stdout().write_all(&lossless::bytes(&format!("Snapshot saved at {path}\n")));
     if !version.is_empty() {
-        println_lossy!("Server version {}", version.escape_debug());
+        println_lossy!("Server version {}", escape::text(&version));
     }
     Ok(())
 }
@@ -62,7 +64,7 @@ fn save_stopped(line: &CommandLine, path: &Path) -> Result<(), Exit> {
     if verified.last_index.0 == 0 {
         return Err(Exit::error("the member has not received any data from its cluster yet"));
     }
-    verified.notes.iter().for_each(|note| eprintln_lossy!("Note: {note}"));
+    verified.notes.iter().for_each(|note| eprintln_lossy!("Note: {}", escape::text(note)));
     Ok(with_progress(|progress| backup::save(verified.view, file, progress))?)
 }
 
@@ -104,7 +106,7 @@ async fn download(session: &mut Session, file: &mut PendingFile, progress: Progr
 pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot status requires exactly one argument")) };
     let format = Format::requested(line)?;
-    let status = with_progress(|progress| SnapshotStatus::read(Path::new(path), progress))?;
+    let status = with_progress(|progress| SnapshotStatus::read(&lossless::path(path), progress))?;
     show(&status, format, &mut Output::new(false))
 }
 
@@ -118,14 +120,14 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     }
     let options = RestoreOptions { skip_hash_check: line.is_on("skip-hash-check"), bump_revision };
     let config = member_config(line)?;
-    let restored = with_progress(|progress| backup::restore(Path::new(path), &config, options, progress))?;
-    restored.warnings.iter().for_each(|warning| eprintln_lossy!("Warning: {warning}"));
+    let restored = with_progress(|progress| backup::restore(&lossless::path(path), &config, options, progress))?;
+    restored.warnings.iter().for_each(|warning| eprintln_lossy!("Warning: {}", escape::text(warning)));
     eprintln_lossy!(
         "Restored {} keys at revision {} into {:?}, as {}",
         restored.keys,
         restored.revision,
         config.data_dir,
-        restored.identity
+        escape::text(&restored.identity.to_string())
     );
     Ok(())
 }

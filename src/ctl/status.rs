@@ -8,6 +8,7 @@ use super::native::Run;
 use super::output::Format;
 use super::session::Session;
 use crate::client::{Failure, block_on, timeout_after};
+use crate::escape;
 
 /// Show a summary of a Bramble member's health, cluster and storage.
 #[derive(ArgsInfo, FromArgs)]
@@ -40,7 +41,7 @@ fn status(line: &CommandLine) -> Result<(), Exit> {
         let (code, body) = match block_on(timeout_after(Some(session.timeout), request)).unwrap_or(timed_out) {
             Ok(response) => response,
             Err(failure) => {
-                eprintln_lossy!("cannot get the status of {endpoint}: {failure}");
+                eprintln_lossy!("{}", escape::text(&format!("cannot get the status of {endpoint}: {failure}")));
                 failed = Some(Exit { text: String::new(), ..failure.into() });
                 continue;
             }
@@ -52,7 +53,9 @@ fn status(line: &CommandLine) -> Result<(), Exit> {
         if at > 0 && session.format == Format::Simple {
             session.out.line("");
         }
-        session.out.bytes(&body);
+        // A member of an earlier release does not escape its page.
+        let escape = if session.format == Format::Json { escape::json } else { escape::text };
+        String::from_utf8_lossy(&body).lines().for_each(|line| session.out.line(escape(line)));
         session.out.flush()?;
     }
     failed.map_or(Ok(()), Err)

@@ -1,6 +1,9 @@
-//! Splits the input lines of `txn` and interactive `watch` with etcdctl's quoting rules.
+//! Splits the input lines of `txn` and interactive `watch` with etcdctl's quoting rules. Lines and
+//! words are in the encoding of [`lossless`], like arguments.
 
 use std::str::Chars;
+
+use crate::config::lossless;
 
 /// Splits a line at whitespace outside quotes. Double-quoted text is a Go string literal.
 pub fn split(line: &str) -> Result<Vec<String>, String> {
@@ -8,9 +11,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
         let (word, after) = match first {
-            '"' => {
-                unquote(rest).ok_or_else(|| format!("string is unterminated, has an invalid escape or is not UTF-8: {rest}"))?
-            }
+            '"' => unquote(rest).ok_or_else(|| format!("string is unterminated or has an invalid escape: {rest}"))?,
             '\'' if rest[1..].contains('\'') => {
                 let (word, after) = rest[1..].split_once('\'').expect("checked by the match guard");
                 (word.to_owned(), after)
@@ -36,9 +37,9 @@ pub fn unquote(text: &str) -> Option<(String, &str)> {
     let mut bytes = Vec::new();
     loop {
         match chars.next()? {
-            // Reject invalid UTF-8: a lossy conversion would store something other than the input.
-            '"' => return Some((String::from_utf8(bytes).ok()?, chars.as_str())),
+            '"' => return Some((lossless::encode(&bytes), chars.as_str())),
             '\\' => escape(&mut chars, &mut bytes)?,
+            '\0' => bytes.extend(lossless::bytes(&String::from_iter(['\0', chars.next()?, chars.next()?]))),
             c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
@@ -88,7 +89,9 @@ mod tests {
         let parse = |text| unquote(text).map(|(string, after)| (string, after.to_owned()));
         assert_eq!(parse(r#""a\"\\\n\x41\101\u00e9" rest"#), Some(("a\"\\\nAAé".into(), " rest".into())));
         assert_eq!(parse("`a\\`b"), Some(("a\\".into(), "b".into())));
-        for wrong in ["", "a", "\"a", "\"\\q\"", "\"\\xg0\"", "\"\\777\"", "\"\\ud800\"", "\"\\xff\""] {
+        let literal = lossless::encode(b"\"\\xff\xfc\\000\0ab\"");
+        assert_eq!(lossless::bytes(&unquote(&literal).unwrap().0), b"\xff\xfc\0\0ab");
+        for wrong in ["", "a", "\"a", "\"\\q\"", "\"\\xg0\"", "\"\\777\"", "\"\\ud800\""] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }

@@ -7,7 +7,8 @@ use super::flags::{CommandLine, Flag, integer, switch};
 use super::session::Session;
 use super::tokenize::{split, unquote};
 use super::{Exit, kv};
-use crate::config::value::quote;
+use crate::config::lossless;
+use crate::config::value::quote_bytes;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{Compare, RequestOp, TxnRequest};
@@ -43,12 +44,12 @@ pub fn txn(line: &CommandLine) -> Result<(), Exit> {
 fn read_section<T>(read: impl Fn(&str) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
     let mut found = Vec::new();
     loop {
-        let mut line = String::new();
-        let count = io::stdin().lock().read_line(&mut line).map_err(|error| Exit::invalid_input(error.to_string()))?;
-        if count == 0 || !line.ends_with('\n') {
+        let mut line = Vec::new();
+        let count = io::stdin().lock().read_until(b'\n', &mut line).map_err(|error| Exit::invalid_input(error.to_string()))?;
+        if count == 0 || !line.ends_with(b"\n") {
             return Err(Exit::invalid_input("EOF"));
         }
-        match line.trim() {
+        match lossless::encode(&line).trim() {
             "" => return Ok(found),
             line => found.push(read(line)?),
         }
@@ -94,7 +95,7 @@ fn compare(text: &str) -> Result<Compare, Exit> {
         }
     }
     let Some(value) = value else {
-        return Err(malformed(&format!("; got {target}({}) {operator} \"\"", quote(&key))));
+        return Err(malformed(&format!("; got {target}({}) {operator} \"\"", quote_bytes(&lossless::bytes(&key)))));
     };
     let result = match operator {
         "=" => CompareResult::Equal,
@@ -109,14 +110,14 @@ fn compare(text: &str) -> Result<Compare, Exit> {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
-        "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
+        "val" | "value" => (CompareTarget::Value, TargetUnion::Value(lossless::bytes(&value).into())),
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         _ => return Err(malformed(&format!(" (unknown target {target})"))),
     };
     Ok(Compare {
         result: result.into(),
         target: target.into(),
-        key: key.into(),
+        key: lossless::bytes(&key).into(),
         range_end: Default::default(),
         target_union: Some(target_union),
     })

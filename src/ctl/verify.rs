@@ -1,6 +1,6 @@
 //! `verify`: checks a stopped member's data directory, and salvages a corrupt one.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use argh::{ArgsInfo, FromArgs};
 
@@ -10,6 +10,7 @@ use super::native::Run;
 use super::output::Format;
 use super::progress::with_progress;
 use crate::backup::{self, PendingFile, Salvage, StoppedMember, Verified};
+use crate::config::lossless;
 use crate::error::Fault;
 
 /// Exit code for corrupt data, as opposed to 1 for a check that could not run.
@@ -32,7 +33,7 @@ pub struct Verify {
     wal_dir: String,
     /// write the newest consistent state to this new snapshot file, and report what was lost
     #[argh(option, arg_name = "file")]
-    salvage: Option<PathBuf>,
+    salvage: Option<String>,
     /// with --salvage, skip unreadable rows instead of rolling back; keys may be missing or outdated
     #[argh(switch)]
     allow_gaps: bool,
@@ -50,7 +51,7 @@ impl Run for Verify {
             return Err(Exit::bad_feature("verify supports only --write-out=simple"));
         }
         if let Some(path) = &self.salvage {
-            return salvage(&self, path);
+            return salvage(&self, &lossless::path(path));
         }
         if self.allow_gaps {
             return Err(Exit::bad_args("--allow-gaps requires --salvage"));
@@ -66,8 +67,8 @@ pub fn open_member(data_dir: &str, wal_dir: &str, scratch_parent: &Path) -> Resu
     if data_dir.is_empty() {
         return Err(Exit::bad_args("--data-dir must name the member's data directory"));
     }
-    let wal_dir = (!wal_dir.is_empty()).then(|| Path::new(wal_dir));
-    Ok(StoppedMember::open(Path::new(data_dir), wal_dir, scratch_parent)?)
+    let wal_dir = (!wal_dir.is_empty()).then(|| lossless::path(wal_dir));
+    Ok(StoppedMember::open(&lossless::path(data_dir), wal_dir.as_deref(), scratch_parent)?)
 }
 
 /// Converts a fault to an exit. Corruption gets its own exit code and a pointer to `--salvage`.
@@ -80,10 +81,10 @@ pub fn suggest_salvage(fault: Fault) -> Exit {
 
 fn report(verified: &Verified) {
     let Verified { identity, stats, view, checkpoint_index, last_index, notes } = verified;
-    println_lossy!("The data directory of {identity} is intact");
-    println_lossy!("Log: checkpoint at index {checkpoint_index}, WAL up to index {last_index}");
-    println_lossy!("Store: {} keys and {} leases at revision {}", stats.keys, view.leases.len(), stats.current);
-    notes.iter().for_each(|note| println_lossy!("Note: {note}"));
+    println_escaped!("The data directory of {identity} is intact");
+    println_escaped!("Log: checkpoint at index {checkpoint_index}, WAL up to index {last_index}");
+    println_escaped!("Store: {} keys and {} leases at revision {}", stats.keys, view.leases.len(), stats.current);
+    notes.iter().for_each(|note| println_escaped!("Note: {note}"));
 }
 
 fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
@@ -99,17 +100,17 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
             Salvage { stats: verified.stats, view: verified.view, losses: Vec::new() }
         }
         Err(fault) if fault.is_corruption() => {
-            println_lossy!("Corrupt: {}", fault.cause());
+            println_escaped!("Corrupt: {}", fault.cause());
             member.salvage(args.allow_gaps)?
         }
         Err(fault) => return Err(fault.into()),
     };
     with_progress(|progress| backup::save(view, file, progress))?;
-    println_lossy!("Salvaged {} keys at revision {}", stats.keys, stats.current);
+    println_escaped!("Salvaged {} keys at revision {}", stats.keys, stats.current);
     if losses.is_empty() {
-        println_lossy!("Lost: nothing");
+        println_escaped!("Lost: nothing");
     }
-    losses.iter().for_each(|loss| println_lossy!("Lost: {loss}"));
-    println_lossy!("Next: bramble snapshot restore {path:?} --data-dir NEW_DIR --bump-revision 1000000000 --mark-compacted");
+    losses.iter().for_each(|loss| println_escaped!("Lost: {loss}"));
+    println_escaped!("Next: bramble snapshot restore {path:?} --data-dir NEW_DIR --bump-revision 1000000000 --mark-compacted");
     Ok(())
 }

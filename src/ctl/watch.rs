@@ -15,6 +15,7 @@ use super::session::Session;
 use super::tokenize::split;
 use super::watch_stream::{Notification, WatchStream, reason};
 use crate::client::block_on;
+use crate::config::lossless;
 use crate::config::value::{Form, quote, quote_bytes};
 use crate::pb::etcdserverpb::WatchCreateRequest;
 use crate::pb::mvccpb::event::EventType;
@@ -80,10 +81,10 @@ fn watch_request(line: &CommandLine, variables: &CommandLine) -> Result<(WatchCr
     let (key, end) = match &keys[..] {
         [] => return Err(NO_KEY.into()),
         [_, _] if line.is_on("prefix") => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
-        [key, end] => (key.clone().into_bytes(), end.clone().into_bytes()),
+        [key, end] => (lossless::bytes(key), lossless::bytes(end)),
         [key, ..] if line.is_on("prefix") && key.is_empty() => (vec![0], vec![0]),
-        [key, ..] if line.is_on("prefix") => (key.clone().into_bytes(), prefix_end(key.as_bytes())),
-        [key, ..] => (key.clone().into_bytes(), Vec::new()),
+        [key, ..] if line.is_on("prefix") => (lossless::bytes(key), prefix_end(&lossless::bytes(key))),
+        [key, ..] => (lossless::bytes(key), Vec::new()),
     };
     let create = WatchCreateRequest {
         // An empty key stands for the smallest possible key.
@@ -126,8 +127,8 @@ fn interactive(line: &CommandLine) -> Result<(), Exit> {
 fn stdin() -> Receiver<String> {
     let (sender, receiver) = channel::bounded(1);
     thread::spawn(move || {
-        for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            if sender.send_blocking(line).is_err() {
+        for line in std::io::stdin().lock().split(b'\n').map_while(Result::ok) {
+            if sender.send_blocking(lossless::encode(line.strip_suffix(b"\r").unwrap_or(&line))).is_err() {
                 return;
             }
         }
@@ -192,8 +193,8 @@ fn run_for_each(command: &[String], notification: &Notification) -> Result<(), E
     for event in &notification.response.events {
         let kv = event.kv.clone().unwrap_or_default();
         let kind = if event.r#type() == EventType::Put { "PUT" } else { "DELETE" };
-        let status = Command::new(&command[0])
-            .args(&command[1..])
+        let status = Command::new(lossless::os_string(&command[0]))
+            .args(command[1..].iter().map(|arg| lossless::os_string(arg)))
             .env("ETCD_WATCH_REVISION", notification.revision().to_string())
             .env("ETCD_WATCH_EVENT_TYPE", quote(kind))
             .env("ETCD_WATCH_KEY", quote_bytes(&kv.key))

@@ -1,7 +1,9 @@
 //! Tests of the operator commands that cannot be compared with etcdctl, because etcdctl lacks the
 //! command or behaves differently.
 
+mod arguments;
 mod credentials;
+mod escaping;
 
 use std::process::Command;
 use std::time::Duration;

@@ -5,12 +5,21 @@ use serde::{Serialize, Serializer};
 use super::Printable;
 use crate::config::value::quote;
 use crate::ctl::output::{Output, Table};
+use crate::escape;
 
 /// The columns that are numbers in JSON. Other cells stay strings even if they look numeric.
 const NUMERIC_COLUMNS: [&str; 4] = ["revision", "writes", "bytes", "objects"];
 
 /// A table whose `simple` format is aligned columns without borders.
 pub struct Listing(pub Table);
+
+impl Listing {
+    /// The table with its cells escaped, so that the widths of the columns include the escapes.
+    fn escaped(&self) -> Table {
+        let rows = self.0.rows.iter().map(|row| row.iter().map(|cell| escape::text(cell)).collect());
+        Table { columns: self.0.columns.clone(), rows: rows.collect() }
+    }
+}
 
 /// One row as a JSON object, with its keys in column order.
 struct JsonRow<'a> {
@@ -36,7 +45,7 @@ impl Serialize for JsonRow<'_> {
 
 impl Printable for Listing {
     fn simple(&self, out: &mut Output) {
-        let Table { columns, rows } = &self.0;
+        let Table { columns, rows } = &self.escaped();
         let columns = columns.iter().map(|name| name.to_uppercase()).collect::<Vec<_>>();
         let width = |at: usize| rows.iter().chain([&columns]).map(|row| row[at].chars().count()).max().unwrap_or(0);
         let widths: Vec<usize> = (0..columns.len()).map(width).collect();
@@ -56,7 +65,7 @@ impl Printable for Listing {
 
     fn json(&self, _: bool) -> String {
         let rows: Vec<_> = self.0.rows.iter().map(|cells| JsonRow { columns: &self.0.columns, cells }).collect();
-        crate::json::to_string(&rows)
+        escape::json(&crate::json::to_string(&rows))
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -64,6 +73,6 @@ impl Printable for Listing {
     }
 
     fn table(&self) -> Option<Table> {
-        Some(self.0.clone())
+        Some(self.escaped())
     }
 }

@@ -147,10 +147,10 @@ fn get(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     let name =
         Name::parse(&kv.key, &view.prefix).ok_or_else(|| Exit::error(format!("{key} is not the key of a Kubernetes object")))?;
     let object = view.object(&name, &kv.value);
-    session.out.line(format_args!("{name}: {} {}, {} bytes", object.api_version, object.kind, kv.value.len()));
+    session.out.escaped_line(format_args!("{name}: {} {}, {} bytes", object.api_version, object.kind, kv.value.len()));
     let (created, changed, writes) = (kv.create_revision, kv.mod_revision, kv.version);
-    session.out.line(format_args!("revision {changed}, created at {created}, written {writes} times"));
-    object.lines.iter().for_each(|line| session.out.line(line));
+    session.out.escaped_line(format_args!("revision {changed}, created at {created}, written {writes} times"));
+    object.lines.iter().for_each(|line| session.out.escaped_line(line));
     session.out.flush()
 }
 
@@ -183,9 +183,9 @@ fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
         return session.show(&Listing(table));
     }
     for (name, change) in changes.iter() {
-        session.out.line(format_args!("{} {name}", change.kind()));
+        session.out.escaped_line(format_args!("{} {name}", change.kind()));
         let object = |value: &Option<bytes::Bytes>| value.as_ref().map_or_else(Vec::new, |value| view.object(name, value).lines);
-        difference(&object(&change.before), &object(&change.after)).iter().for_each(|line| session.out.line(line));
+        difference(&object(&change.before), &object(&change.after)).iter().for_each(|line| session.out.escaped_line(line));
     }
     session.out.flush()
 }
@@ -232,10 +232,10 @@ fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
         change.add(name, event, with_values);
         for (name, change) in change.iter() {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            out.line(format_args!("{revision} {} {name} {}", change.kind(), format_bytes(change.bytes)));
+            out.escaped_line(format_args!("{revision} {} {name} {}", change.kind(), format_bytes(change.bytes)));
             let object =
                 |value: &Option<bytes::Bytes>| value.as_ref().map_or_else(Vec::new, |value| view.object(name, value).lines);
-            difference(&object(&change.before), &object(&change.after)).iter().for_each(|line| out.line(line));
+            difference(&object(&change.before), &object(&change.after)).iter().for_each(|line| out.escaped_line(line));
         }
         out.flush()
     })
