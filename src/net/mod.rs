@@ -5,7 +5,8 @@
 //! stream.rs    one stream type for TCP, Unix sockets, TLS and simulated pipes
 //! poller.rs    a per-thread epoll reactor for accepted sockets
 //! timers.rs    the timer trait, and many deadlines on one timer
-//! reach.rs     name resolution and outbound connections
+//! reach.rs     outbound connections to a host and port
+//! resolver/    cached lookups in DNS and mDNS
 //! tls/         TLS handshakes for both sides, and certificate files
 //! ```
 
@@ -13,6 +14,8 @@ use std::pin::Pin;
 
 pub mod poller;
 pub mod reach;
+#[doc(hidden)] // public for the fuzz targets
+pub mod resolver;
 pub mod stream;
 pub mod timers;
 pub mod tls;

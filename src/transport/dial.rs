@@ -2,11 +2,10 @@
 //! home network change. If resolution fails, the last known addresses are used, because the name
 //! server may itself depend on this cluster.
 
-use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, TcpStream as StdTcpStream};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use async_io::Async;
@@ -18,7 +17,8 @@ use crate::config::{Tls, Url};
 use crate::error::Fault;
 use crate::net::BoxFuture;
 use crate::net::poller::adopt;
-use crate::net::reach::{connect, resolve};
+use crate::net::reach::{connect, split_host_port};
+use crate::net::resolver::Resolver;
 use crate::net::stream::Stream;
 use crate::net::tls::{TlsConnector, explain_connect_error};
 
@@ -28,6 +28,9 @@ const USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for resolving a host and trying all its addresses. It is shorter than the limit in
 /// [`super::peer`], which also covers the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The part of [`CONNECT_TIMEOUT`] that a lookup may take. A slower lookup serves a later attempt.
+const LOOKUP_WAIT: Duration = Duration::from_secs(3);
 
 /// Opens outbound connections. Tests and the simulator supply their own implementation.
 pub trait Dial: Send + Sync + 'static {
@@ -39,8 +42,6 @@ pub trait Dial: Send + Sync + 'static {
 pub struct Network {
     tls: Tls,
     connector: Mutex<Option<Arc<TlsConnector>>>,
-    /// The addresses that each host last resolved to.
-    last_addresses: Mutex<HashMap<String, Vec<SocketAddr>>>,
 }
 
 impl Network {
@@ -49,7 +50,7 @@ impl Network {
     pub fn new(tls: &Tls) -> Result<Arc<Network>, Fault> {
         let has_files = tls.cert_file.is_some() || tls.client_cert_file.is_some() || tls.trusted_ca_file.is_some();
         let connector = if has_files { Some(TlsConnector::new(tls)?) } else { None };
-        Ok(Arc::new(Network { tls: tls.clone(), connector: Mutex::new(connector), last_addresses: Mutex::default() }))
+        Ok(Arc::new(Network { tls: tls.clone(), connector: Mutex::new(connector) }))
     }
 
     /// The TLS connector, created on first use. A peer may have an https URL although no files are
@@ -68,7 +69,7 @@ impl Network {
             let path = PathBuf::from(format!("{}{}", url.host, url.path));
             Stream::new(UnixStream::connect(path).await.map_err(|error| error.to_string())?)
         } else {
-            register_with_poller(self.open_tcp(&url.host).await?).map_err(|error| error.to_string())?
+            register_with_poller(open_tcp(Resolver::global(), &url.host).await?).map_err(|error| error.to_string())?
         };
         if !url.scheme.tls() {
             return Ok(plain);
@@ -78,43 +79,28 @@ impl Network {
         let host = if url.scheme.unix() { "localhost" } else { url.hostname().split('%').next().unwrap_or_default() };
         self.connector()?.connect(plain, host).await.map_err(|error| explain_connect_error(&error))
     }
-
-    async fn open_tcp(&self, host: &str) -> Result<TcpStream, String> {
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
-        let (addresses, lookup_error) = match resolve(host).await {
-            Ok(found) => {
-                self.last_addresses().insert(host.to_owned(), found.clone());
-                (found, None)
-            }
-            Err(error) => {
-                let why = format!("cannot look up {host}: {error}");
-                match self.last_addresses().get(host) {
-                    Some(last_addresses) => (last_addresses.clone(), Some(why)),
-                    None => return Err(why),
-                }
-            }
-        };
-        match connect(&addresses, deadline.saturating_duration_since(Instant::now())).await {
-            Ok(stream) => {
-                set_socket_options(&stream);
-                Ok(stream)
-            }
-            Err(error) => Err(match lookup_error {
-                Some(why) => format!("{why}; at its last address: {error}"),
-                None => error.to_string(),
-            }),
-        }
-    }
-
-    fn last_addresses(&self) -> MutexGuard<'_, HashMap<String, Vec<SocketAddr>>> {
-        self.last_addresses.lock().expect("lock poisoned")
-    }
 }
 
 impl Dial for Network {
     fn dial(self: Arc<Self>, url: String) -> BoxFuture<Result<Stream, String>> {
         Box::pin(async move { self.open(&url).await })
     }
+}
+
+/// Connects to a peer's `host:port`. Even addresses that DNS has withdrawn are tried, because a restarted router
+/// forgets the names of its DHCP clients, and the handshake checks the peer's identity.
+async fn open_tcp(resolver: &Resolver, host: &str) -> Result<TcpStream, String> {
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    let (host, port) = split_host_port(host).map_err(|error| error.to_string())?;
+    let answer = resolver.addresses(&host, LOOKUP_WAIT).await;
+    resolver.mark_as_peer(&host);
+    let addresses: Vec<SocketAddr> = answer.last_known.iter().filter_map(|host| host.with_port(port)).collect();
+    let connected = connect(&addresses, deadline.saturating_duration_since(Instant::now())).await;
+    connected.inspect(set_socket_options).map_err(|error| match answer.error {
+        Some(why) if addresses.is_empty() => format!("cannot look up {host}: {why}"),
+        Some(why) => format!("cannot look up {host}: {why}; at its last address: {error}"),
+        None => error.to_string(),
+    })
 }
 
 /// Registers the socket with the current thread's poller, if it has one.
@@ -139,16 +125,31 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::net::resolver::testing::{MockResolver, down};
+    use crate::net::resolver::{LookupError, Source};
     use crate::net::testing::Blackhole;
 
     #[test]
     fn black_holed_address_leaves_time_for_the_next() {
-        let network = Network::new(&Tls::default()).unwrap();
         let (hole, listening) = (Blackhole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
         let listening = listening.local_addr().unwrap();
-        // The name does not resolve, so the cached addresses are used.
-        network.last_addresses().insert("nowhere.invalid:1".into(), vec![hole.addr, listening]);
-        let stream = smol::block_on(network.open_tcp("nowhere.invalid:1")).unwrap();
+        let stream = smol::block_on(connect(&[hole.addr, listening], CONNECT_TIMEOUT)).unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listening);
+    }
+
+    #[test]
+    fn last_known_address_is_dialed_when_the_lookup_fails() {
+        let (mock, listener) = (MockResolver::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let listening = listener.local_addr().unwrap();
+        let dial = |result| {
+            mock.set(Source::Dns, "pi2", result);
+            mock.expire();
+            smol::block_on(open_tcp(&mock.resolver, &format!("pi2:{}", listening.port())))
+                .map(|stream| stream.peer_addr().unwrap())
+        };
+        assert_eq!(dial(Err(down())), Err("cannot look up pi2: DNS is down".into()));
+        for result in [Ok("127.0.0.1"), Err(down()), Err(LookupError::NotFound)] {
+            assert_eq!(dial(result), Ok(listening));
+        }
     }
 }

@@ -3,19 +3,24 @@
 //! A certificate without subject alternative names (SANs) matches any address. Otherwise an IP SAN
 //! must equal the address, or a DNS SAN must resolve to it or match its reverse lookup, where `*.`
 //! matches any prefix.
+//!
+//! While DNS is down or slow, its last answers count instead. An answer that DNS has since replaced
+//! or withdrawn never does.
 
-use std::ffi::CStr;
-use std::net::{IpAddr, SocketAddr};
-use std::ptr;
+use std::net::IpAddr;
+use std::time::Duration;
 
 use futures_lite::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use rustix::net::addr::SocketAddrArg;
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::net::reach::{lookup_with_timeout, resolve};
+use crate::net::resolver::{Answer, Host, LookupError, Resolver, Source};
+
+/// How long a connection waits for lookups. It is shorter than the peer's time limit for the handshake, and slower
+/// lookups serve the peer's next attempt.
+const LOOKUP_WAIT: Duration = Duration::from_secs(4);
 
 /// The subject alternative names of a certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,52 +31,92 @@ struct Names {
 
 /// Checks `certificate` against the source address `from`. The error is a log message.
 pub async fn check(certificate: &CertificateDer<'_>, from: IpAddr) -> Result<(), String> {
-    let names = names(certificate)?;
-    if names == Names::default() || names.addresses.contains(&from) {
+    check_names(Resolver::global(), &names(certificate)?, from).await
+}
+
+async fn check_names(resolver: &Resolver, names: &Names, from: IpAddr) -> Result<(), String> {
+    if *names == Names::default() || names.addresses.contains(&from) {
         return Ok(());
     }
-    // Resolve concurrently, so that one unanswered lookup does not delay the others.
-    let hosts = names.hosts.iter().map(|host| format!("{host}:0"));
-    let mut looked_up: FuturesUnordered<_> = hosts.map(|host| async move { resolve(&host).await }).collect();
-    while let Some(found) = looked_up.next().await {
-        // A failed lookup counts as no match.
-        if found.unwrap_or_default().iter().any(|addr| addr.ip().to_canonical() == from) {
+    // Look up concurrently, so that one unanswered lookup does not delay the others.
+    let run = |(host, reverse): (Host, Option<Source>)| async move {
+        let answer = match reverse {
+            Some(source) => resolver.query(source, &host, LOOKUP_WAIT).await,
+            None => resolver.addresses(&host, LOOKUP_WAIT).await,
+        };
+        (host, answer)
+    };
+    let mut lookups: FuturesUnordered<_> = names.lookups(from).into_iter().map(run).collect();
+    let mut answers = Vec::new();
+    while let Some((host, answer)) = lookups.next().await {
+        if answer.valid().iter().any(|found| names.is_confirmed_by(found, from)) {
+            resolver.mark_as_peer(&host);
             return Ok(());
         }
+        answers.push((host, answer));
     }
-    if !names.hosts.is_empty()
-        && let Some(name) = lookup_with_timeout(move || reverse_lookup(from)).await.flatten()
-        && names.hosts.iter().any(|host| matches_san(&name, host))
-    {
-        return Ok(());
+    Err(names.explain_mismatch(from, &answers))
+}
+
+impl Names {
+    /// The lookups that can show a match: each name, and `from` with the source of its reverse lookup.
+    fn lookups(&self, from: IpAddr) -> Vec<(Host, Option<Source>)> {
+        let hosts = || self.hosts.iter().filter_map(|host| Some((host, Host::parse(host)?)));
+        let mut lookups: Vec<_> = hosts().filter(|(text, _)| !is_wildcard(text)).map(|(_, host)| (host, None)).collect();
+        if !self.hosts.is_empty() {
+            lookups.push((Host::Address(from, 0), Some(Source::Dns)));
+        }
+        if hosts().any(|(_, host)| host.local_name().is_some_and(|name| !name.contains('.'))) {
+            lookups.push((Host::Address(from, 0), Some(Source::Mdns)));
+        }
+        lookups
     }
-    Err(format!(
-        "the peer's certificate is valid for {}, but the peer connects from {from}: add that address to the certificate's \
-         subject alternative names, or set --peer-skip-client-san-verification",
-        names.addresses.iter().map(IpAddr::to_string).chain(names.hosts.iter().cloned()).collect::<Vec<_>>().join(", ")
-    ))
+
+    /// Whether `found`, a result of one of the lookups, ties these names to `from`.
+    fn is_confirmed_by(&self, found: &Host, from: IpAddr) -> bool {
+        match found {
+            Host::Address(address, _) => address.to_canonical() == from,
+            Host::Name(name) => self.hosts.iter().any(|host| matches_san(name, host)),
+        }
+    }
+
+    /// The reason for refusing the peer. It blames the certificate only if no lookup that matters has failed.
+    fn explain_mismatch(&self, from: IpAddr, answers: &[(Host, Answer)]) -> String {
+        // Most networks have no reverse records, so those matter only for wildcards.
+        let has_wildcard = self.hosts.iter().any(|host| is_wildcard(host));
+        let relevant = || answers.iter().filter(|(host, _)| has_wildcard || matches!(host, Host::Name(_)));
+        let failed = |is_missing: bool| {
+            let errors = relevant().filter_map(|(host, answer)| Some((host, answer.error.as_ref()?)));
+            let first =
+                errors.filter(|(_, error)| (**error == LookupError::NotFound) == is_missing).min_by_key(|(host, _)| *host);
+            first.map(|(host, error)| format!("cannot look up {}: {error}", host.to_string().escape_debug()))
+        };
+        let has_no_records = self.addresses.is_empty() && relevant().all(|(_, answer)| answer.error.is_some());
+        if let Some(why) = failed(false).or_else(|| failed(true).filter(|_| has_no_records)) {
+            return format!("cannot verify the peer's address {from}: {why}. Repair DNS, or add the peer to /etc/hosts");
+        }
+        let addresses: Vec<String> = self.addresses.iter().map(IpAddr::to_string).collect();
+        let hosts: Vec<String> = self.hosts.iter().map(|host| format!("{host:?}")).collect();
+        let mismatch = match (addresses.join(", "), hosts.join(" ")) {
+            (addresses, hosts) if hosts.is_empty() => format!("x509: certificate is valid for {addresses}, not {from}"),
+            (_, hosts) => format!("tls: \"{from}\" does not match any of DNSNames [{hosts}]"),
+        };
+        let missing = failed(true).map(|why| format!(" ({why})")).unwrap_or_default();
+        format!(
+            "{mismatch}{missing}: the peer connects from {from}; add that address to its certificate's subject alternative \
+             names, or set --peer-skip-client-san-verification"
+        )
+    }
+}
+
+fn is_wildcard(host: &str) -> bool {
+    host.starts_with("*.")
 }
 
 /// Whether the DNS SAN `host`, which may be a wildcard, matches `name`.
 fn matches_san(name: &str, host: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
-    if host.starts_with("*.") { name.ends_with(&host[1..]) } else { name == host }
-}
-
-/// The reverse DNS name of an address. Blocks.
-fn reverse_lookup(addr: IpAddr) -> Option<String> {
-    const MAX_HOST_LEN: usize = 1025; // NI_MAXHOST
-    let mut name = [0_u8; MAX_HOST_LEN];
-    let (to, capacity) = (name.as_mut_ptr().cast(), MAX_HOST_LEN as libc::socklen_t);
-    // SAFETY: the address is valid while the closure runs, `name` holds `capacity` bytes, and the
-    // service buffer is null with length 0.
-    let outcome = unsafe {
-        SocketAddr::new(addr, 0).with_sockaddr(|addr, length| {
-            libc::getnameinfo(addr.cast(), length, to, capacity, ptr::null_mut(), 0, libc::NI_NAMEREQD)
-        })
-    };
-    let name = CStr::from_bytes_until_nul(&name).ok()?;
-    (outcome == 0).then(|| name.to_string_lossy().into_owned())
+    if is_wildcard(host) { name.ends_with(&host[1..]) } else { name == host }
 }
 
 fn names(certificate: &CertificateDer<'_>) -> Result<Names, String> {
@@ -98,6 +143,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::resolver::testing::{MockResolver, down};
 
     #[test]
     fn wildcard_matches_any_prefix() {
@@ -114,8 +160,52 @@ mod tests {
         }
     }
 
+    /// Checks a certificate for `host` against 10.0.0.2, with fresh lookups.
+    fn check_host(mock: &MockResolver, host: &str) -> Result<(), String> {
+        mock.expire();
+        let names = Names { addresses: Vec::new(), hosts: vec![host.into()] };
+        smol::block_on(check_names(&mock.resolver, &names, [10, 0, 0, 2].into()))
+    }
+
     #[test]
-    fn loopback_has_a_reverse_name() {
-        assert!(reverse_lookup([127, 0, 0, 1].into()).is_some_and(|name| !name.is_empty()));
+    fn last_answer_decides_while_dns_is_down() {
+        for (san, asked, right, wrong) in
+            [("pi2.lan", "pi2.lan", "10.0.0.2", "10.0.0.9"), ("*.lan", "10.0.0.2", "pi2.lan", "pi2.example")]
+        {
+            let mock = MockResolver::new();
+            for (result, expected) in
+                [(Ok(right), true), (Ok(wrong), false), (Ok(right), true), (Err(LookupError::NotFound), false)]
+            {
+                for result in [result, Err(down())] {
+                    mock.set(Source::Dns, asked, result.clone());
+                    assert_eq!(check_host(&mock, san).is_ok(), expected, "{san} with {result:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn local_names_match_through_mdns() {
+        let mock = MockResolver::new();
+        mock.set(Source::Mdns, "pi2.local", Ok("10.0.0.2"));
+        assert_eq!(check_host(&mock, "pi2.local"), Ok(()));
+        assert!(check_host(&mock, "*.local").is_err());
+        mock.set(Source::Mdns, "10.0.0.2", Ok("pi2.local"));
+        assert_eq!(check_host(&mock, "*.local"), Ok(()));
+    }
+
+    #[test]
+    fn certificate_is_blamed_only_when_dns_works() {
+        let mock = MockResolver::new();
+        for error in [down(), LookupError::NotFound] {
+            mock.set(Source::Dns, "pi2.lan", Err(error.clone()));
+            let why = check_host(&mock, "pi2.lan").unwrap_err();
+            assert!(why.contains(&format!("cannot look up pi2.lan: {error}")) && !why.contains("certificate"), "{why}");
+        }
+        mock.set(Source::Dns, "pi2.lan", Ok("10.0.0.9"));
+        mock.set(Source::Dns, "10.0.0.2", Err(down()));
+        let why = check_host(&mock, "pi2.lan").unwrap_err();
+        assert!(why.starts_with(r#"tls: "10.0.0.2" does not match any of DNSNames ["pi2.lan"]"#), "{why}");
+        assert!(!check_host(&mock, "pi\n\x1b").unwrap_err().contains(['\n', '\x1b']));
     }
 }

@@ -4,10 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use smol::block_on;
 
 use super::bootstrap::{describe_other_cluster, merge_cluster_views, new_cluster_id};
-use crate::config::Config;
+use crate::config::{Config, Url};
+use crate::net::reach::resolve;
 use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use crate::server::peer::{encode_request, read_cluster};
 use crate::transport::{self, DiscoveryFailure, LogThrottle, TransportContext};
@@ -29,6 +31,7 @@ pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], conf
     let new_id = (!config.join_existing).then(|| new_cluster_id(config));
     let is_own = |cluster: &ClusterState| new_id.is_none_or(|id| id == cluster.cluster_id);
     context.is_new.store(true, Ordering::Relaxed);
+    wait_for_lookups(urls);
     let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
     let mut pause = RETRY_DELAY;
     let complaints = LogThrottle::default();
@@ -57,4 +60,11 @@ pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], conf
         block_on(context.timers.sleep(pause));
         pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
+}
+
+/// Waits for the lookups of the hosts in `urls`, so that slow DNS does not make a running member look unreachable.
+/// Dialing reports any failure.
+fn wait_for_lookups(urls: &[String]) {
+    let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| !url.scheme.unix()).collect();
+    block_on(join_all(urls.iter().map(|url| resolve(&url.host))));
 }

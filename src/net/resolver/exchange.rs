@@ -1,0 +1,84 @@
+//! Sends queries over UDP, retransmits them, and collects the responses.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+/// Delay before the first retransmission. It doubles after each (RFC 6762 §5.2).
+const RETRANSMIT_AFTER: Duration = Duration::from_secs(1);
+/// How long further responses are collected after a sufficient one: the other address family's, or another
+/// interface's. An mDNS responder may delay a response by 120 ms (RFC 6762 §6).
+const LINGER: Duration = Duration::from_millis(150);
+/// Largest packet, in bytes (RFC 6762 §17).
+const MAX_PACKET_BYTES: usize = 9000;
+
+/// The protocol's side of an [`exchange`].
+pub(super) trait Querier {
+    /// Sends the queries that belong on `socket`.
+    fn send(&self, socket: &UdpSocket) -> io::Result<()>;
+    /// Handles a packet. Returns whether the responses so far suffice.
+    fn receive(&mut self, bytes: &[u8], from: SocketAddr) -> bool;
+}
+
+/// A non-blocking socket on an ephemeral port.
+pub(super) fn socket(is_ipv6: bool) -> io::Result<UdpSocket> {
+    let any = if is_ipv6 { IpAddr::from(Ipv6Addr::UNSPECIFIED) } else { Ipv4Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind(SocketAddr::new(any, 0))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// A random query id.
+pub(super) fn random_id() -> u16 {
+    crate::host::Host::real().random.next_u64() as u16
+}
+
+/// Runs `querier` until it has enough responses or `timeout` elapses. A socket is closed at its first error, such as
+/// a refusal by the name server's host. Blocks.
+///
+/// # Errors
+/// The last error, once all sockets have failed.
+pub(super) fn exchange(sockets: Vec<io::Result<UdpSocket>>, timeout: Duration, querier: &mut dyn Querier) -> io::Result<()> {
+    let mut last_error = io::Error::from(io::ErrorKind::NetworkUnreachable);
+    let mut sockets: Vec<UdpSocket> =
+        sockets.into_iter().filter_map(|socket| socket.map_err(|error| last_error = error).ok()).collect();
+    let mut keep_if_ok = |result: io::Result<()>| match result {
+        Err(error) if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+            last_error = error;
+            false
+        }
+        _ => true,
+    };
+    let mut buffer = vec![0; MAX_PACKET_BYTES];
+    let (mut next_send, mut interval) = (Instant::now(), RETRANSMIT_AFTER);
+    let mut deadline = next_send + timeout;
+    while !sockets.is_empty() {
+        let now = Instant::now();
+        if now >= deadline {
+            return Ok(());
+        }
+        if now >= next_send {
+            sockets.retain(|socket| keep_if_ok(querier.send(socket)));
+            (next_send, interval) = (now + interval, interval * 2);
+            continue;
+        }
+        wait_until_readable(&sockets, deadline.min(next_send) - now);
+        sockets.retain(|socket| {
+            keep_if_ok(socket.recv_from(&mut buffer).map(|(length, from)| {
+                if querier.receive(&buffer[..length], from) {
+                    deadline = deadline.min(Instant::now() + LINGER);
+                }
+            }))
+        });
+    }
+    Err(last_error)
+}
+
+fn wait_until_readable(sockets: &[UdpSocket], timeout: Duration) {
+    let mut polled: Vec<PollFd<'_>> = sockets.iter().map(|socket| PollFd::new(socket, PollFlags::IN)).collect();
+    let timeout = Timespec::try_from(timeout).expect("a timeout of seconds fits");
+    // An interrupted wait is harmless, because the sockets do not block.
+    let _ = poll(&mut polled, Some(&timeout));
+}
