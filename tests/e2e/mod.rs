@@ -8,6 +8,7 @@ mod cli;
 mod cluster;
 mod commands;
 mod concurrency;
+mod dns;
 pub mod etcd_directory;
 mod migrate;
 mod seed;
