@@ -86,19 +86,26 @@ fn exercise(server: Builder, dir: &Path, mut after_exit: impl FnMut()) {
     client.call(&compact(client.call(&put("large", vec![1; 600_000])).revision()));
     client.call(&DefragmentRequest {});
     assert_eq!(http::get(&server, "/metrics").status, 200);
-    let etcdctl = Etcdctl::new(Version::V37, &server);
-    etcdctl.stdout(&["snapshot", "save", dir.join("saved.db").to_str().unwrap()]);
-    // The server resolves and dials the learner, which never answers.
-    etcdctl.stdout(&["member", "add", "m2", "--learner", &format!("--peer-urls=http://localhost:{}", free_port())]);
-    until("a scheduled backup", || {
-        fs::read_dir(&backups).unwrap().flatten().find(|file| file.path().extension() == Some("gz".as_ref()))
-    });
+    Etcdctl::new(Version::V37, &server).stdout(&["snapshot", "save", dir.join("saved.db").to_str().unwrap()]);
     server.kill();
     after_exit();
     // The marker of a file-level restore makes startup sync the whole file system.
     fs::write(server.data_dir().join("restored"), "").unwrap();
     server.restart();
     assert_eq!(server.client().call(&key("large")).count, 1);
+    // The first backup is taken at a start with data.
+    until("a scheduled backup", || {
+        fs::read_dir(&backups).unwrap().flatten().find(|file| file.path().extension() == Some("gz".as_ref()))
+    });
+    // The server resolves and dials the learner, which never answers.
+    Etcdctl::new(Version::V37, &server).stdout(&[
+        "member",
+        "add",
+        "m2",
+        "--learner",
+        &format!("--peer-urls=http://localhost:{}", free_port()),
+    ]);
+    until("a dial", || server.log().contains("cannot connect to peer").then_some(()));
     assert!(server.terminate().code().is_none(), "the server must exit by the signal");
     after_exit();
 }

@@ -68,6 +68,9 @@ fn system_32_bit_binaries_work_in_2040() {
         assert!(!server.is_serving(), "an expired certificate was accepted");
         issue_client_certificate(&server, &ca, 2040, 2041);
 
+        // The first backup is taken at a start with data.
+        server.kill();
+        server.restart();
         let is_complete = |path: &PathBuf| path.extension() == Some("gz".as_ref());
         let backup =
             until("a backup", || fs::read_dir(backups.path()).unwrap().flatten().map(|file| file.path()).find(is_complete));
