@@ -84,9 +84,6 @@ fn cipher_suites(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Vec<String>
             return Err(format!("unexpected TLS cipher suite {}", quote(given)));
         }
     }
-    if supported.is_empty() && !suites(raw).is_empty() {
-        return Err(format!("--cipher-suites lists no supported suite; choose from {}", SUPPORTED_SUITES.join(", ")));
-    }
     Ok(supported)
 }
 
@@ -97,13 +94,16 @@ pub fn both(raw: &RawArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec
     let years = u32::try_from(years).ok().filter(|years| *years <= 1000);
     let years = years.ok_or("--self-signed-cert-validity must be at most 1000 years")?;
     let cipher_suites = cipher_suites(raw, notices)?;
-    let common = Tls {
-        self_signed_validity_years: years,
-        cipher_suites,
-        min_version: versions.0,
-        max_version: versions.1,
-        ..Tls::default()
-    };
+    let mut min_version = versions.0;
+    if cipher_suites.is_empty() && !suites(raw).is_empty() {
+        let problem = format!("--cipher-suites lists no supported suite; choose from {}", SUPPORTED_SUITES.join(", "));
+        if versions.1 == TlsVersion::Tls12 {
+            return Err(problem);
+        }
+        notices.push(Notice::warn(&format!("TLS 1.2 is disabled: {problem}")));
+        min_version = TlsVersion::Tls13;
+    }
+    let common = Tls { self_signed_validity_years: years, cipher_suites, min_version, max_version: versions.1, ..Tls::default() };
     let client = Tls {
         cert_file: path(&raw.cert_file),
         key_file: path(&raw.key_file),
@@ -141,6 +141,9 @@ fn apply_implied_settings(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -
         notices.push(Notice::warn(&format!("ignoring {side} auto TLS since certs given")));
         tls.auto_tls = false;
     }
+    if tls.auto_tls {
+        tls = without_unused_by_auto_tls(tls, side, notices);
+    }
     let (prefix, ca_flag) = if side == "peer" { ("peer", "--peer-trusted-ca-file") } else { ("client", "--trusted-ca-file") };
     let flags = [
         ("crl-file", tls.crl_file.is_some()),
@@ -154,6 +157,39 @@ fn apply_implied_settings(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -
         notices.push(Notice::warn(&text));
     }
     tls.client_cert_auth |= tls.trusted_ca_file.is_some();
+    tls
+}
+
+/// etcd discards the other TLS flags of a side that uses auto TLS. This does the same, with a
+/// warning, except for the flags that authenticate clients: they work with a generated certificate,
+/// and discarding them would admit anyone. No CA can verify a peer's generated certificate.
+fn without_unused_by_auto_tls(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -> Tls {
+    use std::mem::take;
+    let prefix = if side == "peer" { "peer-" } else { "" };
+    let mut flags = vec![
+        ("client-cert-file", tls.client_cert_file.take().is_some()),
+        ("client-key-file", tls.client_key_file.take().is_some()),
+    ];
+    let mut consequence = "";
+    if side == "peer" {
+        flags.extend([
+            ("trusted-ca-file", tls.trusted_ca_file.take().is_some()),
+            ("client-cert-auth", take(&mut tls.client_cert_auth)),
+            ("crl-file", tls.crl_file.take().is_some()),
+            ("cert-allowed-cn", !take(&mut tls.allowed_cns).is_empty()),
+            ("cert-allowed-hostname", !take(&mut tls.allowed_hostnames).is_empty()),
+        ]);
+        consequence = ": peers are not authenticated; set --peer-cert-file and --peer-key-file to authenticate them";
+    } else if tls.trusted_ca_file.is_some() {
+        notices.push(Notice::warn("clients need a certificate signed by --trusted-ca-file, which etcd ignores with --auto-tls"));
+    } else if !tls.allowed_cns.is_empty() {
+        // Neither list has an effect without a CA, so the two do not conflict.
+        tls.allowed_hostnames.clear();
+    }
+    let given: Vec<_> = flags.iter().filter(|(_, given)| *given).map(|(flag, _)| format!("--{prefix}{flag}")).collect();
+    if !given.is_empty() {
+        notices.push(Notice::warn(&format!("ignoring {} because of --{prefix}auto-tls{consequence}", given.join(", "))));
+    }
     tls
 }
 
@@ -229,7 +265,7 @@ fn check_files(tls: &Tls, prefix: &str) -> Result<(), String> {
         let (cns, hosts) = (list(&tls.allowed_cns), list(&tls.allowed_hostnames));
         return Err(format!("AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns}, hostnames={hosts})"));
     }
-    if tls.client_cert_auth && tls.trusted_ca_file.is_none() && !tls.auto_tls {
+    if tls.client_cert_auth && tls.trusted_ca_file.is_none() {
         return Err(format!("--{prefix}client-cert-auth needs --{prefix}trusted-ca-file to verify certificates"));
     }
     Ok(())

@@ -152,7 +152,10 @@ fn unsupported_settings_are_rejected() {
         (&["--discovery-srv=example.com"], "--discovery-srv is not supported: list the members in --initial-cluster"),
         (&["--discovery=https://discovery.etcd.io/x"], "--discovery is not supported"),
         (&["--discovery-endpoints=a", "--discovery-token=t"], "--discovery-endpoints is not supported"),
-        (&["--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA"], "lists no supported suite; choose from TLS_ECDHE_ECDSA"),
+        (
+            &["--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA", "--tls-max-version=TLS1.2"],
+            "lists no supported suite; choose from TLS_ECDHE_ECDSA",
+        ),
         (&["--auto-compaction-retention=-5m"], "\"-5m\" is negative"),
         (&["--auto-compaction-retention=9999999999"], "hours is out of range"),
         (&["--self-signed-cert-validity=99999999999"], "at most 1000 years"),
