@@ -269,7 +269,9 @@ impl Sockets {
         let mut sockets = Vec::new();
         for (urls, kind) in groups {
             let listeners = Listener::bind_all(urls, tls.as_ref(), config.socket_reuse_port)?;
-            sockets.extend(listeners.into_iter().map(|listener| (listener, kind)));
+            sockets.extend(
+                listeners.into_iter().map(|listener| (listener.for_metrics(matches!(kind, ListenerKind::Metrics)), kind)),
+            );
         }
         let tls = match config.listen_peer_urls.iter().any(|url| url.tls) {
             true => Some(TlsAcceptor::for_peers(&peer_tls(config)?)?),

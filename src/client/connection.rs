@@ -24,7 +24,7 @@ use crate::grpc::frame::PREFIX;
 use crate::http2::{self, Event, Field, Reason};
 use crate::net::reach::{connect, resolve};
 use crate::net::stream::Stream;
-use crate::net::tls::client_config;
+use crate::net::tls::{Role, client_config, explain};
 use crate::pb::etcdserverpb::AuthenticateRequest;
 
 /// The minimum PING interval. Servers disconnect clients that ping more often.
@@ -33,6 +33,9 @@ const MIN_KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 const DEFAULT_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The size of the read buffer, in bytes.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
+
+/// The start of a TLS alert record (RFC 8446 §5.1). The first HTTP/2 frame cannot start like this.
+const TLS_ALERT: [u8; 2] = [21, 3];
 
 /// Metadata that makes the server end a call when it loses its leader.
 pub const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
@@ -57,6 +60,8 @@ pub struct Connection {
     keepalive_timeout: Duration,
     /// Whether a keepalive PING was sent and nothing has been received since.
     ping_pending: bool,
+    /// Whether the server has sent anything, apart from a TLS handshake.
+    has_received: bool,
 }
 
 /// The data received so far for one call.
@@ -73,7 +78,9 @@ struct CallState {
 impl Connection {
     /// Connects to an endpoint.
     pub async fn open(endpoint: &Endpoint, options: &Options) -> Result<Connection, Failure> {
-        let lost = |error: io::Error| Failure::Lost(format!("cannot reach {}: {error}", endpoint.text));
+        let lost = |error: io::Error| {
+            Failure::Lost(format!("cannot reach {}: {}", endpoint.text, explain(&error, Role::Client, Some(&options.tls))))
+        };
         let mut io = match &endpoint.address {
             Address::Tcp(address) => {
                 let found = resolve(address).await.map_err(lost)?;
@@ -111,6 +118,7 @@ impl Connection {
             keepalive_time: options.keepalive_time.max(MIN_KEEPALIVE_TIME),
             keepalive_timeout: options.keepalive_timeout,
             ping_pending: false,
+            has_received: false,
         })
     }
 
@@ -257,21 +265,21 @@ impl Connection {
     }
 
     fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
-        let failed = |error: io::Error| error.to_string();
-        while self.http2.outgoing() > 0 {
-            let mut slices = [IoSlice::new(&[]); 8];
-            let filled = self.http2.slices(&mut slices);
-            match Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..filled]) {
-                Poll::Ready(count) => self.http2.mark_sent(count.map_err(failed)?),
-                Poll::Pending => break,
-            }
+        let failed = |error: io::Error| explain(&error, Role::Client, None);
+        let written = self.write_pending(cx);
+        // A server that rejects the handshake sends an alert and closes the connection. A write may
+        // fail first, but only the alert tells why.
+        if self.has_received && written.is_err() {
+            return Poll::Ready(written.map_err(failed));
         }
-        // Flush the records that the TLS layer has buffered.
-        if let Poll::Ready(Err(error)) = Pin::new(&mut self.io).poll_flush(cx) {
-            return Poll::Ready(Err(failed(error)));
-        }
-        let Poll::Ready(count) = Pin::new(&mut self.io).poll_read(cx, &mut self.buffer) else { return Poll::Pending };
+        let Poll::Ready(count) = Pin::new(&mut self.io).poll_read(cx, &mut self.buffer) else {
+            return if written.is_ok() { Poll::Pending } else { Poll::Ready(written.map_err(failed)) };
+        };
         let count = count.map_err(failed)?;
+        if !std::mem::replace(&mut self.has_received, true) && self.buffer[..count].starts_with(&TLS_ALERT) {
+            return Poll::Ready(Err("the server expects TLS: use an https:// endpoint, and --cacert for a private CA".into()));
+        }
+        written.map_err(failed)?;
         if count == 0 {
             let why = self.http2.go_away_message().unwrap_or("the server closed the connection");
             return Poll::Ready(Err(why.to_owned()));
@@ -279,6 +287,23 @@ impl Connection {
         let calls = &mut self.calls;
         let received = self.http2.receive(&self.buffer[..count], &mut |event| handle_event(calls, event));
         Poll::Ready(received.map_err(|error| format!("HTTP/2 protocol error (is this a gRPC endpoint?): {error}")))
+    }
+
+    /// Writes as much of the pending output as the socket takes.
+    fn write_pending(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while self.http2.outgoing() > 0 {
+            let mut slices = [IoSlice::new(&[]); 8];
+            let filled = self.http2.slices(&mut slices);
+            match Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..filled]) {
+                Poll::Ready(count) => self.http2.mark_sent(count?),
+                Poll::Pending => break,
+            }
+        }
+        // Flush the records that the TLS layer has buffered.
+        match Pin::new(&mut self.io).poll_flush(cx) {
+            Poll::Ready(flushed) => flushed,
+            Poll::Pending => Ok(()),
+        }
     }
 }
 

@@ -1,10 +1,11 @@
-//! `--auto-tls`: a self-signed certificate in the data directory, reused until it expires.
+//! `--auto-tls`: a self-signed certificate in the data directory, reused until it expires. The
+//! files have the same paths as etcd's, so either server can use the other's.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
@@ -14,7 +15,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::files;
 use crate::config::Tls;
 use crate::error::Fault;
-use crate::host::MIN_VALID_UNIX_TIME;
+use crate::host::{MIN_VALID_UNIX_TIME, unix_time};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -34,7 +35,7 @@ pub fn with_auto_certificate(tls: &Tls, dir: &Path, hosts: &[String]) -> Result<
     let files = Files { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
     if !files.are_usable() {
         // If the wall clock is not set yet, an expiry counted from it would already be in the past.
-        let years = (now() >= MIN_VALID_UNIX_TIME).then_some(tls.self_signed_validity_years.max(1));
+        let years = (unix_time() >= MIN_VALID_UNIX_TIME).then_some(tls.self_signed_validity_years.max(1));
         files
             .create(dir, hosts, years)
             .map_err(|why| Fault::new(format!("cannot generate a self-signed certificate in {}: {why}", dir.display())))?;
@@ -50,20 +51,20 @@ struct Files {
 }
 
 impl Files {
-    /// Whether both files exist and parse, the key is supported, and the certificate has not expired.
+    /// Whether the files exist and form a pair, and the certificate has not expired.
     fn are_usable(&self) -> bool {
         if !self.cert.exists() && !self.key.exists() {
             return false;
         }
         match self.expiry() {
-            Ok(expiry) if expiry > now() => true,
+            Ok(expiry) if expiry > unix_time() => true,
             Ok(_) => {
                 log::warn!(path:% = self.cert.display(); "replacing the expired self-signed certificate");
                 false
             }
             Err(why) => {
                 log::warn!(error:% = why; "replacing the unusable self-signed certificate; keeping its files as *.old");
-                // The pair may be etcd's, which a return to etcd needs. A missing file is no error.
+                // The cause may be repairable, and clients may trust this certificate. A missing file is no error.
                 [&self.cert, &self.key].into_iter().for_each(|path| _ = fs::rename(path, path.with_extension("old")));
                 false
             }
@@ -71,10 +72,7 @@ impl Files {
     }
 
     fn expiry(&self) -> Result<Duration, String> {
-        // etcd generates P-521 keys, which parse but which ring cannot sign with.
-        let key = files::private_key(&self.key)?;
-        rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| format!("{}: {error}", self.key.display()))?;
-        let chain = files::certificates("certificate", &self.cert)?;
+        let chain = files::key_pair(&self.cert, &self.key)?.cert;
         let (_, parsed) = X509Certificate::from_der(&chain[0]).map_err(|error| error.to_string())?;
         Ok(Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
     }
@@ -107,13 +105,9 @@ fn params(hosts: &[String], years: Option<u32>) -> Result<CertificateParams, Str
     params.not_before = UNIX_EPOCH.into();
     // Without `years`, rcgen's default expiry applies: the year 4096.
     if let Some(years) = years {
-        params.not_after = (UNIX_EPOCH + now() + YEAR * years).into();
+        params.not_after = (UNIX_EPOCH + unix_time() + YEAR * years).into();
     }
     Ok(params)
-}
-
-fn now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Replaces a file atomically.

@@ -13,6 +13,7 @@ use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 use super::files;
 use super::x509::{printable_subject, rfc3339};
 use crate::config::Tls;
+use crate::host::{system_time, unix_time};
 
 const DAY_SECS: i64 = 24 * 3600;
 /// How long before its expiry a certificate is reported, in seconds.
@@ -65,7 +66,7 @@ pub fn expiries() -> Vec<Expiry> {
 
 /// One sentence for each certificate that has expired or expires within 30 days. Does no I/O.
 pub fn expiry_warnings() -> Vec<String> {
-    let now = ASN1Time::now().timestamp();
+    let now = unix_time().as_secs().cast_signed();
     let warning = |expiry: Expiry| {
         let verb = if expiry.has_passed(now) { "expired" } else { "expires" };
         let (file, time) = (expiry.file.escape_debug(), rfc3339(expiry.not_after));
@@ -99,7 +100,7 @@ fn check_periodically() {
 
 /// Logs the warnings that are due.
 pub fn log_warnings() {
-    let (now, expiries) = (ASN1Time::now().timestamp(), expiries());
+    let (now, expiries) = (unix_time().as_secs().cast_signed(), expiries());
     let due = monitor().as_mut().map(|monitor| monitor.take_due(expiries, now));
     for expiry in due.unwrap_or_default() {
         let state = if expiry.has_passed(now) { "has expired" } else { "expires within 30 days" };
@@ -136,7 +137,7 @@ fn is_renewal(new: &X509Certificate<'_>, old: &X509Certificate<'_>) -> bool {
         && new.subject().as_raw() == old.subject().as_raw()
         && new.public_key().raw == old.public_key().raw
         && validity.not_after > end
-        && validity.not_before <= end.max(ASN1Time::now())
+        && validity.not_before <= end.max(ASN1Time::new(system_time().into()))
 }
 
 impl Expiry {

@@ -7,35 +7,37 @@ use std::sync::Arc;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::{Error as PemError, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, CipherSuite, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{CipherSuite, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::clients::{ClientVerifier, revoked_serials};
-use super::explain_certificate_error;
+use super::keys::{EcdsaFormat, PrivateKey, TlsKey};
 use super::names::AllowedNames;
-use super::servers::{ServerVerifier, TrustAll, system_cas};
-use super::x509::TrustStore;
+use super::secp521r1::Secp521r1;
+use super::servers::{ServerVerifier, TrustAll};
+use super::x509::{self, TrustStore};
+use super::{pem, system_cas};
 use crate::config::{Tls, TlsVersion};
+use crate::host::TlsClock;
 
 /// Builds the configuration of a listener. The error is a complete log message.
 pub fn server_config(tls: &Tls) -> Result<Arc<ServerConfig>, String> {
     let (Some(cert_file), Some(key_file)) = (&tls.cert_file, &tls.key_file) else {
         return Err("TLS is enabled, but no certificate is configured: set --cert-file and --key-file, or --auto-tls".into());
     };
-    let chain = certificates("certificate", cert_file)?;
-    let key = private_key(key_file)?;
+    let key_pair = Arc::new(SingleCertAndKey::from(key_pair(cert_file, key_file)?));
     let provider = Arc::new(provider(&tls.cipher_suites)?);
-    let builder = ServerConfig::builder_with_provider(provider.clone())
+    let builder = ServerConfig::builder_with_details(provider, Arc::new(TlsClock))
         .with_protocol_versions(&versions(tls)?)
         .map_err(|error| format!("the TLS versions and --cipher-suites are incompatible: {error}"))?;
-    let builder = match client_verifier(tls, &provider)? {
+    let builder = match client_verifier(tls)? {
         Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_single_cert(chain, key).map_err(|error| key_pair_error(error, cert_file, key_file))?;
+    let mut config = builder.with_cert_resolver(key_pair);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A client orders suites for its own CPU. Without AES instructions, AES costs this server far
     // more than ChaCha20 costs any client.
@@ -50,15 +52,15 @@ pub fn server_config(tls: &Tls) -> Result<Arc<ServerConfig>, String> {
 /// Builds the configuration for outbound connections. The error is a complete log message.
 pub fn client_config(tls: &Tls) -> Result<Arc<ClientConfig>, String> {
     let provider = Arc::new(provider(&tls.cipher_suites)?);
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_details(provider, Arc::new(TlsClock))
         .with_protocol_versions(&versions(tls)?)
         .map_err(|error| format!("the TLS versions and --cipher-suites are incompatible: {error}"))?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(server_verifier(tls, provider)?);
+    let builder = builder.dangerous().with_custom_certificate_verifier(server_verifier(tls)?);
     let own = [(&tls.client_cert_file, &tls.client_key_file), (&tls.cert_file, &tls.key_file)];
     let mut config = match own.into_iter().find_map(|(cert, key)| cert.as_ref().zip(key.as_ref())) {
-        Some((cert_file, key_file)) => builder
-            .with_client_auth_cert(certificates("certificate", cert_file)?, private_key(key_file)?)
-            .map_err(|error| key_pair_error(error, cert_file, key_file))?,
+        Some((cert_file, key_file)) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key_pair(cert_file, key_file)?)))
+        }
         None => builder.with_no_client_auth(),
     };
     // Session resumption would skip verifying the server's chain, which may have expired.
@@ -66,36 +68,47 @@ pub fn client_config(tls: &Tls) -> Result<Arc<ClientConfig>, String> {
     Ok(Arc::new(config))
 }
 
-fn key_pair_error(error: rustls::Error, cert_file: &Path, key_file: &Path) -> String {
-    match error {
-        rustls::Error::InconsistentKeys(_) => {
-            format!("the key in {} does not belong to the certificate in {}", key_file.display(), cert_file.display())
-        }
-        rustls::Error::InvalidCertificate(CertificateError::Other(why)) => {
-            format!("cannot use the certificate in {}: {}", cert_file.display(), explain_certificate_error(&why))
-        }
-        error => format!("cannot use the certificate in {}: {error}", cert_file.display()),
+/// Loads a certificate chain and its key. rustls's own loader would refuse certificates that Go
+/// accepts, such as those of version 1.
+pub fn key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, String> {
+    let (chain, key) = (certificates("certificate", cert_file)?, private_key(key_file)?);
+    let (cert_file, key_file) = (cert_file.display(), key_file.display());
+    let public_key = x509::check_encoding(&chain[0])
+        .and_then(|()| x509::public_key(&chain[0]))
+        .map_err(|why| format!("cannot use the certificate in {cert_file}: {why}"))?;
+    if public_key != key.public_key {
+        return Err(format!(
+            "the key in {key_file} does not belong to the certificate in {cert_file} (tls: private key does not match public \
+             key): use the matching pair, and put the certificate before its CAs"
+        ));
     }
+    Ok(CertifiedKey::new(chain, Arc::new(TlsKey(Arc::new(key)))))
 }
 
-fn load_ca_file(ca_file: &Path, provider: &CryptoProvider) -> Result<TrustStore, String> {
-    let mut trusted = TrustStore::new(provider.signature_verification_algorithms);
-    for ca in certificates("CA", ca_file)? {
-        trusted.add(ca).map_err(|error| format!("cannot use a CA certificate in {}: {error}", ca_file.display()))?;
+/// Fails if the file has no usable CA. An unusable one does not affect the others.
+fn load_ca_file(ca_file: &Path) -> Result<TrustStore, String> {
+    let (mut trusted, certificates) = (TrustStore::default(), certificates("CA", ca_file)?);
+    let count = certificates.len();
+    let rejections: Vec<_> = certificates.into_iter().filter_map(|ca| trusted.add(ca).err()).collect();
+    if rejections.len() == count {
+        return Err(format!("cannot use a CA certificate in {}: {}", ca_file.display(), rejections[0]));
+    }
+    for why in rejections {
+        log::warn!(path:% = ca_file.display(), error:% = why; "ignoring an unusable CA certificate");
     }
     Ok(trusted)
 }
 
-fn server_verifier(tls: &Tls, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, String> {
+fn server_verifier(tls: &Tls) -> Result<Arc<dyn ServerCertVerifier>, String> {
     let trusted = match &tls.trusted_ca_file {
-        Some(file) => load_ca_file(file, &provider)?,
-        None if tls.auto_tls => return Ok(Arc::new(TrustAll(provider))),
-        None => system_cas(&provider),
+        Some(file) => load_ca_file(file)?,
+        None if tls.auto_tls => return Ok(Arc::new(TrustAll)),
+        None => system_cas::load(),
     };
-    Ok(Arc::new(ServerVerifier { trusted, names: AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames)? }))
+    Ok(Arc::new(ServerVerifier { trusted, names: AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames) }))
 }
 
-fn client_verifier(tls: &Tls, provider: &CryptoProvider) -> Result<Option<ClientVerifier>, String> {
+fn client_verifier(tls: &Tls) -> Result<Option<ClientVerifier>, String> {
     // As in etcd, a CA file alone makes client certificates mandatory.
     let Some(ca_file) = &tls.trusted_ca_file else {
         if tls.client_cert_auth {
@@ -103,34 +116,36 @@ fn client_verifier(tls: &Tls, provider: &CryptoProvider) -> Result<Option<Client
         }
         return Ok(None);
     };
-    let trusted = load_ca_file(ca_file, provider)?;
+    let trusted = load_ca_file(ca_file)?;
     let revoked = match &tls.crl_file {
         Some(file) => revoked_serials(&read("revocation list", file)?)
             .map_err(|why| format!("{} is not a certificate revocation list: {why}", file.display()))?,
         None => Default::default(),
     };
-    let names = AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames)?;
+    let names = AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames);
     Ok(Some(ClientVerifier { subjects: trusted.subjects(), trusted, revoked, names }))
 }
 
 /// Reads all certificates of a PEM file, at least one. `kind` describes the file in errors.
 pub fn certificates(kind: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = read(kind, path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(format!("{} contains no PEM certificate", path.display())),
-        Ok(found) => Ok(found),
-        Err(error) => Err(format!("{} is malformed PEM: {error}", path.display())),
+    // etcd ignores the labels in a CA file, so it also reads OpenSSL's old one.
+    let is_certificate = |label: &str| label == "CERTIFICATE" || kind == "CA" && label == "X509 CERTIFICATE";
+    let blocks = pem::blocks(&text).into_iter().filter(|block| is_certificate(&block.label));
+    let found: Vec<CertificateDer<'_>> = blocks.map(|block| block.der.into()).collect();
+    if found.is_empty() {
+        return Err(format!("the {kind} file {} {}", path.display(), pem::explain_missing("certificate", &text)));
     }
+    Ok(found)
 }
 
-/// The private key of a PEM file.
-pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let text = read("private key", path)?;
-    PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
-        PemError::NoItemsFound => format!("{} contains no PEM private key (encrypted keys are not supported)", path.display()),
-        error => format!("{} is malformed PEM: {error}", path.display()),
-    })
+/// The first private key of a PEM file.
+fn private_key(path: &Path) -> Result<PrivateKey, String> {
+    let (text, path) = (read("private key", path)?, path.display());
+    let block =
+        pem::blocks(&text).into_iter().find(|block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY"));
+    let block = block.ok_or_else(|| format!("the private key file {path} {}", pem::explain_missing("private key", &text)))?;
+    PrivateKey::parse(&block, EcdsaFormat::Der).map_err(|why| format!("cannot use the private key in {path}: {why}"))
 }
 
 fn read(kind: &str, path: &Path) -> Result<Vec<u8>, String> {
@@ -154,6 +169,7 @@ fn versions(tls: &Tls) -> Result<Vec<&'static SupportedProtocolVersion>, String>
 /// the fastest for this CPU first.
 fn provider(names: &[String]) -> Result<CryptoProvider, String> {
     let mut provider = ring::default_provider();
+    provider.kx_groups.push(&Secp521r1);
     if !names.is_empty() {
         let wanted: Vec<CipherSuite> = names.iter().map(|name| suite(name)).collect::<Result<_, _>>()?;
         provider.cipher_suites.retain(|suite| suite.tls13().is_some() || wanted.contains(&suite.suite()));

@@ -11,9 +11,14 @@ mod auto;
 mod clients;
 mod connector;
 mod expiry;
+mod explain;
 mod files;
+pub(crate) mod keys;
 mod names;
+pub(crate) mod pem;
+mod secp521r1;
 mod servers;
+mod system_cas;
 mod x509;
 
 use std::fs;
@@ -23,7 +28,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use rustls::{CertificateError, InvalidMessage, OtherError, ServerConfig};
+use futures_rustls::LazyConfigAcceptor;
+use rustls::ServerConfig;
+use smol::lock::Semaphore;
 
 use self::expiry::Expiry;
 use super::stream::Stream;
@@ -31,24 +38,35 @@ use crate::config::Tls;
 use crate::error::Fault;
 
 pub use auto::with_auto_certificate;
-pub use connector::{TlsConnector, explain_connect_error};
+pub use connector::TlsConnector;
 pub(crate) use expiry::{expiries, expiry_warnings, monitor_expiry};
+pub(crate) use explain::{Role, explain};
+pub use explain::{explain_accept_error, explain_connect_error};
 pub use files::client_config;
 
 // Names from the first release.
 #[doc(hidden)]
 pub use self::{Negotiated as Secured, explain_accept_error as reason, explain_connect_error as refusal_of_server};
 
+/// How many handshakes of one acceptor may sign at once. It leaves cores for established
+/// connections when many clients reconnect.
+const MAX_CONCURRENT_SIGNATURES: usize = 2;
+
 /// Performs the server side of TLS handshakes.
 pub struct TlsAcceptor {
     files: Arc<Reloadable<ServerConfig>>,
     /// Whether a client's certificate must match the address from which it connects.
     checks_address: bool,
+    role: Role,
+    /// Holds [`MAX_CONCURRENT_SIGNATURES`] permits.
+    signers: Arc<Semaphore>,
 }
 
 /// A rustls configuration that is rebuilt when its files change.
 struct Reloadable<C> {
     tls: Tls,
+    /// What the files are for, in messages.
+    purpose: &'static str,
     build: fn(&Tls) -> Result<Arc<C>, String>,
     loaded: Mutex<Loaded<C>>,
     /// The certificates of `loaded`, under their own lock because a reload may block on the disk.
@@ -97,22 +115,42 @@ pub struct Negotiated {
 impl TlsAcceptor {
     /// Loads the TLS files of a client listener. The fault names the file and the problem.
     pub fn new(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
-        Ok(Arc::new(TlsAcceptor { files: Reloadable::new(tls, files::server_config)?, checks_address: false }))
+        TlsAcceptor::load(tls, Role::ClientListener, "client and metrics listeners")
     }
 
     /// Like [`TlsAcceptor::new`], for a peer listener. A peer's certificate must also match its
     /// source address, unless `--peer-skip-client-san-verification` is set.
     pub fn for_peers(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
-        let files = Reloadable::new(tls, files::server_config)?;
-        Ok(Arc::new(TlsAcceptor { files, checks_address: !tls.skip_client_san_verification }))
+        TlsAcceptor::load(tls, Role::PeerListener, "peer listeners")
+    }
+
+    fn load(tls: &Tls, role: Role, purpose: &'static str) -> Result<Arc<TlsAcceptor>, Fault> {
+        let files = Reloadable::new(tls, purpose, files::server_config)?;
+        let checks_address = role == Role::PeerListener && !tls.skip_client_san_verification;
+        Ok(Arc::new(TlsAcceptor { files, checks_address, role, signers: Arc::new(Semaphore::new(MAX_CONCURRENT_SIGNATURES)) }))
+    }
+
+    /// Whether this acceptor was created by [`TlsAcceptor::for_peers`].
+    pub(crate) fn is_for_peers(&self) -> bool {
+        self.role == Role::PeerListener
+    }
+
+    /// Explains an error of [`TlsAcceptor::accept`], naming this listener's flags and files.
+    pub(crate) fn explain(&self, error: &io::Error) -> String {
+        explain(error, self.role, Some(&self.files.tls))
     }
 
     /// Performs the handshake. `from` is the client's IP address, or `None` on a Unix socket.
     pub async fn accept(self: Arc<Self>, stream: Stream, from: Option<IpAddr>) -> io::Result<Negotiated> {
-        // Checking the files may block on a stalled disk.
-        let acceptor = self.clone();
-        let config = smol::unblock(move || acceptor.files.current()).await;
-        let stream = futures_rustls::TlsAcceptor::from(config).accept(stream).await?;
+        let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        let (files, permit) = (self.files.clone(), self.signers.acquire_arc().await);
+        // Checking the files may block on a stalled disk, and the response to the hello includes a
+        // signature, which is slow with a large RSA key. Neither may stall other connections.
+        let handshake = smol::unblock(move || {
+            let _permit = permit;
+            hello.into_stream(files.current())
+        });
+        let stream = handshake.await.await?;
         let connection = stream.get_ref().1;
         let protocol = match connection.alpn_protocol() {
             Some(b"h2") => Protocol::Http2,
@@ -123,17 +161,17 @@ impl TlsAcceptor {
         if let (true, Some(from), Some(certificate)) = (self.checks_address, from, certificate) {
             address::check(certificate, from).await.map_err(io::Error::other)?;
         }
-        let common_name = certificate.and_then(names::common_name);
+        let common_name = certificate.and_then(x509::common_name);
         Ok(Negotiated { stream: Stream::new(stream), tls: true, protocol, common_name })
     }
 }
 
 impl<C: Send + Sync + 'static> Reloadable<C> {
-    fn new(tls: &Tls, build: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Arc<Reloadable<C>>, Fault> {
+    fn new(tls: &Tls, purpose: &'static str, build: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Arc<Reloadable<C>>, Fault> {
         let file_versions = file_versions(tls);
-        let config = build(tls).map_err(Fault::new)?;
+        let config = build(tls).map_err(|why| Fault::new(format!("cannot set up TLS for {purpose}: {why}")))?;
         let loaded = Mutex::new(Loaded { file_versions, config });
-        let files = Arc::new(Reloadable { tls: tls.clone(), build, loaded, expiries: Mutex::new(expiry::read(tls)) });
+        let files = Arc::new(Reloadable { tls: tls.clone(), purpose, build, loaded, expiries: Mutex::new(expiry::read(tls)) });
         expiry::register(Arc::<Self>::downgrade(&files));
         Ok(files)
     }
@@ -145,13 +183,15 @@ impl<C: Send + Sync + 'static> Reloadable<C> {
         if file_versions != loaded.file_versions {
             match (self.build)(&self.tls) {
                 Ok(config) => {
-                    log::info!("reloaded TLS files");
+                    log::info!("for" = self.purpose; "reloaded TLS files");
                     loaded.config = config;
                     let expiries = expiry::read(&self.tls);
                     *self.expiries.lock().expect("a panic aborts the process") = expiries;
                     expiry::log_warnings();
                 }
-                Err(why) => log::error!(error:% = why; "cannot reload TLS files; keeping the previous ones"),
+                Err(why) => {
+                    log::error!("for" = self.purpose, error:% = why; "cannot reload TLS files; keeping the previous ones")
+                }
             }
             loaded.file_versions = file_versions;
         }
@@ -167,46 +207,6 @@ impl<C: Send + Sync + 'static> expiry::Source for Reloadable<C> {
     fn expiries(&self) -> Vec<Expiry> {
         self.expiries.lock().expect("a panic aborts the process").clone()
     }
-}
-
-/// Explains to an operator why a client's handshake failed.
-pub fn explain_accept_error(error: &io::Error) -> String {
-    use CertificateError as Bad;
-    let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) else { return error.to_string() };
-    match cause {
-        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the client does not speak TLS".into(),
-        rustls::Error::NoCertificatesPresented => "the client presented no certificate".into(),
-        rustls::Error::AlertReceived(alert) => format!("the client aborted the handshake: {alert:?}"),
-        rustls::Error::InvalidCertificate(Bad::Revoked) => "the client's certificate is revoked".into(),
-        rustls::Error::InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature) => {
-            "the client's certificate is not signed by a CA in --trusted-ca-file".into()
-        }
-        rustls::Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => {
-            "the client's certificate has expired: renew it, or check this member's clock".into()
-        }
-        rustls::Error::InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. }) => {
-            "the client's certificate is not valid yet: check this member's clock".into()
-        }
-        rustls::Error::InvalidCertificate(Bad::Other(why)) => explain_certificate_error(why),
-        cause => cause.to_string(),
-    }
-}
-
-/// Explains the certificate errors for which rustls reports only the name of a webpki error.
-fn explain_certificate_error(why: &OtherError) -> String {
-    let why = why.to_string();
-    let explanation = match why.as_str() {
-        "UnsupportedCertVersion" => {
-            "the certificate is X.509 version 1, but version 3 is required: reissue it with a subjectAltName (openssl x509 -req \
-             needs -extfile for that)"
-        }
-        "CaUsedAsEndEntity" => {
-            "the certificate is a CA certificate (CA:TRUE), which is accepted only if it is itself in the trusted CA file: \
-             issue one without CA:TRUE"
-        }
-        _ => return why,
-    };
-    explanation.to_owned()
 }
 
 fn file_versions(tls: &Tls) -> Vec<Option<FileVersion>> {

@@ -3,8 +3,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use futures_rustls::TlsConnector as Connector;
 use rcgen::{
@@ -121,12 +119,13 @@ pub struct Client<'a> {
     pub pair: Option<&'a Pair>,
     pub versions: Vec<&'static SupportedProtocolVersion>,
     pub suites: Option<Vec<CipherSuite>>,
+    pub groups: Option<Vec<&'static dyn rustls::crypto::SupportedKxGroup>>,
     pub alpn: &'a [&'a [u8]],
 }
 
 impl Default for Client<'_> {
     fn default() -> Self {
-        Client { pair: None, versions: vec![&TLS12, &TLS13], suites: None, alpn: &[b"h2"] }
+        Client { pair: None, versions: vec![&TLS12, &TLS13], suites: None, groups: None, alpn: &[b"h2"] }
     }
 }
 
@@ -136,12 +135,15 @@ impl Client<'_> {
         if let Some(suites) = &self.suites {
             provider.cipher_suites.retain(|suite| suites.contains(&suite.suite()));
         }
+        if let Some(groups) = &self.groups {
+            provider.kx_groups.clone_from(groups);
+        }
         let provider = Arc::new(provider);
-        let builder = ClientConfig::builder_with_provider(provider.clone())
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&self.versions)
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(TrustAll(provider)));
+            .with_custom_certificate_verifier(Arc::new(TrustAll));
         let mut config = match self.pair {
             Some(pair) => {
                 let chain = vec![CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap()];
@@ -168,7 +170,7 @@ fn handshake(acceptor: &Arc<TlsAcceptor>, client: Client<'_>) -> Handshake {
         let server = acceptor.clone().accept(Stream::new(far), None);
         let client = async {
             let mut stream = connect.await?;
-            let name = names::common_name(&stream.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
+            let name = x509::common_name(&stream.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
             // With TLS 1.3, a client learns of a rejection only on its first read.
             let mut byte = [0];
             stream.read_exact(&mut byte).await?;
@@ -355,7 +357,7 @@ fn ca_expires_without_a_reload() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = date_time_ymd(2030, 1, 1);
     let (last_second, key) = (params.not_after.unix_timestamp().unsigned_abs(), KeyPair::generate().unwrap());
-    let mut trusted = x509::TrustStore::new(ring::default_provider().signature_verification_algorithms);
+    let mut trusted = x509::TrustStore::default();
     trusted.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
     let leaf = CertificateParams::default().signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key)).unwrap();
     let verify = |secs| {
@@ -364,7 +366,7 @@ fn ca_expires_without_a_reload() {
     };
     assert_eq!(verify(last_second), Ok(()));
     let why = verify(last_second + 1).unwrap_err();
-    assert!(why.starts_with(r#"x509: certificate "CN=ca\u{1b}[2J" expired at 2030-01-01T00:00:00Z: renew it"#), "{why}");
+    assert!(why.contains(r#""CN=ca\u{1b}[2J""#) && why.contains("2030-01-01T00:00:00Z: renew it"), "{why}");
 }
 
 #[test]
@@ -420,23 +422,27 @@ fn chacha20_is_moved_first() {
     assert_eq!(first, expected);
 }
 
-/// Before OpenSSL 3.2, `openssl x509 -req` issued version 1 certificates.
 #[test]
-fn version_1_certificate_error_gives_a_remedy() {
+fn client_may_offer_only_p521_for_the_key_exchange() {
     let files = Files::new();
-    let mut der = CertificateDer::from_pem_slice(files.authority.sign("old", 7, &[]).cert.as_bytes()).unwrap().to_vec();
-    let version_3 = [0xa0, 3, 2, 1, 2];
-    let at = der.windows(version_3.len()).position(|bytes| bytes == version_3).unwrap();
-    der[at + 4] = 0;
-    // Check both errors: for a client's certificate, and for the server's own at startup.
-    let refused = rustls::server::ParsedCertificate::try_from(&CertificateDer::from(&der[..])).err().unwrap();
-    let text = BASE64_STANDARD.encode(&der);
-    files.write("cert.pem", format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"));
-    for message in
-        [explain_accept_error(&io::Error::other(refused)), TlsAcceptor::new(&files.server()).err().unwrap().to_string()]
-    {
-        assert!(message.contains("version 1") && message.contains("-extfile"), "{message}");
+    let acceptor = TlsAcceptor::new(&files.server()).unwrap();
+    for version in [&TLS12, &TLS13] {
+        let client = Client { groups: Some(vec![&secp521r1::Secp521r1]), versions: vec![version], ..Client::default() };
+        assert_eq!(handshake(&acceptor, client).client.unwrap(), "server");
     }
+}
+
+#[test]
+fn unusable_ca_does_not_affect_the_others() {
+    let files = Files::new();
+    let unusable = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+    files.write("ca.pem", unusable);
+    assert!(TlsAcceptor::new(&files.mutual()).err().unwrap().to_string().contains("cannot use a CA certificate in"));
+    files.write("ca.pem", format!("{unusable}{}", files.authority.pem));
+    let pair = files.authority.sign("client", 7, &[]);
+    assert!(
+        handshake(&TlsAcceptor::new(&files.mutual()).unwrap(), Client { pair: Some(&pair), ..Client::default() }).client.is_ok()
+    );
 }
 
 #[test]
@@ -462,7 +468,6 @@ fn file_errors_name_file_and_cause() {
         (Tls { trusted_ca_file: path("text.pem"), ..server() }, ["text.pem", "no PEM certificate"]),
         (Tls { crl_file: path("text.pem"), ..files.mutual() }, ["text.pem", "not a certificate revocation list"]),
         (Tls { crl_file: path("ca.pem"), ..files.mutual() }, ["ca.pem", "not a certificate revocation list"]),
-        (Tls { allowed_hostnames: vec!["a b".into()], ..files.mutual() }, ["a b", "neither"]),
         (Tls { cipher_suites: vec!["TLS_RSA_WITH_RC4_128_SHA".into()], ..server() }, ["RC4_128_SHA", "--cipher-suites"]),
         (Tls { min_version: TlsVersion::Tls13, max_version: TlsVersion::Tls12, ..server() }, ["min", "max"]),
     ] {
@@ -567,10 +572,12 @@ fn peers_verify_ca_and_host_name() {
     let handshake = |connector: &Arc<TlsConnector>, host: &str| peer_handshake(&acceptor, connector, host, "127.0.0.1");
     assert_eq!(handshake(&connector, "localhost"), (String::new(), String::new()));
     assert!(handshake(&connector, "10.0.0.9").1.contains("subject alternative name"));
+    assert!(handshake(&connector, "10.0.0.9").1.contains("for 10.0.0.9 because it doesn't contain any IP SANs"));
+    assert!(handshake(&connector, "pi2").1.contains("x509: certificate is valid for localhost, not pi2"));
     assert!(handshake(&connector, "a b").1.contains("neither a host name"));
 
     let stranger = TlsConnector::new(&strangers.mutual()).unwrap();
-    assert!(handshake(&stranger, "localhost").1.contains("not signed by a trusted CA"));
+    assert!(handshake(&stranger, "localhost").1.contains("not signed by a CA in --peer-trusted-ca-file (/"));
     // A peer that trusts the acceptor but is not trusted by it, then one without a certificate.
     let half = Tls { trusted_ca_file: files.mutual().trusted_ca_file, ..strangers.server() };
     let (server, client) = handshake(&TlsConnector::new(&half).unwrap(), "localhost");
@@ -596,7 +603,7 @@ fn peers_may_share_a_self_signed_certificate() {
     assert!(peer_handshake(&acceptor, &connector, "10.0.0.9", "127.0.0.1").1.contains("subject alternative name"));
     let strangers = Files::new();
     let (_, client) = peer_handshake(&acceptor, &TlsConnector::new(&strangers.mutual()).unwrap(), "localhost", "127.0.0.1");
-    assert!(client.contains("CA:TRUE"), "{client}");
+    assert!(client.contains("x509: certificate signed by unknown authority"), "{client}");
 
     params.not_after = date_time_ymd(2001, 1, 1);
     let old = params.self_signed(&key).unwrap().pem();

@@ -32,7 +32,7 @@ use crate::error::Fault;
 use crate::net::poller::adopt;
 use crate::net::stream::Stream;
 use crate::net::timers::with_timeout;
-use crate::net::tls::{self, Negotiated, Protocol, TlsAcceptor};
+use crate::net::tls::{Negotiated, Protocol, TlsAcceptor};
 use crate::rpc::service::{Peer, PeerAddr};
 
 /// Length of the listen backlog.
@@ -52,6 +52,8 @@ pub struct Listener {
     addr: ListenAddr,
     socket: Socket,
     security: Security,
+    /// Whether the listener serves `--listen-metrics-urls`. Only the log depends on it.
+    is_for_metrics: bool,
 }
 
 /// Whether the connections to an address use TLS.
@@ -75,6 +77,13 @@ impl Security {
         }
     }
 
+    fn acceptor(&self) -> Option<&TlsAcceptor> {
+        match self {
+            Security::Plain => None,
+            Security::Tls(acceptor) | Security::Either(acceptor) => Some(acceptor),
+        }
+    }
+
     fn and(self, other: Security) -> Security {
         match (self, other) {
             (Security::Plain, Security::Plain) => Security::Plain,
@@ -84,6 +93,22 @@ impl Security {
             | (Security::Tls(acceptor), Security::Plain)
             | (Security::Plain, Security::Tls(acceptor)) => Security::Either(acceptor),
         }
+    }
+}
+
+/// What the handshakes of a listener's connections need to know about it.
+struct Endpoint {
+    /// "client", "peer" or "metrics".
+    kind: &'static str,
+    url: String,
+    security: Security,
+}
+
+impl Endpoint {
+    /// Logs a rejected connection with etcd's message.
+    fn log_rejection(&self, addr: &PeerAddr, error: &io::Error) {
+        let why = self.security.acceptor().map_or_else(|| error.to_string(), |acceptor| acceptor.explain(error));
+        log::warn!("remote-addr":% = addr, url:% = self.url, error:% = why; "rejected connection on {} endpoint", self.kind);
     }
 }
 
@@ -137,7 +162,22 @@ impl Listener {
             ListenAddr::Unix(path) => bind_unix(path).map(|(listener, file)| Socket::Unix(listener, file)),
         };
         let socket = socket.map_err(|error| Fault::new(format!("cannot listen on {}: {error}", url.url)))?;
-        Ok(Listener { url: url.url.clone(), addr: url.addr.clone(), socket, security })
+        Ok(Listener { url: url.url.clone(), addr: url.addr.clone(), socket, security, is_for_metrics: false })
+    }
+
+    /// Sets whether the log calls this listener the metrics endpoint.
+    pub fn for_metrics(self, is_for_metrics: bool) -> Listener {
+        Listener { is_for_metrics, ..self }
+    }
+
+    fn endpoint(&self) -> Endpoint {
+        let is_for_peers = self.security.acceptor().is_some_and(TlsAcceptor::is_for_peers);
+        let kind = match (is_for_peers, self.is_for_metrics) {
+            (true, _) => "peer",
+            (false, true) => "metrics",
+            (false, false) => "client",
+        };
+        Endpoint { kind, url: self.url.clone(), security: self.security.clone() }
     }
 
     /// The bound address, with the port that the kernel chose for port 0. `None` for a Unix socket.
@@ -187,18 +227,18 @@ impl ConnectionServer {
     }
 
     async fn accept_all(self: &Arc<Self>, listener: &Listener, services: &ListenerServices) {
-        let mut pause = INITIAL_BACKOFF;
+        let (endpoint, mut pause) = (Arc::new(listener.endpoint()), INITIAL_BACKOFF);
         loop {
             let permit = self.permit(listener.wait_for_pending()).await;
             match listener.next().await {
                 Ok((socket, addr)) => {
                     pause = INITIAL_BACKOFF;
-                    let (server, services, security) = (self.clone(), services.clone(), listener.security.clone());
+                    let (server, services, endpoint) = (self.clone(), services.clone(), endpoint.clone());
                     let (executor, registration) = (self.executor(), self.register_unidentified());
                     let serve = {
                         let executor = executor.clone();
                         async move {
-                            server.serve_accepted(executor, socket, addr, security, services, registration).await;
+                            server.serve_accepted(executor, socket, addr, &endpoint, services, registration).await;
                             drop(permit);
                         }
                     };
@@ -220,11 +260,11 @@ impl ConnectionServer {
         executor: Arc<Executor<'static>>,
         socket: Accepted,
         addr: PeerAddr,
-        security: Security,
+        endpoint: &Endpoint,
         services: ListenerServices,
         mut registration: Registration,
     ) {
-        let secured = async { secure(socket.open()?, addr.ip(), security).await };
+        let secured = async { secure(socket.open()?, addr.ip(), endpoint.security.clone()).await };
         let secured = with_timeout(&**self.timers(), HANDSHAKE_TIMEOUT, secured);
         let stopped = async {
             registration.reached(Phase::Drain).await;
@@ -239,8 +279,8 @@ impl ConnectionServer {
             Some(Err(error)) if has_hung_up(&error) => {
                 log::debug!("remote-addr":% = addr, error:% = error; "client disconnected during the TLS handshake");
             }
-            Some(Err(error)) => reject(&addr, &tls::explain_accept_error(&error)),
-            None => reject(&addr, &format!("no TLS handshake in {HANDSHAKE_TIMEOUT:?}")),
+            Some(Err(error)) => endpoint.log_rejection(&addr, &error),
+            None => endpoint.log_rejection(&addr, &io::Error::other(format!("no TLS handshake in {HANDSHAKE_TIMEOUT:?}"))),
         }
     }
 }
@@ -255,11 +295,6 @@ async fn secure(mut stream: Stream, from: Option<IpAddr>, security: Security) ->
         Some(acceptor) => acceptor.accept(stream, from).await,
         None => Ok(Negotiated { stream, tls: false, protocol: Protocol::Unsaid, common_name: None }),
     }
-}
-
-/// Logs a rejected connection with etcd's message.
-fn reject(addr: &PeerAddr, why: &str) {
-    log::warn!("remote-addr":% = addr, error = why; "rejected connection on client endpoint");
 }
 
 /// Peeks at whether the first byte starts a TLS handshake record (RFC 8446 §5.1). No HTTP request

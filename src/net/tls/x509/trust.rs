@@ -1,7 +1,6 @@
 //! The trusted certificates.
 
 use rustls::DistinguishedName;
-use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::certificate::X509CertificateParser;
 use x509_parser::nom::Parser;
@@ -14,11 +13,9 @@ use super::{Purpose, Rejection, path};
 ///
 /// They are validated in each handshake, not when they are loaded: one may expire while the process
 /// runs, and an unusable one must not affect the others.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TrustStore {
     anchors: Vec<Anchor>,
-    /// The signature algorithms for handshakes.
-    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 #[derive(Debug)]
@@ -28,18 +25,7 @@ struct Anchor {
     der: CertificateDer<'static>,
 }
 
-impl Default for TrustStore {
-    fn default() -> TrustStore {
-        TrustStore::new(WebPkiSupportedAlgorithms { all: &[], mapping: &[] })
-    }
-}
-
 impl TrustStore {
-    /// Creates a store that trusts nothing.
-    pub fn new(algorithms: WebPkiSupportedAlgorithms) -> TrustStore {
-        TrustStore { anchors: Vec::new(), algorithms }
-    }
-
     /// Adds a trust anchor, unless it is already present. Fails if it has no readable subject.
     pub fn add(&mut self, der: CertificateDer<'static>) -> Result<(), Rejection> {
         let parsed = X509CertificateParser::new().with_deep_parse_extensions(false).parse(&der);
