@@ -1,13 +1,13 @@
 //! The signature algorithms of JWTs (RFC 7518 §3, RFC 8037) and their key files.
 
-use p521::ecdsa::signature::{Signer as _, Verifier as _};
-use p521::pkcs8::DecodePrivateKey as _;
+use p521::ecdsa::signature::Verifier as _;
 use ring::hmac;
-use ring::rand::SystemRandom;
-use ring::signature::{self as alg, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair, UnparsedPublicKey};
-use x509_parser::der_parser::asn1_rs::{Any, FromDer as _};
-use x509_parser::pem::Pem;
-use x509_parser::prelude::{SubjectPublicKeyInfo, X509Certificate};
+use ring::signature::{self as alg, UnparsedPublicKey};
+use rustls::SignatureScheme as Scheme;
+use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
+
+use crate::net::tls::keys::{EcdsaFormat, PrivateKey};
+use crate::net::tls::pem::{self, Block};
 
 /// etcd's text.
 const MISSING_KEY: &str = "auth: missing key data";
@@ -21,10 +21,7 @@ pub(super) struct Keys {
 
 enum Signer {
     Hmac(hmac::Key),
-    Rsa(RsaKeyPair, &'static dyn alg::RsaEncoding),
-    Ecdsa(EcdsaKeyPair),
-    P521(p521::ecdsa::SigningKey),
-    Ed25519(Ed25519KeyPair),
+    Asymmetric(Box<PrivateKey>, Scheme),
 }
 
 enum Verifier {
@@ -36,8 +33,9 @@ enum Verifier {
 /// An asymmetric signing method.
 #[derive(Clone, Copy)]
 enum Method {
-    Rsa(&'static dyn alg::RsaEncoding, &'static alg::RsaParameters),
-    Ecdsa(&'static alg::EcdsaSigningAlgorithm, &'static alg::EcdsaVerificationAlgorithm),
+    Rsa(Scheme, &'static alg::RsaParameters),
+    P256,
+    P384,
     P521,
     Ed25519,
 }
@@ -50,14 +48,14 @@ impl Keys {
             "HS256" => return Keys::hmac(hmac::HMAC_SHA256, private_key),
             "HS384" => return Keys::hmac(hmac::HMAC_SHA384, private_key),
             "HS512" => return Keys::hmac(hmac::HMAC_SHA512, private_key),
-            "RS256" => Method::Rsa(&alg::RSA_PKCS1_SHA256, &alg::RSA_PKCS1_2048_8192_SHA256),
-            "RS384" => Method::Rsa(&alg::RSA_PKCS1_SHA384, &alg::RSA_PKCS1_2048_8192_SHA384),
-            "RS512" => Method::Rsa(&alg::RSA_PKCS1_SHA512, &alg::RSA_PKCS1_2048_8192_SHA512),
-            "PS256" => Method::Rsa(&alg::RSA_PSS_SHA256, &alg::RSA_PSS_2048_8192_SHA256),
-            "PS384" => Method::Rsa(&alg::RSA_PSS_SHA384, &alg::RSA_PSS_2048_8192_SHA384),
-            "PS512" => Method::Rsa(&alg::RSA_PSS_SHA512, &alg::RSA_PSS_2048_8192_SHA512),
-            "ES256" => Method::Ecdsa(&alg::ECDSA_P256_SHA256_FIXED_SIGNING, &alg::ECDSA_P256_SHA256_FIXED),
-            "ES384" => Method::Ecdsa(&alg::ECDSA_P384_SHA384_FIXED_SIGNING, &alg::ECDSA_P384_SHA384_FIXED),
+            "RS256" => Method::Rsa(Scheme::RSA_PKCS1_SHA256, &alg::RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => Method::Rsa(Scheme::RSA_PKCS1_SHA384, &alg::RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => Method::Rsa(Scheme::RSA_PKCS1_SHA512, &alg::RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => Method::Rsa(Scheme::RSA_PSS_SHA256, &alg::RSA_PSS_2048_8192_SHA256),
+            "PS384" => Method::Rsa(Scheme::RSA_PSS_SHA384, &alg::RSA_PSS_2048_8192_SHA384),
+            "PS512" => Method::Rsa(Scheme::RSA_PSS_SHA512, &alg::RSA_PSS_2048_8192_SHA512),
+            "ES256" => Method::P256,
+            "ES384" => Method::P384,
             "ES512" => Method::P521,
             "EdDSA" => Method::Ed25519,
             _ => {
@@ -67,14 +65,15 @@ impl Keys {
         };
         let unusable =
             |option: &str| format!("{option} is not an unencrypted PEM file with {}, as {method} needs", asymmetric.key_kind());
-        let signer =
-            (!private_key.is_empty()).then(|| asymmetric.signer(private_key).ok_or_else(|| unusable("priv-key"))).transpose()?;
+        let private_key = (!private_key.is_empty()).then(|| asymmetric.private_key(private_key)).transpose();
+        let private_key = private_key.map_err(|why| format!("{}: {why}", unusable("priv-key")))?;
         let given =
             (!public_key.is_empty()).then(|| raw_public_key(public_key).ok_or_else(|| unusable("pub-key"))).transpose()?;
-        let public_key = match (signer.as_ref().map(Signer::public_key), given) {
+        let public_key = match (private_key.as_ref().map(|key| key.public_key.clone()), given) {
             (Some(derived), Some(given)) if derived != given => return Err("auth: public and private keys don't match".into()),
             (derived, given) => derived.or(given).ok_or_else(|| format!("{MISSING_KEY}: set priv-key or pub-key"))?,
         };
+        let signer = private_key.map(|key| Signer::Asymmetric(Box::new(key), asymmetric.scheme()));
         Ok(Keys { signer, verifier: asymmetric.verifier(public_key).ok_or_else(|| unusable("pub-key"))? })
     }
 
@@ -88,21 +87,9 @@ impl Keys {
 
     /// Signs `message`. Returns `None` without a private key.
     pub fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
-        const NO_RANDOM: &str = "the kernel has no random source";
         Some(match self.signer.as_ref()? {
             Signer::Hmac(key) => hmac::sign(key, message).as_ref().to_vec(),
-            Signer::Rsa(key, padding) => {
-                let mut signature = vec![0; key.public().modulus_len()];
-                key.sign(*padding, &SystemRandom::new(), message, &mut signature)
-                    .expect("the key was validated when it was parsed");
-                signature
-            }
-            Signer::Ecdsa(key) => key.sign(&SystemRandom::new(), message).expect(NO_RANDOM).as_ref().to_vec(),
-            Signer::P521(key) => {
-                let signature: p521::ecdsa::Signature = key.sign(message);
-                signature.to_bytes().to_vec()
-            }
-            Signer::Ed25519(key) => key.sign(message).as_ref().to_vec(),
+            Signer::Asymmetric(key, scheme) => key.sign(*scheme, message).expect("the key signed when it was parsed"),
         })
     }
 
@@ -120,41 +107,38 @@ impl Keys {
 impl Method {
     fn key_kind(self) -> &'static str {
         match self {
-            Method::Rsa(..) => "an RSA key of 2048 to 4096 bits",
-            Method::Ecdsa(..) | Method::P521 => "an ECDSA key on the matching curve",
+            Method::Rsa(..) => "an RSA key of 2048 to 8192 bits",
+            Method::P256 | Method::P384 | Method::P521 => "an ECDSA key on the matching curve",
             Method::Ed25519 => "an Ed25519 key",
         }
     }
 
-    /// Parses a private key in PKCS #8, or in the algorithm's own format (PKCS #1, SEC 1).
-    fn signer(self, pem: &[u8]) -> Option<Signer> {
-        let der = &first_key(pem)?.contents[..];
-        Some(match self {
-            Method::Rsa(padding, _) => {
-                Signer::Rsa(RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der)).ok()?, padding)
-            }
-            Method::Ecdsa(curve, _) => {
-                let random = SystemRandom::new();
-                let from_sec1 = || {
-                    let (private, public) = split_sec1(der)?;
-                    EcdsaKeyPair::from_private_key_and_public_key(curve, private, public, &random).ok()
-                };
-                Signer::Ecdsa(EcdsaKeyPair::from_pkcs8(curve, der, &random).ok().or_else(from_sec1)?)
-            }
-            Method::P521 => Signer::P521(
-                p521::SecretKey::from_pkcs8_der(der).ok().or_else(|| p521::SecretKey::from_sec1_der(der).ok())?.into(),
-            ),
-            Method::Ed25519 => Signer::Ed25519(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok()?),
-        })
+    fn scheme(self) -> Scheme {
+        match self {
+            Method::Rsa(scheme, _) => scheme,
+            Method::P256 => Scheme::ECDSA_NISTP256_SHA256,
+            Method::P384 => Scheme::ECDSA_NISTP384_SHA384,
+            Method::P521 => Scheme::ECDSA_NISTP521_SHA512,
+            Method::Ed25519 => Scheme::ED25519,
+        }
+    }
+
+    /// Parses a private key, and checks that it can sign with this method.
+    fn private_key(self, pem: &[u8]) -> Result<PrivateKey, String> {
+        let key = PrivateKey::parse(&first_key(pem).ok_or("it has no PEM block")?, EcdsaFormat::Fixed)?;
+        if !key.schemes.contains(&self.scheme()) {
+            return Err("it is a key of another type".into());
+        }
+        key.sign(self.scheme(), b"").ok_or("it is corrupt")?;
+        Ok(key)
     }
 
     /// ring parses a public key only when it verifies, so its size is checked here to report a wrong file at startup.
     fn verifier(self, key: Vec<u8>) -> Option<Verifier> {
         let (algorithm, is_plausible): (&'static dyn alg::VerificationAlgorithm, bool) = match self {
             Method::Rsa(_, parameters) => (parameters, key.len() > 2048 / 8),
-            Method::Ecdsa(curve, parameters) => {
-                (parameters, key.len() == if *curve == alg::ECDSA_P256_SHA256_FIXED_SIGNING { 1 + 2 * 32 } else { 1 + 2 * 48 })
-            }
+            Method::P256 => (&alg::ECDSA_P256_SHA256_FIXED, key.len() == 1 + 2 * 32),
+            Method::P384 => (&alg::ECDSA_P384_SHA384_FIXED, key.len() == 1 + 2 * 48),
             Method::Ed25519 => (&alg::ED25519, key.len() == alg::ED25519_PUBLIC_KEY_LEN),
             Method::P521 => return p521::ecdsa::VerifyingKey::from_sec1_bytes(&key).ok().map(Verifier::P521),
         };
@@ -162,42 +146,17 @@ impl Method {
     }
 }
 
-impl Signer {
-    /// The public key, as in the bit string of a `SubjectPublicKeyInfo`.
-    fn public_key(&self) -> Vec<u8> {
-        match self {
-            Signer::Hmac(_) => Vec::new(),
-            Signer::Rsa(key, _) => key.public_key().as_ref().to_vec(),
-            Signer::Ecdsa(key) => key.public_key().as_ref().to_vec(),
-            Signer::P521(key) => key.verifying_key().to_sec1_point(false).as_bytes().to_vec(),
-            Signer::Ed25519(key) => key.public_key().as_ref().to_vec(),
-        }
-    }
-}
-
 /// The first PEM block, other than the parameters that `openssl ecparam` writes before a key.
-fn first_key(pem: &[u8]) -> Option<Pem> {
-    Pem::iter_from_buffer(pem).map_while(Result::ok).find(|block| block.label != "EC PARAMETERS")
+fn first_key(pem: &[u8]) -> Option<Block> {
+    pem::blocks(pem).into_iter().find(|block| block.label != "EC PARAMETERS")
 }
 
 /// The key in a public key file or a certificate.
 fn raw_public_key(pem: &[u8]) -> Option<Vec<u8>> {
-    let Pem { label, contents } = first_key(pem)?;
+    let Block { label, der: contents, .. } = first_key(pem)?;
     match label.as_str() {
         "RSA PUBLIC KEY" => Some(contents),
         "CERTIFICATE" => Some(X509Certificate::from_der(&contents).ok()?.1.public_key().subject_public_key.data.to_vec()),
         _ => Some(SubjectPublicKeyInfo::from_der(&contents).ok()?.1.subject_public_key.data.to_vec()),
     }
-}
-
-/// The private scalar and the public point of an `ECPrivateKey` (RFC 5915 §3).
-fn split_sec1(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (mut rest, mut fields) = (Any::from_der(der).ok()?.1.data, Vec::new());
-    while let Ok((after, field)) = Any::from_der(rest) {
-        fields.push(field.data);
-        rest = after;
-    }
-    let [_version, private, .., public] = fields[..] else { return None };
-    // A bit string starts with its number of unused bits.
-    Some((private, Any::from_der(public).ok()?.1.data.strip_prefix(&[0])?))
 }
