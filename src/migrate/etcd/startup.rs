@@ -16,7 +16,6 @@ use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
 use crate::migrate::space::{self, Footprint};
-use crate::net::tls::with_auto_certificate;
 
 /// The number of the new WAL. It is in a subdirectory, apart from etcd's files.
 const WAL_NUMBER: u64 = 1;
@@ -62,9 +61,7 @@ fn belongs_to_etcd(db: &Path, wal_dir: &Path) -> bool {
 fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
     let source = Source::open(&config.data_dir, Some(wal_dir), config)?;
     if !config.force_new_cluster {
-        // The server has already created the certificate of `--peer-auto-tls`.
-        let tls = with_auto_certificate(&config.peer_tls, &config.data_dir.join("fixtures/peer"), &[])?;
-        source.check_peers(&tls, OnTlsFailure::Ignore)?;
+        source.check_peers(&config.peer_tls, OnTlsFailure::Ignore)?;
     }
     log::info!(
         path:% = config.data_dir.display(), version:% = source.rules.version, bytes = source.database.size();

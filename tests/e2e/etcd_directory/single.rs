@@ -170,7 +170,7 @@ fn kubeadms_flags_and_a_separate_wal_dir_work_and_there_is_a_way_back() {
 }
 
 #[test]
-fn self_signed_certificate_of_etcd_is_replaced_and_kept() {
+fn self_signed_certificate_of_etcd_is_reused() {
     let url = format!("https://127.0.0.1:{}", crate::support::server::free_port());
     let urls =
         ["--listen-peer-urls=", "--initial-advertise-peer-urls=", "--initial-cluster=a="].map(|flag| flag.to_owned() + &url);
@@ -180,7 +180,7 @@ fn self_signed_certificate_of_etcd_is_replaced_and_kept() {
     server.terminate();
     switch(&mut server);
     assert_eq!(dump(&server.client()), expected);
-    assert_eq!(fs::read(key.with_extension("old")).unwrap(), original);
+    assert_eq!(fs::read(key).unwrap(), original);
 }
 
 #[test]
