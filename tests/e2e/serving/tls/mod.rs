@@ -1,6 +1,11 @@
-//! TLS for clients: which connections are accepted, and how rejections are logged.
+//! TLS: which connections are accepted, and how rejections are logged.
+
+mod errors;
+mod keys;
+mod trust;
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -14,12 +19,59 @@ use rustls::version::{TLS12, TLS13};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::serves;
-use crate::support::command::Running;
+use crate::support::command::{Output, Running};
 use crate::support::requests::{Watch, put, watch};
-use crate::support::server::{Target, free_port};
+use crate::support::server::{Builder, Target, free_port};
 use crate::support::wait::until;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Certs, Client, Security, Server, http, oracle};
+
+/// A client's timeout when it is expected to succeed.
+const PATIENT: &str = "60s";
+
+/// Reads a key with `program`, which is etcdctl or Bramble.
+fn client(program: &Path, url: &str, flags: &[String], env: &[(&str, &str)], timeout: &str) -> Output {
+    let mut command = Command::new(program);
+    command.args(["get", "k", &format!("--endpoints={url}")]).args(flags).envs(env.iter().copied());
+    command.args([format!("--dial-timeout={timeout}"), format!("--command-timeout={timeout}")]);
+    Running::start(command, "").finish()
+}
+
+/// Returns the error of a client that must fail because of `cause`. Clients report it only when
+/// they time out, so the timeout starts short, and doubles while it ends before the handshake.
+#[track_caller]
+fn client_error(program: &Path, url: &str, flags: &[String], env: &[(&str, &str)], cause: &str) -> String {
+    let mut error = String::new();
+    for doublings in 0..8 {
+        let output = client(program, url, flags, env, &format!("{}ms", 100 << doublings));
+        assert_ne!(output.code, Some(0), "{cause:?} was expected");
+        error = output.stderr;
+        if error.contains(cause) {
+            return error;
+        }
+    }
+    panic!("{cause:?} is not in {error}");
+}
+
+/// Spawns the members of a cluster with https peer URLs.
+fn members<const N: usize>(binary: PathBuf, flags: &[String]) -> [Server; N] {
+    members_of(|| Server::builder().binary(binary.clone()), flags)
+}
+
+fn members_of<const N: usize>(builder: impl Fn() -> Builder, flags: &[String]) -> [Server; N] {
+    let mut servers: [Server; N] = std::array::from_fn(|_| builder().prepare());
+    let urls = servers.each_ref().map(|server| format!("https://127.0.0.1:{}", server.ports().peer));
+    let cluster: Vec<_> = urls.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect();
+    for (n, (server, url)) in servers.iter_mut().zip(&urls).enumerate() {
+        server.add_flag(format!("--name=m{n}"));
+        server.add_flag(format!("--listen-peer-urls={url}"));
+        server.add_flag(format!("--initial-advertise-peer-urls={url}"));
+        server.add_flag(format!("--initial-cluster={}", cluster.join(",")));
+        flags.iter().for_each(|flag| server.add_flag(flag));
+        server.spawn();
+    }
+    servers
+}
 
 fn target(server: &Server, tls: Arc<rustls::ClientConfig>) -> Target {
     Target { tls: Some(tls), ..server.target() }
@@ -50,7 +102,7 @@ fn only_certificates_from_the_ca_are_accepted() {
 }
 
 /// A DER revocation list that contains one certificate.
-fn revoke(certificate: &std::path::Path) -> Vec<u8> {
+fn revoke(certificate: &Path) -> Vec<u8> {
     let der = CertificateDer::from_pem_file(certificate).unwrap();
     let serial = X509Certificate::from_der(&der).unwrap().1.raw_serial().to_vec();
     let key = KeyPair::generate().unwrap();
@@ -105,6 +157,7 @@ fn tls_versions_are_enforced() {
         (&["--tls-max-version=TLS1.2"], (true, false)),
         (&["--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"], (true, true)),
         (&["--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"], (false, true)),
+        (&["--cipher-suites=TLS_AES_128_GCM_SHA256"], (false, true)),
     ] {
         let server = flags.iter().fold(Server::builder().security(Security::Tls), |server, flag| server.flag(*flag)).start();
         let with = |version| serves(&target(&server, server.certs().unwrap().client_config_of(&[version], false, &["h2"])));
