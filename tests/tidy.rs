@@ -263,6 +263,18 @@ fn lmdb_and_http_types_stay_in_their_modules() {
     }
 }
 
+/// On 32-bit musl, these have 32 bits and fail in 2038. `host` has replacements.
+#[test]
+fn wall_clock_is_read_through_host() {
+    const READERS: [&str; 6] =
+        ["SystemTime::now", "UnixTime::now", "ASN1Time::now", "now_utc", "Config::builder_with_provider", "modified.elapsed"];
+    for Source { file, code, .. } in sources() {
+        for name in READERS {
+            assert!(!code.contains(name), "{} uses {name}; see src/host/wall_clock.rs", file.display());
+        }
+    }
+}
+
 /// The other tests would pass vacuously if the parser missed imports.
 #[test]
 fn imports_are_found_in_every_form() {
