@@ -51,7 +51,7 @@ fn keys_and_values_are_bytes() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let txn = dir.path().join("txn");
-    fs::write(&txn, b"value(\"k\xfc\") = \"\\xff\"\n\nput k\xfd \"\xfe\\x00\"\n\n\n").unwrap();
+    fs::write(&txn, b"value(\"k\\xfc\") = \"\\xff\"\n\nput k\xfd \"\\xfe\\x00\"\n\n\n").unwrap();
     let steps: [(&[u8], &[u8]); 9] = [
         (b"put k\xfc \xff", b"OK\n"),
         (b"txn", b"SUCCESS\n\nOK\n"),

@@ -47,7 +47,8 @@ fn status_and_logs_escape_text() {
     for format in ["console", "json"] {
         let server = Server::builder().flag(format!("--log-format={format}")).env("ETCD_UNKNOWN", HOSTILE).start();
         assert_escaped(&server.log());
-        server.client().call(&put(format!("/{HOSTILE}/b"), ""));
+        // A prefix with ASCII controls would only be counted under "other keys".
+        server.client().call(&put("/\u{9b}\u{202e}\u{2066}unforged/b", ""));
         let etcdctl = Etcdctl::new(Version::Own, &server);
         let format = if format == "json" { "json" } else { "simple" };
         assert_escaped(&until("the prefix", || {
