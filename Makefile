@@ -81,7 +81,7 @@ soak-migrate: toolchain oracle oracle-kube
 	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
 	$(SOAK) e2e::etcd_directory:: e2e::migrate::soak:: compat::kubernetes::switch::
 soak-tls: toolchain oracle
-	$(SOAK) e2e::serving::tls::
+	$(SOAK) e2e::serving::tls:: compat::certificates::
 soak-guards: toolchain oracle
 	GUARD="$(GUARD)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
 soak-mutants: toolchain
