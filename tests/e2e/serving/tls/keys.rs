@@ -75,6 +75,9 @@ fn unusable_keys_are_refused_with_listener_file_and_cause() {
         for part in ["cannot set up TLS for peer listeners", &format!("key in {}", key.display()), cause] {
             assert!(log.contains(part), "{name}: {part:?} is not in {log}");
         }
-        assert!(!etcd_refuses || log_of(oracle("etcd")).contains("tls: "), "{name}");
+        if etcd_refuses {
+            let log = log_of(oracle("etcd"));
+            assert!(log.contains(r#""error":"tls: "#) || log.contains(r#""error":"x509: "#), "{name}: {log}");
+        }
     }
 }
