@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::{AsyncWrite, future};
 use futures_util::{StreamExt, stream};
-use http::{Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
@@ -107,7 +107,7 @@ impl Connection {
         self.unparsed.store(0, Ordering::Relaxed);
         let (mut parts, body) = request.into_parts();
         let on_upgrade = parts.extensions.remove::<OnUpgrade>();
-        let response = match &self.conn.offer.endpoints {
+        let mut response = match &self.conn.offer.endpoints {
             Some(endpoints) => {
                 let head = Request::from_parts(parts, ());
                 endpoints::respond(&self.conn, &self.resources, endpoints.clone(), head, chunks_of(body, self.unparsed.clone()))
@@ -118,6 +118,8 @@ impl Connection {
                 plain_text(StatusCode::NOT_FOUND, text).map(Payload::from)
             }
         };
+        // hyper's own date has 32 bits on some targets.
+        response.headers_mut().insert(header::DATE, date());
         response.map(|payload| match payload {
             Payload::Whole(bytes) => HyperBody::Whole(charged(bytes, &self.resources.replies)),
             Payload::Chunked(chunks) => HyperBody::Chunks(chunks, self.resources.replies.clone()),
@@ -128,6 +130,14 @@ impl Connection {
             }
         })
     }
+}
+
+/// The current time as an IMF-fixdate (RFC 9110 §5.6.7).
+fn date() -> HeaderValue {
+    let now = time::OffsetDateTime::from(crate::host::system_time());
+    let (weekday, day, month, year, (hour, minute, second)) = (now.weekday(), now.day(), now.month(), now.year(), now.to_hms());
+    let text = format!("{weekday:.3}, {day:02} {month:.3} {year} {hour:02}:{minute:02}:{second:02} GMT");
+    HeaderValue::try_from(text).expect("a date is ASCII")
 }
 
 fn chunks_of(mut body: Incoming, unparsed: Arc<AtomicUsize>) -> Chunks {
