@@ -27,6 +27,7 @@ use crate::api::context::RequestContext;
 use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
 use crate::host::Random;
+use crate::metrics::Rejection;
 use crate::mvcc::watch::{Delivery, EventBatch, MAX_BATCH_BYTES, NewWatch, PageRead, Refusal, WatchOptions, WatchStream};
 use crate::mvcc::{Event, History};
 use crate::net::BoxFuture;
@@ -35,6 +36,7 @@ use crate::pb::etcdserverpb::watch_create_request::FilterType;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::rpc::conn::GRPC_OVERHEAD;
+use crate::rpc::intake::reject;
 use crate::rpc::stream::{ClientGone, Inbound, Outbound};
 use access::WatchAccess;
 
@@ -300,7 +302,7 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             let permit = ready!(permit.as_mut().poll(cx));
             self.page_permit = None;
             // The response budget may have filled up during the wait for the permit.
-            if self.responses.poll_ready(cx)?.is_ready() {
+            if self.responses.poll_ready_for_bulk(cx)?.is_ready() {
                 self.reading = self.watches.next_page().map(|catch_up| self.offload(permit, move || catch_up.read()));
             }
             return Poll::Ready(Ok(()));
@@ -341,7 +343,9 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
                 None => None,
             };
             self.lookup_permit = None;
-            ready!(self.responses.poll_ready(cx))?;
+            // Deferred events need their previous rows from the disk. Other events share their rows.
+            let responses = &mut self.responses;
+            ready!(if self.deferred.is_some() { responses.poll_ready_for_bulk(cx) } else { responses.poll_ready(cx) })?;
             if self.unsent.is_empty() {
                 ready!(self.poll_messages(cx, permit))?;
             }
@@ -365,14 +369,15 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
                 self.unsent.push_back(vec![response.encode_to_vec().into()]);
                 Poll::Ready(Ok(()))
             }
-            Poll::Pending => self.request_history(),
+            Poll::Pending => self.request_history(cx),
         }
     }
 
-    fn request_history(&mut self) -> Poll<Result<(), End>> {
+    fn request_history(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
         if self.page_permit.is_some() || !self.watches.needs_history() {
             return Poll::Pending;
         }
+        ready!(self.responses.poll_ready_for_bulk(cx))?;
         self.page_permit = Some(self.server.pages.acquire());
         Poll::Ready(Ok(()))
     }
@@ -484,7 +489,7 @@ fn cancel_reason_of(refusal: Refusal) -> String {
     match refusal {
         Refusal::Compacted => Status::from(Error::Compacted).message.into_owned(),
         Refusal::EmptyRange => "mvcc: watcher range is empty".to_owned(),
-        Refusal::TooMany => Status::from(Error::TooManyRequests).message.into_owned(),
+        Refusal::TooMany => reject(Rejection::Watches).message.into_owned(),
         Refusal::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream".to_owned(),
     }
 }

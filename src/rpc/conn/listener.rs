@@ -330,7 +330,7 @@ fn set_socket_options(stream: &TcpStream) {
 /// Sets `TCP_NOTSENT_LOWAT`. Without it the kernel holds megabytes for each client that stops
 /// reading, and they count towards the memory limit of a container.
 fn limit_unsent_bytes(stream: &TcpStream) {
-    let bytes: libc::c_int = 32 * 1024;
+    let bytes: libc::c_int = 64 * 1024;
     let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
     // SAFETY: The descriptor is open while `stream` is borrowed, and `value` points to `length` bytes.
     unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
