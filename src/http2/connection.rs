@@ -313,11 +313,11 @@ impl<H> Connection<H> {
     /// Takes the request data received so far. Yields `None` at the end of the body, or the error
     /// code if the stream was reset.
     pub fn poll_body(&mut self, id: StreamId, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Reason>>> {
-        let polled = self.poll_body_within(id, 0, cx);
-        if let Poll::Ready(Some(Ok(body))) = &polled {
-            self.release_stream_window(id.slot, body.len() as u32);
+        let stream = &self.streams[id.slot];
+        if stream.reset.is_none() {
+            self.release_stream_window(id.slot, stream.body.len() as u32);
         }
-        polled
+        self.poll_body_within(id, 0, cx)
     }
 
     /// Like [`Connection::poll_body`], but the caller controls the stream's window: if no data is

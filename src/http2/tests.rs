@@ -344,6 +344,33 @@ fn receive_windows_are_enforced() {
 }
 
 #[test]
+fn small_stream_window_binds_once_acknowledged() {
+    let mut pair = Pair { server: Connection::new(Settings { stream_window: 100, ..SETTINGS }), encoder: Encoder::new() };
+    pair.server.receive(PREFACE).unwrap();
+    pair.send(kind::SETTINGS, 0, 0, &[]).unwrap();
+    let id = pair.open(1);
+    pair.send(kind::DATA, 0, 1, &[0; 1000]).unwrap();
+    pair.send(kind::SETTINGS, flag::ACK, 0, &[]).unwrap();
+    pair.frames_sent();
+    assert!(matches!(pair.server.poll_body_within(id, 0, &cx()), Poll::Ready(Some(Ok(body))) if body.len() == 1000));
+    assert!(pair.server.poll_body_within(id, 0, &cx()).is_pending() && pair.frames_sent().is_empty());
+    // The client's window is 900 bytes below zero (RFC 9113 §6.9.2).
+    assert!(pair.server.poll_body_within(id, 500, &cx()).is_pending());
+    assert_eq!(pair.frames_sent(), [(kind::WINDOW_UPDATE, 0, 1, 1400_u32.to_be_bytes().to_vec())]);
+    pair.send(kind::DATA, 0, 1, &[0; 501]).unwrap();
+    assert_eq!(pair.resets(), [(1, Reason::FLOW_CONTROL_ERROR)]);
+}
+
+#[test]
+fn stream_error_limit_is_a_rate() {
+    let mut pair = Pair::established();
+    for at in 0..5000 {
+        pair.server.set_time(std::time::Duration::from_millis(u64::from(at) * 10));
+        pair.send(kind::HEADERS, flag::END_HEADERS, 2 * at + 1, &[0x82]).unwrap();
+    }
+}
+
+#[test]
 fn send_windows_are_respected() {
     let mut pair = Pair::established();
     // The connection window is 65,535 bytes and each stream's is 100.

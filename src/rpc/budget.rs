@@ -330,6 +330,24 @@ mod tests {
     }
 
     #[test]
+    fn floors_are_bounded_together_by_the_pool() {
+        let on_scarce = Arc::new(Event::new());
+        let (process, mut scarcity) = (Budget::with_pool(100, 40, &on_scarce), on_scarce.listen());
+        let mut cx = Context::from_waker(Waker::noop());
+        let mut take = |bytes| {
+            let mut reservation = process.pooled_child(1000, 2, 10).charge(0);
+            (reservation.grow(bytes).then_some(reservation), process.is_scarce())
+        };
+        let [(_full, false), (Some(_first), false), (Some(_second), true)] = [100, 10, 10].map(&mut take) else { panic!("half") };
+        assert!(Pin::new(&mut scarcity).poll(&mut cx).is_ready());
+        let mut waiter = CapacityWaiter::of(&process.pooled_child(1000, 2, 10));
+        assert!(waiter.poll_for(usize::MAX, &mut cx).is_pending() && waiter.poll_for(10, &mut cx).is_ready());
+        let rest = [10, 10, 3, 2].map(|bytes| take(bytes).0);
+        assert_eq!(rest.each_ref().map(Option::is_some), [true, true, false, true], "only the guarantee outlasts the pool");
+        assert!(waiter.poll_for(10, &mut cx).is_pending() && waiter.poll(&mut cx).is_ready());
+    }
+
+    #[test]
     fn capacity_needs_every_ancestor() {
         let process = Budget::new(100);
         let connection = process.child(50, 10);

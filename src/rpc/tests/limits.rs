@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use h2::Ping;
 use http::Request;
 
-use super::calls::gzip;
 use super::rig::*;
 use crate::grpc::Code;
 use crate::rpc::budget::Budget;
@@ -88,13 +87,13 @@ fn too_many_header_fields_get_431() {
 }
 
 /// A client that writes raw HTTP/2 frames and reads only on demand. Its windows are at the maximum.
-struct RawClient {
+pub struct RawClient {
     pipe: Pipe,
-    next: u32,
+    pub next: u32,
 }
 
 impl RawClient {
-    fn new(rig: &Rig) -> RawClient {
+    pub fn new(rig: &Rig) -> RawClient {
         let mut raw = RawClient { pipe: rig.dial(rig.services_for_listener()), next: 1 };
         let mut hello = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         // INITIAL_WINDOW_SIZE 2^31-1, then the same for the connection.
@@ -104,7 +103,7 @@ impl RawClient {
         raw
     }
 
-    fn write(&mut self, rig: &Rig, bytes: Vec<u8>) {
+    pub fn write(&mut self, rig: &Rig, bytes: Vec<u8>) {
         smol::block_on(async {
             // This cannot block: the pipe holds more than a test writes at once.
             self.pipe.write_all(&bytes).await.unwrap();
@@ -112,7 +111,7 @@ impl RawClient {
         rig.settle();
     }
 
-    fn call(&mut self, rig: &Rig, method: &str, message: &[u8]) {
+    pub fn call(&mut self, rig: &Rig, method: &str, message: &[u8]) {
         self.call_as(rig, "server", method, message);
     }
 
@@ -123,6 +122,12 @@ impl RawClient {
 
     /// The frames of the next call.
     fn request(&mut self, authority: &str, method: &str, message: &[u8]) -> Vec<u8> {
+        let data = frame(0, 1, self.next, &framed(message));
+        [self.headers(authority, method), data].concat()
+    }
+
+    /// The HEADERS frame of the next call.
+    pub fn headers(&mut self, authority: &str, method: &str) -> Vec<u8> {
         let mut block = Vec::new();
         let path = format!("/test.Service/{method}");
         for (name, value) in [
@@ -138,14 +143,12 @@ impl RawClient {
             block.push(value.len() as u8);
             block.extend(value.as_bytes());
         }
-        let mut bytes = frame(1, 4, self.next, &block);
-        bytes.extend(frame(0, 1, self.next, &framed(message)));
         self.next += 2;
-        bytes
+        frame(1, 4, self.next - 2, &block)
     }
 
     /// Reads the available bytes and returns their number.
-    fn read(&mut self, rig: &Rig) -> usize {
+    pub fn read(&mut self, rig: &Rig) -> usize {
         let mut buffer = vec![0; 64 * 1024];
         let count =
             smol::block_on(futures_lite::future::or(async { self.pipe.read(&mut buffer).await.unwrap() }, std::future::ready(0)));
@@ -154,7 +157,7 @@ impl RawClient {
     }
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     bytes.extend([kind, flags]);
     bytes.extend(stream.to_be_bytes());
@@ -312,56 +315,23 @@ fn stalled_response_is_reset() {
     drop(response);
 }
 
+/// A small request has arrived in full before it could be slowed.
 #[test]
-fn requests_over_budget_are_rejected() {
-    let rig = Rig::with(Settings { request_memory: 2_000_000, ..settings() });
+fn small_requests_over_budget_are_rejected() {
+    let rig = Rig::with(Settings { request_memory: 100_000, ..settings() });
     let client = rig.client();
     let stuck = client.clone();
-    let stuck = rig.executor.spawn(async move { stuck.call("Stuck", &[0; 1_200_000]).await });
-    rig.settle();
-    let (big, small) = {
-        let client = client.clone();
-        rig.run(async move { (client.call("Echo", &[0; 1_200_000]).await, client.call("Echo", b"small").await) })
-    };
-    assert_eq!(big.status(), ("2", "etcdserver: too many requests"));
-    assert_eq!(small.messages(), ["small"]);
-    // Cancelling the call releases its reservation.
-    drop(stuck);
-    rig.settle();
-    let big = rig.run(async move { client.call("Echo", &[0; 1_200_000]).await });
-    assert_eq!(big.status(), ("0", ""));
-}
-
-/// A `RangeStream` handler needs its request until the end.
-#[test]
-fn first_request_stays_charged() {
-    let rig = Rig::with(Settings { request_memory: 2_000_000, ..settings() });
-    let client = rig.client();
-    let holding = client.clone();
-    let holding = rig.executor.spawn(async move { holding.call("Ponder", &[0; 1_200_000]).await });
+    let stuck = rig.executor.spawn(async move { join_all((0..6).map(|_| stuck.call("Stuck", &[0; 15_000]))).await });
     rig.settle();
     let call_once = || {
         let client = client.clone();
-        rig.run(async move { client.call("Echo", &[0; 1_200_000]).await })
+        rig.run(async move { client.call("Echo", &[0; 15_000]).await })
     };
     assert_eq!(call_once().status(), ("2", "etcdserver: too many requests"));
-    drop(holding);
+    // Cancelling the calls releases their reservations.
+    drop(stuck);
     rig.settle();
     assert_eq!(call_once().status(), ("0", ""));
-}
-
-#[test]
-fn compressed_requests_count_at_their_full_length() {
-    let rig = Rig::with(Settings { request_memory: 2_000_000, ..settings() });
-    let client = rig.client();
-    async fn call_once(client: Client, method: &str) -> Outcome {
-        let request = post(&format!("/test.Service/{method}")).header("grpc-encoding", "gzip");
-        client.request(request, flagged(1, &gzip(&[0; 1_200_000]))).await
-    }
-    let _stuck = rig.executor.spawn(call_once(client.clone(), "Stuck"));
-    rig.settle();
-    let outcome = rig.run(call_once(client, "Echo"));
-    assert_eq!(outcome.status(), ("2", "etcdserver: too many requests"));
 }
 
 #[test]

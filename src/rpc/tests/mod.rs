@@ -3,6 +3,7 @@
 //! Time advances only when a test moves it, and each step runs until all tasks are idle, so there
 //! are no sleeps or races.
 
+mod backpressure;
 mod calls;
 mod connections;
 mod limits;

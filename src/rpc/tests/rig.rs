@@ -39,7 +39,7 @@ pub struct TestServices {
     pub seen: Mutex<Option<Call>>,
 }
 
-const METHODS: [&str; 9] = ["Echo", "Fail", "Stuck", "Big", "Chat", "Flood", "Wait", "Long", "Ponder"];
+const METHODS: [&str; 10] = ["Echo", "Fail", "Stuck", "Big", "Chat", "Flood", "Wait", "Long", "Ponder", "Huge"];
 pub const ECHO: MethodId = MethodId(0);
 pub const STUCK: MethodId = MethodId(2);
 pub const WAIT: MethodId = MethodId(6);
@@ -88,6 +88,7 @@ impl Services for TestServices {
                     Ok(UnaryResponse::Pieces { total, reserve: 64 << 10, pieces: Box::pin(pieces) })
                 }
                 "Long" => Ok(UnaryResponse::Whole(vec![b'l'; 100 * 1024].into())),
+                "Huge" => Ok(UnaryResponse::Whole(vec![0; 1 << 20].into())),
                 other => unreachable!("{other} is no unary method"),
             }
         })

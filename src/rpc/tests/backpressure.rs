@@ -1,0 +1,273 @@
+//! Large requests wait for memory, and stalled clients lose theirs.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use h2::SendStream;
+use h2::client::ResponseFuture;
+use smol::Task;
+
+use super::calls::gzip;
+use super::limits::{RawClient, frame};
+use super::rig::*;
+use crate::rpc::conn::Settings;
+use crate::rpc::intake::STREAM_WINDOW;
+
+/// The budget of [`tight`] has room for one message of this size, and not for two.
+const LARGE: usize = 1_200_000;
+const OK: (&str, &str) = ("0", "");
+const OVERLOADED: (&str, &str) = ("2", "etcdserver: too many requests");
+
+fn tight() -> Rig {
+    Rig::with(Settings { request_memory: 2_000_000, ..settings() })
+}
+
+/// Starts a call with a message of `length` bytes, and runs all tasks until they are idle.
+fn start(rig: &Rig, client: &Client, method: &'static str, length: usize) -> Task<Outcome> {
+    let client = client.clone();
+    let call = rig.executor.spawn(async move { client.call(method, &vec![7; length]).await });
+    rig.settle();
+    call
+}
+
+/// Starts a call and sends the first `sent` bytes of a [`LARGE`] message, which must fit the window.
+fn start_partial(rig: &Rig, client: &Client, sent: usize) -> (ResponseFuture, SendStream<Bytes>) {
+    let client = client.clone();
+    rig.run(async move {
+        let (response, mut stream) = client.begin(post("/test.Service/Echo")).await;
+        send(&mut stream, framed(&vec![7; LARGE]).split_to(sent), false).await;
+        (response, stream)
+    })
+}
+
+#[track_caller]
+fn assert_ends(call: Task<Outcome>, status: (&str, &str)) {
+    assert!(call.is_finished(), "the call is still waiting");
+    assert_eq!(smol::block_on(call).status(), status);
+}
+
+fn pass_seconds(rig: &Rig, seconds: u32) {
+    (0..seconds).for_each(|_| rig.advance(Duration::from_secs(1)));
+}
+
+#[test]
+fn burst_is_slowed_on_one_connection_and_on_many() {
+    for connections in [1, 20] {
+        let rig = Rig::with(Settings { request_memory: 200_000, ..settings() });
+        let clients: Vec<Client> = (0..connections).map(|_| rig.client()).collect();
+        let outcomes = rig.run(async move {
+            let call = async |n: usize| clients[n % connections].call("Echo", &vec![n as u8; 40_000 + 1000 * n]).await;
+            join_all((0..60).map(call)).await
+        });
+        for (n, outcome) in outcomes.iter().enumerate() {
+            assert_eq!(outcome.status(), OK, "call {n} on {connections} connections");
+            assert!(outcome.messages() == [vec![n as u8; 40_000 + 1000 * n]]);
+        }
+    }
+}
+
+/// Together, the waiting streams have sent more than the connection's window.
+#[test]
+fn waiting_requests_block_nothing_on_their_connection() {
+    let rig = tight();
+    let client = rig.client();
+    let holder = start(&rig, &client, "Stuck", LARGE);
+    let first = start(&rig, &client, "Echo", LARGE);
+    let _others: Vec<_> = (0..300).map(|_| start(&rig, &client, "Stuck", 100_000)).collect();
+    assert_eq!(rig.services.started.load(Ordering::SeqCst), 1, "requests are admitted in order");
+    assert_ends(start(&rig, &client, "Echo", 10), OK);
+    assert_ends(start(&rig, &client, "Chat", STREAM_WINDOW), OK);
+    drop(holder);
+    rig.settle();
+    assert_ends(first, OK);
+}
+
+#[test]
+fn light_client_does_not_queue() {
+    let rig = tight();
+    let heavy = rig.client();
+    let _calls = [start(&rig, &heavy, "Stuck", LARGE), start(&rig, &heavy, "Stuck", LARGE)];
+    assert_ends(start(&rig, &rig.client(), "Echo", 60_000), OK);
+}
+
+/// A `RangeStream` handler needs its request until the end.
+#[test]
+fn first_request_of_a_stream_stays_reserved() {
+    let rig = tight();
+    let client = rig.client();
+    let holder = start(&rig, &client, "Ponder", LARGE);
+    let waiting = start(&rig, &client, "Echo", LARGE);
+    assert!(!waiting.is_finished());
+    drop(holder);
+    rig.settle();
+    assert_ends(waiting, OK);
+}
+
+#[test]
+fn stream_releases_each_message() {
+    let rig = tight();
+    let client = rig.client();
+    let outcome = rig.run(async move {
+        let (response, mut stream) = client.begin(post("/test.Service/Chat")).await;
+        let body = [framed(&vec![1; LARGE]), framed(b"small"), framed(&vec![2; LARGE])].concat();
+        futures_lite::future::zip(send(&mut stream, body.into(), true), outcome(response)).await.1
+    });
+    assert_eq!(outcome.messages().iter().map(Bytes::len).collect::<Vec<_>>(), [LARGE, 5, LARGE]);
+}
+
+#[test]
+fn compressed_request_waits_for_its_full_length() {
+    let noise = (0..40_000_u32).map(|n| (n.wrapping_mul(n).wrapping_mul(2_654_435_761) >> 24) as u8);
+    // The first compresses to less than the window, and the second to more.
+    for message in [vec![0; LARGE], noise.chain(vec![0; LARGE - 40_000]).collect()] {
+        let rig = tight();
+        let call = |method: &str| {
+            let (client, body) = (rig.client(), flagged(1, &gzip(&message)));
+            let request = post(&format!("/test.Service/{method}")).header("grpc-encoding", "gzip");
+            let call = rig.executor.spawn(async move { client.request(request, body).await });
+            rig.settle();
+            call
+        };
+        let (holder, waiting) = (call("Stuck"), call("Echo"));
+        assert_eq!(rig.services.started.load(Ordering::SeqCst), 1);
+        drop(holder);
+        rig.settle();
+        assert!(waiting.is_finished() && smol::block_on(waiting).messages() == [message]);
+    }
+}
+
+#[test]
+fn stalled_sender_fails_only_when_others_wait() {
+    let rig = tight();
+    let (response, _stream) = start_partial(&rig, &rig.client(), LARGE / 2);
+    let stalled = rig.executor.spawn(outcome(response));
+    pass_seconds(&rig, 100);
+    assert!(!stalled.is_finished());
+    let waiting = start(&rig, &rig.client(), "Echo", LARGE);
+    pass_seconds(&rig, 1);
+    assert_ends(stalled, OVERLOADED);
+    assert_ends(waiting, OK);
+}
+
+#[test]
+fn slow_sender_keeps_its_reservation_for_a_minute() {
+    let rig = tight();
+    let (response, mut stream) = start_partial(&rig, &rig.client(), 100);
+    let slow = rig.executor.spawn(outcome(response));
+    let waiting = start(&rig, &rig.client(), "Echo", LARGE);
+    for _ in 0..60 {
+        assert!(!slow.is_finished());
+        stream.send_data(vec![7; STREAM_WINDOW].into(), false).unwrap();
+        pass_seconds(&rig, 1);
+    }
+    assert_ends(slow, OVERLOADED);
+    assert_ends(waiting, OK);
+}
+
+#[test]
+fn new_request_overtakes_a_queue_of_stalled_senders() {
+    let rig = tight();
+    let _stalled: Vec<_> = (0..50).map(|_| start_partial(&rig, &rig.client(), 100)).collect();
+    let newest = start(&rig, &rig.client(), "Echo", LARGE);
+    pass_seconds(&rig, 3);
+    assert_ends(newest, OK);
+}
+
+#[test]
+fn request_in_a_stuck_queue_fails_after_a_minute() {
+    let rig = tight();
+    let client = rig.client();
+    let holder = start(&rig, &client, "Stuck", LARGE);
+    let waiting = start(&rig, &client, "Echo", LARGE);
+    pass_seconds(&rig, 59);
+    assert!(!waiting.is_finished());
+    pass_seconds(&rig, 1);
+    assert_ends(waiting, OVERLOADED);
+    assert!(!holder.is_finished(), "a connection that waits for the server has not stalled");
+}
+
+#[test]
+fn waiting_requests_are_bounded() {
+    let rig = Rig::with(Settings { request_memory: 2_000_000, call_memory: 20 * STREAM_WINDOW, ..settings() });
+    let client = rig.client();
+    let _holder = start(&rig, &client, "Stuck", LARGE);
+    let mut calls: Vec<_> = (0..21).map(|_| start(&rig, &client, "Echo", 900_000)).collect();
+    assert_ends(calls.pop().unwrap(), OVERLOADED);
+    assert!(!calls.iter().any(Task::is_finished));
+    assert_ends(start(&rig, &client, "Echo", 10), OK);
+}
+
+/// Each client leaves 1 MiB unread, and 16 MiB beyond the budget make memory scarce.
+#[test]
+fn stalled_readers_are_closed_only_while_memory_is_scarce() {
+    for has_window in [true, false] {
+        let rig = Rig::with(Settings { reply_memory: 1_000_000, ..settings() });
+        let stall = |_| {
+            let mut client = RawClient::new(&rig);
+            if !has_window {
+                client.write(&rig, frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]));
+            }
+            client.call(&rig, "Wait", b"");
+            client.call(&rig, "Huge", b"");
+            client
+        };
+        let closed = || rig.services.dropped.load(Ordering::SeqCst);
+        let _few: Vec<_> = (0..10).map(stall).collect();
+        pass_seconds(&rig, 100);
+        assert_eq!(closed(), 0);
+        let (good, mut reader) = (rig.client(), RawClient::new(&rig));
+        reader.call(&rig, "Big", &[0; 10]);
+        let _more: Vec<_> = (0..10).map(stall).collect();
+        for _ in 0..2 {
+            assert_ends(start(&rig, &good, "Echo", 10), OK);
+            assert!(reader.read(&rig) > 0);
+            pass_seconds(&rig, 1);
+        }
+        assert_eq!(closed(), 20);
+        let rest: usize = std::iter::repeat_with(|| reader.read(&rig)).take_while(|count| *count > 0).sum();
+        assert!(rest > 9 * CHUNK_BYTES, "the slow reader was closed, with {rest} bytes");
+    }
+}
+
+#[test]
+fn unfinished_input_is_closed_while_memory_is_scarce() {
+    let rig = Rig::with(Settings { request_memory: 100_000, ..settings() });
+    let stall = |n: usize| {
+        let mut client = RawClient::new(&rig);
+        client.call(&rig, "Wait", b"");
+        if n.is_multiple_of(2) {
+            client.write(&rig, [frame(1, 0, 3, &[0; 15_000]), frame(9, 0, 3, &[0; 15_000])].concat());
+        } else {
+            for _ in 0..2 {
+                let stream = client.next;
+                let headers = client.headers("server", "Echo");
+                client.write(&rig, [headers, frame(0, 0, stream, &framed(&[0; 16_000])[..15_000])].concat());
+            }
+        }
+        client
+    };
+    let _stalled: Vec<_> = (0..150).map(stall).collect();
+    assert_ends(start(&rig, &rig.client(), "Echo", 15_000), OK);
+    assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 0);
+    pass_seconds(&rig, 2);
+    assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 150);
+}
+
+#[test]
+fn flood_limits_recover() {
+    let rig = Rig::new();
+    let mut client = RawClient::new(&rig);
+    client.call(&rig, "Stuck", b"");
+    let headers = client.headers("server", "Wait");
+    client.write(&rig, headers);
+    let noise = [frame(0, 0, 3, &[]), frame(4, 0, 0, &[0, 4, 0, 1, 0, 0]), frame(4, 0, 0, &[0, 4, 0, 2, 0, 0])].concat();
+    for _ in 0..100 {
+        client.write(&rig, noise.repeat(5));
+        pass_seconds(&rig, 1);
+    }
+    assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 0);
+    client.write(&rig, noise.repeat(60));
+    assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 2);
+}
