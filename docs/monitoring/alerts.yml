@@ -47,6 +47,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses writes"
+      - alert: BrambleRejectsRequests
+        expr: increase(bramble_rejected_requests_total{job=~"bramble.*"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects requests with \"too many requests\": {{ $labels.reason }}"
+          description: "The log names the cause and the remedy."
+      - alert: BrambleEvictsConnections
+        expr: increase(bramble_evicted_connections_total{job=~"bramble.*"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} closes client connections to free memory: {{ $labels.reason }}"
+          description: "The log names the cause and the remedy."
       - alert: BrambleBackupFailing
         expr: bramble_backup_failing{job=~"bramble.*"} == 1
         for: 15m

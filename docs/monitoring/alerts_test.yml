@@ -113,3 +113,27 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1, file: a.crt}
             exp_annotations: {summary: "a.crt on pi1 expires within 30 days"}
+  - interval: 1m
+    input_series:
+      - {series: 'bramble_rejected_requests_total{job="bramble-etcd", instance="pi1", reason="open_calls"}', values: "0x5 8x30"}
+      - {series: 'bramble_rejected_requests_total{job="bramble-etcd", instance="pi1", reason="locks"}', values: "0x36"}
+      - {series: 'bramble_evicted_connections_total{job="bramble-etcd", instance="pi1", reason="stalled"}', values: "0x5 1x30"}
+      - {series: 'bramble_evicted_connections_total{job="bramble-etcd", instance="pi2", reason="stalled"}', values: "3x36"}
+    alert_rule_test:
+      - alertname: BrambleRejectsRequests
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1, reason: open_calls}
+            exp_annotations:
+              summary: 'pi1 rejects requests with "too many requests": open_calls'
+              description: "The log names the cause and the remedy."
+      - alertname: BrambleRejectsRequests
+        eval_time: 30m
+        exp_alerts: []
+      - alertname: BrambleEvictsConnections
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1, reason: stalled}
+            exp_annotations:
+              summary: "pi1 closes client connections to free memory: stalled"
+              description: "The log names the cause and the remedy."
