@@ -23,6 +23,7 @@ use crate::migrate;
 use crate::net::BoxFuture;
 use crate::net::poller::Poller;
 use crate::net::reach;
+use crate::net::resolver::Resolver;
 use crate::net::timers::{SystemTimers, Timers};
 use crate::net::tls::{TlsAcceptor, monitor_expiry, with_auto_certificate};
 use crate::rpc::conn::{ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, Settings, raise_file_limit};
@@ -134,6 +135,8 @@ fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcce
     let work = move || {
         let started = migrate::prepare_data_dir(&owned_config).and_then(|()| {
             Server::start_linked(&owned_config, host, Arc::new(Metered), &transport_context, |own, links| {
+                // The data directory is locked by now.
+                Resolver::global().persist_in(&owned_config.data_dir.join("member"));
                 acceptor.open(own, links)
             })
         });

@@ -22,7 +22,7 @@ use super::{Failure, Options, Unary, timeout_after};
 use crate::grpc::Code;
 use crate::grpc::frame::PREFIX;
 use crate::http2::{self, Event, Field, Reason};
-use crate::net::reach::{connect, resolve};
+use crate::net::reach::{connect, resolve_within};
 use crate::net::stream::Stream;
 use crate::net::tls::{Role, client_config, explain};
 use crate::pb::etcdserverpb::AuthenticateRequest;
@@ -83,8 +83,9 @@ impl Connection {
         };
         let mut io = match &endpoint.address {
             Address::Tcp(address) => {
-                let found = resolve(address).await.map_err(lost)?;
                 let time = if options.dial_timeout.is_zero() { DEFAULT_DIAL_TIMEOUT } else { options.dial_timeout };
+                // A slower lookup continues for the next attempt. Giving up before the dial timeout lets the error name DNS.
+                let found = resolve_within(address, time - time / 4).await.map_err(lost)?;
                 let socket = connect(&found, time).await.map_err(lost)?;
                 // `TCP_NODELAY` is only an optimisation, so a failure is ignored.
                 let _ = socket.set_nodelay(true);
