@@ -257,7 +257,9 @@ impl Wal {
                 self.clean = false;
                 self.last = last;
                 self.hard_state = hard_state.unwrap_or(self.hard_state);
-                appended.bytes += self.pad_after_term_jump(term)?;
+                if page_loss::is_term_jump(term, self.hard_state.term) {
+                    appended.bytes += self.pad()?;
+                }
             }
             Err(AppendError::Full) => {}
             Err(AppendError::Fault(_)) => self.failed = true,

@@ -152,7 +152,7 @@ impl Wal {
             recover::bypass_cache_if_paged(disk, dir, &listing)?;
         }
         let last_exit = marker.as_ref().map(|marker| marker.last_exit()).transpose()?;
-        let Replayed { recovery, current, last_run, wipe_to, missing_header, restart, closed, unsealed, clean } =
+        let Replayed { recovery, current, last_run, wipe_to, needs_padding, missing_header, restart, closed, unsealed, clean } =
             recover::replay(disk, dir, &listing, Wanted { checkpoint, last_exit })?;
         if let Some(marker) = marker {
             marker.record(if recovery.is_tail_suspect { Phase::Recovering } else { Phase::Running })?;
@@ -164,6 +164,9 @@ impl Wal {
         missing_header.into_iter().try_for_each(|at| wal.restore_header(at))?;
         if !(recovery.is_tail_suspect && wal.leave_suspect_segment(restart)?) {
             wal.make_durable(last_run, wipe_to)?;
+            if needs_padding {
+                wal.pad()?;
+            }
         }
         wal.seal()?;
         wal.release(checkpoint.kept);

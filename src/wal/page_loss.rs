@@ -33,6 +33,11 @@ pub(crate) const MAX_LOST_TERMS: u64 = 1000;
 /// The largest rise of the term that is not followed by padding.
 const MAX_UNPADDED_TERM_STEP: u64 = 16;
 
+/// Whether a frame that changes the term like this must be followed by padding.
+pub(super) fn is_term_jump(from: Term, to: Term) -> bool {
+    to.0.saturating_sub(from.0) > MAX_UNPADDED_TERM_STEP
+}
+
 impl Wal {
     /// Like [`Wal::append`], but on a full disk it may use the page that separates the frames from the
     /// trailer. The segment then stays unsealed. A member must start, because only then can it free space.
@@ -47,25 +52,25 @@ impl Wal {
     }
 
     /// Appends a page of padding, so that a power cut cannot destroy the frames before it. Does
-    /// nothing if the format needs no padding, or the disk has no space for it.
-    pub(crate) fn pad(&mut self) -> Result<Appended, Fault> {
+    /// nothing if the format needs no padding, or the disk has no space for it. Returns the bytes added.
+    pub(crate) fn pad(&mut self) -> Result<u64, Fault> {
         let header = &self.current.header;
         if header.page_bytes > 0 || !header.has_trailer() {
-            return Ok(Appended::default());
+            return Ok(0);
         }
-        match self.append_frame(SyncMode::Immediate, Payload::padding(self.hard_state, FLASH_PAGE)) {
-            Ok(appended) => Ok(appended),
-            Err(AppendError::Full) => Ok(Appended::default()),
-            Err(AppendError::Fault(fault)) => {
-                self.failed = true;
-                Err(fault)
+        let mut total = 0;
+        // Recovery rewrites the last run, so a short frame follows the page.
+        for bytes in [FLASH_PAGE, 0] {
+            match self.append_frame(SyncMode::Immediate, Payload::padding(self.hard_state, bytes)) {
+                Ok(appended) => (total, self.clean) = (total + appended.bytes, false),
+                Err(AppendError::Full) => break,
+                Err(AppendError::Fault(fault)) => {
+                    self.failed = true;
+                    return Err(fault);
+                }
             }
         }
-    }
-
-    /// Pads the WAL if the last append raised the term far above `before`. Returns the bytes added.
-    pub(super) fn pad_after_term_jump(&mut self, before: Term) -> Result<u64, Fault> {
-        if self.hard_state.term.0 - before.0 > MAX_UNPADDED_TERM_STEP { Ok(self.pad()?.bytes) } else { Ok(0) }
+        Ok(total)
     }
 
     /// Continues in a new segment, without writing near the current one's frames. Returns false if

@@ -18,8 +18,9 @@ use crate::raft::{Entry, HardState, Index, LogId};
 
 use super::boot::LastExit;
 use super::frame::Kind;
+use super::page_loss::is_term_jump;
 use super::record::{self, InRun, Record};
-use super::segment::{Header, Name, SECTOR, Segment};
+use super::segment::{FLASH_PAGE, Header, Name, SECTOR, Segment};
 use super::spare::{Closed, Spare};
 use super::tail::{Frame, Tail, Window};
 use super::{Checkpointed, Identity, MAX_LOST_ENTRIES, Recovered, Recovery};
@@ -99,6 +100,8 @@ pub(super) struct Replayed {
     pub last_run: Option<u64>,
     /// Frames of the truncated run may remain between the last accepted frame and this offset.
     pub wipe_to: u64,
+    /// Whether a crash interrupted the padding after a jump of the term.
+    pub needs_padding: bool,
     /// Offset at which the current segment lacks its header or the header's copy.
     pub missing_header: Option<u64>,
     /// Whether the WAL has lost entries that the checkpoint covers, and must restart after them.
@@ -140,7 +143,7 @@ pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wan
         unsealed = (!end.sealed).then_some(segment);
     }
 
-    let End { last_run, sealed } = log.read(&mut current)?;
+    let End { last_run, sealed, term_jump } = log.read(&mut current)?;
     if sealed {
         return Err(missing_successor(&current));
     }
@@ -151,6 +154,7 @@ pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wan
         HeaderAt::Start => lacks_copy(&current).then(|| current.header.trailer_at()),
         HeaderAt::Trailer => Some(0),
     };
+    let needs_padding = term_jump.zip(last_run).is_some_and(|(jump, run)| run < jump + FLASH_PAGE as u64);
     let clean = log.clean && !torn;
     let base = log.base.filter(|base| base.index > kept);
     let log = Recovered {
@@ -162,7 +166,7 @@ pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wan
         may_have_lost: if clean { 0 } else { current.header.max_unsynced },
     };
     let recovery = Recovery { log, base, is_tail_suspect };
-    Ok(Replayed { recovery, current, last_run, wipe_to, missing_header, restart, closed, unsealed, clean })
+    Ok(Replayed { recovery, current, last_run, wipe_to, needs_padding, missing_header, restart, closed, unsealed, clean })
 }
 
 /// Whether acknowledged frames may be missing from the end of the newest segment.
@@ -297,6 +301,8 @@ struct End {
     /// Offset of the run that contains the last frame.
     last_run: Option<u64>,
     sealed: bool,
+    /// The end of the last frame that made the term jump.
+    term_jump: Option<u64>,
 }
 
 /// The Raft log as reconstructed so far.
@@ -339,17 +345,17 @@ impl Log {
     fn read(&mut self, segment: &mut Segment) -> Result<End, Fault> {
         let Segment { header, path, file, end, chain } = segment;
         let mut window = Window::new(&**file, header);
-        let mut last_run = None;
+        let (mut last_run, mut term_jump) = (None, None);
         let mut run = (*end, *chain);
         loop {
             let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
             let Some((offset, Frame { header: frame, crc, payload, end: frame_end })) = next else {
                 let sealed = window.is_trailer_sealed().map_err(|error| Fault::unreadable(path, &error))?;
-                return Ok(End { last_run, sealed });
+                return Ok(End { last_run, sealed, term_jump });
             };
             let corrupt = |what: &str| Fault::corrupt_at(path.clone(), offset, what, REMEDY);
             if frame.kind == Kind::Seal {
-                return Ok(End { last_run, sealed: true });
+                return Ok(End { last_run, sealed: true, term_jump });
             }
             let mut records = record::decode(payload).peekable();
             match records.next_if(|record| matches!(record, Ok(Record::InRun(_)))) {
@@ -359,11 +365,15 @@ impl Log {
                 None => run = (offset, *chain),
             }
             self.clean = false;
+            let term = self.hard_state.term;
             for record in records {
                 record.and_then(|record| self.add(record)).map_err(corrupt)?;
             }
             if self.hard_state.commit > self.last.index {
                 return Err(corrupt("the commit index is beyond the log's end"));
+            }
+            if is_term_jump(term, self.hard_state.term) {
+                term_jump = Some(frame_end);
             }
             last_run = Some(run.0);
             *end = frame_end;

@@ -55,10 +55,13 @@ fn recover(rig: &Rig, random: &SimRandom) -> Server {
 fn must_relist(handle: &Handle, start_revision: i64) -> bool {
     let mut stream = handle.open_watch_stream();
     stream.create(&NewWatch { key: "counter".into(), start_revision, ..NewWatch::default() });
-    while let Some(catch_up) = stream.catch_up() {
+    loop {
+        if std::iter::from_fn(|| stream.pop()).any(|delivery| matches!(delivery, Delivery::Compacted { .. })) {
+            return true;
+        }
+        let Some(catch_up) = stream.catch_up() else { return false };
         stream.finish_catch_up(catch_up.read()).unwrap();
     }
-    std::iter::from_fn(|| stream.pop()).any(|delivery| matches!(delivery, Delivery::Compacted { .. }))
 }
 
 #[test]
