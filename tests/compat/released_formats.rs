@@ -72,6 +72,28 @@ fn write_fixtures() {
     }
 }
 
+/// WAL format 3 with 16 KiB pages, and a boot marker.
+const PAGED_FIXTURE: &str = "paged-64bit-wal3-killed";
+
+#[test]
+#[cfg(target_pointer_width = "64")]
+fn data_directory_with_isolated_pages_opens_intact() {
+    let mut server = Server::builder().prepare();
+    fixtures::unpack(PAGED_FIXTURE, server.data_dir());
+    server.restart();
+    assert_eq!(describe(&server.client()), fixtures::expected(PAGED_FIXTURE));
+}
+
+#[test]
+#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
+fn write_paged_fixture() {
+    let mut server = Server::builder().flag("--wal-page-size=16384").start();
+    populate(&server.client());
+    fixtures::set_expected(PAGED_FIXTURE, &describe(&server.client()));
+    server.kill();
+    fixtures::pack(PAGED_FIXTURE, server.data_dir());
+}
+
 /// Checkpoint format 2, with the user `early`. The user `late` and a denied put are only in the WAL.
 const AUTH_FIXTURE: &str = "auth-64bit-checkpoint2";
 

@@ -2,5 +2,6 @@
 
 mod crash;
 pub mod linearizability;
+mod page_loss;
 mod power_cut;
 mod syncs;

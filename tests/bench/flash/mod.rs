@@ -33,6 +33,9 @@ const RELAXED: [&str; 2] = [
     "--relaxed-leases",
 ];
 
+/// The flag that gives each sync its own flash page.
+const PAGED: &str = "--wal-page-size=16384";
+
 /// A server on its own device. The fields are in drop order.
 struct Instance {
     server: Server,
@@ -196,13 +199,21 @@ fn unloaded(length: Duration) -> Unloaded {
     Unloaded { fresh_bytes, memory, written }
 }
 
+/// Measures an idle Kubernetes on Bramble with additional flags.
+fn idle_kubernetes_with(flags: &[&str], nodes: usize, length: Duration) -> Wear {
+    let mut instance = Instance::start(under_test(), |builder| flags.iter().fold(builder.kubeadm(), |all, flag| all.flag(*flag)));
+    instance.warm_up();
+    idle::fill(&instance.server, nodes);
+    instance.measure(|server| idle::play(server, nodes, length))
+}
+
 /// Runs the `flash` benchmark.
 pub fn run() -> Missed {
     let length = minutes();
     let nodes = env_number("NODES").unwrap_or(0);
     let mut report = Report::new(&result_name("flash"), &disk());
     report.note(&format!("MINUTES={} NODES={nodes}", length.as_secs_f64() / 60.0));
-    let (puts, kubernetes, relaxed, unloaded) = std::thread::scope(|scope| {
+    let (puts, kubernetes, [relaxed, paged, both, paged_puts], unloaded) = std::thread::scope(|scope| {
         let puts = scope.spawn(|| {
             let mut pair = Pair::start(|builder| builder);
             pair.warm_up();
@@ -214,17 +225,17 @@ pub fn run() -> Missed {
             pair.each(|instance| idle::fill(&instance.server, nodes));
             pair.measure_together(|server| idle::play(server, nodes, length))
         });
-        let relaxed = scope.spawn(|| {
-            let mut instance = Instance::start(under_test(), |builder| {
-                RELAXED.iter().fold(builder.kubeadm(), |builder, flag| builder.flag(*flag))
-            });
+        let relaxed = scope.spawn(|| idle_kubernetes_with(&RELAXED, nodes, length));
+        let paged = scope.spawn(|| idle_kubernetes_with(&[PAGED], nodes, length));
+        let both = scope.spawn(|| idle_kubernetes_with(&[RELAXED[0], RELAXED[1], PAGED], nodes, length));
+        let paged_puts = scope.spawn(|| {
+            let mut instance = Instance::start(under_test(), |builder| builder.flag(PAGED));
             instance.warm_up();
-            idle::fill(&instance.server, nodes);
-            instance.measure(|server| idle::play(server, nodes, length))
+            instance.measure(|server| loads::slow_puts(server, length))
         });
         let unloaded = unloaded(length);
-        let relaxed = relaxed.join().expect("idle Kubernetes with relaxed durability");
-        (puts.join().expect("slow puts"), kubernetes.join().expect("idle Kubernetes"), relaxed, unloaded)
+        let variants = [relaxed, paged, both, paged_puts].map(|load| load.join().expect("a load with other flags"));
+        (puts.join().expect("slow puts"), kubernetes.join().expect("idle Kubernetes"), variants, unloaded)
     });
     let mut pair = Pair::start(|builder| builder);
     let many = {
@@ -235,6 +246,9 @@ pub fn run() -> Missed {
     report.row("1 KiB put, 20 a second: kB to the device per put", puts.map(Wear::kb_per_request), Some(4.5));
     report.row("  write requests per put", puts.map(Wear::writes_per_request), None);
     report.row("  flushes per put", puts.map(Wear::flushes_per_request), None);
+    let paged_puts = Pair { ours: paged_puts, etcd: puts.etcd.clone() };
+    report.row("  with --wal-page-size: kB to the device per put", paged_puts.map(Wear::kb_per_request), None);
+    report.row("  write requests per put", paged_puts.map(Wear::writes_per_request), None);
     report.row("1 KiB put, 1000 clients: kB to the device per put", many.map(Wear::kb_per_request), Some(2.2));
     report.row("  write requests per put", many.map(Wear::writes_per_request), None);
     report.row("  flushes per put", many.map(Wear::flushes_per_request), None);
@@ -244,6 +258,11 @@ pub fn run() -> Missed {
     report.row("  with relaxed durability: GB to the device a day", relaxed.map(Wear::gb_per_day), Some(0.1));
     report.row("  flushes a minute", relaxed.map(Wear::flushes_per_minute), None);
     report.note(&format!("with relaxed durability, GB a day by writer: {}", relaxed.ours.by_writer()));
+    for (title, wear) in [("--wal-page-size", paged), ("both", both)] {
+        let wear = Pair { ours: wear, etcd: kubernetes.etcd.clone() };
+        report.row(&format!("  with {title}: GB to the device a day"), wear.map(Wear::gb_per_day), None);
+        report.row("  flushes a minute", wear.map(Wear::flushes_per_minute), None);
+    }
     report.row("no request at all: kB to the device", Pair::map(&unloaded.written, |bytes| bytes / 1e3), Some(0.0));
     report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(9.0));
     report.row("fresh data directory, MB on disk", unloaded.fresh_bytes.map(|bytes| bytes / 1e6), Some(10.0));

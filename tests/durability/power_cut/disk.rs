@@ -29,6 +29,7 @@ pub enum Kind {
     UnfinishedSpare,
     Checkpoint,
     TemporaryCheckpoint,
+    BootMarker,
     Directory,
     Other,
 }
@@ -41,6 +42,7 @@ impl Kind {
             "tmp" => Kind::UnfinishedSpare,
             "db" => Kind::Checkpoint,
             "new" | "compact" => Kind::TemporaryCheckpoint,
+            "boot" => Kind::BootMarker,
             _ => Kind::Other,
         }
     }
@@ -279,6 +281,14 @@ impl State {
     }
 
     fn lose_power(&mut self) {
+        // The boot id stays the same, so the server does not notice these power cuts and must keep its
+        // whole history. A torn boot marker would give one away.
+        let markers: Vec<Node> = self.inodes.keys().copied().filter(|node| self.kind(*node) == Kind::BootMarker).collect();
+        for node in markers {
+            if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
+                content.sync();
+            }
+        }
         let mut random = self.random.fork();
         self.lose_names(&mut random);
         let junk = self.junk();

@@ -148,7 +148,8 @@ fn corrupt_wal_is_reported_but_torn_tail_is_not() {
     fs::rename(&aside, &segment).unwrap();
     // Append a torn frame after the last one.
     let mut bytes = fs::read(&segment).unwrap();
-    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap().next_multiple_of(512);
+    let before_trailer = &bytes[..bytes.len() - 512];
+    let end = before_trailer.iter().rposition(|byte| *byte != 0).unwrap().next_multiple_of(512);
     let frame = bytes[512..600].to_vec();
     bytes[end..end + 88].copy_from_slice(&frame);
     fs::write(&segment, bytes).unwrap();

@@ -1,0 +1,117 @@
+//! A destroyed flash page at the end of a real member's WAL.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bramble::pb::etcdserverpb::WatchCreateRequest;
+
+use crate::support::cluster::members::Cluster;
+use crate::support::random::Random;
+use crate::support::requests::{Revision, Watch, everything, put, watch_prefix};
+use crate::support::{Server, http, skipped};
+
+const PAGE: usize = 16 << 10;
+const SKIPPED: i64 = 1_000_000;
+const WARNING: &str = "may have destroyed the last acknowledged writes";
+
+fn segment(data_dir: &Path) -> PathBuf {
+    data_dir.join("member/wal/0000000000000001.wal")
+}
+
+/// Overwrites the page in which the last frame starts.
+fn destroy_last_page(data_dir: &Path, mut byte: impl FnMut() -> u8) {
+    let mut bytes = fs::read(segment(data_dir)).unwrap();
+    let last_frame = bytes.chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap() * 512;
+    bytes[last_frame / PAGE * PAGE..][..PAGE].fill_with(&mut byte);
+    fs::write(segment(data_dir), bytes).unwrap();
+}
+
+/// Makes it look as if the machine had rebooted since the member was killed.
+fn change_boot_id(data_dir: &Path) {
+    let path = data_dir.join("member/boot");
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[12] ^= 1;
+    let crc = crc32c::crc32c(&bytes[..28]);
+    bytes[28..].copy_from_slice(&crc.to_le_bytes());
+    fs::write(path, bytes).unwrap();
+}
+
+/// Makes 90 puts, which end at revision 91, and kills the server.
+fn killed_after_puts(flag: &str) -> Server {
+    let mut server = Server::builder().flag(flag).start();
+    let client = server.client();
+    (0..90).for_each(|n| drop(client.call(&put(format!("key{n:02}"), "value"))));
+    server.kill();
+    server
+}
+
+#[track_caller]
+fn assert_reports_loss(server: &mut Server) {
+    server.restart();
+    let found = server.client().call(&everything());
+    assert!(found.count < 90, "nothing was destroyed");
+    assert_eq!(found.revision(), found.count + 1 + SKIPPED);
+    assert!(server.log_once_ready().contains(WARNING));
+    assert!(http::get(server, "/metrics").body.contains("\nbramble_wal_tail_suspect 1\n"));
+    // The second watcher has seen every lost revision.
+    for start_revision in [found.count + 2, 92] {
+        let mut watch = Watch::open(&server.client());
+        watch.create(WatchCreateRequest { start_revision, ..watch_prefix("key") });
+        assert_eq!(watch.recv().compact_revision, found.revision());
+    }
+    server.kill();
+    server.restart();
+    assert_eq!(server.client().call(&put("new", "")).revision(), found.revision() + 1, "a kill skips nothing more");
+}
+
+#[test]
+fn page_destroyed_after_a_kill_is_reported() {
+    let mut random = Random::from_seed(1);
+    for is_noise in [true, false] {
+        let mut server = killed_after_puts("--wal-page-size=0");
+        if rustix::fs::getxattr(segment(server.data_dir()), "user.bramble", &mut [0; 16][..]).is_err() {
+            return skipped("this file system does not record how far the WAL is synced");
+        }
+        destroy_last_page(server.data_dir(), || if is_noise { random.next().to_le_bytes()[0] } else { 0 });
+        assert_reports_loss(&mut server);
+    }
+}
+
+#[test]
+fn page_destroyed_by_a_power_cut_is_reported() {
+    let mut server = killed_after_puts("--wal-page-size=0");
+    destroy_last_page(server.data_dir(), || 0);
+    // The attribute is never synced, and may not exist.
+    let _ = rustix::fs::removexattr(segment(server.data_dir()), "user.bramble");
+    change_boot_id(server.data_dir());
+    assert_reports_loss(&mut server);
+}
+
+#[test]
+fn kill_skips_nothing_and_neither_does_a_power_cut_with_a_page_size() {
+    for (flag, is_power_cut) in [("--wal-page-size=0", false), ("--wal-page-size=16384", true)] {
+        let mut server = killed_after_puts(flag);
+        if is_power_cut {
+            change_boot_id(server.data_dir());
+        }
+        server.restart();
+        let found = server.client().call(&everything());
+        assert_eq!((found.count, found.revision()), (90, 91), "{flag}");
+        assert!(!server.log_once_ready().contains(WARNING), "{flag}");
+    }
+}
+
+#[test]
+fn cluster_member_catches_up_after_losing_acknowledged_entries() {
+    let mut cluster = Cluster::start(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    (0..60).for_each(|n| drop(cluster.call_with_retry(leader, &put(format!("key{n}"), "value"))));
+    let revision = cluster.wait_converged();
+    cluster.kill(follower);
+    destroy_last_page(cluster.server(follower).data_dir(), || 0xff);
+    change_boot_id(cluster.server(follower).data_dir());
+    cluster.spawn(follower);
+    cluster.wait_ready();
+    assert_eq!(cluster.wait_converged(), revision);
+    assert!(cluster.server(follower).log().contains("term raised"));
+}
