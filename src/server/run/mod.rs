@@ -316,7 +316,11 @@ impl EventLoop {
         // Backpressure: while checkpoints are behind, drop appends to bound memory; the leader resends
         // them. Empty appends are dropped too, or the leader would continue at full speed.
         let is_throttled = matches!(&message.body, Body::Append { .. }) && self.shared.admission.is_backlogged();
-        if is_throttled || self.presence.withholds_vote(&message.body) { Ok(()) } else { self.core.step(Event::Recv(message)) }
+        if is_throttled || self.presence.withholds_vote(&message, &self.core) {
+            Ok(())
+        } else {
+            self.core.step(Event::Recv(message))
+        }
     }
 
     fn on_peer_down(&mut self, member: MemberId) -> Result<(), Fault> {

@@ -1,6 +1,7 @@
 //! This member's own standing in the cluster: publishing its attributes, becoming ready, guarding
 //! against a lost disk, and exiting after its removal.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use super::leadership::LeaderState;
 use super::settings::Settings;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::{ClusterVersionSetRequest, MemberAttrSetRequest, MemberAttributes};
-use crate::raft::{Body, Core, MemberId};
+use crate::raft::{Body, Core, MemberId, Message, Term};
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
 
@@ -33,28 +34,67 @@ pub(super) struct Presence {
     on_ready: Option<Box<dyn FnOnce() + Send>>,
     /// When to exit, if this member has been removed.
     exit_at: Option<Duration>,
-    /// Vote requests are ignored before this time.
-    votes_from: Duration,
+    vote_pause: Option<VotePause>,
+}
+
+/// The period after a first start in which a vote from before the loss of a disk may still count.
+struct VotePause {
+    until: Duration,
+    /// For each member, the latest term in which it may have won or may yet win with such a vote, as its
+    /// messages show.
+    last_terms: BTreeMap<MemberId, Term>,
+}
+
+impl VotePause {
+    /// Records what `message` shows about its sender's campaigns. Returns whether it requests a vote.
+    fn observe(&mut self, message: &Message) -> bool {
+        let is_request = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
+        let last_term = match message.body {
+            // A leader's next campaign starts after this member did.
+            Body::Append { .. } | Body::Heartbeat { .. } => message.term,
+            // So does a pre-candidate's.
+            Body::PreVote { .. } => Term(message.term.0.saturating_sub(1)),
+            _ => return is_request,
+        };
+        let known = self.last_terms.entry(message.from).or_default();
+        *known = last_term.max(*known);
+        is_request
+    }
+
+    /// Whether no other voter can use an old vote in `term`.
+    fn is_safe(&self, term: Term, core: &Core) -> bool {
+        let mut others = core.conf().voters.iter().filter(|voter| **voter != core.id());
+        others.all(|voter| self.last_terms.get(voter).is_some_and(|last| *last < term))
+    }
 }
 
 impl Presence {
     pub fn new(shared: Arc<Shared>, settings: &Settings, now: Duration, on_ready: Box<dyn FnOnce() + Send>) -> Presence {
         let election_timeout = settings.election_timeout;
-        let pause = if settings.may_have_voted { election_timeout * CAMPAIGN_TIMEOUTS } else { Duration::ZERO };
+        let pause = || VotePause { until: now + election_timeout * CAMPAIGN_TIMEOUTS, last_terms: BTreeMap::new() };
         Presence {
             shared,
             election_timeout,
             published_at: None,
             on_ready: Some(on_ready),
             exit_at: None,
-            votes_from: now + pause,
+            vote_pause: settings.may_have_voted.then(pause),
         }
     }
 
-    /// Whether `body` is a vote request that must be ignored. A member that lost its disk may already
+    /// Whether `message` is a vote request that must be ignored. A member that lost its disk may already
     /// have voted in the same term, and a second vote could elect two leaders (Raft paper §5.2).
-    pub fn withholds_vote(&self, body: &Body) -> bool {
-        matches!(body, Body::PreVote { .. } | Body::Vote { .. }) && self.shared.host.clock.now() < self.votes_from
+    ///
+    /// The pause ends early if every other voter has shown that it holds no such vote for that term.
+    /// Otherwise a new cluster could not replace its first leader for three election timeouts.
+    pub fn withholds_vote(&mut self, message: &Message, core: &Core) -> bool {
+        let Some(pause) = &mut self.vote_pause else { return false };
+        if self.shared.host.clock.now() >= pause.until {
+            self.vote_pause = None;
+            return false;
+        }
+        // A ready member has applied an entry that it proposed, so it knows the current voters.
+        pause.observe(message) && !(self.on_ready.is_none() && pause.is_safe(message.term, core))
     }
 
     /// Checks the sender of a Raft message to a single-member cluster.

@@ -5,11 +5,20 @@ use super::timing::Timing;
 use super::world::{ADMIN, MILLI, SECOND, SimEvent, World};
 
 impl World {
-    /// A cluster without faults or clients that has a leader.
+    /// A new cluster without faults or clients that has a leader. Its members that started after the first
+    /// still withhold some votes.
     fn calm(seed: u64, members: u64, mix: &'static [Timing]) -> World {
         let mut world = World::idle(seed, members, mix);
         world.wait_until(30 * SECOND, |world| !world.leaders().is_empty());
         world.pass(2 * SECOND);
+        world
+    }
+
+    /// A cluster with default timeouts that can fail over at full speed. With more than three members, that
+    /// needs the end of the pause in voting.
+    fn settled_with(seed: u64, members: u64) -> World {
+        let mut world = World::calm(seed, members, &[Timing::Default]);
+        world.pass(if members > 3 { 15 * SECOND } else { 0 });
         world
     }
 
@@ -77,7 +86,7 @@ impl World {
 #[test]
 fn silent_leader_is_replaced_within_800_ms() {
     for seed in 1..=8 {
-        let mut world = World::calm(seed, if seed % 4 == 0 { 5 } else { 3 }, &[Timing::Default]);
+        let mut world = World::settled_with(seed, if seed % 4 == 0 { 5 } else { 3 });
         world.pass(seed * 37 * MILLI);
         let (leader, follower) = (world.leader(), world.followers()[seed as usize % 2]);
         world.put(follower);
@@ -93,7 +102,7 @@ fn silent_leader_is_replaced_within_800_ms() {
 #[test]
 fn killed_leader_is_replaced_at_once() {
     for seed in 1..=4 {
-        let mut world = World::calm(seed, if seed == 4 { 5 } else { 3 }, &[Timing::Default]);
+        let mut world = World::settled_with(seed, if seed == 4 { 5 } else { 3 });
         let (leader, follower) = (world.leader(), world.followers()[0]);
         world.end(leader, false);
         let took = world.put(follower);
@@ -152,7 +161,7 @@ fn stalls_starvation_and_jitter_cause_no_election() {
 #[test]
 fn one_election_suffices_when_each_sync_takes_two_seconds() {
     for seed in 1..=6 {
-        let mut world = World::calm(seed, if seed % 3 == 0 { 5 } else { 3 }, &[Timing::Default]);
+        let mut world = World::settled_with(seed, if seed % 3 == 0 { 5 } else { 3 });
         let (leader, follower, term) = (world.leader(), world.followers()[0], world.highest_term());
         world.plan.sync_time = 2 * SECOND;
         world.pause(leader, 60 * SECOND);
@@ -197,6 +206,7 @@ fn follower_of_the_first_release_only_delays_the_election() {
     let mut world = World::calm(1, 3, &[Timing::Default]);
     let (leader, followers) = (world.leader(), world.followers());
     world.restart_with(followers[0], Timing::FirstRelease);
+    world.pass(15 * SECOND);
     world.pause(leader, 60 * SECOND);
     assert!(world.put(followers[1]) < 7 * SECOND);
 }
