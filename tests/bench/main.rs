@@ -11,6 +11,7 @@ mod background;
 mod backup;
 mod cluster;
 mod costs;
+mod failover;
 mod flash;
 mod footprint;
 mod gateway;
@@ -41,6 +42,11 @@ type Benchmark = (&'static str, fn() -> Missed, &'static str);
 const BENCHMARKS: &[Benchmark] = &[
     ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
     ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),
+    (
+        "failover",
+        failover::run,
+        "Write pause after losing the leader; elections under stress; needs root (LOADS, ROUNDS, MINUTES)",
+    ),
     ("auth", auth::run, "Rates of authenticated puts and ranges beside unauthenticated ones (LOADS, ROUNDS, TOTAL)"),
     ("gateway", gateway::run, "Rates of JSON puts and ranges over HTTP/1.1 (LOADS, ROUNDS, TOTAL)"),
     ("growth", growth::run, "Costs by value size and by number of clients, keys and watchers (LOADS, ROUNDS)"),

@@ -44,6 +44,28 @@ fn members_upgrade_one_at_a_time() {
     record.check("cluster-upgrade");
 }
 
+/// Only upgraded members fail over early, and only they may send a forwarded proposal again.
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn silent_leaders_are_replaced_during_an_upgrade_with_default_timeouts() {
+    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::free()), released(), &[]);
+    let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(2), |cluster, load, _| {
+        // The silent leader is upgraded with released followers, released with upgraded ones, and upgraded like them.
+        for (member, leader) in [(0, 0), (1, 2), (2, 1)] {
+            cluster.terminate(member);
+            cluster.set_binary(member, under_test());
+            load.settle(cluster);
+            cluster.move_leader(leader);
+            load.wait_for(OPERATIONS);
+            cluster.pause(leader);
+            assert_ne!(cluster.leader(), leader);
+            load.settle(cluster);
+            load.wait_for(OPERATIONS);
+        }
+    });
+    record.check("cluster-upgrade-failover");
+}
+
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn auth_waits_until_even_the_learners_are_upgraded() {

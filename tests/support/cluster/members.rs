@@ -109,21 +109,39 @@ impl Cluster {
         Cluster::on(self.proxy.clone(), self.first + MAX_MEMBERS, &addresses, binary, flags)
     }
 
+    /// Like [`Cluster::at`], without timing flags. The first members get `data_dirs`.
+    pub fn with_default_timeouts(addresses: &[Address], binary: PathBuf, data_dirs: &[PathBuf]) -> Cluster {
+        let proxy = Arc::new(Proxy::new(Random::from_seed(addresses.len() as u64)));
+        let mut cluster = Cluster::prepared(proxy, 0, addresses, binary, Vec::new());
+        for (member, dir) in data_dirs.iter().enumerate() {
+            cluster.add_flag(member, &format!("--data-dir={}", dir.display()));
+        }
+        cluster.bootstrap()
+    }
+
     fn on(proxy: Arc<Proxy>, first: Id, addresses: &[Address], binary: PathBuf, flags: &[&str]) -> Cluster {
-        let size = addresses.len();
         let flags = TIMING.iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
+        Cluster::prepared(proxy, first, addresses, binary, flags).bootstrap()
+    }
+
+    fn prepared(proxy: Arc<Proxy>, first: Id, addresses: &[Address], binary: PathBuf, flags: Vec<String>) -> Cluster {
         let mut cluster = Cluster { proxy, first, directory: Arc::default(), kills: 0, binary, flags, members: Vec::new() };
         for address in addresses {
             cluster.prepare(*address);
         }
-        let initial = cluster.initial_cluster(&(0..size).collect::<Vec<_>>());
-        for member in 0..size {
-            cluster.members[member].server.add_flag(format!("--initial-cluster={initial}"));
-            cluster.spawn(member);
-        }
-        cluster.wait_ready();
-        cluster.learn_ids();
         cluster
+    }
+
+    /// Starts all slots as a new cluster, and waits until they are ready.
+    fn bootstrap(mut self) -> Cluster {
+        let initial = self.initial_cluster(&(0..self.size()).collect::<Vec<_>>());
+        for member in 0..self.size() {
+            self.members[member].server.add_flag(format!("--initial-cluster={initial}"));
+            self.spawn(member);
+        }
+        self.wait_ready();
+        self.learn_ids();
+        self
     }
 
     /// Adds a slot for a server that is not started and not yet a member.

@@ -35,6 +35,8 @@ pub struct LinkConditions {
     pub is_cut: bool,
     /// One-way latency.
     pub delay: Duration,
+    /// The upper bound of a further, uniformly random delay of each chunk.
+    pub jitter: Duration,
     /// Percentage of chunks that are lost. TCP retransmits them, so they and all later data are
     /// delayed.
     pub lost_percent: u64,
@@ -47,7 +49,7 @@ impl LinkConditions {
     pub const CUT: LinkConditions = LinkConditions { is_cut: true, ..LinkConditions::HEALTHY };
     /// A link without faults.
     pub const HEALTHY: LinkConditions =
-        LinkConditions { is_cut: false, delay: Duration::ZERO, lost_percent: 0, bytes_per_sec: None };
+        LinkConditions { is_cut: false, delay: Duration::ZERO, jitter: Duration::ZERO, lost_percent: 0, bytes_per_sec: None };
 }
 
 /// TCP's minimum retransmission timeout.
@@ -226,8 +228,11 @@ impl Shared {
     /// The arrival time of a chunk that is sent now. It is never before `earlier`, the previous
     /// chunk's.
     fn arrival(&self, link: (Id, Id), length: usize, earlier: Instant) -> Instant {
-        let LinkConditions { delay, lost_percent, bytes_per_sec, .. } = self.conditions(link);
+        let LinkConditions { delay, jitter, lost_percent, bytes_per_sec, .. } = self.conditions(link);
         let mut due = Instant::now() + delay;
+        if !jitter.is_zero() {
+            due += Duration::from_micros(self.random.lock().unwrap().below(jitter.as_micros() as u64));
+        }
         if lost_percent > 0 && self.random.lock().unwrap().below(100) < lost_percent {
             due += MIN_RTO + 2 * delay;
         }
