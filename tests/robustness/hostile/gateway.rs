@@ -17,7 +17,7 @@ attacks! {
 
 /// Memory that an HTTP/1.1 connection may hold beyond the shared budgets, in bytes.
 const PER_CONNECTION_BYTES: u64 = 512 * 1024;
-const WEBSOCKET: &[u8] = b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+pub const WEBSOCKET: &[u8] = b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
 /// Opens `count` connections, sends `bytes` on each, and reads nothing.

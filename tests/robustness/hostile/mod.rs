@@ -18,6 +18,7 @@ mod half_open;
 mod headers;
 mod http1;
 mod responses;
+mod stalled;
 mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

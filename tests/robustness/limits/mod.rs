@@ -5,6 +5,7 @@
 //! to detect a hang. The long tests are ignored and named `soak_*`; run them one at a time, on the
 //! release binary.
 
+mod bursts;
 mod disk;
 mod leases;
 mod sizes;

@@ -1,0 +1,168 @@
+//! Bursts of large writes that exceed the request budget. They must be slowed, not rejected.
+
+use std::io::{Read, Write};
+use std::sync::Barrier;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bramble::pb::etcdserverpb::{PutRequest, RangeRequest};
+
+use super::revision_of;
+use crate::support::cluster::members::Cluster;
+use crate::support::requests::{prefix, put};
+use crate::support::wait::{DEADLINE, block_on, until};
+use crate::support::wire::dial;
+use crate::support::{Server, http, under_test};
+
+/// The budget for large requests is 9.6 MiB at this limit.
+const LIMIT: &str = "--memory-limit=268435456";
+/// The bursts, as a number of puts and the bytes of each value.
+const BURSTS: [(usize, usize); 2] = [(20, 1 << 20), (200, 100_000)];
+
+/// Sends all of `puts` at once, and checks that each succeeds.
+type Transport = fn(&Server, &[PutRequest]);
+
+const GRPC: [Transport; 2] = [grpc_on_one_connection, grpc_on_many_connections];
+const GATEWAY: [Transport; 4] = [json_over_http1, json_over_one_http2_connection, json_without_length, json_over_websockets];
+
+/// Sends a burst through each transport, and checks that every put was applied exactly once.
+fn assert_accepted(server: &Server, transports: &[Transport], (count, bytes): (usize, usize)) {
+    for transport in transports {
+        let name = format!("burst/{}/", revision_of(&server.client()));
+        let puts: Vec<_> = (0..count).map(|n| put(format!("{name}{n}"), vec![b'x'; bytes])).collect();
+        transport(server, &puts);
+        let stored = server.client().call(&RangeRequest { keys_only: true, ..prefix(name.as_str()) }).kvs;
+        assert!(stored.len() == count && stored.iter().all(|row| row.version == 1), "{name}");
+    }
+    assert!(!server.log().contains("rejected a request"), "{}", server.log());
+}
+
+/// Runs `send` for each put on a thread of its own.
+fn concurrently(puts: &[PutRequest], send: impl Fn(&PutRequest) + Sync) {
+    let start = Barrier::new(puts.len());
+    std::thread::scope(|scope| {
+        for request in puts {
+            scope.spawn(|| {
+                start.wait();
+                send(request);
+            });
+        }
+    });
+}
+
+fn json(request: &PutRequest) -> String {
+    format!(r#"{{"key":"{}","value":"{}"}}"#, BASE64_STANDARD.encode(&request.key), BASE64_STANDARD.encode(&request.value))
+}
+
+fn grpc_on_one_connection(server: &Server, puts: &[PutRequest]) {
+    for response in server.client().call_all(puts, puts.len()) {
+        response.unwrap();
+    }
+}
+
+fn grpc_on_many_connections(server: &Server, puts: &[PutRequest]) {
+    concurrently(puts, |request| drop(server.client().call(request)));
+}
+
+fn json_over_http1(server: &Server, puts: &[PutRequest]) {
+    concurrently(puts, |request| {
+        let response = http::post(server, "/v3/kv/put", &[], &json(request));
+        assert_eq!(response.status, 200, "{response:?}");
+    });
+}
+
+fn json_over_one_http2_connection(server: &Server, puts: &[PutRequest]) {
+    let client = server.client();
+    let start = |request| {
+        let body = json(request);
+        let (mut stream, response) = client.start_plain("POST", "/v3/kv/put", &[("content-length", &body.len().to_string())]);
+        stream.send_data(body.into(), true).unwrap();
+        response
+    };
+    for response in puts.iter().map(start).collect::<Vec<_>>() {
+        assert_eq!(block_on("the put", response).unwrap().status(), 200);
+    }
+}
+
+fn json_without_length(server: &Server, puts: &[PutRequest]) {
+    concurrently(puts, |request| {
+        let mut call = http::Streaming::post(server, "/v3/kv/put", &[]);
+        call.send(&json(request));
+        call.finish();
+        assert_eq!(call.head().status, 200);
+    });
+}
+
+fn json_over_websockets(server: &Server, puts: &[PutRequest]) {
+    const HANDSHAKE: &[u8] = b"GET /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    concurrently(puts, |request| {
+        let (mut socket, body) = (dial(server.addr(), 0).unwrap(), json(request));
+        socket.set_write_timeout(Some(DEADLINE)).unwrap();
+        // One text frame with a 64-bit length and a mask of zeros.
+        socket
+            .write_all(&[HANDSHAKE, &[0x81, 0xff], &(body.len() as u64).to_be_bytes(), &[0; 4], body.as_bytes()].concat())
+            .unwrap();
+        let (mut response, mut buffer) = (String::new(), [0; 1024]);
+        while !response.contains("revision") {
+            let count = socket.read(&mut buffer).unwrap();
+            assert!(count > 0, "{response}");
+            response += &String::from_utf8_lossy(&buffer[..count]);
+        }
+    });
+}
+
+#[test]
+fn grpc_bursts_are_slowed() {
+    let server = Server::builder().flag(LIMIT).start();
+    assert_accepted(&server, &[grpc_on_one_connection], BURSTS[1]);
+    assert_accepted(&server, &[grpc_on_many_connections], BURSTS[0]);
+}
+
+/// Smaller than [`BURSTS`], because JSON is slow in a debug build. The budget is 3.2 MiB here.
+#[test]
+fn gateway_bursts_are_slowed() {
+    let server = Server::builder().flag("--memory-limit=201326592").flag("--max-request-bytes=200000").start();
+    assert_accepted(&server, &GATEWAY, (20, 100_000));
+}
+
+#[test]
+fn forwarded_bursts_are_slowed() {
+    let cluster = Cluster::of(under_test(), 3, &[LIMIT, "--election-timeout=5000"]);
+    assert_accepted(cluster.server(cluster.follower()), &[grpc_on_one_connection], (12, 1 << 20));
+}
+
+#[test]
+#[ignore = "soak test: make soak SUITE=limits"]
+fn soak_bursts_are_slowed_on_every_transport() {
+    let cluster = Cluster::of(under_test(), 3, &[LIMIT]);
+    for member in [cluster.leader(), cluster.follower()] {
+        for burst in BURSTS {
+            assert_accepted(cluster.server(member), &GRPC, burst);
+            assert_accepted(cluster.server(member), &GATEWAY, burst);
+        }
+    }
+}
+
+/// At the default limit the request budget is larger than the queues of proposals and checkpoints.
+#[test]
+#[ignore = "soak test: make soak SUITE=limits"]
+fn soak_bursts_wait_for_the_write_backlog() {
+    let cluster = Cluster::start(3);
+    assert_accepted(cluster.server(cluster.leader()), &GRPC, (200, 1 << 20));
+    assert_accepted(cluster.server(cluster.follower()), &GRPC, (200, 1 << 20));
+}
+
+/// The decoded form of this request exceeds the budget, so waiting would not help.
+#[test]
+fn rejections_are_counted_and_logged() {
+    const SAMPLE: &str = "\nbramble_rejected_requests_total{reason=\"request_memory\"}";
+    let server = Server::builder().flag(LIMIT).start();
+    assert!(http::get(&server, "/metrics").body.contains(&format!("{SAMPLE} 0\n")));
+    let body = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(20_000));
+    for _ in 0..3 {
+        assert!(http::post(&server, "/v3/kv/txn", &[], &body).body.contains("etcdserver: too many requests"));
+    }
+    assert!(http::get(&server, "/metrics").body.contains(&format!("{SAMPLE} 3\n")));
+    until("the rejection to be logged", || server.log().contains("rejected a request: the memory for requests").then_some(()));
+}
