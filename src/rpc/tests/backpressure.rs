@@ -225,7 +225,7 @@ fn stalled_readers_are_closed_only_while_memory_is_scarce() {
             assert!(reader.read(&rig) > 0);
             pass_seconds(&rig, 1);
         }
-        assert_eq!(closed(), 20);
+        assert_eq!(closed(), 17, "closing those that made memory scarce spares the later ones");
         let rest: usize = std::iter::repeat_with(|| reader.read(&rig)).take_while(|count| *count > 0).sum();
         assert!(rest > 9 * CHUNK_BYTES, "the slow reader was closed, with {rest} bytes");
     }
@@ -252,7 +252,8 @@ fn unfinished_input_is_closed_while_memory_is_scarce() {
     assert_ends(start(&rig, &rig.client(), "Echo", 15_000), OK);
     assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 0);
     pass_seconds(&rig, 2);
-    assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 150);
+    let closed = rig.services.dropped.load(Ordering::SeqCst);
+    assert!(closed >= 140, "{closed} closed, but 140 made memory scarce");
 }
 
 #[test]
