@@ -104,7 +104,7 @@ fn pkcs1(der: &[u8]) -> Option<Decoded<'_>> {
     let public_key = [&[SEQUENCE, 0x82][..], &length, n.encoded, e.encoded].concat();
     let (modulus, public_exponent, private_exponent) = (natural(n)?, natural(e)?, natural(d)?);
     let components = RsaComponents { der, public_key, modulus, public_exponent, private_exponent, primes };
-    matches!(version.content, [0 | 1]).then_some(Decoded::Rsa(components))
+    matches!(version.encoded, [INTEGER, 1, 0 | 1]).then_some(Decoded::Rsa(components))
 }
 
 /// `outer_curve` is the curve that PKCS #8 names. It overrides the key's own.
