@@ -2,20 +2,36 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SignatureAlgorithm, SigningKey};
-use rustls::crypto::ring::sign::any_supported_type;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use x509_parser::asn1_rs::{Any, FromDer};
+use rustls::version::{TLS12, TLS13};
+use rustls::{SignatureScheme, SupportedProtocolVersion};
 
-/// An edit of the DER content of a `TBSCertificate`, for what rcgen cannot express.
-pub type Patch = fn(&mut Vec<u8>);
+use super::der::{bit_string, children, pem, sequence};
+use super::keys::{Key, KeyType};
+
+/// An edit of a certificate before it is signed, for what rcgen cannot express.
+pub type Patch = fn(&mut Fields);
+
+/// The DER of each field of a certificate (RFC 5280 §4.1). An empty field is absent.
+#[allow(missing_docs, reason = "the RFC defines the fields")]
+pub struct Fields {
+    pub version: Vec<u8>,
+    pub serial: Vec<u8>,
+    pub algorithm: Vec<u8>,
+    pub issuer: Vec<u8>,
+    pub validity: Vec<u8>,
+    pub subject: Vec<u8>,
+    pub key: Vec<u8>,
+    pub extensions: Vec<u8>,
+    pub outer_algorithm: Vec<u8>,
+}
 
 /// A chain that is valid in every role until a case changes it.
 pub struct Chain {
-    name: &'static str,
+    /// The prefix of the common names. It makes the subjects unique, so that all chains can share a
+    /// CA file.
+    name: String,
     /// The trusted CA, with the common name `{name} root`.
     pub root: CertificateParams,
     /// Certificates for the root's key that follow it in the CA file.
@@ -23,13 +39,23 @@ pub struct Chain {
     intermediates: Vec<CertificateParams>,
     /// The leaf for 127.0.0.1, with the common name `{name} leaf`.
     pub leaf: CertificateParams,
-    /// The algorithm of all keys.
-    pub algorithm: &'static SignatureAlgorithm,
+    /// The key type of all CAs, and the algorithm with which they sign.
+    pub ca_key: (KeyType, SignatureScheme),
+    /// The key type of the leaf, and the algorithm with which it signs handshakes.
+    pub leaf_key: (KeyType, SignatureScheme),
+    /// The version of the handshakes.
+    pub version: &'static SupportedProtocolVersion,
     /// Which certificates are trusted and presented.
     pub shape: Shape,
-    /// Applied to the root, which is then signed again.
+    /// Whether the trusted certificate has another key than the one that signed.
+    pub has_wrong_signer: bool,
+    /// Whether the leaf has another key than the one that signs handshakes.
+    pub has_wrong_leaf_key: bool,
+    /// Applied to the root.
     pub root_patch: Option<Patch>,
-    /// Applied to the leaf, which is then signed again.
+    /// Applied to each intermediate.
+    pub intermediate_patch: Option<Patch>,
+    /// Applied to the leaf.
     pub leaf_patch: Option<Patch>,
 }
 
@@ -40,109 +66,173 @@ pub enum Shape {
     Usual,
     /// The root is presented too.
     RootPresented,
+    /// The intermediates are presented from the top down, and twice.
+    Disordered,
+    /// The intermediates are not presented.
+    Incomplete,
     /// A truncated certificate is presented too.
     GarbagePresented,
+    /// An unrelated certificate, `{name} extra`, is presented too, with this patch.
+    ExtraPresented(Patch),
+    /// This many self-signed certificates with the subject of the leaf's issuer precede that issuer.
+    Decoys(usize),
     /// Only the leaf is trusted.
     LeafTrusted,
+    /// The leaf signs itself, and is trusted.
+    SelfSigned,
     /// Only the leaf's issuer is trusted.
     IssuerTrusted,
-    /// The trusted root has the right subject, but another key.
-    WrongRootKey,
 }
 
 /// The result of [`Chain::issue`].
 pub struct Issued {
     /// The chain's part of the CA file.
     pub trusted_pem: String,
+    /// The presented certificates, followed by the leaf's key.
+    pub identity_pem: String,
     /// The presented certificates and the leaf's key.
     pub identity: Arc<SingleCertAndKey>,
+    /// The version of the handshakes.
+    pub version: &'static SupportedProtocolVersion,
 }
 
+/// The contents and the key of one certificate.
+type Entity<'a> = (&'a CertificateParams, &'a Key);
+
 impl Chain {
-    /// A root and a leaf. `name` makes the subjects unique, so that all chains can share a CA file.
-    pub fn new(name: &'static str) -> Chain {
+    /// A root and a leaf, with P-256 keys, for TLS 1.3.
+    pub fn new(name: String) -> Chain {
         let mut leaf = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        leaf.distinguished_name.push(DnType::CommonName, format!("{name} leaf"));
+        leaf.distinguished_name = subject(&name, "leaf");
+        let key = (KeyType::P256, KeyType::P256.usual_scheme());
         Chain {
+            root: ca(&name, "root"),
             name,
-            root: ca(format!("{name} root")),
             renewals: Vec::new(),
             intermediates: Vec::new(),
             leaf,
-            algorithm: &rcgen::PKCS_ECDSA_P256_SHA256,
+            ca_key: key,
+            leaf_key: key,
+            version: &TLS13,
             shape: Shape::Usual,
+            has_wrong_signer: false,
+            has_wrong_leaf_key: false,
             root_patch: None,
+            intermediate_patch: None,
             leaf_patch: None,
         }
     }
 
     /// Inserts a CA directly above the leaf. The first has the common name `{name} ca1`.
     pub fn intermediate(&mut self) -> &mut CertificateParams {
-        self.intermediates.push(ca(format!("{} ca{}", self.name, self.intermediates.len() + 1)));
+        self.intermediates.push(ca(&self.name, &format!("ca{}", self.intermediates.len() + 1)));
         self.intermediates.last_mut().unwrap()
+    }
+
+    /// Gives the leaf a key of this type.
+    pub fn leaf_with(&mut self, key: KeyType) {
+        self.leaf_key = (key, key.usual_scheme());
+    }
+
+    /// Uses TLS 1.2, in which the leaf signs with `key` and `scheme`.
+    pub fn tls12_with(&mut self, key: KeyType, scheme: SignatureScheme) {
+        (self.version, self.leaf_key) = (&TLS12, (key, scheme));
     }
 
     /// Generates the keys and signs the certificates.
     pub fn issue(&self) -> Issued {
-        let new_key = || KeyPair::generate_for(self.algorithm).unwrap();
         let params: Vec<_> = [&self.root].into_iter().chain(&self.intermediates).chain([&self.leaf]).collect();
-        let keys: Vec<_> = params.iter().map(|_| new_key()).collect();
-        let leaf_index = params.len() - 1;
-        let sign = |index: usize| {
-            let issuer = index.saturating_sub(1);
-            let signed = params[index].signed_by(&keys[index], &Issuer::from_params(params[issuer], &keys[issuer])).unwrap();
-            let patch = self.root_patch.filter(|_| index == 0).or(self.leaf_patch.filter(|_| index == leaf_index));
-            patch.map_or_else(|| signed.der().clone(), |patch| patched(signed.der(), patch, &keys[issuer]))
+        let leaf = params.len() - 1;
+        let key_types = (0..leaf).map(|_| self.ca_key).chain([self.leaf_key]);
+        let keys: Vec<_> = key_types.map(|(kind, scheme)| Key::new(kind, scheme)).collect();
+        let issue = |index: usize, has_wrong_key: bool| {
+            let issuer = if matches!(self.shape, Shape::SelfSigned) { index } else { index.saturating_sub(1) };
+            let patch = match index {
+                0 => self.root_patch,
+                _ if index == leaf => self.leaf_patch,
+                _ => self.intermediate_patch,
+            };
+            sign((params[index], &keys[index]), (params[issuer], &keys[issuer]), |fields| {
+                if has_wrong_key {
+                    fields.key = keys[index].other_public();
+                }
+                patch.into_iter().for_each(|patch| patch(fields));
+            })
         };
-        let mut presented: Vec<_> = (1..=leaf_index).rev().map(sign).collect();
-        let mut trusted = vec![sign(0)];
+        // From the root to the leaf.
+        let mut all: Vec<_> = (0..=leaf).map(|index| issue(index, index == leaf && self.has_wrong_leaf_key)).collect();
+        let anchor = match self.shape {
+            Shape::LeafTrusted | Shape::SelfSigned => leaf,
+            Shape::IssuerTrusted => leaf - 1,
+            _ => 0,
+        };
+        let mut trusted = vec![if self.has_wrong_signer { issue(anchor, true) } else { all[anchor].clone() }];
+        trusted.extend(self.renewals.iter().map(|renewal| sign((renewal, &keys[0]), (renewal, &keys[0]), |_| {})));
+        all.reverse();
+        let presented = self.arrange(all, params[leaf - 1]);
+        let to_pem = |certificates: &[Vec<u8>]| certificates.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>();
+        let identity_pem = to_pem(&presented) + &pem("PRIVATE KEY", &keys[leaf].pkcs8);
+        let identity = CertifiedKey::new(presented.into_iter().map(Into::into).collect(), Arc::new(keys[leaf].clone()));
+        Issued { trusted_pem: to_pem(&trusted), identity_pem, identity: Arc::new(identity.into()), version: self.version }
+    }
+
+    /// The certificates to present, given all from the leaf to the root.
+    fn arrange(&self, mut chain: Vec<Vec<u8>>, leafs_issuer: &CertificateParams) -> Vec<Vec<u8>> {
+        let root = chain.pop().unwrap();
+        let self_signed = |params: &CertificateParams, patch: Patch| {
+            let key = Key::new(KeyType::P256, KeyType::P256.usual_scheme());
+            sign((params, &key), (params, &key), patch)
+        };
         match self.shape {
-            Shape::Usual => {}
-            Shape::RootPresented => presented.push(trusted[0].clone()),
-            Shape::GarbagePresented => presented.push(trusted[0][..100].to_vec().into()),
-            Shape::LeafTrusted => trusted[0] = presented[0].clone(),
-            Shape::IssuerTrusted => trusted[0] = presented[1].clone(),
-            Shape::WrongRootKey => trusted[0] = self.root.self_signed(&new_key()).unwrap().der().clone(),
+            Shape::Usual | Shape::LeafTrusted | Shape::SelfSigned | Shape::IssuerTrusted => {}
+            Shape::RootPresented => chain.push(root),
+            Shape::Disordered => {
+                chain[1..].reverse();
+                chain.extend_from_within(1..);
+            }
+            Shape::Incomplete => chain.truncate(1),
+            Shape::GarbagePresented => chain.push(root[..100].to_vec()),
+            Shape::ExtraPresented(patch) => chain.push(self_signed(&ca(&self.name, "extra"), patch)),
+            Shape::Decoys(count) => {
+                // An unknown issuer ends the search below each decoy.
+                let decoys = (0..count).map(|_| self_signed(leafs_issuer, |fields| fields.issuer = sequence(&[])));
+                chain.splice(1..1, decoys);
+            }
         }
-        trusted.extend(self.renewals.iter().map(|renewal| renewal.self_signed(&keys[0]).unwrap().der().clone()));
-        let key = any_supported_type(&PrivateKeyDer::Pkcs8(keys[leaf_index].serialize_der().into())).unwrap();
-        Issued { trusted_pem: trusted.iter().map(pem).collect(), identity: Arc::new(CertifiedKey::new(presented, key).into()) }
+        chain
     }
 }
 
-fn ca(common_name: String) -> CertificateParams {
+fn subject(name: &str, role: &str) -> DistinguishedName {
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::CommonName, format!("{name} {role}"));
+    subject
+}
+
+fn ca(name: &str, role: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.distinguished_name = subject(name, role);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params
 }
 
-fn pem(der: &CertificateDer<'_>) -> String {
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(der))
-}
-
-fn patched(certificate: &[u8], patch: Patch, issuer_key: &KeyPair) -> CertificateDer<'static> {
-    let (rest, tbs) = Any::from_der(Any::from_der(certificate).unwrap().1.data).unwrap();
-    let algorithm = Any::from_der(rest).unwrap().1;
-    let mut content = tbs.data.to_vec();
-    patch(&mut content);
-    let tbs = sequence(&[&content]);
-    let signature = der(0x03, &[&[0], &issuer_key.sign(&tbs).unwrap()]);
-    sequence(&[&tbs, &sequence(&[algorithm.data]), &signature]).into()
-}
-
-/// A DER element whose content is the concatenation of `parts`.
-pub fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let content = parts.concat();
-    let header = match u16::try_from(content.len()).unwrap().to_be_bytes() {
-        [0, low @ ..0x80] => vec![tag, low],
-        [0, low] => vec![tag, 0x81, low],
-        [high, low] => vec![tag, 0x82, high, low],
+fn sign((params, key): Entity<'_>, (issuer, issuer_key): Entity<'_>, patch: impl FnOnce(&mut Fields)) -> Vec<u8> {
+    let draft = params.signed_by(key, &Issuer::from_params(issuer, issuer_key)).unwrap();
+    let draft = children(children(draft.der())[0]);
+    let field = |index: usize| draft.get(index).copied().unwrap_or_default().to_vec();
+    let mut fields = Fields {
+        version: field(0),
+        serial: field(1),
+        algorithm: issuer_key.algorithm_identifier(),
+        issuer: field(3),
+        validity: field(4),
+        subject: field(5),
+        key: key.public.clone(),
+        extensions: field(7),
+        outer_algorithm: issuer_key.algorithm_identifier(),
     };
-    [header, content].concat()
-}
-
-/// A DER `SEQUENCE`.
-pub fn sequence(parts: &[&[u8]]) -> Vec<u8> {
-    der(0x30, parts)
+    patch(&mut fields);
+    let Fields { version, serial, algorithm, issuer, validity, subject, key, extensions, outer_algorithm } = fields;
+    let signed = sequence(&[&version, &serial, &algorithm, &issuer, &validity, &subject, &key, &extensions]);
+    sequence(&[&signed, &outer_algorithm, &bit_string(&issuer_key.signature(&signed))])
 }

@@ -1,63 +1,22 @@
-//! The table of chains, each with etcd's verdict.
+//! Rows for the shapes of chains and the rules of path validation.
 
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, CodeSigning, ServerAuth};
-use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign};
-use rcgen::{BasicConstraints, CertificateParams, CustomExtension, IsCa, SanType, date_time_ymd};
+use rcgen::KeyUsagePurpose::{DigitalSignature, KeyAgreement, KeyCertSign};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, SanType, date_time_ymd};
 
-use super::chain::{Chain, Shape, der, sequence};
-use super::roles::Role;
+use super::super::chain::Shape;
+use super::super::der::{der, sequence};
+use super::super::roles::Role;
+use super::{CLIENTS, Case, SERVERS, dns, expire, extend, invalid, unusual, uri, valid};
 
-/// One row of the table.
-pub struct Case {
-    /// Also the prefix of the chain's common names.
-    pub name: &'static str,
-    /// The certificates.
-    pub chain: Chain,
-    /// The roles in which etcd accepts the chain.
-    pub valid_as: &'static [Role],
-    /// Whether Bramble rejects the chain in every role, although etcd does not.
-    pub is_unsupported: bool,
-    /// The text that Bramble logs after `certificate "CN={name} `, if it names a certificate.
-    pub logged: Option<&'static str>,
-}
-
-fn valid(name: &'static str, change: fn(&mut Chain)) -> Case {
-    let mut chain = Chain::new(name);
-    change(&mut chain);
-    Case { name, chain, valid_as: &Role::ALL, is_unsupported: false, logged: None }
-}
-
-fn invalid(name: &'static str, change: fn(&mut Chain)) -> Case {
-    valid(name, change).only_as(&[])
-}
-
-impl Case {
-    fn only_as(self, valid_as: &'static [Role]) -> Case {
-        Case { valid_as, ..self }
-    }
-
-    fn logs(self, text: &'static str) -> Case {
-        Case { logged: Some(text), ..self }
-    }
-
-    fn unsupported(self) -> Case {
-        Case { is_unsupported: true, ..self }
-    }
-}
-
-const CLIENTS: &[Role] = &[Role::Client, Role::InboundPeer];
-const SERVERS: &[Role] = &[Role::Server, Role::OutboundPeer];
-
-/// All rows.
+/// The rows of this file.
 pub fn all() -> Vec<Case> {
-    [shapes(), validity(), issuers(), purposes(), name_constraints(), policies(), encodings()].into_iter().flatten().collect()
+    [shapes(), validity(), issuers(), purposes(), name_constraints(), policies()].concat()
 }
 
 fn shapes() -> Vec<Case> {
     vec![
-        valid("plain", |_| {}),
-        valid("P-384", |c| c.algorithm = &rcgen::PKCS_ECDSA_P384_SHA384),
-        valid("Ed25519", |c| c.algorithm = &rcgen::PKCS_ED25519),
+        valid("plain", |_| {}).loaded(),
         valid("full chain", |c| {
             c.intermediate().key_usages = vec![KeyCertSign];
             c.shape = Shape::RootPresented;
@@ -67,10 +26,39 @@ fn shapes() -> Vec<Case> {
             c.shape = Shape::IssuerTrusted;
         }),
         valid("trusted leaf", |c| c.shape = Shape::LeafTrusted),
-        invalid("wrong signer", |c| c.shape = Shape::WrongRootKey),
+        unusual("self-signed", |c| c.shape = Shape::SelfSigned),
+        unusual("self-signed CA", |c| (c.shape, c.leaf.is_ca) = (Shape::SelfSigned, c.root.is_ca)).loaded(),
+        unusual("ten intermediates", |c| (0..10).for_each(|_| _ = c.intermediate())),
+        valid("disordered chain", |c| {
+            (0..3).for_each(|_| _ = c.intermediate());
+            c.shape = Shape::Disordered;
+        }),
+        invalid("missing intermediate", |c| {
+            c.intermediate();
+            c.shape = Shape::Incomplete;
+        }),
+        // The decoys, the intermediate and the root are the candidates.
+        valid("100 candidates", |c| {
+            c.intermediate();
+            c.shape = Shape::Decoys(98);
+        })
+        .quick_as(&[Role::Client]),
+        invalid("101 candidates", |c| {
+            c.intermediate();
+            c.shape = Shape::Decoys(99);
+        })
+        .quick_as(&[Role::Client])
+        .logs("leaf\" has more than 100 candidate issuers"),
+        invalid("wrong signer", |c| c.has_wrong_signer = true),
+        invalid("wrong key", |c| c.has_wrong_leaf_key = true),
         invalid("garbage after the leaf", |c| c.shape = Shape::GarbagePresented),
         valid("wrong address", |c| c.leaf.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 2].into())])
             .only_as(&[Role::Client]),
+        valid("address as a DNS name", |c| c.leaf.subject_alt_names = vec![dns("127.0.0.1")]).only_as(CLIENTS),
+        valid("IPv4-mapped address", |c| {
+            c.leaf.subject_alt_names = vec![SanType::IpAddress("::ffff:127.0.0.1".parse().unwrap())]
+        }),
+        valid("no names", |c| c.leaf.subject_alt_names.clear()).only_as(CLIENTS),
     ]
 }
 
@@ -80,6 +68,7 @@ fn validity() -> Vec<Case> {
         invalid("future root", |c| c.root.not_before = date_time_ymd(3000, 1, 1)).logs("root\" is not valid before 3000"),
         invalid("expired intermediate", |c| expire(c.intermediate())).logs("ca1\" expired"),
         invalid("expired leaf", |c| expire(&mut c.leaf)),
+        invalid("future leaf", |c| c.leaf.not_before = date_time_ymd(3000, 1, 1)),
         invalid("expired trusted leaf", |c| {
             expire(&mut c.leaf);
             c.shape = Shape::LeafTrusted;
@@ -96,7 +85,7 @@ fn validity() -> Vec<Case> {
         invalid("renewal with another key", |c| {
             c.renewals.push(c.root.clone());
             expire(&mut c.renewals[0]);
-            c.shape = Shape::WrongRootKey;
+            c.has_wrong_signer = true;
         })
         .logs("root\" expired"),
     ]
@@ -124,7 +113,9 @@ fn issuers() -> Vec<Case> {
             c.intermediate();
         })
         .logs("ca1\" allows at most 0"),
-        valid("leaf with CA:TRUE", |c| c.leaf.is_ca = c.root.is_ca).unsupported(),
+        unusual("leaf with CA:TRUE", |c| c.leaf.is_ca = c.root.is_ca).loaded(),
+        // Go does not look at the key usage of a leaf.
+        valid("leaf without digitalSignature", |c| c.leaf.key_usages = vec![KeyAgreement]),
     ]
 }
 
@@ -142,7 +133,18 @@ fn purposes() -> Vec<Case> {
             c.shape = Shape::LeafTrusted;
         })
         .only_as(SERVERS),
-        valid("leaf for anything", |c| c.leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]).unsupported(),
+        unusual("leaf for anything", |c| c.leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]),
+        unusual("intermediate for anything", |c| c.intermediate().extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]),
+        unusual("empty list of usages", |c| extend(&mut c.leaf, &[2, 5, 29, 37], false, sequence(&[]))),
+        invalid("leaf for an unknown usage", |c| {
+            c.leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::Other(vec![1, 2, 3])]
+        }),
+        valid("nested usages", |c| {
+            c.root.extended_key_usages = vec![ClientAuth, ServerAuth];
+            c.intermediate().extended_key_usages = vec![ClientAuth, CodeSigning];
+            c.leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
+        })
+        .only_as(CLIENTS),
     ]
 }
 
@@ -166,6 +168,22 @@ fn name_constraints() -> Vec<Case> {
         invalid("excluded email", |c| {
             constrain(&mut c.root, EXCLUDED, &[(EMAIL, b"home.test")]);
             c.leaf.subject_alt_names.push(SanType::Rfc822Name("pi@home.test".try_into().unwrap()));
+        }),
+        unusual("quoted email", |c| {
+            constrain(&mut c.root, PERMITTED, &[(EMAIL, b"pi@home.test")]);
+            c.leaf.subject_alt_names.push(SanType::Rfc822Name("\"p\\i\"@home.test".try_into().unwrap()));
+        }),
+        invalid("excluded quoted email", |c| {
+            constrain(&mut c.root, EXCLUDED, &[(EMAIL, b"pi@home.test")]);
+            c.leaf.subject_alt_names.push(SanType::Rfc822Name("\"pi\"@home.test".try_into().unwrap()));
+        }),
+        invalid("wildcard over an excluded URI", |c| {
+            constrain(&mut c.root, EXCLUDED, &[(URI, b"pi.home.test")]);
+            c.leaf.subject_alt_names.push(uri("spiffe://*.home.test/"));
+        }),
+        invalid("IPv4-mapped address in an IPv6 range", |c| {
+            constrain(&mut c.root, PERMITTED, &[(IP, &[0; 8]), (IP, &[0; 32])]);
+            c.leaf.subject_alt_names.push(SanType::IpAddress("::ffff:10.0.0.1".parse().unwrap()));
         }),
         invalid("URI without a host", |c| {
             constrain(&mut c.root, PERMITTED, &[(DNS, b"home.test")]);
@@ -196,78 +214,20 @@ fn policies() -> Vec<Case> {
             map_policy(c.intermediate(), 1, 2);
             assert_policy(&mut c.leaf, 1);
         }),
+        unusual("critical policy", |c| extend(&mut c.leaf, &[2, 5, 29, 32], true, sequence(&[&sequence(&[&policy(1)])])))
+            .loaded(),
         valid("root that requires a policy", |c| require_policy(&mut c.root, 1)),
-    ]
-}
-
-fn encodings() -> Vec<Case> {
-    vec![
-        valid("root with an unknown extension", |c| extend(&mut c.root, &[1, 2, 3], false, sequence(&[]))),
-        invalid("critical root extension", |c| extend(&mut c.root, &[1, 2, 3], true, sequence(&[])))
-            .logs("root\" has the unhandled critical extension 1.2.3"),
-        invalid("critical leaf extension", |c| extend(&mut c.leaf, &[1, 2, 3], true, sequence(&[]))).logs("leaf\" has the unh"),
-        invalid("critical trusted leaf extension", |c| {
-            extend(&mut c.leaf, &[1, 2, 3], true, sequence(&[]));
-            c.shape = Shape::LeafTrusted;
-        }),
-        invalid("repeated extension", |c| (0..2).for_each(|_| extend(&mut c.leaf, &[1, 2, 3], false, sequence(&[])))),
-        invalid("malformed key usage", |c| extend(&mut c.leaf, &[2, 5, 29, 15], false, sequence(&[]))),
-        invalid("malformed URI", |c| c.leaf.subject_alt_names.push(uri("https://home..test/"))),
-        invalid("URI with a bad port", |c| c.leaf.subject_alt_names.push(uri("https://home.test:x/"))),
-        invalid("URI with a bad escape", |c| c.leaf.subject_alt_names.push(uri("https://home.test/%zz"))),
-        invalid("URI with a bad scheme", |c| c.leaf.subject_alt_names.push(uri("1a://home.test/"))),
-        valid("URIs", |c| {
-            let uris = ["urn:uuid:1", "https://pi@home.test:1/a%20b?c=%#d", "https://[::1]:1", "file:///a", "pi"];
-            c.leaf.subject_alt_names.extend(uris.map(uri));
-        }),
-        // The serial number follows five bytes of version and two of tag and length.
-        invalid("negative serial", |c| {
-            c.leaf.serial_number = Some(1.into());
-            c.leaf_patch = Some(|tbs| tbs[7] = 0x81);
-        })
-        .logs("leaf\" has a malformed serial number"),
-        valid("version 1 root", |c| {
-            c.root.is_ca = IsCa::NoCa;
-            c.root_patch = Some(remove_version);
-        }),
-        valid("version 1 leaf", |c| {
-            c.leaf.subject_alt_names.clear();
-            c.leaf_patch = Some(remove_version);
-        })
-        .only_as(CLIENTS)
-        .unsupported(),
     ]
 }
 
 // Tags of RFC 5280 §4.2.1.6 and §4.2.1.10.
 const EMAIL: u8 = 0x81;
 const DNS: u8 = 0x82;
+const URI: u8 = 0x86;
 const IP: u8 = 0x87;
 const REGISTERED_ID: u8 = 0x88;
 const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
-
-fn expire(params: &mut CertificateParams) {
-    params.not_after = date_time_ymd(2021, 1, 1);
-}
-
-fn remove_version(tbs: &mut Vec<u8>) {
-    tbs.drain(..5);
-}
-
-fn dns(name: &str) -> SanType {
-    SanType::DnsName(name.try_into().unwrap())
-}
-
-fn uri(uri: &str) -> SanType {
-    SanType::URI(uri.try_into().unwrap())
-}
-
-fn extend(params: &mut CertificateParams, oid: &[u64], is_critical: bool, value: Vec<u8>) {
-    let mut extension = CustomExtension::from_oid_content(oid, value);
-    extension.set_criticality(is_critical);
-    params.custom_extensions.push(extension);
-}
 
 fn constrain(ca: &mut CertificateParams, kind: u8, bases: &[(u8, &[u8])]) {
     let subtrees: Vec<u8> = bases.iter().flat_map(|(tag, base)| sequence(&[&der(*tag, &[base])])).collect();
