@@ -25,8 +25,21 @@ fn grpc_calls() {
 }
 
 #[test]
+fn certificate_chains() {
+    // Mutations reach the last rules of path validation only from chains that are valid.
+    let corpus = corpus(targets::named("certificates").unwrap());
+    assert!(corpus.iter().any(|(_, input)| targets::certificates::is_accepted(input)));
+    replay_and_mutate("certificates");
+}
+
+#[test]
 fn checkpoint_file() {
     replay_and_mutate("checkpoint");
+}
+
+#[test]
+fn dns_responses() {
+    replay_and_mutate("dns");
 }
 
 #[test]

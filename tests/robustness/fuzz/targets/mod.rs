@@ -5,8 +5,10 @@
 //! seed, and the `fuzz/` crate runs libFuzzer.
 
 mod calls;
+pub mod certificates;
 mod checkpoint;
 mod data_dir;
+mod dns;
 mod etcd_directory;
 pub mod etcd_files;
 mod flags;
@@ -40,7 +42,9 @@ pub struct Target {
 /// All fuzz targets.
 pub const TARGETS: &[Target] = &[
     Target { name: "calls", run: calls::run },
+    Target { name: "certificates", run: certificates::run },
     Target { name: "checkpoint", run: checkpoint::run },
+    Target { name: "dns", run: dns::run },
     Target { name: "etcd_directory", run: etcd_directory::run },
     Target { name: "flags", run: flags::run },
     Target { name: "frames", run: frames::run },
