@@ -129,19 +129,27 @@ impl Display for Table {
         border(f, ['┌', '┬', '┐'])?;
         f.write_str("\n│")?;
         for (name, width) in columns.iter().zip(&widths) {
-            write!(f, " {name:^width$} │")?;
+            let padding = padding(name, *width);
+            let (left, right) = padding.split_at(padding.len() / 2);
+            write!(f, " {left}{name}{right} │")?;
         }
         f.write_char('\n')?;
         border(f, ['├', '┼', '┤'])?;
         for row in &self.rows {
             f.write_str("\n│")?;
             for (cell, width) in row.iter().zip(&widths) {
-                write!(f, " {cell:>width$} │")?;
+                write!(f, " {}{cell} │", padding(cell, *width))?;
             }
         }
         f.write_char('\n')?;
         border(f, ['└', '┴', '┘'])
     }
+}
+
+/// The spaces that extend `text` to `width` characters. `format!` panics on a width above 65535,
+/// which the name of a key can exceed.
+pub(super) fn padding(text: &str, width: usize) -> String {
+    " ".repeat(width.saturating_sub(text.chars().count()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use serde::{Serialize, Serializer};
 
 use super::Printable;
 use crate::config::value::quote;
-use crate::ctl::output::{Output, Table};
+use crate::ctl::output::{Output, Table, padding};
 use crate::escape;
 
 /// The columns that are numbers in JSON. Other cells stay strings even if they look numeric.
@@ -50,7 +50,8 @@ impl Printable for Listing {
         let width = |at: usize| rows.iter().chain([&columns]).map(|row| row[at].chars().count()).max().unwrap_or(0);
         let widths: Vec<usize> = (0..columns.len()).map(width).collect();
         for row in [&columns].into_iter().chain(rows) {
-            let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+            let cells: Vec<String> =
+                row.iter().zip(&widths).map(|(cell, width)| format!("{cell}{}", padding(cell, *width))).collect();
             out.line(cells.join("  ").trim_end());
         }
     }

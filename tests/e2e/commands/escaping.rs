@@ -43,6 +43,16 @@ fn registry_escapes_names_and_values() {
 }
 
 #[test]
+fn registry_lists_names_longer_than_65535_characters() {
+    let server = Server::start();
+    let name = "a".repeat(70_000);
+    server.client().call(&put(format!("/registry/pods/default/{name}"), ""));
+    for format in ["simple", "table"] {
+        assert!(Etcdctl::new(Version::Own, &server).stdout(&["registry", "ls", "pods", "-w", format]).contains(&name));
+    }
+}
+
+#[test]
 fn status_and_logs_escape_text() {
     for format in ["console", "json"] {
         let server = Server::builder().flag(format!("--log-format={format}")).env("ETCD_UNKNOWN", HOSTILE).start();
