@@ -254,7 +254,8 @@ fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
             .iter()
             .map(|item| match item {
                 Node::Text(text) => Ok(text.replace(',', lossless::COMMA)),
-                Node::Null => Ok(String::new()),
+                // Without another item, an allow list would admit everyone, whereas etcd admits no one.
+                Node::Null if items.iter().any(|item| matches!(item, Node::Text(text) if !text.is_empty())) => Ok(String::new()),
                 _ => Err("a list of strings"),
             })
             .collect::<Result<Vec<_>, _>>()

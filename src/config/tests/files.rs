@@ -32,6 +32,7 @@ fn file_errors_name_the_line() {
         ),
         ("listen-client-urls: foo\n", "FILE:1: listen-client-urls: URL scheme must be http"),
         ("watch-progress-notify-interval: 5x\n", "FILE:1: watch-progress-notify-interval: parse error"),
+        ("peer-transport-security:\n  allowed-cn:\n  -\n", "allowed-cn: expected a list of strings"),
         ("log-outputs:\n- [a]\n", "log-outputs: expected a list of strings"),
         ("initial-cluster-state: foo\n", "FILE:1: initial-cluster-state: invalid value"),
         ("feature-gates: foo=true\n", "FILE:1: feature-gates: unrecognized feature gate: foo"),
