@@ -31,6 +31,8 @@ pub(super) struct Failover {
     state: State,
     /// When to call [`Failover::poll`].
     due: Duration,
+    /// The latest term whose leader has responded to a probe.
+    probed_term: Option<Term>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +56,7 @@ enum State {
 impl Failover {
     pub fn new(settings: &Settings) -> Failover {
         let Settings { fast_failover, election_timeout, .. } = *settings;
-        Failover { is_enabled: fast_failover, election_timeout, state: State::Idle, due: Duration::MAX }
+        Failover { is_enabled: fast_failover, election_timeout, state: State::Idle, due: Duration::MAX, probed_term: None }
     }
 
     /// Whether the peer request with this number is a probe.
@@ -74,6 +76,10 @@ impl Failover {
     pub fn on_leadership_changed(&mut self, now: Duration, core: &Core) {
         self.state = match (core.leader(), self.state) {
             (Some(leader), _) if leader == core.id() => State::Leading,
+            // A late message has restored a suspected leader. If that leader is dead, no probe will succeed.
+            (Some(leader), _) if self.is_enabled && self.probed_term == Some(core.term()) => {
+                State::Watching { leader, silent_intervals: 0 }
+            }
             (Some(leader), _) => State::Connecting(leader),
             (None, State::Electing(_)) => return,
             (None, State::Leading | State::Connecting(_) | State::Watching { .. }) if self.is_enabled => {
@@ -81,7 +87,11 @@ impl Failover {
             }
             (None, _) => State::Idle,
         };
-        self.due = if matches!(self.state, State::Idle | State::Leading) { Duration::MAX } else { now };
+        self.due = match self.state {
+            State::Idle | State::Leading => Duration::MAX,
+            State::Watching { .. } => now + INTERVAL,
+            _ => now,
+        };
     }
 
     /// Postpones the next probe if `message` shows that the leader is alive.
@@ -141,6 +151,7 @@ impl Failover {
         if let State::Connecting(leader) | State::Watching { leader, .. } = self.state {
             self.state = if self.is_enabled { State::Watching { leader, silent_intervals: 0 } } else { State::Idle };
         }
+        self.probed_term = Some(core.term());
         core.trust_leader();
         true
     }

@@ -1,5 +1,7 @@
 //! Scripted runs that check when a leader is replaced, and when it is not. Times are simulated.
 
+use bramble::raft::{Body, Index, Message, Term};
+
 use super::clients::Operation;
 use super::timing::Timing;
 use super::world::{ADMIN, MILLI, SECOND, SimEvent, World};
@@ -107,6 +109,23 @@ fn killed_leader_is_replaced_at_once() {
         world.end(leader, false);
         let took = world.put(follower);
         assert!(took < 300 * MILLI, "seed {seed}: writes paused for {took} µs");
+    }
+}
+
+/// The leader's messages and the news of its exit arrive on different connections, in either order.
+#[test]
+fn late_message_from_a_killed_leader_does_not_end_fast_failover() {
+    for seed in 1..=4 {
+        let mut world = World::settled_with(seed, 3);
+        let (leader, followers, term) = (world.leader(), world.followers(), Term(world.highest_term()));
+        let (from, to) = (world.machines[&leader].member.unwrap(), world.machines[&followers[0]].member.unwrap());
+        world.end(leader, false);
+        while world.machines[&followers[0]].running.as_ref().unwrap().server.raft().unwrap().leader() == Some(from) {
+            world.pass(MILLI / 20);
+        }
+        world.deliver(Message { from, to, term, body: Body::Heartbeat { commit: Index(0), round: 0 } }).unwrap();
+        let took = world.put(followers[1]);
+        assert!(took < 1500 * MILLI, "seed {seed}: writes paused for {took} µs");
     }
 }
 
