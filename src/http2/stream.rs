@@ -50,6 +50,8 @@ pub struct Stream {
     pub is_blocked: bool,
     /// The stream lacked send window at the last check for a stall.
     pub was_blocked: bool,
+    /// The request was incomplete and had no response at that check.
+    pub was_arriving: bool,
     /// Response bytes since that check.
     pub sent: u64,
     /// The number of holders that have not released the stream.
@@ -74,6 +76,7 @@ impl Stream {
             has_response: false,
             is_blocked: false,
             was_blocked: false,
+            was_arriving: false,
             sent: 0,
             holders: 0,
         }

@@ -44,21 +44,22 @@ impl<H> Connection<H> {
     ///
     /// While the socket is full, windows are ignored: the client cannot return what it has not seen.
     pub(crate) fn probe_stall(&mut self, is_socket_full: bool, min_bytes: u64) -> bool {
-        let (mut sent, mut has_stalled) = (0, false);
-        let mut awaits_input = self.block.is_some() || !self.partial.is_empty();
+        let awaits_window = !self.window_waiters.is_empty() && !is_socket_full;
+        let in_frame = self.block.is_some() || !self.partial.is_empty();
+        let before = std::mem::replace(&mut self.probe, Probe { awaits_window, in_frame, ..Probe::default() });
+        let (mut sent, mut has_stalled, mut awaits_input) = (before.sent_by_freed, false, before.in_frame && in_frame);
         for (_, stream) in &mut self.streams {
             let is_blocked = stream.is_blocked && stream.send_window <= 0 && !stream.is_send_closed() && !is_socket_full;
-            let was_blocked = std::mem::replace(&mut stream.was_blocked, is_blocked);
-            has_stalled |= is_blocked && was_blocked && stream.sent < min_bytes;
+            has_stalled |= std::mem::replace(&mut stream.was_blocked, is_blocked) && is_blocked && stream.sent < min_bytes;
             sent += std::mem::take(&mut stream.sent);
-            awaits_input |=
-                !stream.is_remote_closed && !stream.has_response && stream.reset.is_none() && stream.receive_window > 0;
+            // A request without window is waiting for the server.
+            let is_open = !stream.is_remote_closed && stream.reset.is_none();
+            let is_arriving = is_open && !stream.has_response && stream.receive_window > 0;
+            awaits_input |= std::mem::replace(&mut stream.was_arriving, is_arriving) && is_arriving;
         }
-        let now = Probe { awaits_window: !self.window_waiters.is_empty() && !is_socket_full, awaits_input, ..Probe::default() };
-        let before = std::mem::replace(&mut self.probe, now);
         has_stalled
-            || (before.awaits_window && now.awaits_window && sent + before.sent_by_freed < min_bytes)
-            || (before.awaits_input && now.awaits_input && before.received < min_bytes)
+            || (before.awaits_window && awaits_window && sent < min_bytes)
+            || (awaits_input && before.received < min_bytes)
     }
 
     /// Frees the tables that a burst of streams has enlarged, once few streams are left.
@@ -73,10 +74,12 @@ impl<H> Connection<H> {
 }
 
 /// What [`Connection::probe_stall`] saw last, and the progress since.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Probe {
+    /// A response lacked the connection's send window.
     awaits_window: bool,
-    awaits_input: bool,
+    /// A frame or header block was incomplete.
+    in_frame: bool,
     /// Bytes received.
     pub received: u64,
     /// Response bytes of the streams that have been freed.
