@@ -156,6 +156,10 @@ fn name_constraints() -> Vec<Case> {
         }),
         invalid("address not permitted", |c| constrain(&mut c.root, PERMITTED, &[(IP, &[10, 0, 0, 0, 255, 0, 0, 0])]))
             .logs("root\" has name constraints"),
+        valid("range with host bits", |c| constrain(&mut c.root, PERMITTED, &[(IP, &[127, 0, 0, 9, 255, 0, 0, 0])])),
+        invalid("second range with host bits", |c| {
+            constrain(&mut c.root, PERMITTED, &[(IP, &[10, 0, 0, 0, 255, 0, 0, 0]), (IP, &[127, 0, 0, 9, 255, 0, 0, 0])]);
+        }),
         invalid("host not permitted", |c| {
             constrain(c.intermediate(), PERMITTED, &[(DNS, b"home.test")]);
             c.leaf.subject_alt_names.push(dns("myhome.test"));
