@@ -49,6 +49,7 @@ use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId};
 
 use frame::{Buffer, Kind, Written};
+use page_loss::is_conf_change;
 use record::Payload;
 use recover::Listing;
 use relaxed::Run;
@@ -257,7 +258,7 @@ impl Wal {
                 self.clean = false;
                 self.last = last;
                 self.hard_state = hard_state.unwrap_or(self.hard_state);
-                if page_loss::is_term_jump(term, self.hard_state.term) {
+                if page_loss::is_term_jump(term, self.hard_state.term) || entries.iter().any(is_conf_change) {
                     appended.bytes += self.pad()?;
                 }
             }

@@ -9,11 +9,12 @@
 //!
 //! - Recovery continues a suspect WAL in a new segment, so it puts no further page at risk.
 //! - A frame that raises the term by much, as the caller's skip does, is followed by a page of
-//!   padding before anybody learns of it. No later write shares a page with it.
+//!   padding before anybody learns of it. No later write shares a page with it. So is a frame
+//!   with a configuration change.
 //! - A seal shares no page with a frame, and a header has a copy that shares none (`segment.rs`).
 
 use crate::error::Fault;
-use crate::raft::{Entry, HardState, Term};
+use crate::raft::{Entry, EntryKind, HardState, Term};
 
 use super::record::Payload;
 use super::segment::FLASH_PAGE;
@@ -38,6 +39,12 @@ pub(super) fn is_term_jump(from: Term, to: Term) -> bool {
     to.0.saturating_sub(from.0) > MAX_UNPADDED_TERM_STEP
 }
 
+/// Whether the frame that holds `entry` must be followed by padding. A member that lost a
+/// configuration change could take itself for the sole voter, and commit without the others.
+pub(super) fn is_conf_change(entry: &Entry) -> bool {
+    entry.kind == EntryKind::ConfChange
+}
+
 impl Wal {
     /// Like [`Wal::append`], but on a full disk it may use the page that separates the frames from the
     /// trailer. The segment then stays unsealed. A member must start, because only then can it free space.
@@ -53,7 +60,7 @@ impl Wal {
 
     /// Appends a page of padding, so that a power cut cannot destroy the frames before it. Does
     /// nothing if the format needs no padding, or the disk has no space for it. Returns the bytes added.
-    pub(crate) fn pad(&mut self) -> Result<u64, Fault> {
+    pub(super) fn pad(&mut self) -> Result<u64, Fault> {
         let header = &self.current.header;
         if header.page_bytes > 0 || !header.has_trailer() {
             return Ok(0);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
 use crate::host::Disk;
-use crate::raft::{Entry, HardState, Index, LogId};
+use crate::raft::{Entry, EntryKind, HardState, Index, LogId};
 
 use super::boot::LastExit;
 use super::frame::Kind;
@@ -100,7 +100,7 @@ pub(super) struct Replayed {
     pub last_run: Option<u64>,
     /// Frames of the truncated run may remain between the last accepted frame and this offset.
     pub wipe_to: u64,
-    /// Whether a crash interrupted the padding after a jump of the term.
+    /// Whether a crash interrupted the padding after a jump of the term or a configuration change.
     pub needs_padding: bool,
     /// Offset at which the current segment lacks its header or the header's copy.
     pub missing_header: Option<u64>,
@@ -143,7 +143,7 @@ pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wan
         unsealed = (!end.sealed).then_some(segment);
     }
 
-    let End { last_run, sealed, term_jump } = log.read(&mut current)?;
+    let End { last_run, sealed, pad_after } = log.read(&mut current)?;
     if sealed {
         return Err(missing_successor(&current));
     }
@@ -154,7 +154,7 @@ pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wan
         HeaderAt::Start => lacks_copy(&current).then(|| current.header.trailer_at()),
         HeaderAt::Trailer => Some(0),
     };
-    let needs_padding = term_jump.zip(last_run).is_some_and(|(jump, run)| run < jump + FLASH_PAGE as u64);
+    let needs_padding = pad_after.zip(last_run).is_some_and(|(end, run)| run < end + FLASH_PAGE as u64);
     let clean = log.clean && !torn;
     let base = log.base.filter(|base| base.index > kept);
     let log = Recovered {
@@ -301,8 +301,8 @@ struct End {
     /// Offset of the run that contains the last frame.
     last_run: Option<u64>,
     sealed: bool,
-    /// The end of the last frame that made the term jump.
-    term_jump: Option<u64>,
+    /// The end of the last frame that made the term jump or holds a configuration change.
+    pad_after: Option<u64>,
 }
 
 /// The Raft log as reconstructed so far.
@@ -345,17 +345,17 @@ impl Log {
     fn read(&mut self, segment: &mut Segment) -> Result<End, Fault> {
         let Segment { header, path, file, end, chain } = segment;
         let mut window = Window::new(&**file, header);
-        let (mut last_run, mut term_jump) = (None, None);
+        let (mut last_run, mut pad_after) = (None, None);
         let mut run = (*end, *chain);
         loop {
             let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
             let Some((offset, Frame { header: frame, crc, payload, end: frame_end })) = next else {
                 let sealed = window.is_trailer_sealed().map_err(|error| Fault::unreadable(path, &error))?;
-                return Ok(End { last_run, sealed, term_jump });
+                return Ok(End { last_run, sealed, pad_after });
             };
             let corrupt = |what: &str| Fault::corrupt_at(path.clone(), offset, what, REMEDY);
             if frame.kind == Kind::Seal {
-                return Ok(End { last_run, sealed: true, term_jump });
+                return Ok(End { last_run, sealed: true, pad_after });
             }
             let mut records = record::decode(payload).peekable();
             match records.next_if(|record| matches!(record, Ok(Record::InRun(_)))) {
@@ -365,15 +365,16 @@ impl Log {
                 None => run = (offset, *chain),
             }
             self.clean = false;
-            let term = self.hard_state.term;
+            let (term, mut has_conf_change) = (self.hard_state.term, false);
             for record in records {
+                has_conf_change |= matches!(record, Ok(Record::Entry { kind: EntryKind::ConfChange, .. }));
                 record.and_then(|record| self.add(record)).map_err(corrupt)?;
             }
             if self.hard_state.commit > self.last.index {
                 return Err(corrupt("the commit index is beyond the log's end"));
             }
-            if is_term_jump(term, self.hard_state.term) {
-                term_jump = Some(frame_end);
+            if has_conf_change || is_term_jump(term, self.hard_state.term) {
+                pad_after = Some(frame_end);
             }
             last_run = Some(run.0);
             *end = frame_end;

@@ -352,8 +352,7 @@ fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<Recovered
     let entries: Vec<Entry> = origin.members.iter().enumerate().map(entry).collect();
     let hard_state = HardState { term: FIRST_TERM, vote: None, commit: Index(entries.len() as u64) };
     match wal.append(Some(hard_state), &entries) {
-        // A member that lost these entries could not bootstrap again once its peers know it.
-        Ok(_) => wal.pad().map(|_| RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries }),
+        Ok(_) => Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries }),
         Err(wal::AppendError::Full) => {
             Err(Fault::new(format!("cannot write the first WAL entry: the disk of {} is full", config.data_dir.display())))
         }

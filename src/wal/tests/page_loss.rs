@@ -183,3 +183,32 @@ fn isolated_pages_survive_a_failed_sync() {
         assert_eq!(open(&host, 0).unwrap().1.entries.last(), Some(&next));
     }
 }
+
+/// A WAL of format 1 on a disk with 16 KiB pages, and the arguments that recover it.
+fn packed_wal(seed: u64) -> (Host, SimDisk, Wal, Checkpointed, Layout) {
+    let (host, disk) = sim::host(seed);
+    disk.set_flash_pages(Some(FlashPages { size: 16384, shift: 0 }));
+    let layout = Layout::packed(Options { segment_bytes: 128 << 10, ..SMALL });
+    let wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+    crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
+    (host, disk, wal, Checkpointed { identity: None, kept: Index(0), applied: LogId::default() }, layout)
+}
+
+fn boot_marker(host: &Host) -> BootMarker {
+    BootMarker::new(host.disk.clone(), Path::new(MARKER_DIR), false)
+}
+
+#[test]
+fn configuration_change_survives_a_destroyed_page() {
+    for seed in 0..16 {
+        let (host, disk, mut wal, checkpoint, layout) = packed_wal(seed);
+        wal.start_running(boot_marker(&host)).unwrap();
+        let change = Entry { kind: EntryKind::ConfChange, ..entry(1, 1, 20) };
+        wal.append(Some(state(1, 1, 0)), std::slice::from_ref(&change)).unwrap();
+        disk.crash_after(0);
+        assert!(wal.append(None, &[entry(1, 2, 20)]).is_err());
+        disk.power_cut();
+        let (_, recovery) = Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
+        assert_eq!(recovery.log.entries.first(), Some(&change), "seed {seed}");
+    }
+}
