@@ -81,11 +81,16 @@ impl Wal {
     }
 
     /// Continues in a new segment, without writing near the current one's frames. Returns false if
-    /// the disk has no space for one.
+    /// the disk has no space for one, or if the current segment holds nothing to lose.
     ///
     /// With `restart`, the new segment does not continue the current one, but starts a new chain at
     /// the WAL's last entry.
     pub(super) fn leave_suspect_segment(&mut self, restart: bool) -> Result<bool, Fault> {
+        // Otherwise a start that keeps failing would add a segment at every attempt.
+        let header = &self.current.header;
+        if !restart && (header.base, header.hard_state) == (self.last, self.hard_state) {
+            return Ok(false);
+        }
         self.sync_file(&self.current)?;
         self.sync_dir()?;
         if restart {

@@ -212,3 +212,17 @@ fn configuration_change_survives_a_destroyed_page() {
         assert_eq!(recovery.log.entries.first(), Some(&change), "seed {seed}");
     }
 }
+
+#[test]
+fn failing_starts_after_a_power_cut_add_one_segment() {
+    let (host, disk, mut wal, checkpoint, layout) = packed_wal(0);
+    wal.start_running(boot_marker(&host)).unwrap();
+    wal.append(Some(state(1, 1, 0)), &[entry(1, 1, 20)]).unwrap();
+    disk.power_cut();
+    for _ in 0..3 {
+        let (wal, recovery) = Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
+        assert!(recovery.is_tail_suspect);
+        assert_eq!((wal.current.header.sequence, wal.last()), (2, id(1, 1)));
+        disk.kill();
+    }
+}
