@@ -107,6 +107,21 @@ impl BootMarker {
         Ok(())
     }
 
+    /// Records [`Phase::Running`] if the disk was too full for that at startup. Until this succeeds,
+    /// the marker cannot tell a power cut from a kill.
+    pub(super) fn retry_running(&mut self) -> Result<(), Fault> {
+        if self.recorded == Some(Phase::Running) {
+            return Ok(());
+        }
+        let path = self.dir.join(NAME);
+        match self.write(&path, Phase::Running) {
+            Ok(()) => self.recorded = Some(Phase::Running),
+            Err(error) if is_no_space(&error) => {}
+            Err(error) => return Err(Fault::io("write", &path, &error)),
+        }
+        Ok(())
+    }
+
     fn write(&self, path: &Path, phase: Phase) -> io::Result<()> {
         let file = match self.disk.open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

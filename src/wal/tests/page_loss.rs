@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::host::sim::{FlashPages, SimRandom};
-use crate::wal::{BootMarker, Checkpointed, Layout, MAX_LOST_TERMS, Recovery};
+use crate::raft::Unsynced;
+use crate::wal::{BootMarker, Checkpointed, Layout, MAX_LOST_TERMS, NoObserver, Recovery, Writer};
 
 const MARKER_DIR: &str = "/data";
 
@@ -225,4 +226,18 @@ fn failing_starts_after_a_power_cut_add_one_segment() {
         assert_eq!((wal.current.header.sequence, wal.last()), (2, id(1, 1)));
         disk.kill();
     }
+}
+
+#[test]
+fn boot_marker_is_written_once_a_full_disk_has_space() {
+    let (host, disk, mut wal, checkpoint, layout) = packed_wal(0);
+    disk.set_capacity(Some(0));
+    wal.start_running(boot_marker(&host)).unwrap();
+    disk.set_capacity(None);
+    let (writer, mut stepped) = Writer::stepped(wal, std::sync::Arc::new(NoObserver), Box::new(|_| {}));
+    writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 20)] });
+    stepped.step();
+    disk.power_cut();
+    let (_, recovery) = Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
+    assert!(recovery.is_tail_suspect);
 }

@@ -194,6 +194,7 @@ impl Worker {
         if self.shared.busy_since.load(Ordering::Relaxed) == 0 {
             self.shared.busy_since.store(self.shared.now_nanos(), Ordering::Relaxed);
         }
+        self.marker.iter_mut().try_for_each(BootMarker::retry_running)?;
         let now = &entries[..frame_entries(entries)];
         if self.wal.awaits_file_job(queue.hard_state, now) {
             self.in_flight = Some(in_flight);
