@@ -76,6 +76,21 @@ impl Stepped {
     /// # Errors
     /// As [`super::Server::start`].
     pub fn start(config: &Config, host: &Host, tuning: Tuning, discovery: Discovery<'_>) -> Result<Stepped, Fault> {
+        Stepped::start_observed(config, host, tuning, discovery, |_| ()).map(|(server, ())| server)
+    }
+
+    /// Like [`Stepped::start`], and calls `observe` before the WAL is replayed. A watch that it opens
+    /// receives the replayed events, even if recovery then compacts them.
+    ///
+    /// # Errors
+    /// As for [`Stepped::start`].
+    pub fn start_observed<T>(
+        config: &Config,
+        host: &Host,
+        tuning: Tuning,
+        discovery: Discovery<'_>,
+        observe: impl FnOnce(&Handle) -> T,
+    ) -> Result<(Stepped, T), Fault> {
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, host, tuning, discovery)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
@@ -104,8 +119,9 @@ impl Stepped {
             applied,
             ready: Box::new(|| {}),
         });
+        let observer = observe(&Handle::new(shared.clone()));
         run.start()?;
-        Ok(Stepped { run: Some(run), queues: Queues::default(), shared, pending, _stopping: stopping })
+        Ok((Stepped { run: Some(run), queues: Queues::default(), shared, pending, _stopping: stopping }, observer))
     }
 
     /// The member's request API.

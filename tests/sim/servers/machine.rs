@@ -197,10 +197,12 @@ impl Machine {
             ..Tuning::default()
         };
         let discovery = Discovery { ask: &|_| reported.clone(), ..Discovery::EMPTY };
-        let server = Stepped::start(&self.config, &self.host, tuning, discovery).map_err(|fault| fault.to_string())?;
+        // A write that was synced but not applied at a power cut is compacted right after its replay.
+        let started =
+            Stepped::start_observed(&self.config, &self.host, tuning, discovery, |handle| Watcher::new(handle, "", next));
+        let (server, full_watch) = started.map_err(|fault| fault.to_string())?;
         // The WAL's creation is synced, so a restart does not query the peers.
         self.has_state = true;
-        let full_watch = Watcher::new(&server.handle(), "", next);
         self.member = Some(server.handle().member_id());
         self.running = Some(Running {
             server,
