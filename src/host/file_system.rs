@@ -44,12 +44,15 @@ fn has_nocow(path: &Path) -> io::Result<bool> {
     Ok(ioctl_getflags(File::open(path)?)?.contains(IFlags::NOCOW))
 }
 
-/// The regular files in `dir`.
-fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+/// Selects the files that the caller writes, by name. A directory may also hold those of other programs.
+pub(crate) type IsOwn = fn(&str) -> bool;
+
+/// The caller's regular files in `dir`.
+fn files(dir: &Path, is_own: IsOwn) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_type()?.is_file() {
+        if entry.file_type()?.is_file() && entry.file_name().to_str().is_some_and(is_own) {
             files.push(entry.path());
         }
     }
@@ -67,8 +70,8 @@ pub(crate) struct WritePath {
 
 impl WritePath {
     /// Inspects `dir` and its files, and changes nothing.
-    pub fn of(dir: &Path) -> WritePath {
-        let (file_system, files) = (name(dir), files(dir).unwrap_or_default());
+    pub fn of(dir: &Path, is_own: IsOwn) -> WritePath {
+        let (file_system, files) = (name(dir), files(dir, is_own).unwrap_or_default());
         let is_copy_on_write = match file_system {
             "btrfs" => files.iter().any(|file| has_nocow(file).is_ok_and(|nocow| !nocow)),
             other => matches!(other, "bcachefs" | "zfs"),
@@ -90,13 +93,13 @@ pub(super) fn set_nocow(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// On btrfs, turns off copy-on-write in `dir`, and replaces each file that still has it by a copy.
+/// On btrfs, turns off copy-on-write in `dir`, and replaces each own file that still has it by a copy.
 /// No process may have the files open for writing. Returns false if `dir` is not on btrfs; otherwise,
 /// and after an error, the caller must sync `dir` before it writes to the files.
 ///
 /// # Errors
 /// Returns the first error. Every file then has its old contents, with or without copy-on-write.
-pub(crate) fn disable_copy_on_write(dir: &Path) -> io::Result<bool> {
+pub(crate) fn disable_copy_on_write(dir: &Path, is_own: IsOwn) -> io::Result<bool> {
     if !set_nocow(dir)? {
         return Ok(false);
     }
@@ -105,7 +108,7 @@ pub(crate) fn disable_copy_on_write(dir: &Path) -> io::Result<bool> {
         fs::remove_file(&copy)?;
     }
     let mut result = Ok(());
-    for file in files(dir)? {
+    for file in files(dir, is_own)? {
         if !has_nocow(&file)? {
             // Continue after an error, because a smaller file may still fit.
             result = result.and(rewrite(&file, &copy).inspect_err(|_| _ = fs::remove_file(&copy)));

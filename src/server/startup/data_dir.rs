@@ -140,7 +140,7 @@ impl Dirs {
     pub fn disable_copy_on_write(&self) -> Result<(), Fault> {
         let wals = WAL_NUMBERS.map(|number| wal_dir(&self.wal, number));
         for dir in wals.iter().chain([&self.snap]) {
-            match disable_copy_on_write(dir) {
+            match disable_copy_on_write(dir, is_store_file) {
                 Ok(false) => continue,
                 Ok(true) => {}
                 Err(error) => log::warn!(
@@ -156,7 +156,8 @@ impl Dirs {
 
     /// Logs how writes reach the disk. `wal_number` selects the WAL in use.
     pub fn log_write_path(&self, wal_number: u64) {
-        let (wal, checkpoint) = (WritePath::of(&wal_dir(&self.wal, wal_number)), WritePath::of(&self.snap));
+        let (wal, checkpoint) =
+            (WritePath::of(&wal_dir(&self.wal, wal_number), is_store_file), WritePath::of(&self.snap, is_store_file));
         log::info!(
             "wal-io" = if wal.is_direct { "direct" } else { "buffered" },
             "wal-file-system" = wal.file_system,
@@ -212,4 +213,9 @@ fn lock(mut file: fs::File, path: &Path, kind: &str) -> Result<fs::File, Fault> 
         waited += step;
     }
     Ok(file)
+}
+
+/// Whether a file name is that of the checkpoint, a WAL segment or a spare segment.
+fn is_store_file(name: &str) -> bool {
+    name == "db" || name.ends_with(".wal") || name.ends_with(".spare")
 }

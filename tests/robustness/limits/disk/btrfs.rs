@@ -69,8 +69,12 @@ fn system_existing_store_is_converted_and_survives_a_full_disk() {
     copy_tree(server.data_dir(), &data);
     // The remains of an interrupted conversion.
     fs::write(data.join("member/snap/nocow.tmp"), "partial").unwrap();
+    let foreign = data.join("member/wal/notes.txt");
+    fs::write(&foreign, "another program's file").unwrap();
     server.add_flag(format!("--data-dir={}", data.display()));
     server.restart();
+    assert!(!ioctl_getflags(File::open(&foreign).unwrap()).unwrap().contains(IFlags::NOCOW), "a foreign file was replaced");
+    fs::remove_file(foreign).unwrap();
     assert_nocow(&data.join("member/wal"));
     assert_nocow(&data.join("member/snap"));
     assert!(!data.join("member/snap/nocow.tmp").exists());
