@@ -37,7 +37,7 @@ test: toolchain oracle ## Run all tests that need only Rust, a C compiler and Go
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
 test-system: toolchain oracle release ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
 	@: >$(SKIP_LOG)
-	if command -v qemu-arm-static >/dev/null; then cross/build.sh armv7-unknown-linux-musleabihf dev; fi
+	if command -v qemu-arm >/dev/null; then cross/build.sh armv7-unknown-linux-musleabihf dev; fi
 	SKIP_LOG=$(SKIP_LOG) RELEASE_BIN=$(RELEASE) BOARDS=$$(cross/emulate.sh dev armv7) \
 		$(TEST) --no-fail-fast --lib --test tests -- --test-threads=1 ::system_
 	@sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
