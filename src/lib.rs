@@ -35,7 +35,7 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
-//! | [`net`] | Sockets, TLS, timers and the poller | [`config`], [`host`], [`escape`], [`error`] |
+//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`host`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`error`] |
 //! | [`host`] | File system, clocks and randomness, replaceable in tests | |
