@@ -78,10 +78,15 @@ fn as_http(head: &RequestHeaders) -> Option<Request<()>> {
 
 /// The window grows with the bytes that the endpoint has taken, so a request that it makes wait
 /// holds little memory, and a long one needs few round trips.
+///
+/// The first window is not extended until all of it is taken, because the gateway waits for
+/// admission there. Data that arrived during that wait would stay unread and use up the
+/// connection's window, which the admitted requests need.
 fn chunks_of(mut body: RequestBody) -> Chunks {
     let mut taken = 0;
     let chunks = stream::poll_fn(move |cx| {
-        let chunk = body.poll(taken.max(STREAM_WINDOW), cx);
+        let window = if taken < STREAM_WINDOW { STREAM_WINDOW - taken } else { taken };
+        let chunk = body.poll(window, cx);
         if let Poll::Ready(Some(Ok(chunk))) = &chunk {
             taken = (taken + chunk.len()).min(MAX_BODY_WINDOW);
         }

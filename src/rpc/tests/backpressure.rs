@@ -85,6 +85,19 @@ fn waiting_requests_block_nothing_on_their_connection() {
 }
 
 #[test]
+fn http_body_gets_no_window_before_the_first_is_used() {
+    let rig = Rig::new();
+    let mut client = RawClient::new(&rig);
+    // `POST`, `http` and `/`, by static table index (RFC 7541, Appendix A).
+    client.write(&rig, frame(1, 4, 1, &[0x83, 0x86, 0x84]));
+    while client.read(&rig) > 0 {}
+    client.write(&rig, frame(0, 0, 1, &[0; STREAM_WINDOW - 1]));
+    assert_eq!(client.read(&rig), 0);
+    client.write(&rig, frame(0, 0, 1, &[0]));
+    assert_eq!(client.read(&rig), frame(8, 0, 1, &[0; 4]).len(), "one WINDOW_UPDATE");
+}
+
+#[test]
 fn light_client_does_not_queue() {
     let rig = tight();
     let heavy = rig.client();
