@@ -44,13 +44,13 @@ pub struct Stream {
     pub writer: Option<Waker>,
     /// Whether the stream is queued for the connection's send window.
     pub is_waiting: bool,
-    /// The server has sent response headers.
-    pub has_response: bool,
+    /// A pause in the request is no stall: the response has begun, or the call is bidirectional.
+    pub may_idle: bool,
     /// The writer's last request for send window failed.
     pub is_blocked: bool,
     /// The stream lacked send window at the last check for a stall.
     pub was_blocked: bool,
-    /// The request was incomplete and had no response at that check.
+    /// The request was incomplete and not allowed to idle at that check.
     pub was_arriving: bool,
     /// Response bytes since that check.
     pub sent: u64,
@@ -73,7 +73,7 @@ impl Stream {
             reader: None,
             writer: None,
             is_waiting: false,
-            has_response: false,
+            may_idle: false,
             is_blocked: false,
             was_blocked: false,
             was_arriving: false,

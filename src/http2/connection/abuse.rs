@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Connection;
+use crate::http2::stream::StreamId;
 
 /// The time in which a used-up [`RateLimit`] recovers completely.
 const RECOVERY_SECS: u32 = 10;
@@ -38,9 +39,14 @@ impl<H> Connection<H> {
         }
     }
 
+    /// Lets the client pause a request indefinitely without [`Connection::probe_stall`] reporting it.
+    pub(crate) fn allow_idle(&mut self, id: StreamId) {
+        self.streams[id.slot].may_idle = true;
+    }
+
     /// Whether the client held up a transfer at this call and at the previous one, and has moved
     /// fewer than `min_bytes` in between. The transfer is a response that lacks flow-control window,
-    /// an incomplete frame or header block, or an incomplete request without a response.
+    /// an incomplete frame or header block, or an incomplete request that may not idle.
     ///
     /// While the socket is full, windows are ignored: the client cannot return what it has not seen.
     pub(crate) fn probe_stall(&mut self, is_socket_full: bool, min_bytes: u64) -> bool {
@@ -54,7 +60,7 @@ impl<H> Connection<H> {
             sent += std::mem::take(&mut stream.sent);
             // A request without window is waiting for the server.
             let is_open = !stream.is_remote_closed && stream.reset.is_none();
-            let is_arriving = is_open && !stream.has_response && stream.receive_window > 0;
+            let is_arriving = is_open && !stream.may_idle && stream.receive_window > 0;
             awaits_input |= std::mem::replace(&mut stream.was_arriving, is_arriving) && is_arriving;
         }
         has_stalled

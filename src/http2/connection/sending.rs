@@ -86,7 +86,7 @@ impl<H> Connection<H> {
             return;
         }
         stream.is_local_closed = ends;
-        stream.has_response = true;
+        stream.may_idle = true;
         let mut block = std::mem::take(&mut self.scratch);
         self.encoder.begin(&mut block);
         if let Some(status) = status {

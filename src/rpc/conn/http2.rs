@@ -368,6 +368,10 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
             }
         };
         let Opened { route, call, encoding } = opened;
+        if matches!(route, Route::BidiStream(_) | Route::LightStream(_)) {
+            // Clients open watch and keep-alive streams before they have anything to send.
+            body.allow_idle();
+        }
         self.calls += 1;
         let id = self.calls;
         let open_call = |method| OpenCall { id, method, call, encoding, body, sender, reservation };

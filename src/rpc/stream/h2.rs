@@ -221,6 +221,11 @@ impl RequestBody {
             .map(|body| body.map(|bytes| bytes.map_err(|_| ClientGone)))
     }
 
+    /// Lets the client pause the request without counting as stalled.
+    pub(crate) fn allow_idle(&self) {
+        self.0.streams.lock().http2.allow_idle(self.0.id);
+    }
+
     /// The connection's access to the queue of large requests.
     pub fn intake(&self) -> &Arc<Intake> {
         &self.0.streams.intake

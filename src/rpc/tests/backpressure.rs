@@ -290,6 +290,23 @@ fn light_client_is_not_closed_between_headers_and_data() {
 }
 
 #[test]
+fn unused_stream_is_not_closed_while_memory_is_scarce() {
+    let rig = Rig::with(Settings { request_memory: 100_000, ..settings() });
+    let mut client = RawClient::new(&rig);
+    client.call(&rig, "Wait", b"");
+    let headers = client.headers("server", "Chat");
+    client.write(&rig, headers);
+    let hold = |_| {
+        let mut client = RawClient::new(&rig);
+        (0..2).for_each(|_| client.call(&rig, "Stuck", &[0; 15_000]));
+        client
+    };
+    let _make_memory_scarce: Vec<_> = (0..150).map(hold).collect();
+    pass_seconds(&rig, 5);
+    assert_eq!(rig.services.dropped.load(Ordering::SeqCst), 0);
+}
+
+#[test]
 fn flood_limits_recover() {
     let rig = Rig::new();
     let mut client = RawClient::new(&rig);
