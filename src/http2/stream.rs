@@ -30,6 +30,9 @@ pub struct Stream {
     pub content_remaining: Option<u64>,
     /// Bytes that the client may send.
     pub receive_window: i64,
+    /// Bytes by which the client may exceed `receive_window`. It is zero unless the stream was
+    /// opened before the client acknowledged a window below the default.
+    pub window_slack: i64,
     /// Bytes consumed but not yet returned to the client in a WINDOW_UPDATE.
     pub consumed: u32,
     /// Bytes that the server may send.
@@ -66,6 +69,7 @@ impl Stream {
             is_remote_closed: false,
             content_remaining: None,
             receive_window: i64::from(receive_window),
+            window_slack: 0,
             consumed: 0,
             send_window,
             is_local_closed: false,

@@ -357,8 +357,15 @@ fn small_stream_window_binds_once_acknowledged() {
     // The client's window is 900 bytes below zero (RFC 9113 §6.9.2).
     assert!(pair.server.poll_body_within(id, 500, &cx()).is_pending());
     assert_eq!(pair.frames_sent(), [(kind::WINDOW_UPDATE, 0, 1, 1400_u32.to_be_bytes().to_vec())]);
-    pair.send(kind::DATA, 0, 1, &[0; 501]).unwrap();
-    assert_eq!(pair.resets(), [(1, Reason::FLOW_CONTROL_ERROR)]);
+    // A stream from before the ACK may still use the default window, and the update on top of it.
+    for chunk in vec![0; 65_535 + 1400 - 1000].chunks(16_384) {
+        pair.send(kind::DATA, 0, 1, chunk).unwrap();
+    }
+    assert!(pair.resets().is_empty());
+    pair.send(kind::DATA, 0, 1, &[0]).unwrap();
+    pair.open(3);
+    pair.send(kind::DATA, 0, 3, &[0; 101]).unwrap();
+    assert_eq!(pair.resets(), [(1, Reason::FLOW_CONTROL_ERROR), (3, Reason::FLOW_CONTROL_ERROR)]);
 }
 
 #[test]

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use super::abuse::KEPT_STREAMS;
-use super::{Connection, ConnectionError, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING, connection_error};
+use super::{
+    Connection, ConnectionError, DEFAULT_WINDOW, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING,
+    connection_error,
+};
 use crate::http2::PREFACE;
 use crate::http2::frame::{self, FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind, setting, u32_at};
 use crate::http2::headers::{HeadersBuilder, HeadersResult, RequestHeaders};
@@ -102,7 +105,7 @@ impl<H> Connection<H> {
         stream.receive_window -= i64::from(length);
         let reason = if stream.is_remote_closed {
             Some(Reason::STREAM_CLOSED)
-        } else if stream.receive_window < 0 && self.enforces_stream_window {
+        } else if stream.receive_window + stream.window_slack < 0 && self.enforces_stream_window {
             Some(Reason::FLOW_CONTROL_ERROR)
         } else {
             stream.content_remaining = stream.content_remaining.map(|left| left.wrapping_sub(data.len() as u64));
@@ -177,6 +180,11 @@ impl<H> Connection<H> {
             return Ok(());
         }
         let slot = self.streams.insert(Stream::new(number, self.settings.stream_window, self.initial_window));
+        if !self.enforces_stream_window {
+            // A client may take window for a frame, acknowledge SETTINGS on another thread, and
+            // only then write the frame. Go's net/http does.
+            self.streams[slot].window_slack = i64::from(DEFAULT_WINDOW) - i64::from(self.settings.stream_window);
+        }
         self.had_burst |= slot >= KEPT_STREAMS;
         self.open_streams.push(number, slot);
         self.streams[slot].is_remote_closed = ends;
