@@ -263,6 +263,22 @@ impl Admission {
         Ok(())
     }
 
+    /// Call this while a request has arrived but its transport retains `bytes` indefinitely. After a
+    /// tick they move to the budget for waiting requests, so that they do not block the queue.
+    ///
+    /// # Errors
+    /// [`OVERLOADED`] if they do not fit there, and the queue is stuck.
+    pub fn retire(&mut self, bytes: usize, cx: &mut Context<'_>) -> Result<(), Status> {
+        while self.bytes > 0 && self.progress.poll_tick(&*self.intake.timers, cx) {
+            if self.buffer.grow(bytes) {
+                self.shrink_to(0);
+            } else if self.intake.queue.is_stuck() {
+                return Err(reject(Rejection::RequestMemory));
+            }
+        }
+        Ok(())
+    }
+
     /// Call this once the request has arrived. Returns all but `bytes` of the reservation to the
     /// queue. A request that arrived without admission leaves the queue, and its buffer stays charged.
     pub fn shrink_to(&mut self, bytes: usize) {

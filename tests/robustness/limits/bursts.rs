@@ -1,6 +1,7 @@
 //! Bursts of large writes that exceed the request budget. They must be slowed, not rejected.
 
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::Barrier;
 
 use base64::Engine as _;
@@ -94,22 +95,41 @@ fn json_without_length(server: &Server, puts: &[PutRequest]) {
 }
 
 fn json_over_websockets(server: &Server, puts: &[PutRequest]) {
-    const HANDSHAKE: &[u8] = b"GET /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
-        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-    concurrently(puts, |request| {
-        let (mut socket, body) = (dial(server.addr(), 0).unwrap(), json(request));
-        socket.set_write_timeout(Some(DEADLINE)).unwrap();
-        // One text frame with a 64-bit length and a mask of zeros.
-        socket
-            .write_all(&[HANDSHAKE, &[0x81, 0xff], &(body.len() as u64).to_be_bytes(), &[0; 4], body.as_bytes()].concat())
-            .unwrap();
-        let (mut response, mut buffer) = (String::new(), [0; 1024]);
-        while !response.contains("revision") {
-            let count = socket.read(&mut buffer).unwrap();
-            assert!(count > 0, "{response}");
-            response += &String::from_utf8_lossy(&buffer[..count]);
-        }
-    });
+    concurrently(puts, |request| drop(websocket(server, "/v3/kv/put", &json(request))));
+}
+
+/// Sends one message on a new WebSocket, and waits for a successful response.
+fn websocket(server: &Server, path: &str, message: &str) -> TcpStream {
+    let handshake = format!(
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+    );
+    let mut socket = dial(server.addr(), 0).unwrap();
+    socket.set_write_timeout(Some(DEADLINE)).unwrap();
+    // One text frame with a 64-bit length and a mask of zeros.
+    let header = [&[0x81, 0xff][..], &(message.len() as u64).to_be_bytes(), &[0; 4]].concat();
+    socket.write_all(&[handshake.as_bytes(), &header, message.as_bytes()].concat()).unwrap();
+    let (mut response, mut buffer) = (String::new(), [0; 1024]);
+    while !response.contains("revision") {
+        let count = socket.read(&mut buffer).unwrap();
+        assert!(count > 0, "{response}");
+        response += &String::from_utf8_lossy(&buffer[..count]);
+    }
+    socket
+}
+
+/// Starts a server whose budgets for large and for small requests are 3.2 MiB each.
+fn server_with_least_memory() -> Server {
+    Server::builder().flag("--memory-limit=201326592").flag("--max-request-bytes=200000").start()
+}
+
+/// While they arrive, the three requests take nearly all of the budget.
+#[test]
+fn idle_websockets_block_no_large_request() {
+    let server = server_with_least_memory();
+    let create = format!(r#"{{"create_request":{{"key":"{}"}}}}"#, "A".repeat(366_000));
+    let _watches = [(); 3].map(|()| websocket(&server, "/v3/watch", &create));
+    assert_accepted(&server, &[grpc_on_one_connection], (1, 150_000));
 }
 
 #[test]
@@ -119,11 +139,10 @@ fn grpc_bursts_are_slowed() {
     assert_accepted(&server, &[grpc_on_many_connections], BURSTS[0]);
 }
 
-/// Smaller than [`BURSTS`], because JSON is slow in a debug build. The budget is 3.2 MiB here.
+/// Smaller than [`BURSTS`], because JSON is slow in a debug build.
 #[test]
 fn gateway_bursts_are_slowed() {
-    let server = Server::builder().flag("--memory-limit=201326592").flag("--max-request-bytes=200000").start();
-    assert_accepted(&server, &GATEWAY, (20, 100_000));
+    assert_accepted(&server_with_least_memory(), &GATEWAY, (20, 100_000));
 }
 
 #[test]

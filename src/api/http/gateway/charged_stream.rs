@@ -32,6 +32,8 @@ pub struct ChargedStream {
     /// Covers messages of up to `covered` bytes.
     large: Option<Box<Admission>>,
     covered: usize,
+    /// The message that `large` was requested for is incomplete.
+    is_arriving: bool,
     intake: Arc<Intake>,
 }
 
@@ -39,7 +41,7 @@ impl ChargedStream {
     /// `frame_limit` is the length, in bytes, above which tungstenite rejects a frame without allocating.
     pub fn new(stream: Stream, frame_limit: usize, resources: &ExchangeResources) -> ChargedStream {
         let (meter, held) = (FrameMeter { frame_limit, ..FrameMeter::default() }, resources.requests.charge(0));
-        ChargedStream { stream, meter, held, large: None, covered: 0, intake: resources.intake.clone() }
+        ChargedStream { stream, meter, held, large: None, covered: 0, is_arriving: false, intake: resources.intake.clone() }
     }
 
     /// Charges the messages that `bytes` begin or continue.
@@ -56,13 +58,14 @@ impl ChargedStream {
             // message is not reserved step by step.
             self.large = None;
             self.held.shrink_to(0);
+            self.is_arriving = true;
             self.covered = if fragments > 0 { frame_limit } else { largest };
             self.large = Some(self.intake.enqueue(self.covered.saturating_mul(LARGE_COPIES), before)?);
         }
         let Some(large) = &mut self.large else { return Ok(()) };
         large.receive(bytes.len())?;
-        if !self.meter.is_in_message() {
-            self.covered = largest;
+        if self.is_arriving && !self.meter.is_in_message() {
+            (self.covered, self.is_arriving) = (largest, false);
             large.shrink_to(largest.saturating_mul(LARGE_COPIES));
         }
         Ok(())
@@ -77,10 +80,13 @@ impl AsyncRead for ChargedStream {
             ready!(large.poll_admitted(cx)).map_err(rejected)?;
         }
         let read = Pin::new(&mut this.stream).poll_read(cx, buffer)?;
-        match (read, &mut this.large) {
-            (Poll::Ready(count), _) => this.charge(&buffer[..count]).map_err(rejected)?,
-            (Poll::Pending, Some(large)) if this.meter.is_in_message() => large.check_arrival(cx).map_err(rejected)?,
-            (Poll::Pending, _) => {}
+        if let Poll::Ready(count) = read {
+            this.charge(&buffer[..count]).map_err(rejected)?;
+        }
+        match &mut this.large {
+            Some(large) if !this.is_arriving => large.retire(this.covered.saturating_mul(BUFFER_GROWTH), cx).map_err(rejected)?,
+            Some(large) if read.is_pending() => large.check_arrival(cx).map_err(rejected)?,
+            _ => {}
         }
         read.map(Ok)
     }
