@@ -132,14 +132,24 @@ impl Wire {
         }
     }
 
-    /// Shuts down the TCP write half, without a TLS close_notify. Reading remains possible.
-    pub fn close_half(&self) {
-        let stream = match &self.io {
+    /// Writes raw bytes that the server must accept, however slowly.
+    pub fn send_patiently(&mut self, bytes: &[u8]) {
+        self.socket().set_write_timeout(Some(DEADLINE)).unwrap();
+        assert_eq!(self.send(bytes), Sent::All);
+        self.socket().set_write_timeout(Some(WRITE_TIMEOUT)).unwrap();
+    }
+
+    fn socket(&self) -> &TcpStream {
+        match &self.io {
             Io::Plain(stream) => stream,
             Io::Tls(tls) => &tls.sock,
-        };
+        }
+    }
+
+    /// Shuts down the TCP write half, without a TLS close_notify. Reading remains possible.
+    pub fn close_half(&self) {
         // The server may already have closed the connection.
-        let _ = stream.shutdown(Shutdown::Write);
+        let _ = self.socket().shutdown(Shutdown::Write);
     }
 
     /// Sends `bytes` at least `times` times. Stops early if the server does not accept them.

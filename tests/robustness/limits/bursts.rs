@@ -12,7 +12,7 @@ use super::revision_of;
 use crate::support::cluster::members::Cluster;
 use crate::support::requests::{prefix, put};
 use crate::support::wait::{DEADLINE, block_on, until};
-use crate::support::wire::dial;
+use crate::support::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, Wire, dial, field, frame};
 use crate::support::{Server, http, under_test};
 
 /// The budget for large requests is 9.6 MiB at this limit.
@@ -143,6 +143,29 @@ fn grpc_bursts_are_slowed() {
 #[test]
 fn gateway_bursts_are_slowed() {
     assert_accepted(&server_with_least_memory(), &GATEWAY, (20, 100_000));
+}
+
+/// All bodies begin to arrive before any is complete. Their starts exceed the budget for small requests.
+#[test]
+fn interleaved_json_bodies_are_slowed() {
+    const FRAME_BYTES: usize = 4096;
+    let (server, body) = (server_with_least_memory(), json(&put("k", vec![b'x'; 13_000])));
+    for length in [field(0, "content-length", body.len().to_string().as_bytes()), Vec::new()] {
+        let (mut wire, streams) = (Wire::with_preface(&server.target()), (0..200).map(|n| 2 * n + 1));
+        // POST and http are in the static table.
+        let block = [vec![0x83, 0x86], field(0, ":authority", b"127.0.0.1"), field(0, ":path", b"/v3/kv/put"), length].concat();
+        let mut bytes: Vec<u8> = streams.clone().flat_map(|stream| frame(HEADERS, END_HEADERS, stream, &block)).collect();
+        for chunk in body.as_bytes().chunks(FRAME_BYTES) {
+            let flags = if chunk.len() < FRAME_BYTES { END_STREAM } else { 0 };
+            streams.clone().for_each(|stream| bytes.extend(frame(DATA, flags, stream, chunk)));
+        }
+        wire.send_patiently(&bytes);
+        for _ in streams {
+            let response = std::iter::from_fn(|| wire.frame_of(DATA)).find(|data| !data.payload.is_empty()).expect("a response");
+            let text = String::from_utf8_lossy(&response.payload);
+            assert!(text.contains("revision"), "{text}");
+        }
+    }
 }
 
 #[test]

@@ -132,8 +132,9 @@ impl JsonRequests {
                     None => continue,
                 }
             }
-            if self.object.len() >= STREAM_WINDOW {
-                ready!(self.poll_admitted(cx))?;
+            // A waiting request is read up to its first window, which would otherwise stay unread.
+            if self.may_be_large() && self.poll_admitted(cx)?.is_pending() && self.object.len() >= STREAM_WINDOW {
+                return Poll::Pending;
             }
             match self.poll_body(cx)? {
                 Poll::Ready(Some(chunk)) => self.take(chunk)?,
@@ -149,7 +150,17 @@ impl JsonRequests {
         }
     }
 
-    /// Ready when there is memory for the rest of the current object. Until then the body is not read.
+    /// Whether the incomplete object queues for admission. It does so early, so that the starts of
+    /// many large objects do not fill the budget for small ones. If it ends within the first
+    /// window after all, it has not had to wait.
+    fn may_be_large(&self) -> bool {
+        match self.framing {
+            Framing::Length(length) => length > STREAM_WINDOW && !self.object.is_empty(),
+            Framing::Chunked | Framing::WebSocket => self.object.len() >= STREAM_WINDOW / 4,
+        }
+    }
+
+    /// Ready when there is memory for the rest of the current object.
     fn poll_admitted(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let large = match &mut self.large {
             Some(large) => large,
