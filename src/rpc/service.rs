@@ -208,6 +208,12 @@ pub trait Endpoints: Send + Sync + 'static {
         false
     }
 
+    /// Whether a request's body is a stream of messages, which the client may pause for any time
+    /// without counting as stalled.
+    fn may_idle(&self, _head: &Request<()>) -> bool {
+        false
+    }
+
     /// Whether a request goes to [`Endpoints::exchange`] instead.
     fn is_exchange(&self, _head: &Request<()>) -> bool {
         false

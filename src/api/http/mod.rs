@@ -215,6 +215,10 @@ impl Endpoints for HttpEndpoints {
         path(head) == "/metrics"
     }
 
+    fn may_idle(&self, head: &Request<()>) -> bool {
+        self.gateway.is_some() && gateway::streams_requests(head)
+    }
+
     fn is_exchange(&self, head: &Request<()>) -> bool {
         self.gateway.is_some() && gateway::route_of(&path(head)).is_some()
     }

@@ -39,6 +39,9 @@ pub async fn serve(
     let HttpRequest { head, body, mut writer } = request;
     let response = match as_http(&head) {
         Some(request) => {
+            if endpoints.may_idle(&request) {
+                body.allow_idle();
+            }
             unless_client_gone(endpoints::respond(conn, resources, endpoints, request, chunks_of(body)), &mut writer).await?
         }
         None => plain_text(StatusCode::BAD_REQUEST, "malformed HTTP request\n").map(Payload::from),

@@ -296,6 +296,8 @@ fn unused_stream_is_not_closed_while_memory_is_scarce() {
     client.call(&rig, "Wait", b"");
     let headers = client.headers("server", "Chat");
     client.write(&rig, headers);
+    // `POST /`, whose body may idle too.
+    client.write(&rig, frame(1, 4, 5, &[0x83, 0x86, 0x84]));
     let hold = |_| {
         let mut client = RawClient::new(&rig);
         (0..2).for_each(|_| client.call(&rig, "Stuck", &[0; 15_000]));

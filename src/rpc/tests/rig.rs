@@ -144,6 +144,10 @@ impl Services for TestServices {
 pub struct TestEndpoints;
 
 impl Endpoints for TestEndpoints {
+    fn may_idle(&self, head: &Request<()>) -> bool {
+        head.uri().path() == "/"
+    }
+
     fn answer(self: Arc<Self>, _: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
         Box::pin(async move {
             if request.uri().path() == "/stuck" {

@@ -53,17 +53,19 @@ pub enum Reply {
     Streamed(Chunks),
 }
 
-impl Call {
+impl Route {
     /// Whether the method takes any number of requests, and not just one.
     pub fn streams_requests(&self) -> bool {
-        matches!(self.route.method.mode(), Mode::Bidi | Mode::InlineBidi)
+        matches!(self.method.mode(), Mode::Bidi | Mode::InlineBidi)
     }
+}
 
+impl Call {
     /// Runs the call until its first response or its failure.
     pub async fn run(self, body: Chunks, framing: Framing) -> Reply {
         let requests = JsonRequests::new(body, framing, self.route.request.clone(), &self.resources);
         let method = self.route.method;
-        if self.streams_requests() {
+        if self.route.streams_requests() {
             return self.stream(StreamedRequests { requests, method, has_message: false, is_discarding: false }).await;
         }
         let timed_out = || Status::new(Code::DeadlineExceeded, format!("the request body did not arrive in {BODY_TIMEOUT:?}"));

@@ -115,6 +115,11 @@ impl Gateway {
     }
 }
 
+/// Whether a request is for a method that takes any number of messages.
+pub fn streams_requests(head: &Request<()>) -> bool {
+    find_route(head).is_ok_and(Route::streams_requests)
+}
+
 fn find_route(head: &Request<()>) -> Result<&'static Route, Status> {
     route_of(&path(head)).and_then(routes::find).ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
 }

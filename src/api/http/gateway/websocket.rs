@@ -104,7 +104,7 @@ async fn serve(stream: Stream, call: Result<Call, Status>, resources: ExchangeRe
     let (requests, body) = channel::bounded(1);
     let respond = async {
         let reply = match call {
-            Ok(call) if call.streams_requests() => call.run(body.boxed(), Framing::WebSocket).await,
+            Ok(call) if call.route.streams_requests() => call.run(body.boxed(), Framing::WebSocket).await,
             // A WebSocket cannot be half-closed, so the first message is the whole body.
             Ok(call) => call.run(body.take(1).boxed(), Framing::WebSocket).await,
             Err(status) => Reply::Error(status),
