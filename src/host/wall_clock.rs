@@ -16,6 +16,10 @@ use rustls::time_provider::TimeProvider;
 
 /// The time since 1970-01-01 UTC. Linux does not let the clock be set to an earlier date.
 pub(crate) fn unix_time() -> Duration {
+    // rustix bypasses the C library, and so libfaketime, with which the tests move the clock.
+    if cfg!(target_pointer_width = "64") {
+        return SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    }
     let time = clock_gettime(ClockId::Realtime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
