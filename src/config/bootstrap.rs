@@ -43,7 +43,7 @@ impl Config {
 
     fn verify_advertised(&self, local: &[String], resolve: impl Fn(&str) -> Result<Vec<String>, String>) -> Result<(), Fault> {
         let mut advertised = self.initial_advertise_peer_urls.clone();
-        advertised.sort();
+        advertised.sort_unstable();
         let Err(why) = same_urls(&advertised, local, resolve) else {
             return Ok(());
         };
@@ -64,7 +64,7 @@ impl Config {
     fn initial_cluster_text(&self) -> String {
         let pairs = self.initial_cluster.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
         let mut pairs: Vec<String> = pairs.collect();
-        pairs.sort();
+        pairs.sort_unstable();
         pairs.join(",")
     }
 }
@@ -98,7 +98,7 @@ pub fn same_urls(
             };
             resolved.push((url.scheme, host, url.path, text.clone()));
         }
-        resolved.sort();
+        resolved.sort_unstable();
         Ok::<_, String>(resolved)
     };
     let (ours, theirs) = (resolved(ours)?, resolved(theirs)?);

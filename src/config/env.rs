@@ -32,7 +32,7 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
     let from_flags: Vec<&str> = settings.iter().map(|setting| setting.flag.name).collect();
     let mut malformed = None;
     let mut sorted: Vec<&(String, String)> = env.iter().filter(|(key, _)| key.starts_with("ETCD_")).collect();
-    sorted.sort();
+    sorted.sort_unstable();
     for (key, value) in sorted {
         if key == "ETCD_VERSION" {
             let notice = Notice::warn("cannot set special environment variable");

@@ -93,7 +93,7 @@ impl Url {
     /// Parses comma-separated URLs and sorts them, as etcd does.
     pub fn list(text: &str) -> Result<Vec<Url>, String> {
         let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<_>, _>>()?;
-        urls.sort_by(|a, b| a.text.cmp(&b.text));
+        urls.sort_unstable_by(|a, b| a.text.cmp(&b.text));
         Ok(urls)
     }
 

@@ -99,7 +99,7 @@ impl Value for Set {
     const FORM: Form = Form::List;
     fn parse(text: &str) -> Result<Set, String> {
         let List(mut parts) = List::parse(text)?;
-        parts.sort();
+        parts.sort_unstable();
         parts.dedup();
         Ok(Set(parts))
     }

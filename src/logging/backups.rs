@@ -96,7 +96,7 @@ impl Backups {
                 times.push(time.to_owned());
             }
         }
-        times.sort();
+        times.sort_unstable();
         times.dedup();
         Ok(times)
     }

@@ -145,7 +145,7 @@ impl Hours {
                 (String::from_utf8_lossy(prefix).into_owned(), counts.iter().map(|count| u64::from(*count)).sum())
             })
             .collect();
-        writes.sort_by(|(a, more), (b, less)| less.cmp(more).then_with(|| a.cmp(b)));
+        writes.sort_unstable_by(|(a, more), (b, less)| less.cmp(more).then_with(|| a.cmp(b)));
         WriteStats {
             time: HOUR * hours as u32 + of_hour,
             bytes: (self.hour - hours..=self.hour).map(|hour| self.bytes[hour % HOURS]).collect(),

@@ -68,7 +68,7 @@ pub async fn query_cluster<'a>(
             }
         }
     }
-    failures.sort();
+    failures.sort_unstable();
     (responses, DiscoveryFailure { why: failures.join("; "), ..summary })
 }
 

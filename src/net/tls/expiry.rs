@@ -59,7 +59,7 @@ pub fn monitor_expiry() {
 /// The certificates in use, each with a distinct file, subject and serial number. Does no I/O.
 pub fn expiries() -> Vec<Expiry> {
     let mut all: Vec<_> = sources().iter().flat_map(|source| source.expiries()).collect();
-    all.sort();
+    all.sort_unstable();
     all.dedup_by(|a, b| (&a.file, &a.subject, &a.serial) == (&b.file, &b.subject, &b.serial));
     all
 }
