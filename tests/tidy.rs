@@ -268,7 +268,7 @@ fn lmdb_and_http_types_stay_in_their_modules() {
 fn wall_clock_is_read_through_host() {
     const READERS: [&str; 6] =
         ["SystemTime::now", "UnixTime::now", "ASN1Time::now", "now_utc", "Config::builder_with_provider", "modified.elapsed"];
-    for Source { file, code, .. } in sources() {
+    for Source { file, code, .. } in sources().into_iter().filter(|source| !source.file.ends_with("host/wall_clock.rs")) {
         for name in READERS {
             assert!(!code.contains(name), "{} uses {name}; see src/host/wall_clock.rs", file.display());
         }
