@@ -40,7 +40,7 @@ impl<'a> Certificate<'a> {
     pub fn parse(der: &'a [u8]) -> Result<Certificate<'a>, Rejection> {
         let Ok(([], x509)) = X509Certificate::from_der(der) else { return Err(Rejection::unreadable()) };
         let key = match &x509.tbs_certificate.subject_pki.subject_public_key.data {
-            Cow::Borrowed(bits) if grammar::is_certificate(der) => PublicKey::parse(x509.public_key(), *bits),
+            Cow::Borrowed(bits) if grammar::is_certificate(der) => PublicKey::parse(x509.public_key(), bits),
             _ => Err(Cause::Malformed("DER encoding".into())),
         };
         let key = key.map_err(|cause| Rejection { subject: printable_subject(&x509), cause })?;
