@@ -12,6 +12,8 @@ use crate::server::Server;
 use crate::wal::Metered;
 
 const COUNTERS: &[&str] = &[
+    "bramble_evicted_connections_total",
+    "bramble_rejected_requests_total",
     "etcd_debugging_lease_granted_total",
     "etcd_debugging_lease_renewed_total",
     "etcd_debugging_lease_revoked_total",
@@ -46,6 +48,7 @@ const COUNTERS: &[&str] = &[
 ];
 
 const GAUGES: &[&str] = &[
+    "bramble_wal_tail_suspect",
     "etcd_cluster_version",
     "etcd_debugging_auth_revision",
     "etcd_debugging_mvcc_compact_revision",
