@@ -188,7 +188,9 @@ impl Budget {
         if let Some(parent) = &self.parent {
             parent.release(bytes);
         }
-        if before < self.floor {
+        // The lowest bound that can be crossed. A floor of zero cannot.
+        let has_floor = self.floor > 0 || self.pooled_floor > 0;
+        if before < if has_floor { self.floor } else { self.limit } {
             return;
         }
         let has_crossed = |bound: usize| before >= bound && before - bytes < bound;
