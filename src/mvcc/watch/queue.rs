@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 
 use super::watchers::WatchedKeys;
-use super::{Counters, Limits, Watcher};
+use super::{Counters, Limits, WatchOptions, Watcher};
 use crate::mvcc::Event;
 
 /// One watch response. The caller must send deliveries in the order it receives them.
@@ -82,6 +82,8 @@ pub struct EventBatch {
     pub fragment: bool,
     /// Main revision of the last event.
     last_main: i64,
+    /// Whether the watch receives progress notifications while it has no events.
+    pub(super) progress_notify: bool,
 }
 
 impl EventBatch {
@@ -95,7 +97,7 @@ impl EventBatch {
 impl EventBatch {
     /// Builds a batch for tests of response encoding.
     pub(crate) fn of(watch_id: i64, revision: i64, events: Vec<Arc<Event>>, prev_kv: bool, fragment: bool) -> EventBatch {
-        EventBatch { watch_id, revision, events, prev_kv, fragment, last_main: revision }
+        EventBatch { watch_id, revision, events, prev_kv, fragment, last_main: revision, progress_notify: false }
     }
 }
 
@@ -306,8 +308,8 @@ impl QueueState {
             return;
         }
         watcher.last_batch = Some(self.next_seq());
-        let (watch_id, options) = (watcher.id, watcher.options);
-        let batch = EventBatch { watch_id, revision, events, prev_kv: options.prev_kv, fragment: options.fragment, last_main };
+        let WatchOptions { prev_kv, fragment, progress_notify, .. } = watcher.options;
+        let batch = EventBatch { watch_id: watcher.id, revision, events, prev_kv, fragment, last_main, progress_notify };
         self.append(Delivery::Events(batch), cost);
     }
 

@@ -241,6 +241,7 @@ impl WatchStream {
 
     fn on_dequeued(&mut self, delivery: Delivery) -> Delivery {
         if let Delivery::Events(batch) = &delivery
+            && batch.progress_notify
             && let Some(watch) = self.watches.get_mut(&batch.watch_id)
         {
             watch.is_quiet = false;
