@@ -39,6 +39,7 @@ use crate::rpc::conn::GRPC_OVERHEAD;
 use crate::rpc::intake::reject;
 use crate::rpc::stream::{ClientGone, Inbound, Outbound};
 use access::WatchAccess;
+use response::Encoded;
 
 /// The watch id of a response that concerns no watch, or all watches of the stream.
 const NO_WATCH: i64 = -1;
@@ -236,7 +237,7 @@ struct Session<'a, I, O> {
     /// lookup permit. They precede any new delivery.
     deferred: Option<EventBatch>,
     /// The unsent messages of the last delivery, of which there are several if it was fragmented.
-    unsent: VecDeque<Vec<Bytes>>,
+    unsent: VecDeque<Encoded>,
     header: response::Header,
     tick: BoxFuture<()>,
     interval: Duration,
@@ -350,8 +351,10 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
                 ready!(self.poll_messages(cx, permit))?;
             }
         }
-        if let Some(message) = self.unsent.pop_front() {
-            self.responses.send(message)?;
+        match self.unsent.pop_front() {
+            Some(Encoded::Whole(message)) => self.responses.send_whole(message)?,
+            Some(Encoded::Parts(parts)) => self.responses.send(parts)?,
+            None => {}
         }
         Poll::Ready(Ok(()))
     }
@@ -366,7 +369,7 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             Poll::Ready(Delivery::Events(batch)) => Poll::Ready(self.deliver(batch, permit)),
             Poll::Ready(delivery) => {
                 let response = self.control_response(&delivery);
-                self.unsent.push_back(vec![response.encode_to_vec().into()]);
+                self.unsent.push_back(Encoded::Whole(response.encode_to_vec().into()));
                 Poll::Ready(Ok(()))
             }
             Poll::Pending => self.request_history(cx),
@@ -419,9 +422,9 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     fn encode(&mut self, batch: &EventBatch, prev_rows: &[Option<Bytes>]) -> Result<(), End> {
         let mut longest = 0;
         let header = (self.server.header)(batch.revision);
-        response::encode(&mut self.header, header, batch, prev_rows, self.server.max_fragment_bytes, |parts| {
-            longest = longest.max(parts.iter().map(Bytes::len).sum());
-            self.unsent.push_back(parts);
+        response::encode(&mut self.header, header, batch, prev_rows, self.server.max_fragment_bytes, |message| {
+            longest = longest.max(message.parts().iter().map(Bytes::len).sum());
+            self.unsent.push_back(message);
         });
         if longest > MAX_MESSAGE_BYTES {
             let text = format!("grpc: trying to send message larger than max ({longest} vs. {MAX_MESSAGE_BYTES})");

@@ -44,11 +44,15 @@ impl ResponseSender {
     /// Queues a message without waiting. Call it after [`ResponseSender::ready`].
     pub fn push(&mut self, parts: impl IntoIterator<Item = Bytes>) -> Result<(), ClientGone> {
         let mut parts = VecDeque::from_iter(parts);
-        let length: usize = parts.iter().map(Bytes::len).sum();
-        let prefix = u32::try_from(length).expect("a gRPC message is under 4 GiB");
-        self.observer.on_sent(self.method, length as u64);
-        let first = Segment::first(prefix, parts.pop_front().unwrap_or_default());
+        let length = parts.iter().map(Bytes::len).sum();
+        let first = self.start_message(length, parts.pop_front().unwrap_or_default());
         self.queue.push(first, parts.into_iter().map(Segment::plain))
+    }
+
+    /// Counts a message of `length` bytes, and returns its first segment.
+    fn start_message(&self, length: usize, first_part: Bytes) -> Segment {
+        self.observer.on_sent(self.method, length as u64);
+        Segment::first(u32::try_from(length).expect("a gRPC message is under 4 GiB"), first_part)
     }
 
     /// Waits until [`ResponseSender::send`] would not wait, so that a handler can build its message
@@ -97,6 +101,10 @@ impl Outbound for ResponseSender {
 
     fn send(&mut self, parts: Vec<Bytes>) -> Result<(), ClientGone> {
         self.push(parts)
+    }
+
+    fn send_whole(&mut self, message: Bytes) -> Result<(), ClientGone> {
+        self.queue.push(self.start_message(message.len(), message), std::iter::empty())
     }
 
     fn reserve_message(&mut self, bytes: usize) -> (Option<Reservation>, usize) {
@@ -188,7 +196,8 @@ impl ResponseQueue {
         if state.gone {
             return Err(ClientGone);
         }
-        state.segments.extend(std::iter::once(first).chain(rest).map(|segment| segment.charged_to(&self.held)));
+        state.segments.push_back(first.charged_to(&self.held));
+        rest.for_each(|segment| state.segments.push_back(segment.charged_to(&self.held)));
         wake(&mut state.sender);
         Ok(())
     }
@@ -198,7 +207,9 @@ impl ResponseQueue {
         if state.gone {
             return Poll::Ready(());
         }
-        state.handler = Some(cx.waker().clone());
+        if !state.handler.as_ref().is_some_and(|handler| handler.will_wake(cx.waker())) {
+            state.handler = Some(cx.waker().clone());
+        }
         Poll::Pending
     }
 

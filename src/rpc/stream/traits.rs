@@ -50,6 +50,14 @@ pub trait Outbound {
     /// The client is gone.
     fn send(&mut self, parts: Vec<Bytes>) -> Result<(), ClientGone>;
 
+    /// Like [`Outbound::send`] for a message in one part, which needs no list.
+    ///
+    /// # Errors
+    /// The client is gone.
+    fn send_whole(&mut self, message: Bytes) -> Result<(), ClientGone> {
+        self.send(vec![message])
+    }
+
     /// Reserves `bytes` for a message that is about to be built, and returns the size to aim for,
     /// which is smaller while memory is scarce. The default is for transports without a budget.
     fn reserve_message(&mut self, bytes: usize) -> (Option<Reservation>, usize) {
@@ -75,7 +83,7 @@ pub async fn first(requests: &mut impl Inbound) -> Result<Bytes, Status> {
 /// Waits until the client can take a message, then sends it.
 pub async fn send(responses: &mut impl Outbound, message: Bytes) -> Result<(), ClientGone> {
     poll_fn(|cx| responses.poll_ready(cx)).await?;
-    responses.send(vec![message])
+    responses.send_whole(message)
 }
 
 /// Waits until the client can take a message, then calls [`Outbound::reserve_message`].

@@ -46,7 +46,25 @@ impl Header {
     }
 }
 
-/// Encodes a batch and passes each message to `message` as a list of parts. The batch is fragmented
+/// An encoded `WatchResponse`.
+pub enum Encoded {
+    /// A message without large rows.
+    Whole(Bytes),
+    /// The concatenation of these parts.
+    Parts(Vec<Bytes>),
+}
+
+impl Encoded {
+    /// The message's parts, in order.
+    pub fn parts(&self) -> &[Bytes] {
+        match self {
+            Encoded::Whole(message) => std::slice::from_ref(message),
+            Encoded::Parts(parts) => parts,
+        }
+    }
+}
+
+/// Encodes a batch and passes each message to `message`. The batch is fragmented
 /// if its watch allows that and it reaches `max_bytes`. `prev_rows` has each event's previous row,
 /// or is empty without `prev_kv`.
 pub fn encode(
@@ -55,7 +73,7 @@ pub fn encode(
     batch: &EventBatch,
     mut prev_rows: &[Option<Bytes>],
     max_bytes: usize,
-    mut message: impl FnMut(Vec<Bytes>),
+    mut message: impl FnMut(Encoded),
 ) {
     let mut preamble = Preamble { header: last.encode(header), watch_id: batch.watch_id, fragment: false };
     let size = || preamble.len() + events(&batch.events, prev_rows).map(|event| event.len()).sum::<usize>();
@@ -87,7 +105,7 @@ fn fragment_len<'a>(events: impl Iterator<Item = EncodedEvent<'a>>, preamble_len
     fits.count().max(1)
 }
 
-fn encode_message<'a>(preamble: &Preamble<'_>, events: impl Iterator<Item = EncodedEvent<'a>> + Clone) -> Vec<Bytes> {
+fn encode_message<'a>(preamble: &Preamble<'_>, events: impl Iterator<Item = EncodedEvent<'a>> + Clone) -> Encoded {
     let copied: usize = events.clone().map(|event| event.copied_len()).sum();
     let mut parts = Parts { copied: Vec::with_capacity(preamble.len() + copied), large_rows: Vec::new() };
     // `events` has the highest field number, so appending it gives prost's field order.
@@ -184,10 +202,10 @@ impl Parts {
         }
     }
 
-    fn finish(self) -> Vec<Bytes> {
+    fn finish(self) -> Encoded {
         let mut rest = Bytes::from(self.copied);
         if self.large_rows.is_empty() {
-            return vec![rest];
+            return Encoded::Whole(rest);
         }
         let (mut parts, mut taken) = (Vec::with_capacity(2 * self.large_rows.len() + 1), 0);
         for (offset, row) in self.large_rows {
@@ -195,7 +213,7 @@ impl Parts {
             taken = offset;
         }
         parts.extend(Some(rest).filter(|rest| !rest.is_empty()));
-        parts
+        Encoded::Parts(parts)
     }
 }
 
@@ -230,7 +248,9 @@ mod tests {
     fn encode(batch: &EventBatch, max_bytes: usize) -> Vec<Vec<Bytes>> {
         let mut messages = Vec::new();
         let prev_rows: Vec<_> = batch.events.iter().filter(|_| batch.prev_kv).map(|event| event.prev.row.clone()).collect();
-        super::encode(&mut Header::default(), header(), batch, &prev_rows, max_bytes, |message| messages.push(message));
+        super::encode(&mut Header::default(), header(), batch, &prev_rows, max_bytes, |message| {
+            messages.push(message.parts().to_vec())
+        });
         messages
     }
 
@@ -271,7 +291,9 @@ mod tests {
             let header = ResponseHeader { revision, ..header() };
             let batch = EventBatch::of(watch_id, revision, some_events(), false, false);
             let expected = WatchResponse { header: Some(header), watch_id, ..expected(&some_events(), false, false) };
-            super::encode(&mut last, header, &batch, &[], 1, |parts| assert_eq!(parts.concat(), expected.encode_to_vec()));
+            super::encode(&mut last, header, &batch, &[], 1, |message| {
+                assert_eq!(message.parts().concat(), expected.encode_to_vec())
+            });
         }
     }
 
