@@ -60,12 +60,17 @@ impl StackMessage {
         if number == 0 {
             return;
         }
-        self.push(field << 3);
-        while number >= 0x80 {
-            self.push(number as u8 | 0x80);
+        // One bounds check for the whole field, and a position that stays in a register.
+        let bytes = &mut self.bytes[self.length..self.length + MAX_VARINT_FIELD];
+        bytes[0] = field << 3;
+        let mut last = 1;
+        while number >= 0x80 && last < MAX_VARINT_FIELD - 1 {
+            bytes[last] = number as u8 | 0x80;
             number >>= 7;
+            last += 1;
         }
-        self.push(number as u8);
+        bytes[last] = number as u8;
+        self.length += last + 1;
     }
 
     fn header(&mut self, header: &ResponseHeader) {

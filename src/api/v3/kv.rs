@@ -46,9 +46,10 @@ pub const LARGE_TRANSACTIONS: usize = 2;
 pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -> Result<UnaryResponse, Status> {
     validate::range(&request)?;
     let (RangeResult { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
-    let header = api.server.header(revision);
-    let is_scarce = ctx.response_budget.is_scarce();
-    let (rows, (mut first, rest)) = read(&api.server, rows, move |rows| encode_first_chunk(rows, &header, is_scarce)).await?;
+    // Capturing the header would take this future above 1 KiB, where glibc's allocator is slower.
+    let (server, is_scarce) = (api.server.clone(), ctx.response_budget.is_scarce());
+    let (rows, (mut first, rest)) =
+        read(&api.server, rows, move |rows| encode_first_chunk(rows, &server.header(revision), is_scarce)).await?;
     if rows.is_empty() {
         encode::end(&mut first, more, count);
         return Ok(UnaryResponse::Whole(first.freeze()));
