@@ -1,5 +1,5 @@
 //! Runs the fuzz targets without libFuzzer: replays the corpus, then tries mutations of it from a
-//! fixed seed. `make fuzz` runs the same targets with coverage guidance.
+//! fixed seed, for `FUZZ_SECONDS` if that is set. `make fuzz` runs the same targets with coverage guidance.
 //!
 //! The corpus is in `tests/robustness/fuzz/corpus/<target>/`. An input that found a bug is named
 //! after the bug. The others were selected for coverage.
@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::support::measure::env_number;
 use crate::support::random::Random;
 use targets::{TARGETS, Target};
 
@@ -129,13 +130,14 @@ fn replay_and_mutate(name: &str) {
         runner.run(input);
     }
     let mut random = Random::from_seed(std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number")));
-    let started = Instant::now();
-    for _ in 0..MUTATIONS {
-        if started.elapsed() > TIME_LIMIT {
-            break;
-        }
+    let (mutations, time_limit) =
+        env_number("FUZZ_SECONDS").map_or((MUTATIONS, TIME_LIMIT), |seconds| (u64::MAX, Duration::from_secs(seconds)));
+    let (started, mut runs) = (Instant::now(), 0);
+    while runs < mutations && started.elapsed() <= time_limit {
         runner.run(&mutated(&corpus, &mut random));
+        runs += 1;
     }
+    println!("{name}: {runs} mutations");
 }
 
 /// The paths and contents of a target's corpus files, sorted by name.
