@@ -134,6 +134,15 @@ fn stalled_readers_are_bounded_together_and_evicted() {
     assert!(!http::get(&server, "/metrics").body.contains(NONE_EVICTED));
 }
 
+/// Many calls of each connection transcode a row at once.
+#[test]
+fn stalled_gateway_calls_over_http2_are_bounded_together() {
+    let script = gateway_calls_over_http2();
+    withstands(&server(Security::Plain), "gateway calls over HTTP/2", LIMIT * 5 / 8, |victim| {
+        (0..100).map(|n| stall(victim, &script, n)).collect::<Vec<_>>()
+    });
+}
+
 #[test]
 #[ignore = "soak test: make soak SUITE=hostile"]
 fn soak_a_thousand_stalled_connections_of_each_kind() {

@@ -106,18 +106,18 @@ impl Call {
 
     fn unary_reply(&self, response: UnaryResponse) -> Reply {
         let descriptor = &self.route.response;
-        let (total, pieces) = match response {
+        let (total, longest, pieces) = match response {
             UnaryResponse::Whole(message) if message.len() <= BATCH_BYTES => {
                 return Reply::Whole(to_json(descriptor, message, Envelope::NONE));
             }
             UnaryResponse::Whole(message) => {
                 let reservation = self.resources.lists.charge(message.len());
-                (message.len(), stream::iter([message]).inspect(move |_| _ = &reservation).boxed())
+                (message.len(), 0, stream::iter([message]).inspect(move |_| _ = &reservation).boxed())
             }
-            UnaryResponse::Pieces { total, pieces, .. } => (total as usize, pieces),
+            UnaryResponse::Pieces { total, reserve, pieces } => (total as usize, reserve as usize, pieces),
         };
         let transcoder = Transcoder::new(descriptor.clone(), total, pieces, Envelope::NONE, &self.resources.lists);
-        Reply::Chunked(transcoder.into_chunks(Some(self.resources.replies.clone())).boxed())
+        Reply::Chunked(transcoder.with_longest_piece(longest).into_chunks(Some(self.resources.replies.clone())).boxed())
     }
 
     /// Runs a streaming method in a task of its own. The handler must be polled even while the client

@@ -18,6 +18,9 @@ use crate::rpc::service::CHUNK_BYTES;
 /// Most bytes of protobuf that are decoded at once, unless they are a single key or value.
 pub const BATCH_BYTES: usize = 16 * 1024;
 
+/// While a row is transcoded, it is in memory as a piece, as input, and twice as base64.
+const ROW_COPIES: usize = 5;
+
 /// The text before and after a message.
 #[derive(Clone, Copy)]
 pub struct Envelope(&'static [u8], &'static [u8]);
@@ -53,6 +56,8 @@ pub struct Transcoder {
     open: Vec<OpenMessage>,
     output: Vec<u8>,
     envelope: Envelope,
+    /// Bytes to reserve while a chunk is produced.
+    chunk_memory: usize,
 }
 
 struct OpenMessage {
@@ -80,7 +85,14 @@ impl Transcoder {
             open: vec![OpenMessage { descriptor, left: total, last: None }],
             output: [envelope.0, b"{"].concat(),
             envelope,
+            chunk_memory: 2 * CHUNK_BYTES,
         }
+    }
+
+    /// Reserves enough for pieces of up to `bytes`. A piece holds at least one row, however long.
+    pub fn with_longest_piece(self, bytes: usize) -> Transcoder {
+        let chunk_memory = if bytes > CHUNK_BYTES { bytes.saturating_mul(ROW_COPIES) } else { self.chunk_memory };
+        Transcoder { chunk_memory, ..self }
     }
 
     /// The JSON in chunks. With a `response_budget`, each is produced only when that has capacity.
@@ -93,7 +105,7 @@ impl Transcoder {
             // Other connections of this thread get a turn, however fast this client reads.
             futures_lite::future::yield_now().await;
             let _reserved = match &budget {
-                Some(budget) => Some(budget.reserve(2 * CHUNK_BYTES).await),
+                Some(budget) => Some(budget.reserve(transcoder.chunk_memory).await),
                 None => None,
             };
             let chunk = transcoder.next_chunk().await?;
@@ -115,6 +127,11 @@ impl Transcoder {
                 0 => self.large_field().await?,
                 length => self.write_fields(length),
             }
+        }
+        if self.held.bytes() > 4 * CHUNK_BYTES && self.input.len() < CHUNK_BYTES {
+            // A client that stops reading must not keep the buffer of a long row.
+            self.input = BytesMut::from(&self.input[..]);
+            self.held.shrink_to(self.input.capacity());
         }
         self.output.shrink_to_fit();
         Ok(std::mem::take(&mut self.output).into())
