@@ -26,6 +26,9 @@ pub(crate) struct RequestContext<'a> {
     /// Whether the common name of the client's certificate identifies a caller without a token. The
     /// JSON gateway clears this, as etcd's does: a browser sends its certificate with cross-site requests.
     pub common_name_is_user: bool,
+    /// Whether the transport charges a response's first chunk as soon as the handler returns. The JSON
+    /// gateway does not, because it waits for a reservation before it transcodes.
+    pub charges_first_chunk: bool,
 }
 
 impl<'a> RequestContext<'a> {
@@ -37,6 +40,7 @@ impl<'a> RequestContext<'a> {
             response_budget: &call.replies,
             retained_budget: &call.lists,
             common_name_is_user: true,
+            charges_first_chunk: true,
         }
     }
 

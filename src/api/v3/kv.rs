@@ -47,9 +47,9 @@ pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -
     validate::range(&request)?;
     let (RangeResult { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
     // Capturing the header would take this future above 1 KiB, where glibc's allocator is slower.
-    let (server, is_scarce) = (api.server.clone(), ctx.response_budget.is_scarce());
+    let (server, defer_long) = (api.server.clone(), !ctx.charges_first_chunk || ctx.response_budget.is_scarce());
     let (rows, (mut first, rest)) =
-        read(&api.server, rows, move |rows| encode_first_chunk(rows, &server.header(revision), is_scarce)).await?;
+        read(&api.server, rows, move |rows| encode_first_chunk(rows, &server.header(revision), defer_long)).await?;
     if rows.is_empty() {
         encode::end(&mut first, more, count);
         return Ok(UnaryResponse::Whole(first.freeze()));
@@ -146,9 +146,9 @@ struct Remainder {
     longest: usize,
 }
 
-/// Encodes the start of the response, up to [`CHUNK_BYTES`], and measures the remaining rows. While
-/// memory `is_scarce`, even a single long row is left for a chunk that waits for its reservation.
-fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader, is_scarce: bool) -> Result<(BytesMut, Remainder), Fault> {
+/// Encodes the start of the response, up to [`CHUNK_BYTES`], and measures the remaining rows. With
+/// `defer_long`, even a single long row is left for a chunk that waits for its reservation.
+fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader, defer_long: bool) -> Result<(BytesMut, Remainder), Fault> {
     let mut first = BytesMut::with_capacity(512);
     encode::header(&mut first, header);
     let framed = |rows: &mut Rows| {
@@ -156,7 +156,7 @@ fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader, is_scarce: bool)
         rows.lengths(|row| rest = Remainder { bytes: rest.bytes + encode::framed_len(row), longest: rest.longest.max(row) })?;
         Ok(rest)
     };
-    if rows.len() > INLINE_ROWS || is_scarce {
+    if rows.len() > INLINE_ROWS || defer_long {
         let rest = framed(rows)?;
         if rest.bytes > EAGER_BYTES {
             return Ok((first, rest));

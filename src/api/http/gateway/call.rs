@@ -150,7 +150,14 @@ impl Call {
 
     fn context<'a>(&'a self, response_budget: &'a Arc<Budget>, retained_budget: &'a Arc<Budget>) -> RequestContext<'a> {
         let (peer, metadata) = (&*self.resources.peer, &self.metadata);
-        RequestContext { peer, metadata, response_budget, retained_budget, common_name_is_user: false }
+        RequestContext {
+            peer,
+            metadata,
+            response_budget,
+            retained_budget,
+            common_name_is_user: false,
+            charges_first_chunk: false,
+        }
     }
 
     /// Applies the client's timeout to `work`, and counts it in the gRPC metrics.

@@ -52,6 +52,7 @@ fn exchange<M: Message + Default>(fixture: &Fixture, method: Rpc, requests: &[im
         response_budget: &budget,
         retained_budget: &budget,
         common_name_is_user: true,
+        charges_first_chunk: true,
     };
     smol::block_on(fixture.api.call_stream(method, &ctx, RequestChannel(Box::pin(request_rx)), ResponseChannel(response_tx)))?;
     Ok(std::iter::from_fn(|| response_rx.try_recv().ok()).map(|message| M::decode(message).unwrap()).collect())
