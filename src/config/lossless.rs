@@ -14,7 +14,7 @@ use std::path::PathBuf;
 /// An encoded comma, which does not separate the items of a list.
 pub const COMMA: &str = "\x002c";
 
-/// Encodes bytes as a string from which [`bytes`] recovers them.
+/// Encodes bytes as a string from which [`bytes()`] recovers them.
 pub fn encode(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
