@@ -31,7 +31,7 @@ pub(super) enum LastExit {
     Recovering,
 }
 
-/// What a marker records.
+/// The process state that a boot marker records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The process has shut down cleanly.

@@ -25,7 +25,7 @@ pub(crate) struct Layout {
     pub page_bytes: u32,
 }
 
-/// What the checkpoint expects of the WAL.
+/// The identity and log positions in the checkpoint, which the WAL must match.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Checkpointed {
     /// The owner. `None` if the checkpoint is empty.

@@ -83,7 +83,7 @@ impl Listing {
     }
 }
 
-/// What recovery should read.
+/// The parameters of WAL recovery.
 #[derive(Clone, Copy)]
 pub(super) struct Wanted {
     pub checkpoint: Checkpointed,

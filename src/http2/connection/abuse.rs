@@ -79,7 +79,7 @@ impl<H> Connection<H> {
     }
 }
 
-/// What [`Connection::probe_stall`] saw last, and the progress since.
+/// The state at the last [`Connection::probe_stall`], and the progress since.
 #[derive(Default)]
 pub(super) struct Probe {
     /// A response lacked the connection's send window.

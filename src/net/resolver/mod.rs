@@ -108,7 +108,7 @@ pub enum Source {
 pub struct Query {
     /// Where to look.
     pub source: Source,
-    /// What to look up.
+    /// The subject of the lookup.
     pub host: Host,
 }
 
@@ -130,7 +130,7 @@ impl fmt::Display for LookupError {
     }
 }
 
-/// What the resolver knows about a host.
+/// The resolver's information about a host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// The result of the last successful lookup.

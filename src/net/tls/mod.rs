@@ -65,7 +65,7 @@ pub struct TlsAcceptor {
 /// A rustls configuration that is rebuilt when its files change.
 struct Reloadable<C> {
     tls: Tls,
-    /// What the files are for, in messages.
+    /// The purpose of the files, as named in messages.
     purpose: &'static str,
     build: fn(&Tls) -> Result<Arc<C>, String>,
     loaded: Mutex<Loaded<C>>,

@@ -96,7 +96,7 @@ impl Security {
     }
 }
 
-/// What the handshakes of a listener's connections need to know about it.
+/// The properties of a listener that its connections' handshakes need.
 struct Endpoint {
     /// "client", "peer" or "metrics".
     kind: &'static str,

@@ -59,7 +59,7 @@ impl StallGuard {
         }
     }
 
-    /// Ready when the connection must be closed. At each check, `probe` is told whether the socket
+    /// Ready when the connection must be closed. At each check, `probe` receives whether the socket
     /// is full. It returns the total bytes written, and whether the protocol has seen the client
     /// stall since the previous check.
     pub fn poll(&mut self, cx: &mut Context<'_>, probe: &mut dyn FnMut(bool) -> (u64, bool)) -> Poll<()> {

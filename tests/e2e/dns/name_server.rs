@@ -15,7 +15,7 @@ use super::network::{ADDRESS, INTERFACE};
 /// Serves until it is dropped.
 pub struct NameServer(Arc<Mutex<Zone>>);
 
-/// What a [`NameServer`] responds.
+/// The responses of a [`NameServer`].
 #[derive(Default)]
 pub struct Zone {
     addresses: BTreeMap<String, IpAddr>,

@@ -17,7 +17,7 @@ const LIMIT: u64 = 256 * MIB;
 /// The JSON fields of a range over all large rows.
 const LARGE_ROWS: &str = r#""key":"bGFyZ2Uv","range_end":"bGFyZ2Uw""#;
 
-/// What each connection sends before it stalls.
+/// The bytes that each connection sends before it stalls.
 enum Script {
     Http2(Vec<u8>),
     Http1(Vec<u8>),

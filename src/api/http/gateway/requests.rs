@@ -34,7 +34,7 @@ pub fn json_limit(message_limit: usize) -> usize {
     message_limit.saturating_add(message_limit / 2)
 }
 
-/// What the transport tells about the size of a body.
+/// The size of a body, as far as the transport declares it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
     /// The body has this many bytes.

@@ -1,4 +1,4 @@
-//! What each end of a failed handshake reports.
+//! The errors that client and server report for a failed handshake.
 
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 

@@ -47,7 +47,7 @@ fn members_without_a_ca_file_trust_ssl_cert_file() {
     members_of::<2>(builder, &flags).iter_mut().for_each(Server::wait_ready);
 }
 
-/// What a listener does for a client without a certificate.
+/// A listener's treatment of a client without a certificate.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     DoesNotStart,

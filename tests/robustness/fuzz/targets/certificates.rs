@@ -24,7 +24,7 @@ static DIR: LazyLock<TempDir> = LazyLock::new(super::memory_dir);
 const SEED: [u8; 32] = [1; 32];
 /// The seed of a key that no certificate holds.
 const FORGER_SEED: [u8; 32] = [2; 32];
-/// What precedes the seed in the PKCS #8 encoding of an Ed25519 key (RFC 8410 §7).
+/// The bytes before the seed in the PKCS #8 encoding of an Ed25519 key (RFC 8410 §7).
 const PKCS8_PREFIX: [u8; 16] = [0x30, 46, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 34, 4, 32];
 /// Keeps a chain within the size of one handshake message.
 const MAX_INPUT_BYTES: usize = 32 * 1024;
