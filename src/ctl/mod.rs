@@ -76,6 +76,9 @@ use crate::error::Fault;
 use crate::escape;
 
 pub use commands::{is_command, run};
+// For the fuzz target.
+#[doc(hidden)]
+pub use registry::{decode, render};
 
 /// A command's failure: one of etcdctl's exit codes, and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]

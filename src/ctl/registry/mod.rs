@@ -8,9 +8,12 @@
 //! ```
 
 mod args;
+pub mod decode;
 mod history;
 mod names;
 mod object;
+pub mod render;
+mod schema;
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;

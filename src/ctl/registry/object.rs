@@ -4,20 +4,19 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use prost::encoding::{WireType, decode_key, decode_varint};
 use serde::Deserialize;
 
+use super::decode::wire::{Wire, is_text, take_field};
+use super::decode::{CBOR, PROTOBUF, encryption_provider};
 use crate::config::value::quote_bytes;
 use crate::logging::timestamp;
 
-/// The magic prefix of a protobuf value.
-const PROTOBUF: &[u8] = b"k8s\0";
-/// The prefix of a value that is encrypted at rest.
-const ENCRYPTED: &[u8] = b"k8s:enc:";
-/// The self-described CBOR tag (RFC 8949, section 3.4.6).
-const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
 /// The maximum nesting depth of decoded protobuf messages.
 const MAX_DEPTH: usize = 24;
+/// The maximum nesting depth of indented JSON.
+const MAX_JSON_DEPTH: usize = 128;
+/// The maximum indentation of all lines of a JSON value together.
+const MAX_INDENTATION_BYTES: usize = 16 << 20;
 /// Binary fields longer than this are shown only by their size.
 const MAX_BINARY_BYTES: usize = 32;
 
@@ -37,12 +36,7 @@ pub struct Object {
 /// A field of a protobuf message.
 struct Field<'m> {
     number: u32,
-    value: Value<'m>,
-}
-
-enum Value<'m> {
-    Number(u64),
-    Bytes(&'m [u8]),
+    value: Wire<'m>,
 }
 
 /// How a field of the metadata is shown.
@@ -89,9 +83,7 @@ impl Object {
             return Object::protobuf(rest, may_be_secret, show_secrets)
                 .unwrap_or_else(|| Object::bytes("corrupt protobuf", value));
         }
-        if let Some(rest) = value.strip_prefix(ENCRYPTED) {
-            let provider =
-                rest.splitn(4, |byte| *byte == b':').take(3).map(String::from_utf8_lossy).collect::<Vec<_>>().join(":");
+        if let Some(provider) = encryption_provider(value) {
             return Object::bytes(&format!("encrypted by {provider}"), value);
         }
         match std::str::from_utf8(value) {
@@ -117,7 +109,7 @@ impl Object {
         let mut object = Object { api_version, kind, is_hidden, ..Object::default() };
         for field in fields(bytes_of(&envelope, 2)?)? {
             match field.value {
-                Value::Bytes(metadata) if field.number == 1 => {
+                Wire::Bytes(metadata) if field.number == 1 => {
                     for field in fields(metadata)? {
                         // The last-applied-configuration annotation repeats a Secret's data.
                         if !(is_hidden && field.number == 12) {
@@ -125,7 +117,7 @@ impl Object {
                         }
                     }
                 }
-                Value::Bytes(entry) if is_hidden => object.lines.push(hidden(field.number, entry)),
+                Wire::Bytes(entry) if is_hidden => object.lines.push(hidden(field.number, entry)),
                 value => numbered(&format!("#{}", field.number), &value, MAX_DEPTH, &mut object.lines),
             }
         }
@@ -138,7 +130,7 @@ impl Object {
         let is_hidden = !show_secrets && (may_be_secret || kind == "Secret");
         let lines = match is_hidden {
             true => vec![format!("(hidden, {} bytes)", text.len())],
-            false => indented(text),
+            false => indented(text).unwrap_or_else(|| vec![format!("(JSON nested too deeply, {} bytes)", text.len())]),
         };
         Object { api_version, kind, lines, is_hidden }
     }
@@ -159,27 +151,7 @@ fn hidden(number: u32, entry: &[u8]) -> String {
 fn fields(mut message: &[u8]) -> Option<Vec<Field<'_>>> {
     let mut found = Vec::new();
     while !message.is_empty() {
-        let (number, wire_type) = decode_key(&mut message).ok()?;
-        let value = match wire_type {
-            WireType::Varint => Value::Number(decode_varint(&mut message).ok()?),
-            WireType::SixtyFourBit => {
-                let (bytes, rest) = message.split_first_chunk()?;
-                message = rest;
-                Value::Number(u64::from_le_bytes(*bytes))
-            }
-            WireType::ThirtyTwoBit => {
-                let (bytes, rest) = message.split_first_chunk()?;
-                message = rest;
-                Value::Number(u32::from_le_bytes(*bytes).into())
-            }
-            WireType::LengthDelimited => {
-                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
-                let (bytes, rest) = message.split_at_checked(length)?;
-                message = rest;
-                Value::Bytes(bytes)
-            }
-            WireType::StartGroup | WireType::EndGroup => return None,
-        };
+        let (number, value) = take_field(&mut message)?;
         found.push(Field { number, value });
     }
     Some(found)
@@ -187,7 +159,7 @@ fn fields(mut message: &[u8]) -> Option<Vec<Field<'_>>> {
 
 fn bytes_of<'m>(fields: &[Field<'m>], number: u32) -> Option<&'m [u8]> {
     fields.iter().find_map(|field| match field.value {
-        Value::Bytes(bytes) if field.number == number => Some(bytes),
+        Wire::Bytes(bytes) if field.number == number => Some(bytes),
         _ => None,
     })
 }
@@ -197,23 +169,23 @@ fn named(path: &str, names: &[(u32, &str, Shape)], field: &Field<'_>, lines: &mu
     let Some((_, name, shape)) = names.iter().find(|(number, ..)| *number == field.number) else { return };
     let path = format!("{path}.{name}");
     match (&field.value, shape) {
-        (Value::Number(number), _) => lines.push(format!("{path}: {number}")),
-        (Value::Bytes(bytes), Shape::Plain) => lines.push(format!("{path}: {}", quote_bytes(bytes))),
-        (Value::Bytes(bytes), Shape::Time) => {
+        (Wire::Number(number), _) => lines.push(format!("{path}: {number}")),
+        (Wire::Bytes(bytes), Shape::Plain) => lines.push(format!("{path}: {}", quote_bytes(bytes))),
+        (Wire::Bytes(bytes), Shape::Time) => {
             // {1 seconds, 2 nanoseconds}; without seconds it is unset.
             let seconds = fields(bytes).unwrap_or_default().iter().find_map(|field| match field.value {
-                Value::Number(seconds) if field.number == 1 => Some(seconds),
+                Wire::Number(seconds) if field.number == 1 => Some(seconds),
                 _ => None,
             });
             let time = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds.min(i64::MAX as u64 / 2))));
             lines.extend(time.map(|time| format!("{path}: {}", timestamp(time, 0).replace(".Z", "Z"))));
         }
-        (Value::Bytes(bytes), Shape::Map) => {
+        (Wire::Bytes(bytes), Shape::Map) => {
             let entry = fields(bytes).unwrap_or_default();
             let text = |number| bytes_of(&entry, number).unwrap_or_default();
             lines.push(format!("{path}[{}]: {}", String::from_utf8_lossy(text(1)), quote_bytes(text(2))));
         }
-        (Value::Bytes(bytes), Shape::Fields(names)) => {
+        (Wire::Bytes(bytes), Shape::Fields(names)) => {
             let mut parts = Vec::new();
             fields(bytes).unwrap_or_default().iter().for_each(|field| named("", names, field, &mut parts));
             let parts: Vec<&str> = parts.iter().map(|part| part.trim_start_matches('.')).collect();
@@ -224,10 +196,10 @@ fn named(path: &str, names: &[(u32, &str, Shape)], field: &Field<'_>, lines: &mu
 
 /// Formats a field without a schema. Bytes are shown as text if they look like text, and otherwise
 /// as a nested message if they parse as one.
-fn numbered(path: &str, value: &Value<'_>, depth: usize, lines: &mut Vec<String>) {
+fn numbered(path: &str, value: &Wire<'_>, depth: usize, lines: &mut Vec<String>) {
     let bytes = match value {
-        Value::Number(number) => return lines.push(format!("{path}: {number}")),
-        Value::Bytes(bytes) => *bytes,
+        Wire::Number(number) => return lines.push(format!("{path}: {number}")),
+        Wire::Bytes(bytes) => *bytes,
     };
     if bytes.is_empty() || is_text(bytes) {
         return lines.push(format!("{path}: {}", quote_bytes(bytes)));
@@ -245,13 +217,6 @@ fn numbered(path: &str, value: &Value<'_>, depth: usize, lines: &mut Vec<String>
     }
 }
 
-/// Whether bytes look like text. A message whose first field number is below 4 starts with a
-/// control character.
-fn is_text(bytes: &[u8]) -> bool {
-    let text = std::str::from_utf8(bytes).unwrap_or("\0");
-    !text.starts_with(char::is_control) && !text.contains(|c: char| c.is_control() && !c.is_whitespace())
-}
-
 /// The top-level type fields of a JSON object.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -261,12 +226,20 @@ struct TypeMeta {
 }
 
 /// Indents JSON, one value per line. It works on the text to preserve key order and number formats.
-fn indented(json: &str) -> Vec<String> {
+/// Returns `None` if the indentation exceeds the limits.
+fn indented(json: &str) -> Option<Vec<String>> {
+    let mut indentation = 0;
     let mut lines = vec![String::new()];
     let (mut depth, mut is_string, mut is_escaped) = (0_usize, false, false);
     let mut previous = '\0';
     for c in json.chars() {
-        let new_line = |depth: usize, lines: &mut Vec<String>| lines.push("  ".repeat(depth));
+        if depth > MAX_JSON_DEPTH || indentation > MAX_INDENTATION_BYTES {
+            return None;
+        }
+        let mut new_line = |depth: usize, lines: &mut Vec<String>| {
+            indentation += 2 * depth;
+            lines.push("  ".repeat(depth));
+        };
         if !is_string && c.is_whitespace() {
             continue;
         }
@@ -292,7 +265,7 @@ fn indented(json: &str) -> Vec<String> {
         is_escaped = is_string && c == '\\' && !is_escaped;
         previous = if is_string { '"' } else { c };
     }
-    lines
+    Some(lines)
 }
 
 #[cfg(test)]
@@ -368,6 +341,7 @@ mod tests {
         assert_eq!(object.lines.join("\n"), expected);
         let lines = |value: &[u8]| Object::read(value, false, false).lines.join("\n");
         assert_eq!(lines(b"k8s:enc:aescbc:v1:key1:\0\0"), "(encrypted by aescbc:v1:key1, 25 bytes)");
+        assert_eq!(lines(format!(r#"{{"a":{}"#, "[".repeat(1000)).as_bytes()), "(JSON nested too deeply, 1005 bytes)");
         assert_eq!(lines(b"12345"), "12345");
         assert_eq!(lines(b"k8s\0\xff"), "(corrupt protobuf, 5 bytes)");
         assert_eq!(lines(&[0xd9, 0xd9, 0xf7, 0]), "(CBOR, 4 bytes)");

@@ -1,0 +1,199 @@
+//! Decodes a value that kube-apiserver stored into the JSON that the API server returns for it.
+//!
+//! ```text
+//! protobuf.rs   built-in kinds, by the table in schema.rs
+//! cbor.rs       custom resources, if the API server stores them as CBOR
+//! wire.rs       protobuf's wire format
+//! ```
+
+mod cbor;
+mod protobuf;
+#[cfg(test)]
+mod tests;
+pub(super) mod wire;
+
+use std::fmt;
+
+use serde_json::Value;
+
+/// The magic prefix of a protobuf value.
+pub const PROTOBUF: &[u8] = b"k8s\0";
+/// The prefix of a value that is encrypted at rest.
+const ENCRYPTED: &[u8] = b"k8s:enc:";
+/// The self-described CBOR tag (RFC 8949, section 3.4.6).
+pub const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
+
+/// The deepest nesting of objects and lists. It bounds the recursion of all code that walks a decoded value.
+const MAX_DEPTH: usize = 100;
+/// The most memory that the structure of one decoded value may take. Two stored bytes can decode to several objects.
+const MAX_MEMORY_BYTES: usize = 64 << 20;
+/// The estimated memory of a list item, or of an object's member with its name.
+const MEMBER_BYTES: usize = 128;
+/// The estimated memory of the first B-tree node of an object.
+const OBJECT_BYTES: usize = 640;
+
+/// The reason why a value is not shown as an object. It never quotes the value, which may be a Secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Undecodable {
+    /// The value is encrypted at rest, by the given provider and key, such as `aescbc:v1:key1`.
+    Encrypted(String),
+    /// The value is corrupt in the given way.
+    Malformed(String),
+    /// The value is nested too deeply.
+    TooDeep,
+    /// The decoded value would take too much memory.
+    TooLarge,
+    /// The value is in none of Kubernetes' encodings.
+    NotAnObject,
+}
+
+impl fmt::Display for Undecodable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Undecodable::Encrypted(provider) => write!(f, "the value is encrypted by {}", provider.escape_debug()),
+            Undecodable::Malformed(cause) => write!(f, "the value is malformed: {cause}"),
+            Undecodable::TooDeep => write!(f, "the value is nested more than {MAX_DEPTH} levels deep"),
+            Undecodable::TooLarge => write!(f, "the value needs more than {} MiB of memory to decode", MAX_MEMORY_BYTES >> 20),
+            Undecodable::NotAnObject => f.write_str("the value is not a Kubernetes object"),
+        }
+    }
+}
+
+type Result<T> = std::result::Result<T, Undecodable>;
+
+fn malformed(cause: &str) -> Undecodable {
+    Undecodable::Malformed(cause.to_owned())
+}
+
+/// Decodes a stored value into a JSON object. A protobuf field that the schema lacks is named by its number: `#7`.
+///
+/// The result has no `metadata.resourceVersion`: the API server takes that from the key's revision.
+pub fn decode(value: &[u8]) -> Result<Value> {
+    if let Some(provider) = encryption_provider(value) {
+        return Err(Undecodable::Encrypted(provider));
+    }
+    let mut decoder = Decoder { memory_left: MAX_MEMORY_BYTES };
+    let object = match value.strip_prefix(PROTOBUF) {
+        Some(envelope) => decoder.protobuf(envelope)?,
+        None if value.starts_with(CBOR) || value.trim_ascii_start().starts_with(b"{") => decoder.document(value, 0)?,
+        None => Value::Null,
+    };
+    if object.is_object() { Ok(object) } else { Err(Undecodable::NotAnObject) }
+}
+
+/// Returns the provider, its version and the key name of an encrypted value, such as `aescbc:v1:key1`.
+pub fn encryption_provider(value: &[u8]) -> Option<String> {
+    let parts = value.strip_prefix(ENCRYPTED)?.splitn(4, |byte| *byte == b':').take(3);
+    Some(parts.map(String::from_utf8_lossy).collect::<Vec<_>>().join(":"))
+}
+
+/// Returns whether a stored value is protobuf. In other encodings, `#7` is an ordinary name.
+pub fn is_protobuf(value: &[u8]) -> bool {
+    value.starts_with(PROTOBUF)
+}
+
+/// Removes the fields that [`decode`] named by number, and returns how many there were.
+pub fn drop_unknown_fields(value: &mut Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter_mut().map(drop_unknown_fields).sum(),
+        Value::Object(members) => {
+            let before = members.len();
+            members.retain(|name, _| !is_unknown_field(name));
+            before - members.len() + members.values_mut().map(drop_unknown_fields).sum::<usize>()
+        }
+        _ => 0,
+    }
+}
+
+fn is_unknown_field(name: &str) -> bool {
+    name.strip_prefix('#').is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+/// Replaces the contents of a Secret by their sizes. The keys, the type and the metadata stay, except for the annotations:
+/// `kubectl apply` repeats the contents in one.
+pub fn hide_secret(secret: &mut Value) {
+    for (name, value) in secret.as_object_mut().into_iter().flatten() {
+        match name.as_str() {
+            "apiVersion" | "kind" | "type" | "immutable" => {}
+            "metadata" => value.get_mut("annotations").into_iter().for_each(|value| hide_members(value, false)),
+            name => hide_members(value, name == "data"),
+        }
+    }
+}
+
+fn hide_members(value: &mut Value, is_base64: bool) {
+    let hide = |value: &mut Value| {
+        let size = match value.as_str() {
+            Some(text) if is_base64 => text.trim_end_matches('=').len() * 3 / 4,
+            Some(text) => text.len(),
+            None => super::render::compact(value).len(),
+        };
+        *value = format!("(hidden, {size} bytes)").into();
+    };
+    match value {
+        Value::Object(members) => members.values_mut().for_each(hide),
+        other => hide(other),
+    }
+}
+
+/// Decodes one value within the limits. In its methods, `depth` is the number of enclosing objects and lists.
+struct Decoder {
+    memory_left: usize,
+}
+
+impl Decoder {
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
+        self.memory_left = self.memory_left.checked_sub(bytes).ok_or(Undecodable::TooLarge)?;
+        Ok(())
+    }
+
+    /// Decodes JSON or CBOR.
+    fn document(&mut self, bytes: &[u8], depth: usize) -> Result<Value> {
+        if bytes.starts_with(CBOR) {
+            return self.cbor(bytes, depth);
+        }
+        self.reserve_for_json(bytes, depth)?;
+        // A syntax error gives a position and no contents.
+        serde_json::from_slice(bytes).map_err(|error| Undecodable::Malformed(format!("invalid JSON: {error}")))
+    }
+
+    /// Applies the limits to JSON before the parser allocates anything.
+    fn reserve_for_json(&mut self, json: &[u8], mut depth: usize) -> Result<()> {
+        let (mut is_string, mut at) = (false, 0);
+        while let Some(byte) = json.get(at) {
+            at += 1;
+            match byte {
+                b'"' => is_string = !is_string,
+                b'\\' => at += 1,
+                _ if is_string => {}
+                b'{' | b'[' => {
+                    depth = deeper(depth)?;
+                    if !matches!(json.get(at), Some(b'}' | b']')) {
+                        self.reserve(if *byte == b'{' { OBJECT_BYTES + MEMBER_BYTES } else { MEMBER_BYTES })?;
+                    }
+                }
+                b'}' | b']' => depth = depth.saturating_sub(1),
+                b',' => self.reserve(MEMBER_BYTES)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the depth inside an object or a list at `depth`.
+fn deeper(depth: usize) -> Result<usize> {
+    if depth < MAX_DEPTH { Ok(depth + 1) } else { Err(Undecodable::TooDeep) }
+}
+
+/// Converts a float. Go prints a whole number without a fraction, so clients read it as an integer.
+fn float(number: f64) -> Result<Value> {
+    if !number.is_finite() {
+        return Err(malformed("a number is not finite"));
+    }
+    Ok(number.to_string().parse::<i64>().map_or(number.into(), Value::from))
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
