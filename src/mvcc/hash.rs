@@ -18,6 +18,7 @@ use crc32c::crc32c_append;
 
 use super::Revision;
 use super::key_index::KeyIndex;
+use super::key_range::KeyRange;
 use super::read::{StoreResult, parse_row};
 use super::state::State;
 use super::store::{STEP_ROWS, Store, StoredRows};
@@ -73,7 +74,7 @@ impl Store {
         let (current, snapshots_installed) = (state.current, state.snapshots_installed);
         // The pin keeps later compactions from removing rows that the hash includes.
         let _pin = self.pin(compacted);
-        let keep_all = state.index.values().all(|index| index.at(upto).is_none());
+        let keep_all = state.index.count(&KeyRange::From(b""), upto) == 0;
         drop(state);
         let seen_at = if keep_all { compacted } else { upto };
         let mut hasher = Hasher { hash: crc32c_append(0, b"key"), compacted, upto, seen_at };

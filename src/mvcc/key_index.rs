@@ -49,27 +49,35 @@ pub struct KeyIndex {
     version: i64,
 }
 
-/// The metadata of a put, as far as the key index records it.
+/// The metadata of a row, as far as the key index records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyMetadata {
     /// The revision of the row; its `main` is the `mod_revision`.
     pub revision: Revision,
-    /// The row's `create_revision`.
+    /// The row's `create_revision`; 0 for a tombstone.
     pub create_revision: i64,
     /// The row's `version`.
     pub version: i64,
 }
 
-impl KeyIndex {
-    /// Creates an index whose first known revision is a put.
-    pub fn from_put(revision: Revision, create_revision: i64, version: i64) -> KeyIndex {
-        KeyIndex { entries: Entries::One(IndexEntry::new(revision, false)), create_revision, version }
+impl KeyMetadata {
+    /// The metadata of a tombstone.
+    pub fn tombstone(revision: Revision) -> KeyMetadata {
+        KeyMetadata { revision, create_revision: 0, version: 0 }
     }
 
-    /// Creates an index whose first known revision is a tombstone, as left by a compaction at
-    /// exactly that revision.
-    pub fn from_tombstone(revision: Revision) -> KeyIndex {
-        KeyIndex { entries: Entries::One(IndexEntry::new(revision, true)), create_revision: 0, version: 0 }
+    /// Whether the row is a tombstone.
+    pub fn is_tombstone(&self) -> bool {
+        self.create_revision == 0
+    }
+}
+
+impl KeyIndex {
+    /// Creates an index from the first known row. That is a tombstone after a compaction at exactly
+    /// its revision.
+    pub fn new(row: KeyMetadata) -> KeyIndex {
+        let entries = Entries::One(IndexEntry::new(row.revision, row.is_tombstone()));
+        KeyIndex { entries, create_revision: row.create_revision, version: row.version }
     }
 
     /// All entries, oldest first.
@@ -80,23 +88,17 @@ impl KeyIndex {
         }
     }
 
-    fn newest(&self) -> IndexEntry {
+    /// The newest entry.
+    pub fn newest(&self) -> IndexEntry {
         *self.entries().last().expect("a key index is never empty")
     }
 
-    /// Appends a put. `revision` must be higher than all existing ones.
-    pub fn put(&mut self, revision: Revision, create_revision: i64, version: i64) {
-        self.push(IndexEntry::new(revision, false));
-        self.create_revision = create_revision;
-        self.version = version;
-    }
-
-    /// Appends a tombstone. `revision` must be higher than all existing ones.
-    pub fn delete(&mut self, revision: Revision) {
-        self.push(IndexEntry::new(revision, true));
-    }
-
-    fn push(&mut self, entry: IndexEntry) {
+    /// Appends a row. Its revision must be higher than all existing ones.
+    pub fn append(&mut self, row: KeyMetadata) {
+        if !row.is_tombstone() {
+            (self.create_revision, self.version) = (row.create_revision, row.version);
+        }
+        let entry = IndexEntry::new(row.revision, row.is_tombstone());
         assert!(entry.revision() > self.newest().revision(), "a key's revisions must increase");
         match &mut self.entries {
             Entries::One(first) => self.entries = Entries::Many(vec![*first, entry]),
@@ -189,12 +191,16 @@ mod tests {
         Revision::first_of(main)
     }
 
+    fn put(revision: Revision, create_revision: i64, version: i64) -> KeyMetadata {
+        KeyMetadata { revision, create_revision, version }
+    }
+
     /// put 2, put 4, delete 6, put 8
     fn index() -> KeyIndex {
-        let mut index = KeyIndex::from_put(revision(2), 2, 1);
-        index.put(revision(4), 2, 2);
-        index.delete(revision(6));
-        index.put(revision(8), 8, 1);
+        let mut index = KeyIndex::new(put(revision(2), 2, 1));
+        index.append(put(revision(4), 2, 2));
+        index.append(KeyMetadata::tombstone(revision(6)));
+        index.append(put(revision(8), 8, 1));
         index
     }
 
@@ -213,9 +219,9 @@ mod tests {
 
     #[test]
     fn prev_kv_precedes_the_whole_transaction() {
-        let mut twice = KeyIndex::from_put(revision(2), 2, 1);
-        twice.put(Revision { main: 5, sub: 0 }, 2, 2);
-        twice.delete(Revision { main: 5, sub: 1 });
+        let mut twice = KeyIndex::new(put(revision(2), 2, 1));
+        twice.append(put(Revision { main: 5, sub: 0 }, 2, 2));
+        twice.append(KeyMetadata::tombstone(Revision { main: 5, sub: 1 }));
         assert_eq!(twice.before(5), Some(revision(2)));
     }
 
@@ -224,9 +230,9 @@ mod tests {
         let described = |index: &KeyIndex, main| index.describe(revision(main)).map(|d| (d.create_revision, d.version));
         assert_eq!(described(&index(), 8), Some((8, 1)));
         assert_eq!(described(&index(), 4), None);
-        let mut deleted = KeyIndex::from_put(revision(2), 2, 1);
-        deleted.put(revision(4), 2, 2);
-        deleted.delete(revision(6));
+        let mut deleted = KeyIndex::new(put(revision(2), 2, 1));
+        deleted.append(put(revision(4), 2, 2));
+        deleted.append(KeyMetadata::tombstone(revision(6)));
         assert_eq!(described(&deleted, 4), Some((2, 2)));
         assert_eq!(described(&deleted, 2), Some((2, 1)));
     }
@@ -246,8 +252,8 @@ mod tests {
 
     #[test]
     fn compaction_keeps_tombstone_only_at_its_revision() {
-        let mut deleted = KeyIndex::from_put(revision(2), 2, 1);
-        deleted.delete(revision(6));
+        let mut deleted = KeyIndex::new(put(revision(2), 2, 1));
+        deleted.append(KeyMetadata::tombstone(revision(6)));
         let mut dropped = Vec::new();
         let mut at = deleted.clone();
         assert!(at.compact(6, &mut dropped));

@@ -12,6 +12,7 @@ use super::budget::{DECODED_ROW_OVERHEAD, ResponseMeter};
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
 use super::row::{RowFields, encode_row};
+use super::sorted_keys::Key;
 use super::state::State;
 use super::store::{Pin, STEP_ROWS, Store};
 use crate::backend::{Backend, Reader, Table};
@@ -399,7 +400,7 @@ fn as_count(count: usize) -> i64 {
 
 /// A key in the range that exists at the requested revision, with the revision of its row.
 struct Found<'s> {
-    key: &'s [u8],
+    key: Key<'s>,
     index: &'s KeyIndex,
     revision: Revision,
 }
@@ -428,7 +429,7 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
     let mut selection = Selection { at, first: None, rest: Vec::new(), projection, count: 0, more: false, sorter: None };
     let found = || state.keys(&range).filter_map(move |(key, index)| Some(Found { key, index, revision: index.at(at)? }));
     if request.count_only {
-        selection.count = found().count();
+        selection.count = state.index.count(&range, at);
         return Ok(selection);
     }
     let filter = Filter::of(request);
@@ -457,8 +458,12 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
     }
     let mut wanted = Vec::new();
     for found in found() {
+        if wanted.len() == index_needed {
+            selection.count = state.index.count(&range, at);
+            break;
+        }
         selection.count += 1;
-        if wanted.len() < index_needed && index_filter.passes(found.revision.main, || found.metadata().create_revision) {
+        if index_filter.passes(found.revision.main, || found.metadata().create_revision) {
             wanted.push(found);
         }
     }
@@ -482,7 +487,7 @@ fn select_row(state: &State, projection: Projection, found: &Found<'_>) -> Selec
         && let Some(metadata) = found.described()
     {
         return SelectedRow::InMemory(encode_row(&RowFields {
-            key: found.key,
+            key: &found.key.to_vec(),
             create_revision: metadata.create_revision,
             mod_revision: found.revision.main,
             version: metadata.version,

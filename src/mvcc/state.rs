@@ -1,8 +1,8 @@
 //! The store's in-memory state, and the single-row operations that reads and writes are built from.
 //! The caller does the locking.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::hash_cache::UnhashedCompaction;
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
+use super::key_tree::{Iter, KeyTree};
 use super::recent::Recent;
 use super::row::{RowFields, encode_row, key_in_row};
 use super::{Revision, read::RowSource};
@@ -23,7 +24,7 @@ pub(super) struct State {
     /// The number of snapshots installed since startup. Work that spans several lock acquisitions
     /// uses it to detect that the state was replaced.
     pub snapshots_installed: u64,
-    pub index: BTreeMap<Box<[u8]>, KeyIndex>,
+    pub index: KeyTree,
     pub recent: Recent,
     /// The newest main revision.
     pub current: i64,
@@ -37,8 +38,6 @@ pub(super) struct State {
     pub pruned: Vec<Vec<Revision>>,
     /// Pruned revisions whose rows a checkpoint still has to delete, oldest pass first.
     pub garbage: VecDeque<Garbage>,
-    /// The number of keys at the current revision.
-    pub live_keys: usize,
     /// `current` and `compacted` as of the last checkpoint; `None` before the first one.
     pub checkpointed: Option<(i64, i64)>,
 }
@@ -107,7 +106,7 @@ impl State {
         State {
             backend,
             snapshots_installed: 0,
-            index: BTreeMap::new(),
+            index: KeyTree::default(),
             recent: Recent::default(),
             current: 1,
             compacted: -1,
@@ -115,7 +114,6 @@ impl State {
             pruning: Pruning::Done,
             pruned: Vec::new(),
             garbage: VecDeque::new(),
-            live_keys: 0,
             checkpointed: None,
         }
     }
@@ -126,13 +124,8 @@ impl State {
     }
 
     /// Keys of a range with their index, in key order.
-    pub fn keys<'s>(&'s self, range: &KeyRange<'_>) -> impl Iterator<Item = (&'s [u8], &'s KeyIndex)> + use<'s> {
-        let (one, many) = match range {
-            KeyRange::One(key) => (self.index.get_key_value(*key), None),
-            range if range.is_empty() => (None, None),
-            range => (None, Some(self.index.range::<[u8], _>(range.bounds()))),
-        };
-        one.into_iter().chain(many.into_iter().flatten()).map(|(key, index)| (&key[..], index))
+    pub fn keys<'s, 'r>(&'s self, range: &KeyRange<'r>) -> Iter<'s, 'r> {
+        self.index.range(range)
     }
 
     /// The key's current metadata; `None` if the key does not exist.
@@ -150,24 +143,16 @@ impl State {
 
     /// Writes `key` at `revision`.
     pub fn put(&mut self, revision: Revision, key: &[u8], value: &[u8], lease: i64) -> Change {
-        // The entry API copies the key even if it exists, but a second index search would cost many
-        // times more than the copy.
-        let entry = self.index.entry(key.into());
-        let index = match &entry {
-            Entry::Occupied(entry) => Some(entry.get()),
-            Entry::Vacant(_) => None,
-        };
-        let live = index.and_then(KeyIndex::live);
-        // A put after a delete in the same transaction starts a new generation and has no prev_kv.
-        let prev = index.filter(|_| live.is_some()).and_then(|index| index.before(revision.main));
-        let (create_revision, version) = live.map_or((revision.main, 1), |live| (live.create_revision, live.version + 1));
-        match entry {
-            Entry::Occupied(mut entry) => entry.get_mut().put(revision, create_revision, version),
-            Entry::Vacant(new) => {
-                new.insert(KeyIndex::from_put(revision, create_revision, version));
+        let (mut prev, mut create_revision, mut version) = (None, revision.main, 1);
+        self.index.append(key, &mut |index| {
+            // A put after a delete in the same transaction starts a new generation and has no prev_kv.
+            if let Some(index) = index
+                && let Some(live) = index.live()
+            {
+                (prev, create_revision, version) = (index.before(revision.main), live.create_revision, live.version + 1);
             }
-        }
-        self.live_keys += usize::from(live.is_none());
+            KeyMetadata { revision, create_revision, version }
+        });
         let row = encode_row(&RowFields { key, create_revision, mod_revision: revision.main, version, value, lease });
         self.recent.push(revision, row.clone());
         Change { revision, key: key_of(&row, key), row, lease, deleted: false, prev }
@@ -175,32 +160,14 @@ impl State {
 
     /// Deletes `key`, which must exist, at `revision`.
     pub fn delete(&mut self, revision: Revision, key: &[u8]) -> Change {
-        let index = self.index.get_mut(key).expect("the key to delete must exist");
-        assert!(index.live().is_some(), "the key to delete must exist");
-        let prev = index.before(revision.main);
-        index.delete(revision);
-        self.live_keys -= 1;
+        let mut prev = None;
+        self.index.append(key, &mut |index| {
+            prev = index.filter(|index| index.live().is_some()).expect("the key to delete must exist").before(revision.main);
+            KeyMetadata::tombstone(revision)
+        });
         let row = encode_row(&RowFields { key, ..RowFields::default() });
         self.recent.push(revision, row.clone());
         Change { revision, key: key_of(&row, key), row, lease: 0, deleted: true, prev }
-    }
-
-    /// Indexes a row read from the checkpoint. The rows of each key must arrive in revision order.
-    pub fn load(&mut self, revision: Revision, fields: &RowFields<'_>) {
-        let entry = self.index.entry(fields.key.into());
-        let existed = matches!(&entry, Entry::Occupied(entry) if entry.get().live().is_some());
-        match (entry, fields.is_tombstone()) {
-            (Entry::Occupied(mut entry), true) => entry.get_mut().delete(revision),
-            (Entry::Occupied(mut entry), false) => entry.get_mut().put(revision, fields.create_revision, fields.version),
-            (Entry::Vacant(new), true) => {
-                new.insert(KeyIndex::from_tombstone(revision));
-            }
-            (Entry::Vacant(new), false) => {
-                new.insert(KeyIndex::from_put(revision, fields.create_revision, fields.version));
-            }
-        }
-        self.live_keys = self.live_keys + usize::from(!fields.is_tombstone()) - usize::from(existed);
-        self.current = self.current.max(revision.main);
     }
 
     /// Runs one pruning step: up to `limit` keys, or until `limit` revisions are removed. Returns
@@ -209,16 +176,19 @@ impl State {
     pub fn prune(&mut self, limit: usize) -> bool {
         let Pruning::From(from) = &self.pruning else { return true };
         let (mut dropped, mut empty) = (Vec::new(), Vec::new());
-        let mut walk = self.index.range_mut::<[u8], _>((std::ops::Bound::Included(&from[..]), std::ops::Bound::Unbounded));
-        for (key, index) in walk.by_ref().take(limit) {
+        let (mut visited, mut next) = (0, Pruning::Walked);
+        self.index.visit_from(from, &mut |key, index| {
+            if visited == limit || dropped.len() >= limit {
+                next = Pruning::From(key.to_vec().into());
+                return ControlFlow::Break(());
+            }
+            visited += 1;
             if !index.compact(self.compacted, &mut dropped) {
-                empty.push(key.clone());
+                empty.push(key.to_vec());
             }
-            if dropped.len() >= limit {
-                break;
-            }
-        }
-        self.pruning = walk.next().map_or(Pruning::Walked, |(key, _)| Pruning::From(key.clone()));
+            ControlFlow::Continue(())
+        });
+        self.pruning = next;
         for key in empty {
             self.index.remove(&key);
         }

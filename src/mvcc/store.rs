@@ -11,6 +11,9 @@ use bytes::Bytes;
 use super::Revision;
 use super::budget::{DEFAULT_RESPONSE_BUDGET, ResponseBudget};
 use super::hash_cache::HashCache;
+use super::key_index::KeyMetadata;
+use super::key_range::KeyRange;
+use super::loader::Loader;
 use super::row::{RowFields, key_of};
 use super::state::{Garbage, Pruning, State};
 use super::write::Batch;
@@ -131,8 +134,9 @@ impl Store {
     /// # Errors
     /// A fault if the checkpoint is corrupt.
     pub fn open(backend: Arc<Backend>, mut each_leased: impl FnMut(&[u8], i64)) -> Result<Store, Fault> {
-        let mut loader =
-            Loader { state: State::new(backend.clone()), leased: BTreeMap::new(), keys: Vec::new(), rows: Vec::new() };
+        let mut loader = Loader::default();
+        // The rows that have a lease, in revision order.
+        let mut leased = Vec::new();
         let mut reader = backend.reader()?;
         let newest = meta_number(&mut reader, REVISION, 1..=Revision::MAIN_MAX)?;
         let compacted = meta_number(&mut reader, COMPACTED, -1..=newest.unwrap_or(Revision::MAIN_MAX))?;
@@ -147,25 +151,26 @@ impl Store {
                 )));
             }
             last = revision;
-            loader.add(revision, &fields);
+            loader.add(fields.key, KeyMetadata { revision, create_revision: fields.create_revision, version: fields.version });
+            if fields.lease != 0 {
+                leased.push((revision, fields.lease));
+            }
             Ok(())
         })?;
         drop(ahead);
-        loader.flush();
-        let Loader { mut state, leased, .. } = loader;
-        state.current = newest.unwrap_or(state.current);
+        let mut state = State::new(backend.clone());
+        state.index = loader.finish();
+        state.current = newest.unwrap_or(state.current.max(last.main));
         state.checkpointed = newest.zip(compacted);
         if let Some(compacted) = compacted {
             state.compacted = compacted;
             // Resume any compaction that had not deleted all of its rows before the restart.
             state.pruning = Pruning::From(Box::default());
-            while !state.prune(usize::MAX) {}
+            while !state.prune(PRUNE_STEP) {}
             let pruned = std::mem::take(&mut state.pruned);
             state.add_garbage(Garbage::new(compacted, pruned));
         }
-        for (key, lease) in &leased {
-            each_leased(key, *lease);
-        }
+        report_leased_keys(&state, &leased, &mut each_leased);
         drop(reader);
         let current = AtomicI64::new(state.current);
         let budget = ResponseBudget::new(DEFAULT_RESPONSE_BUDGET);
@@ -223,7 +228,12 @@ impl Store {
     /// Sizes and counts.
     pub fn stats(&self) -> Stats {
         let state = self.state();
-        Stats { current: state.current, compacted: state.compacted, keys: state.live_keys, recent_bytes: state.recent.bytes() }
+        Stats {
+            current: state.current,
+            compacted: state.compacted,
+            keys: state.index.live_keys(),
+            recent_bytes: state.recent.bytes(),
+        }
     }
 
     /// Write statistics for the last 24 hours, including rows that are not yet checkpointed.
@@ -347,57 +357,15 @@ impl Store {
     }
 }
 
-/// Maximum rows per batch that [`Loader`] sorts by key.
-const LOAD_ROWS: usize = 1 << 16;
-/// Maximum key bytes per batch. The last key may exceed the limit.
-const LOAD_KEY_BYTES: usize = 4 << 20;
-
-/// Builds the key index from rows that arrive in revision order. Consecutive rows lie far apart in
-/// a large index, so every level of the tree would be a cache miss. Sorting each batch by key keeps
-/// most of the search path in the CPU cache.
-struct Loader {
-    state: State,
-    leased: BTreeMap<Box<[u8]>, i64>,
-    /// The keys of `rows`, concatenated.
-    keys: Vec<u8>,
-    rows: Vec<LoadedRow>,
-}
-
-struct LoadedRow {
-    /// The position of the key in [`Loader::keys`].
-    key: std::ops::Range<usize>,
-    revision: Revision,
-    create_revision: i64,
-    version: i64,
-    lease: i64,
-}
-
-impl Loader {
-    fn add(&mut self, revision: Revision, fields: &RowFields<'_>) {
-        let start = self.keys.len();
-        self.keys.extend_from_slice(fields.key);
-        let RowFields { create_revision, version, lease, .. } = *fields;
-        self.rows.push(LoadedRow { key: start..self.keys.len(), revision, create_revision, version, lease });
-        if self.rows.len() == LOAD_ROWS || self.keys.len() >= LOAD_KEY_BYTES {
-            self.flush();
-        }
+/// Calls `each(key, lease)`, in key order, for the keys whose current row is among the `leased` rows.
+fn report_leased_keys(state: &State, leased: &[(Revision, i64)], each: &mut dyn FnMut(&[u8], i64)) {
+    if leased.is_empty() {
+        return;
     }
-
-    fn flush(&mut self) {
-        let Loader { state, leased, keys, rows } = self;
-        // The sort must be stable, to keep each key's rows in revision order.
-        rows.sort_by(|a, b| keys[a.key.clone()].cmp(&keys[b.key.clone()]));
-        for LoadedRow { key, revision, create_revision, version, lease } in rows.drain(..) {
-            let key = &keys[key];
-            let mod_revision = if create_revision == 0 { 0 } else { revision.main };
-            state.load(revision, &RowFields { key, create_revision, mod_revision, version, value: b"", lease });
-            if lease != 0 {
-                leased.insert(key.into(), lease);
-            } else if !leased.is_empty() {
-                leased.remove(key);
-            }
+    for (key, index) in state.keys(&KeyRange::From(b"")) {
+        if let Ok(at) = leased.binary_search_by_key(&index.newest().revision(), |(revision, _)| *revision) {
+            each(&key.to_vec(), leased[at].1);
         }
-        keys.clear();
     }
 }
 

@@ -241,8 +241,8 @@ impl Transaction<'_> {
         self.ops += 1;
         metrics::MVCC_DELETES.inc();
         let range = KeyRange::new(&request.key, &request.range_end);
-        let targets: Vec<(Box<[u8]>, Revision)> =
-            self.state.keys(&range).filter_map(|(key, index)| Some((key.into(), index.live()?.revision))).collect();
+        let targets: Vec<(Vec<u8>, Revision)> =
+            self.state.keys(&range).filter_map(|(key, index)| Some((key.to_vec(), index.live()?.revision))).collect();
         let mut prev_kvs = Vec::new();
         if request.prev_kv && self.is_heard {
             for (_, revision) in &targets {
