@@ -10,6 +10,8 @@
 //! A task passes its socket to [`adopt`] and gets a stream back. Sockets are registered
 //! edge-triggered, so a socket counts as ready until a read or write shows that it is exhausted.
 
+pub(crate) mod wakeups;
+
 use std::cell::OnceCell;
 use std::convert::Infallible;
 use std::future::pending;
@@ -28,6 +30,8 @@ use rustix::io::Errno;
 use rustix::net::Shutdown;
 use slab::Slab;
 use smol::Executor;
+
+use wakeups::{Sleeper, Target};
 
 // Names from the first release.
 #[doc(hidden)]
@@ -67,9 +71,15 @@ impl Wake for EventFdWaker {
         // No wakeup is lost: the poller sets `asleep` before it reads `notified`, and this sets
         // `notified` before it reads `asleep`.
         if !self.notified.swap(true, Ordering::SeqCst) && self.asleep.load(Ordering::SeqCst) {
-            // The write fails only if the counter is full, and then a wakeup is already pending.
-            let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
+            wakeups::wake(Target::Pollers, self);
         }
+    }
+}
+
+impl Sleeper for EventFdWaker {
+    fn interrupt(&self) {
+        // The write fails only if the counter is full, and then a wakeup is already pending.
+        let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
     }
 }
 

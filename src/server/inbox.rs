@@ -1,11 +1,12 @@
 //! The event loop's input queue. Proposals and Raft messages are bounded; other inputs are never
 //! dropped while the loop runs.
 
-use std::sync::{Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::message::{Input, Proposal};
 use crate::error::Error;
+use crate::net::poller::wakeups::{self, Sleeper, Target};
 use crate::raft::{Body, Message};
 
 /// Most queued proposals. Each client waits for its response, so reaching this means that the loop
@@ -19,9 +20,27 @@ const MAX_MESSAGE_BYTES: usize = 32 << 20;
 const KEPT: usize = 1024;
 
 #[derive(Default)]
-pub(super) struct Inbox {
+pub(super) struct Inbox(Arc<Channel>);
+
+#[derive(Default)]
+struct Channel {
     queues: Mutex<Queues>,
     arrived: Condvar,
+}
+
+impl Channel {
+    fn lock(&self) -> MutexGuard<'_, Queues> {
+        self.queues.lock().expect("a panic aborts the process")
+    }
+}
+
+impl Sleeper for Channel {
+    fn interrupt(&self) {
+        let was_waiting = std::mem::take(&mut self.lock().is_waiting);
+        if was_waiting {
+            self.arrived.notify_one();
+        }
+    }
 }
 
 /// The contents of the inbox, which the event loop takes all at once.
@@ -33,6 +52,9 @@ pub(super) struct Queues {
     messages: usize,
     message_bytes: usize,
     closed: bool,
+    /// The event loop waits for input and has not been notified. A sender that defers its wakeup
+    /// leaves this set, so that it cannot delay the input of other threads.
+    is_waiting: bool,
 }
 
 impl Inbox {
@@ -76,11 +98,11 @@ impl Inbox {
         }
     }
 
-    fn wake(&self, queues: std::sync::MutexGuard<'_, Queues>) {
-        let first = queues.proposals.len() + queues.inputs.len() == 1;
+    fn wake(&self, queues: MutexGuard<'_, Queues>) {
+        let is_waiting = queues.is_waiting;
         drop(queues);
-        if first {
-            self.arrived.notify_one();
+        if is_waiting {
+            wakeups::wake(Target::EventLoop, &self.0);
         }
     }
 
@@ -93,7 +115,9 @@ impl Inbox {
         into.inputs.shrink_to(KEPT);
         let mut queues = self.lock();
         if queues.proposals.is_empty() && queues.inputs.is_empty() && !timeout.is_zero() {
-            queues = self.arrived.wait_timeout(queues, timeout).expect("a panic aborts the process").0;
+            queues.is_waiting = true;
+            queues = self.0.arrived.wait_timeout(queues, timeout).expect("a panic aborts the process").0;
+            queues.is_waiting = false;
         }
         std::mem::swap(&mut queues.proposals, &mut into.proposals);
         std::mem::swap(&mut queues.inputs, &mut into.inputs);
@@ -114,8 +138,8 @@ impl Inbox {
         queues.inputs.clear();
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Queues> {
-        self.queues.lock().expect("a panic aborts the process")
+    fn lock(&self) -> MutexGuard<'_, Queues> {
+        self.0.lock()
     }
 }
 
@@ -170,6 +194,26 @@ mod tests {
                 assert_eq!(queues.inputs.len(), most);
             }
         }
+    }
+
+    #[test]
+    fn deferred_wakeup_does_not_delay_another_sender() {
+        let inbox = Inbox::default();
+        std::thread::scope(|scope| {
+            let event_loop = scope.spawn(|| {
+                let mut queues = Queues::default();
+                while queues.inputs.is_empty() {
+                    inbox.take(Duration::from_secs(3600), &mut queues);
+                }
+            });
+            while !inbox.lock().is_waiting {
+                std::thread::yield_now();
+            }
+            let _batch = wakeups::WakeBatch::open(Target::EventLoop);
+            inbox.propose(proposal(1)).unwrap();
+            scope.spawn(|| inbox.push(Input::Stop));
+            event_loop.join().unwrap();
+        });
     }
 
     #[test]

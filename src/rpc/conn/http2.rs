@@ -25,6 +25,7 @@ use crate::grpc::metadata::parse_timeout;
 use crate::grpc::{Code, Status};
 use crate::http2::{Reason, RequestHeaders, Settings};
 use crate::metrics::Rejection;
+use crate::net::poller::wakeups::{Target, WakeBatch};
 use crate::net::stream::{Socket, Stream};
 use crate::net::timers::{ArmedTimer, DeadlineQueue, with_timeout};
 use crate::rpc::budget::Reservation;
@@ -194,13 +195,16 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
             Phase::Close => return Err(Closed),
         }
         // Read all input before running any call, and write all responses together. One write per
-        // response would cost twice as much as the call itself.
+        // response would cost twice as much as the call itself. The event loop likewise gets all
+        // proposals together, so that they share a WAL sync.
+        let wakeups = WakeBatch::open(Target::EventLoop);
         loop {
             self.read(cx)?;
             if !self.run(cx) {
                 break;
             }
         }
+        drop(wakeups);
         self.alarms.poll(&mut self.armed, cx);
         if self.keepalive.poll(self.socket.received(), || self.streams.ping(), cx).is_ready() {
             log::debug!("remote-addr":% = self.conn.peer.addr; "closing a connection: keepalive PING timed out");

@@ -8,6 +8,7 @@ use std::vec::IntoIter;
 use super::EventLoop;
 use crate::error::{Error, Fault};
 use crate::metrics;
+use crate::net::poller::wakeups::{Target, WakeBatch};
 use crate::raft::{Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, Message, PersistSeq, Snapshot, Unsynced};
 use crate::server::message::{Responder, respond};
 use crate::server::state::apply::{Applied, Applier};
@@ -170,12 +171,15 @@ impl EventLoop {
         if outcome.alarm_applied {
             shared.admission.on_alarm_applied();
         }
+        // An `rpc` thread then finds the events and all responses together, and sends them in one write.
+        let wakeups = WakeBatch::open(Target::Pollers);
         // Publish the events and the applied index first: a client that has its response must see both.
         shared.hub.publish(&outcome.events, outcome.revision);
         shared.raft.set_applied(self.applied.index);
         for (responder, result) in results {
             respond(responder, result);
         }
+        drop(wakeups);
         if outcome.prune {
             self.consistency.on_compacted();
             self.checkpoints.on_compacted(&self.io);
