@@ -44,7 +44,7 @@ impl Backend {
         }
         let txn = started.map_err(|e| self.fault("read", &e))?;
         let (key, rows, path) = (Vec::new(), Joiner::default(), self.path.clone());
-        Ok(Reader { txn, generation, path, key, rows, _open: metrics::READ_TRANSACTIONS.hold() })
+        Ok(Reader { txn, generation, path, key, rows, was_split: false, _open: metrics::READ_TRANSACTIONS.hold() })
     }
 
     /// Verifies every page of the file, and calls `each(key, value)` for the rows of `table` in key
@@ -97,6 +97,8 @@ pub struct Reader {
     path: PathBuf,
     key: Vec<u8>,
     rows: Joiner,
+    /// The last row that was read is stored in parts, so the next one probably is too.
+    was_split: bool,
     _open: metrics::GaugeGuard,
 }
 
@@ -107,28 +109,27 @@ impl Reader {
     /// Fails if the row is corrupt.
     pub fn get(&mut self, table: Table, key: &[u8]) -> Result<Option<&[u8]>, Fault> {
         tree_key(table, key, &mut self.key);
-        let Reader { txn, generation, path, key, rows, .. } = self;
+        let Reader { txn, generation, path, key, rows, was_split, .. } = self;
         let tree = generation.borrow_dependent();
-        if let Some(value) = entry(tree, txn, path, key)? {
-            return Ok(Some(value));
-        }
-        if !may_be_split(key) {
-            return Ok(None);
-        }
-        for number in 0.. {
-            key.push(number);
-            let part = entry(tree, txn, path, key)?;
-            let whole = match part {
-                Some(part) => rows.add(key, part).map_err(|missing| incomplete_row_fault(path, key, missing))?,
-                None if number == 0 => return Ok(None),
-                None => return Err(incomplete_row_fault(path, key, Missing)),
-            };
-            key.pop();
-            if whole {
-                break;
+        if !(*was_split && may_be_split(key)) {
+            let value = entry(tree, txn, path, key)?;
+            if value.is_some() || !may_be_split(key) {
+                return Ok(value);
             }
         }
-        Ok(Some(rows.row()))
+        // A cursor finds the whole row or all of its parts in one descent, but it allocates.
+        for found in tree.prefix_iter(txn, key).map_err(|e| fault(path, "read", &e))? {
+            let (found_key, stored) = found.map_err(|e| fault(path, "read", &e))?;
+            let value = verify_checksum(found_key, stored).ok_or_else(|| checksum_fault(path, found_key))?;
+            *was_split = found_key.len() > key.len();
+            if !*was_split {
+                return Ok(Some(value));
+            }
+            if rows.add(found_key, value).map_err(|missing| incomplete_row_fault(path, found_key, missing))? {
+                return Ok(Some(rows.row()));
+            }
+        }
+        rows.end().map(|()| None).map_err(|missing| incomplete_row_fault(path, key, missing))
     }
 
     /// Returns the length in bytes of the value at `key`, without reading all of it.
@@ -137,13 +138,16 @@ impl Reader {
     /// Fails if LMDB reports an error, or if the first part of a split row is corrupt.
     pub fn value_len(&mut self, table: Table, key: &[u8]) -> Result<Option<usize>, Fault> {
         tree_key(table, key, &mut self.key);
-        let tree = self.generation.borrow_dependent();
-        let stored = tree.get(&self.txn, &self.key).map_err(|e| fault(&self.path, "read", &e))?;
-        if stored.is_some() || !may_be_split(&self.key) {
-            return Ok(stored.map(|stored| stored.len().saturating_sub(CRC_BYTES)));
+        let Reader { txn, generation, path, key, .. } = self;
+        let next = generation.borrow_dependent().get_greater_than_or_equal_to(txn, key).map_err(|e| fault(path, "read", &e))?;
+        let Some((found_key, stored)) = next else { return Ok(None) };
+        match found_key.strip_prefix(&key[..]) {
+            Some([]) => Ok(Some(stored.len().saturating_sub(CRC_BYTES))),
+            Some([0]) if may_be_split(key) => {
+                verify_checksum(found_key, stored).map(parts::whole_len).ok_or_else(|| checksum_fault(path, found_key))
+            }
+            _ => Ok(None),
         }
-        self.key.push(0);
-        Ok(entry(tree, &self.txn, &self.path, &self.key)?.and_then(parts::whole_len))
     }
 
     /// Calls `each(key, value)` for the rows of `table` in key order, starting at `from`, until it
