@@ -62,7 +62,7 @@ pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -
         return Err(Status::new(Code::ResourceExhausted, why));
     }
     let total = u32::try_from(total).expect("checked against i32::MAX");
-    let pieces = chunks(api.server.clone(), first.freeze(), rows, tail).inspect(move |_| _ = &reservation);
+    let pieces = chunks(api.server.clone(), first.freeze(), rows, rest.chunk_target(), tail).inspect(move |_| _ = &reservation);
     let reserve = u32::try_from(rest.longest.max(CHUNK_BYTES)).expect("a row is no longer than the total");
     Ok(UnaryResponse::Pieces { total, reserve, pieces: Box::pin(pieces) })
 }
@@ -146,6 +146,16 @@ struct Remainder {
     longest: usize,
 }
 
+impl Remainder {
+    /// The length at which a chunk takes no further row. Unless rows are long, the chunk then stays
+    /// within [`CHUNK_BYTES`] with its framing. A longer one would be reallocated, and would take a
+    /// second write because it exceeds rustls's send buffer.
+    fn chunk_target(&self) -> usize {
+        const FRAMING_BYTES: usize = 256;
+        if self.longest <= CHUNK_BYTES / 4 { CHUNK_BYTES - FRAMING_BYTES - self.longest } else { CHUNK_BYTES }
+    }
+}
+
 /// Encodes the start of the response, up to [`CHUNK_BYTES`], and measures the remaining rows. With
 /// `defer_long`, even a single long row is left for a chunk that waits for its reservation.
 fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader, defer_long: bool) -> Result<(BytesMut, Remainder), Fault> {
@@ -169,11 +179,11 @@ fn encode_first_chunk(rows: &mut Rows, header: &ResponseHeader, defer_long: bool
 
 /// The chunks of a range response. If the store fails, the stream ends early, which the transport
 /// detects from the declared length.
-fn chunks(server: Handle, first: Bytes, rows: Rows, tail: Bytes) -> impl stream::Stream<Item = Bytes> + Send {
-    let rest = stream::unfold((server, Some(rows), tail), async |(server, rows, tail)| {
-        let (rows, mut chunk) = read(&server, rows?, |rows| {
+fn chunks(server: Handle, first: Bytes, rows: Rows, target: usize, tail: Bytes) -> impl stream::Stream<Item = Bytes> + Send {
+    let rest = stream::unfold((server, Some(rows), tail), move |(server, rows, tail)| async move {
+        let (rows, mut chunk) = read(&server, rows?, move |rows| {
             let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
-            encode::rows(&mut chunk, rows, usize::MAX, CHUNK_BYTES)?;
+            encode::rows(&mut chunk, rows, usize::MAX, target)?;
             Ok(chunk)
         })
         .await
@@ -309,7 +319,7 @@ pub async fn txn(api: &Api, ctx: &RequestContext<'_>, message: Bytes) -> Result<
     }
     // A waiting request is charged at its encoded size, and is up to twenty times larger decoded.
     drop(request);
-    let permit = acquire_permit(ctx, if read_only { &api.large_reads } else { &api.large_writes }).await;
+    let permit = Box::pin(acquire_permit(ctx, if read_only { &api.large_reads } else { &api.large_writes })).await;
     run_txn(api, ctx, TxnRequest::decode(message).map_err(Status::undecodable)?, read_only, Some(permit)).await
 }
 
@@ -323,7 +333,8 @@ async fn run_txn(
 ) -> Result<UnaryResponse, Status> {
     let start = api.timers.now();
     let outcome = if read_only {
-        read_txn(api, ctx, request, permit.clone()).await
+        // Boxed, to keep the future of the far more frequent writing transactions small.
+        Box::pin(read_txn(api, ctx, request, permit.clone())).await
     } else {
         api.server.txn_as(&api.identify(ctx).await?, request).await
     };

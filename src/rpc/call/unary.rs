@@ -5,7 +5,7 @@ use std::pin::{Pin, pin};
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 
 use super::{CallReport, CallResources, OpenCall};
 use crate::grpc::frame::Reader;
@@ -16,10 +16,10 @@ use crate::rpc::service::{MethodId, RESPONSE_STALL_TIMEOUT, UnaryResponse};
 use crate::rpc::stream::{CallError, ClientGone, Incoming, Segment, Sender};
 
 /// Runs a unary call to its end.
-pub async fn unary(shared: &CallResources, mut open_call: OpenCall) {
+pub fn unary(shared: &CallResources, mut open_call: OpenCall) -> impl Future<Output = ()> {
+    // An `async fn` would keep two more copies of `open_call` in every call's future.
     let reservation = open_call.reservation.take();
-    run_unary(shared, open_call).await;
-    shared.finished.push(reservation);
+    run_unary(shared, open_call).map(|()| shared.finished.push(reservation))
 }
 
 async fn run_unary(shared: &CallResources, open_call: OpenCall) {
@@ -91,7 +91,8 @@ async fn send_response(
         }
         UnaryResponse::Pieces { total, reserve, pieces } => {
             shared.services.sent(method, u64::from(total));
-            if let Err(why) = send_chunks(shared, total, reserve as usize, pieces, &mut sender).await? {
+            // Boxed, to keep the futures of all other calls small.
+            if let Err(why) = Box::pin(send_chunks(shared, total, reserve as usize, pieces, &mut sender)).await? {
                 log::error!(bytes = total; "reset a stream with an incomplete response: {why}");
                 sender.reset();
                 return Err(ClientGone);
