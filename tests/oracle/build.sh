@@ -3,9 +3,10 @@
 #   etcd       etcd, etcdctl, etcdutl 3.7.3     (about a minute)
 #   etcdctl34  etcdctl 3.4, as Debian has it    (seconds)
 #   benchmark  etcd's load generator 3.6.8      (about 20 seconds)
+#   kube-client  Kubernetes' request pattern on etcd's Go client, from etcd/kube-client (seconds)
 #   kube       kube-apiserver, kube-controller-manager, kube-scheduler, kubectl 1.37.2 (about 10 minutes)
 #   etcd34, etcd35, etcd36   servers 3.4.13, 3.5.36 and 3.6.8, as sources of migrations (about a minute each)
-#   kine       kine 0.17.6, k3s's SQLite datastore; needs a C compiler (about 3 minutes)
+#   kine       kine 0.17.6, k3s's SQLite datastore; needs a C compiler (about 5 minutes)
 # Nothing is done when the binaries are up to date: a stamp beside them holds what they were built from.
 set -eu
 
@@ -29,6 +30,7 @@ need_go() {
 # recipe DIR: what its binaries depend on.
 recipe() {
     cat "$here/$1/go.mod" "$here/$1/go.sum" "$here/build.sh"
+    find "$here/$1" -name '*.go' | sort | xargs -r cat
     go env GOVERSION GOOS GOARCH
 }
 
@@ -53,7 +55,7 @@ compile() {
     done
     digest=$(recipe "$name" | sha256sum)
     # shellcheck disable=SC2086 # a list of words
-    if fresh "$name" "$digest" $binaries; then
+    if fresh "${stamp_name:-$name}" "$digest" $binaries; then
         return
     fi
     echo "oracle: building$binaries"
@@ -61,7 +63,7 @@ compile() {
         (cd "$here/$name" && CGO_ENABLED=${cgo:-0} GOTOOLCHAIN=local go build -trimpath -ldflags="-s -w $ldflags" -o "$bin/${pair%%=*}" "${pair#*=}") ||
             fail "${pair#*=} did not build, see above"
     done
-    echo "$digest" >"$bin/.$name"
+    echo "$digest" >"$bin/.${stamp_name:-$name}"
 }
 
 etcd() {
@@ -76,6 +78,12 @@ etcdctl34() {
 benchmark() {
     compile benchmark 1.24 "" benchmark=go.etcd.io/etcd/v3/tools/benchmark
 }
+
+# In etcd's module, so that it uses the same version of the client.
+kube_client() (
+    stamp_name=kube-client
+    compile etcd 1.26 "" kube-client=./kube-client
+)
 
 kube() {
     version=k8s.io/component-base/version
@@ -101,7 +109,7 @@ etcd36() {
 # With SQLite's C library, as in k3s. A subshell keeps the settings from the other parts.
 kine() (
     cgo=1
-    export CGO_CFLAGS=-O0 GOFLAGS=-tags=netgo,osusergo
+    export CGO_CFLAGS=-O2 GOFLAGS=-tags=netgo,osusergo
     compile kine 1.26.5 "" kine=github.com/k3s-io/kine
 )
 
@@ -110,6 +118,7 @@ mkdir -p "$bin"
 for part in "$@"; do
     case $part in
     etcd | etcdctl34 | benchmark | kube | etcd34 | etcd35 | etcd36 | kine) "$part" ;;
-    *) fail "unknown part $part; known are etcd, etcdctl34, benchmark, kube, etcd34, etcd35, etcd36, kine" ;;
+    kube-client) kube_client ;;
+    *) fail "unknown part $part; known are etcd, etcdctl34, benchmark, kube-client, kube, etcd34, etcd35, etcd36, kine" ;;
     esac
 done

@@ -43,7 +43,7 @@ pub fn oracle(name: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin").join(name);
     let part = match name {
         "etcd" | "etcdctl" | "etcdutl" => "etcd",
-        "etcdctl34" | "benchmark" | "etcd34" | "etcd35" | "etcd36" | "kine" => name,
+        "etcdctl34" | "benchmark" | "etcd34" | "etcd35" | "etcd36" | "kine" | "kube-client" => name,
         _ => "kube",
     };
     assert!(path.is_file(), "{} is missing; build it with: tests/oracle/build.sh {part}", path.display());
