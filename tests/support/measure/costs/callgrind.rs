@@ -29,12 +29,19 @@ impl Location {
 pub struct Profile {
     /// Instructions by origin.
     pub instructions: BTreeMap<Location, i64>,
-    /// Calls of malloc, calloc, realloc and the aligned allocators, by caller.
+    /// Calls that allocate or reallocate, by caller.
     pub allocations: BTreeMap<String, i64>,
 }
 
 const MALLOC: &str = "malloc";
-const ALLOCATORS: [&str; 5] = ["malloc", "calloc", "realloc", "posix_memalign", "aligned_alloc"];
+const C_ALLOCATORS: [&str; 5] = ["malloc", "calloc", "realloc", "posix_memalign", "aligned_alloc"];
+/// The entry points of the static build's global allocator. Which of them remain depends on inlining.
+const RUST_ALLOCATORS: [&str; 5] =
+    ["GlobalAlloc>::alloc", "GlobalAlloc>::realloc", "__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"];
+
+fn is_allocator(function: &str) -> bool {
+    C_ALLOCATORS.contains(&function) || RUST_ALLOCATORS.iter().any(|name| function.ends_with(name))
+}
 
 impl Profile {
     /// Parses the contents of a callgrind output file.
@@ -54,7 +61,7 @@ impl Profile {
                 Some(("cfn", name)) => callee = functions.number(name),
                 Some(("calls", count)) => calls = count.split(' ').next().and_then(|count| count.parse::<i64>().ok()),
                 _ if line.starts_with(|first: char| first.is_ascii_digit() || "+-*".contains(first)) => match calls.take() {
-                    Some(calls) if ALLOCATORS.contains(&functions.name(callee)) => {
+                    Some(calls) if is_allocator(functions.name(callee)) && !is_allocator(functions.name(function)) => {
                         *profile.allocations.entry(short(functions.name(function))).or_default() += calls;
                     }
                     Some(_) => {}
@@ -99,9 +106,11 @@ impl Names {
 /// Maps a source path to a file below `src/` or to the name of a library.
 fn origin(path: &str) -> String {
     let dependency = Regex::new(r"/registry/src/[^/]+/([A-Za-z0-9_-]+?)-\d").unwrap();
-    let ours = Regex::new(&format!(r"^(?:{}/)?src/(.+)$", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let ours = Regex::new(&format!(r"^(?:{}/|bramble/)?src/(.+)$", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let file = path.rsplit('/').next().unwrap_or_default();
-    if let Some(found) = dependency.captures(path) {
+    if path.contains("/dlmalloc-") || path.contains("src/host/heap") {
+        MALLOC.to_owned()
+    } else if let Some(found) = dependency.captures(path) {
         found[1].to_owned()
     } else if let Some(found) = ours.captures(path) {
         found[1].to_owned()

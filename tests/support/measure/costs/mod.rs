@@ -1,7 +1,7 @@
 //! Counts the cost of a request: instructions, system calls, and bytes written to the WAL and to
 //! clients. Unlike times, counts are repeatable on a busy machine, so they can have limits.
 //!
-//! The release binary runs under valgrind's callgrind. Each load runs twice, with few and with many
+//! The static release binary runs under valgrind's callgrind. Each load runs twice, with few and with many
 //! requests, and the difference is divided by the number of additional requests. Startup, shutdown
 //! and preparation cancel out, but a put includes its share of the checkpoint written at shutdown.
 //!
