@@ -3,10 +3,13 @@
 CARGO ?= cargo
 TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE = $(TARGET_DIR)/release/bramble
+# The static build for this machine, as packages install it.
+STATIC_TARGET = $(shell uname -m)-unknown-linux-musl
+STATIC = $(TARGET_DIR)/$(STATIC_TARGET)/release/bramble
 TEST = $(CARGO) test --locked
 
-.PHONY: all help run check unit test test-system soak bench fuzz bless cross dist test-dist screenshots clean
-.PHONY: release oracle oracle-kube released toolchain toolchain-go
+.PHONY: all help run check unit test test-system soak bench performance fuzz bless cross dist test-dist screenshots clean
+.PHONY: release static oracle oracle-kube released toolchain toolchain-go
 .NOTPARALLEL:
 
 all: run
@@ -35,10 +38,10 @@ test: toolchain oracle ## Run all tests that need only Rust, a C compiler and Go
 
 # One at a time: these tests count instructions and system calls, or stall disks.
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
-test-system: toolchain oracle release ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
+test-system: toolchain oracle static ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
 	@: >$(SKIP_LOG)
 	if command -v qemu-arm >/dev/null; then cross/build.sh armv7-unknown-linux-musleabihf dev; fi
-	SKIP_LOG=$(SKIP_LOG) RELEASE_BIN=$(RELEASE) BOARDS=$$(cross/emulate.sh dev armv7) \
+	SKIP_LOG=$(SKIP_LOG) RELEASE_BIN=$(STATIC) BOARDS=$$(cross/emulate.sh dev armv7) \
 		$(TEST) --no-fail-fast --lib --test tests -- --test-threads=1 ::system_
 	@sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
 
@@ -87,16 +90,24 @@ soak-guards: toolchain oracle
 soak-mutants: toolchain
 	tests/mutation/mutants/run.sh $(or $(MODULES),$(ROOMS),lease wal mvcc)
 
-# AT names the binary to measure. The default is the glibc release build; for these it is the static one.
-ON_STATIC = $(filter backup auth gateway migrate,$(NAME))
-STATIC = $(shell uname -m)-unknown-linux-musl
-BENCH_BIN = $(TARGET_DIR)/$(if $(ON_STATIC),$(STATIC)/)$(if $(filter profile,$(NAME)),profiled,release)/bramble
+# NAME lists benchmarks. They measure the static build, and some compare it with the glibc build. AT and GLIBC name prebuilt binaries.
+BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)
+BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)/bramble))
+MEASURED = $(filter-out list page charts,$(or $(NAME),throughput))
 bench: toolchain oracle $(if $(filter flash-kube,$(NAME)),oracle-kube) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
-ifeq ($(AT)$(filter list,$(NAME)),)
-	$(if $(ON_STATIC),cross/build.sh $(STATIC),$(CARGO) build --locked --profile $(if $(filter profile,$(NAME)),profiled,release))
+ifneq ($(MEASURED),)
+	tests/oracle/build.sh benchmark $(if $(filter kubernetes,$(NAME)),kube-client) $(if $(filter kubernetes wear migrate,$(NAME)),kine)
+	$(if $(AT),,cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
+	$(if $(GLIBC),,$(if $(filter restart one-member,$(NAME)),$(CARGO) build --release --locked))
 endif
-	BRAMBLE_BIN=$(abspath $(or $(AT),$(BENCH_BIN))) RELEASE_BIN=$(abspath $(or $(AT),$(BENCH_BIN))) \
+	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) GLIBC_BIN=$(abspath $(or $(GLIBC),$(RELEASE))) \
 		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
+
+MAIN_PARTS := kubernetes restart one-member wear
+MORE_PARTS := cluster slow-disk background flash growth
+PARTS ?= $(MAIN_PARTS)
+performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes restart one-member wear", or all
+	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"
 
 # The fuzzer resumes from CORPUS and writes failing inputs to FOUND. SANITIZE=1 adds AddressSanitizer, also to LMDB. Leak
 # detection is off because a server outlives each input; the memory limit catches leaks instead.
@@ -141,8 +152,11 @@ clean: ## Remove the build output
 release: toolchain
 	$(CARGO) build --release --locked
 
+static: toolchain
+	cross/build.sh $(STATIC_TARGET)
+
 oracle: toolchain-go
-	tests/oracle/build.sh etcd etcdctl34 $(if $(filter bench,$(MAKECMDGOALS)),benchmark) $(if $(filter migrate,$(NAME)),kine)
+	tests/oracle/build.sh etcd etcdctl34
 
 oracle-kube: toolchain-go
 	tests/oracle/build.sh kube

@@ -9,7 +9,7 @@ use bramble::pb::etcdserverpb::RangeRequest;
 
 use super::Missed;
 use super::report::Report;
-use crate::support::measure::{Pair, milliseconds};
+use crate::support::measure::{Figures, Pair, milliseconds, start_idle};
 use crate::support::process::Memory;
 use crate::support::requests::{Revision, key, put};
 use crate::support::volume::on_disk;
@@ -20,15 +20,46 @@ const KEYS: usize = 10_000;
 const REVISIONS: i64 = 1_000_000;
 const STARTS: usize = 5;
 
+/// The footprint and startup time of a server with little data. Sizes are in bytes.
+pub struct SmallStore {
+    binary: u64,
+    /// RSS of an empty, idle server.
+    idle: u64,
+    /// Disk usage of a fresh data directory.
+    fresh: u64,
+    /// Startup time with [`KEYS`] keys.
+    start: Duration,
+}
+
+impl SmallStore {
+    /// Measures a server binary.
+    pub fn measure(binary: &Path) -> SmallStore {
+        let mut server = start_idle(binary.to_owned());
+        // Let the server finish its startup work and release the memory that it needed for it.
+        std::thread::sleep(Duration::from_millis(2500));
+        let idle = Memory::of(&server).resident;
+        let fresh = on_disk(server.data_dir());
+        let puts: Vec<_> = (0..KEYS).map(|n| put(format!("/registry/pods/default/{n:05}"), vec![b'x'; 256])).collect();
+        assert!(server.client().call_all(&puts, 200).iter().all(Result::is_ok));
+        let start = median_start(&mut server, KEYS as i64, false);
+        SmallStore { binary: std::fs::metadata(binary).unwrap().len(), idle, fresh, start }
+    }
+
+    /// The measurements as the figures of a sample.
+    pub fn figures(&self) -> Figures {
+        let megabytes = |bytes: u64| bytes as f64 / 1e6;
+        Figures::from([
+            ("binary_mb".to_owned(), megabytes(self.binary)),
+            ("idle_mb".to_owned(), megabytes(self.idle)),
+            ("fresh_mb".to_owned(), megabytes(self.fresh)),
+            ("start_10k_keys_ms".to_owned(), milliseconds(self.start)),
+        ])
+    }
+}
+
 /// The footprint and startup times of one server. Sizes are in bytes.
 pub struct Footprint {
-    pub binary: u64,
-    /// RSS of an empty, idle server.
-    pub idle: u64,
-    /// Disk usage of a fresh data directory.
-    pub fresh: u64,
-    /// Startup time with [`KEYS`] keys.
-    pub start_small: Duration,
+    pub small: SmallStore,
     /// Startup time with [`REVISIONS`] revisions.
     pub start_large: Duration,
     /// Startup time with [`REVISIONS`] revisions and a cold page cache.
@@ -40,24 +71,14 @@ pub struct Footprint {
 impl Footprint {
     /// Measures a server binary. This takes several minutes.
     pub fn measure(binary: &Path) -> Footprint {
-        let start = || Server::builder().binary(binary.to_owned()).flag("--quota-backend-bytes=8589934592").start();
-        let mut server = start();
-        // Let the server finish its startup work and release the memory that it needed for it.
-        std::thread::sleep(Duration::from_secs(3));
-        let idle = Memory::of(&server).resident;
-        let fresh = on_disk(server.data_dir());
-        let puts: Vec<_> = (0..KEYS).map(|n| put(format!("/registry/pods/default/{n:05}"), vec![b'x'; 256])).collect();
-        assert!(server.client().call_all(&puts, 200).iter().all(Result::is_ok));
-        let start_small = median_start(&mut server, KEYS as i64, false);
-        drop(server);
-        let mut server = start();
+        let small = SmallStore::measure(binary);
+        let mut server = start_idle(binary.to_owned());
         load(&server);
         let start_large = median_start(&mut server, REVISIONS, false);
         let memory_large = Memory::of(&server);
         let data_large = on_disk(server.data_dir());
         let start_large_cold = median_start(&mut server, REVISIONS, true);
-        let binary = std::fs::metadata(binary).unwrap().len();
-        Footprint { binary, idle, fresh, start_small, start_large, start_large_cold, memory_large, data_large }
+        Footprint { small, start_large, start_large_cold, memory_large, data_large }
     }
 }
 
@@ -74,34 +95,36 @@ fn load(server: &Server) {
     assert!(status.success(), "etcd's benchmark tool failed: {status}");
 }
 
-/// Returns the median time from a restart after SIGKILL to the first linearizable response.
-/// `revisions` is the number of writes made so far, and `cold` evicts the data from the page cache
-/// first.
+/// Kills and starts the server several times, and returns the median of [`start_time`].
 pub fn median_start(server: &mut Server, revisions: i64, cold: bool) -> Duration {
-    let mut times: Vec<Duration> = (0..STARTS)
-        .map(|_| {
-            server.kill();
-            if cold {
-                evict(server.data_dir());
-            }
-            let started = Instant::now();
-            server.spawn();
-            let response = loop {
-                let request = RangeRequest { limit: 1, ..key("first?") };
-                let response = Client::connect(&server.target()).ok().and_then(|client| client.try_call(&request).ok());
-                if let Some(response) = response {
-                    break response;
-                }
-                assert!(started.elapsed() < DEADLINE, "no response after {DEADLINE:?}: {}", server.log());
-                std::thread::sleep(Duration::from_micros(300));
-            };
-            let took = started.elapsed();
-            assert_eq!(response.revision(), revisions + 1, "revisions were lost");
-            took
-        })
-        .collect();
+    let mut times = [(); STARTS].map(|()| {
+        server.kill();
+        start_time(server, revisions, cold)
+    });
     times.sort();
     times[STARTS / 2]
+}
+
+/// Starts a stopped server and returns the time to its first linearizable response. `revisions` is
+/// the number of writes made so far, and `cold` evicts the data from the page cache first.
+pub fn start_time(server: &mut Server, revisions: i64, cold: bool) -> Duration {
+    if cold {
+        evict(server.data_dir());
+    }
+    let started = Instant::now();
+    server.spawn();
+    let response = loop {
+        let request = RangeRequest { limit: 1, ..key("first?") };
+        let response = Client::connect(&server.target()).ok().and_then(|client| client.try_call(&request).ok());
+        if let Some(response) = response {
+            break response;
+        }
+        assert!(started.elapsed() < DEADLINE, "no response after {DEADLINE:?}: {}", server.log());
+        std::thread::sleep(Duration::from_micros(300));
+    };
+    let took = started.elapsed();
+    assert_eq!(response.revision(), revisions + 1, "revisions were lost");
+    took
 }
 
 /// Evicts all files below `dir` from the page cache, as a power loss does.
@@ -124,10 +147,10 @@ pub fn run() -> Missed {
     let size = |field: fn(&Footprint) -> u64| both.map(|footprint| field(footprint) as f64 / 1e6);
     let time = |field: fn(&Footprint) -> Duration| both.map(|footprint| milliseconds(field(footprint)));
     let mut report = Report::new("footprint", "shared by both servers");
-    report.row("RSS, idle, MB", size(|of| of.idle), Some(9.0));
-    report.row("fresh data directory, MB on disk", size(|of| of.fresh), Some(10.0));
-    report.row("binary, MB", size(|of| of.binary), Some(8.0));
-    report.row("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.start_small), Some(50.0));
+    report.row("RSS, idle, MB", size(|of| of.small.idle), Some(9.0));
+    report.row("fresh data directory, MB on disk", size(|of| of.small.fresh), Some(10.0));
+    report.row("binary, MB", size(|of| of.small.binary), Some(8.0));
+    report.row("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.small.start), Some(50.0));
     report.row("SIGKILL to first linearizable read, 1 M revisions, ms", time(|of| of.start_large), Some(2_000.0));
     report.row("  with a cold page cache, ms", time(|of| of.start_large_cold), None);
     report.row("RSS after that start (1 M keys), MB", size(|of| of.memory_large.resident), None);

@@ -5,7 +5,7 @@ use crate::support::Server;
 use crate::support::load::stub::StubServer;
 use crate::support::load::{Keys, LoadSpec, Puts, Session, Watchers, Watches, Workload, fill_for, thread_cpu};
 use crate::support::measure::usage::{Usage, reset_peak};
-use crate::support::measure::{Figures, Side, etcd_benchmark};
+use crate::support::measure::{Figures, etcd_benchmark};
 
 /// A named load.
 pub struct Load {
@@ -92,16 +92,15 @@ impl Load {
         by == Generator::Light || self.name != "keepalive-stream"
     }
 
-    /// Measures the load once on a fresh server.
-    pub fn measure(&self, by: Generator, side: Side) -> Figures {
-        let server = side.start();
+    /// Measures the load once. The server must be fresh.
+    pub fn measure(&self, by: Generator, server: &Server) -> Figures {
         match &self.shape {
             Shape::Calls(workload, spec) => {
                 fill_for(server.addr(), workload);
-                calls(&server, by, workload, *spec)
+                calls(server, by, workload, *spec)
             }
-            Shape::Events(watches, puts) => events(&server, by, watches, puts),
-            Shape::Latency(watches, puts) => latency(&server, by, watches, puts),
+            Shape::Events(watches, puts) => events(server, by, watches, puts),
+            Shape::Latency(watches, puts) => latency(server, by, watches, puts),
         }
     }
 }

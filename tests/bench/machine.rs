@@ -17,6 +17,8 @@ pub fn describe() -> BTreeMap<String, String> {
         ("kernel", first_line(Command::new("uname").arg("-sr"))),
         ("disk", first_line(Command::new("findmnt").args(["-no", "FSTYPE,OPTIONS", "--target"]).arg(std::env::temp_dir()))),
         ("bramble", version(&under_test())),
+        ("build", build().to_owned()),
+        ("dirty_expire_centisecs", first_line(Command::new("cat").arg("/proc/sys/vm/dirty_expire_centisecs"))),
         // Empty if etcd is not built, which `costs` and `profile` do not need.
         ("etcd", version(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin/etcd"))),
         ("commit", commit()),
@@ -24,6 +26,13 @@ pub fn describe() -> BTreeMap<String, String> {
     ]
     .map(|(name, value)| (name.to_owned(), value))
     .into()
+}
+
+/// The kind of the binary under test. A dynamically linked one names its loader in its first page.
+fn build() -> &'static str {
+    let binary = std::fs::read(under_test()).expect("read the binary under test");
+    let loader = b"/ld-linux";
+    if binary.windows(loader.len()).take(4096).any(|bytes| bytes == loader) { "glibc" } else { "static" }
 }
 
 /// The short commit hash, followed by `-changed` if the server's sources have uncommitted changes.

@@ -1,10 +1,11 @@
-//! The benchmarks: `cargo bench --profile load --bench bench -- NAME`.
+//! The benchmarks: `cargo bench --profile load --bench bench -- NAME...`.
 //!
 //! Comparisons run Bramble and etcd in the same run, on the same disk, with fsync enabled and with
-//! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be a release
-//! build. `costs` and `profile` use `RELEASE_BIN`.
+//! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be the static
+//! release build. `costs` and `profile` use `RELEASE_BIN`. `restart` and `one-member` also need the glibc
+//! release build as `GLIBC_BIN`.
 //!
-//! A benchmark prints and saves its [`results`], then exits with status 1 if it missed a target.
+//! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed a target.
 
 mod auth;
 mod background;
@@ -16,20 +17,26 @@ mod flash;
 mod footprint;
 mod gateway;
 mod growth;
+mod kubernetes;
 mod loads;
 mod machine;
 mod migrate;
+mod one_member;
+mod page;
 mod profile;
 mod report;
+mod restart;
 mod results;
 mod samples;
 mod slow_disk;
+mod store;
 // The benchmarks use only part of the test support, and its tests are not built here.
 #[allow(dead_code, unused_imports)]
 #[path = "../support/mod.rs"]
 mod support;
 mod table;
 mod throughput;
+mod wear;
 
 use std::process::ExitCode;
 
@@ -40,6 +47,11 @@ type Missed = Vec<String>;
 type Benchmark = (&'static str, fn() -> Missed, &'static str);
 
 const BENCHMARKS: &[Benchmark] = &[
+    (kubernetes::NAME, kubernetes::run, "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)"),
+    (restart::NAME, restart::run, "Restart time and heap with a million keys (ROUNDS, TOTAL)"),
+    (one_member::NAME, one_member::run, "The main loads of `throughput`, and CPU per put beside glibc (ROUNDS, TOTAL)"),
+    (wear::NAME, wear::run, "Flash wear under an idle Kubernetes, beside kine; needs root (LOADS, ROUNDS, MINUTES, NODES)"),
+    ("page", page::run, "Rewrite the tables and the chart of docs/performance.md from the stored results"),
     ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
     ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),
     (
@@ -51,7 +63,7 @@ const BENCHMARKS: &[Benchmark] = &[
     ("gateway", gateway::run, "Rates of JSON puts and ranges over HTTP/1.1 (LOADS, ROUNDS, TOTAL)"),
     ("growth", growth::run, "Costs by value size and by number of clients, keys and watchers (LOADS, ROUNDS)"),
     ("charts", growth::draw_charts, "Redraw docs/img/growth-*.svg from the stored growth results"),
-    ("flash", flash::run, "Writes that reach the block device; needs root (MINUTES, NODES, MOUNT)"),
+    ("flash", flash::run, "Device writes per put; needs root (MINUTES, MOUNT)"),
     ("flash-kube", flash::kube::run, "Device writes under an idle Kubernetes control plane; needs root (MINUTES, MOUNT)"),
     ("slow-disk", slow_disk::run, "Latency while each flush takes 20 to 500 ms; needs root (LENGTH)"),
     ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
@@ -69,20 +81,27 @@ fn main() -> ExitCode {
         print!("{}", usage());
         return ExitCode::SUCCESS;
     }
-    let Some((name, run, _)) = BENCHMARKS.iter().find(|(name, ..)| args == [*name]) else {
-        eprint!("unknown benchmark {:?}\n\n{}", args.join(" "), usage());
-        return ExitCode::from(2);
-    };
-    let missed = run();
-    if missed.is_empty() {
-        return ExitCode::SUCCESS;
+    let mut selected = Vec::new();
+    for arg in &args {
+        let Some(benchmark) = BENCHMARKS.iter().find(|(name, ..)| name == arg) else {
+            eprint!("unknown benchmark {arg:?}\n\n{}", usage());
+            return ExitCode::from(2);
+        };
+        selected.push(benchmark);
     }
-    eprintln!("\n{name} missed these targets:\n  {}", missed.join("\n  "));
-    ExitCode::FAILURE
+    let mut status = ExitCode::SUCCESS;
+    for (name, run, _) in selected {
+        let missed = run();
+        if !missed.is_empty() {
+            eprintln!("\n{name} missed these targets:\n  {}", missed.join("\n  "));
+            status = ExitCode::FAILURE;
+        }
+    }
+    status
 }
 
 fn usage() -> String {
-    let mut text = "Usage: cargo bench --profile load --bench bench -- NAME\n\n".to_owned();
+    let mut text = "Usage: cargo bench --profile load --bench bench -- NAME...\n\n".to_owned();
     text.extend(BENCHMARKS.iter().map(|(name, _, description)| format!("  {name:<11} {description}\n")));
     text + "\nThe names in parentheses are optional environment variables.\n"
 }

@@ -19,7 +19,7 @@ impl Report {
     pub fn new(name: &str, disk: &str) -> Report {
         let mut report = Report { name: name.to_owned(), text: String::new(), rows: 0, notes: Vec::new(), missed: Missed::new() };
         let machine = machine::describe();
-        for field in ["date", "commit", "bramble", "etcd", "cpu", "memory", "kernel"] {
+        for field in ["date", "commit", "bramble", "build", "etcd", "cpu", "memory", "kernel"] {
             report.line(&format!("{field}: {}", machine[field]));
         }
         report.line(&format!("disk: {disk}"));

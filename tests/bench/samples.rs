@@ -8,7 +8,13 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::results;
-use crate::support::measure::{Figures, Side, env_var};
+use super::store::Store;
+use crate::support::measure::{Figures, env_number, env_var};
+
+/// The number of rounds to measure, from `ROUNDS` (default 3).
+pub fn rounds() -> usize {
+    env_number("ROUNDS").unwrap_or(3)
+}
 
 /// The load generator that produced a sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -18,6 +24,8 @@ pub enum Generator {
     Light,
     /// etcd's own `benchmark` tool.
     Benchmark,
+    /// `kube-client`, which uses etcd's Go client.
+    Kube,
 }
 
 /// One measurement of one load on one server.
@@ -25,8 +33,8 @@ pub enum Generator {
 pub struct Sample {
     pub load: String,
     pub by: Generator,
-    pub server: Side,
-    /// Index of the round. Each round measures both servers back to back.
+    pub server: Store,
+    /// Index of the round. Each round measures all servers back to back.
     pub round: usize,
     pub figures: Figures,
 }
@@ -67,7 +75,7 @@ impl Samples {
 
     /// Reads the stored samples of the benchmark `name`, or the file that `RESULTS` names.
     pub fn stored(name: &str) -> Samples {
-        Samples::read(env_var("RESULTS").map_or_else(|| results::stored(&format!("{name}.jsonl")), PathBuf::from))
+        Samples::read(env_var("RESULTS").map_or_else(|| results::latest(&format!("{name}.jsonl")), PathBuf::from))
     }
 
     fn read(path: PathBuf) -> Samples {
@@ -89,8 +97,11 @@ impl Samples {
         env_var("RESULTS").is_none() && results::save(&format!("{name}.jsonl"), &std::fs::read_to_string(&self.path).unwrap())
     }
 
-    /// Adds a sample and writes it immediately, so that an interrupted run loses nothing.
+    /// Adds a sample, prints it and writes it immediately, so that an interrupted run loses nothing.
     pub fn add(&mut self, sample: Sample) {
+        let Sample { load, by, server, round, figures } = &sample;
+        let figures: Vec<String> = figures.iter().map(|(name, figure)| format!("{name}={figure:.3}")).collect();
+        println!("{load} {by:?} {server:?} {round}: {}", figures.join(" "));
         self.append(&Record::Sample(sample.clone()));
         self.samples.push(sample);
     }
@@ -101,7 +112,8 @@ impl Samples {
     }
 
     /// The median of a figure over all rounds, or `None` if it was never measured.
-    pub fn median(&self, load: &str, by: Generator, server: Side, figure: &str) -> Option<f64> {
+    pub fn median(&self, load: &str, by: Generator, server: impl Into<Store>, figure: &str) -> Option<f64> {
+        let server = server.into();
         let of = |sample: &&Sample| sample.load == load && sample.by == by && sample.server == server;
         let mut found: Vec<f64> =
             self.samples.iter().filter(of).filter_map(|sample| sample.figures.get(figure)).copied().collect();

@@ -71,7 +71,8 @@ const TARGETS: &[Target] = {
 
 /// Targets that other commands measure.
 const ELSEWHERE: &[(&str, &str)] = &[
-    ("device writes per put and per day", "flash"),
+    ("device writes per put", "flash"),
+    ("device writes per day", "wear"),
     ("GET p99 while writes stall", "slow-disk"),
     ("memory under an idle Kubernetes control plane", "flash-kube"),
 ];
@@ -151,6 +152,7 @@ fn name(by: Generator) -> &'static str {
     match by {
         Generator::Light => "light",
         Generator::Benchmark => "benchmark",
+        Generator::Kube => "kube-client",
     }
 }
 
@@ -171,6 +173,7 @@ pub fn show(figure: f64) -> String {
         100.0.. => format!("{figure:.0}"),
         10.0.. => format!("{figure:.1}"),
         0.0 => "0".to_owned(),
+        ..0.1 => format!("{figure:.3}"),
         _ => format!("{figure:.2}"),
     }
 }

@@ -4,26 +4,24 @@
 //! light enough not to be the bottleneck. The [`table`] is computed from the raw samples.
 
 use super::footprint::Footprint;
-use super::samples::{Generator, Sample, Samples};
+use super::samples::{Generator, Sample, Samples, rounds};
 use super::{Missed, loads, table};
 use crate::support::measure::{Figures, Side, env_number, milliseconds, wanted};
 
 /// Runs the `throughput` benchmark.
 pub fn run() -> Missed {
-    let rounds = env_number("ROUNDS").unwrap_or(3);
     let mut samples = Samples::create("throughput");
     for load in loads::all(env_number("TOTAL")).iter().filter(|load| wanted(load.name)) {
         for by in [Generator::Light, Generator::Benchmark].into_iter().filter(|by| load.is_supported_by(*by)) {
-            for (round, server) in Side::interleaved(rounds) {
-                let figures = load.measure(by, server);
-                println!("{} {by:?} {server:?} {round}: {}", load.name, serde_json::to_string(&figures).unwrap());
-                samples.add(Sample { load: load.name.to_owned(), by, server, round, figures });
+            for (round, side) in Side::interleaved(rounds()) {
+                let figures = load.measure(by, &side.start());
+                samples.add(Sample { load: load.name.to_owned(), by, server: side.into(), round, figures });
             }
         }
     }
     if wanted(table::PROCESS) {
-        for server in Side::ALL {
-            let figures = footprint(server);
+        for side in Side::ALL {
+            let (server, figures) = (side.into(), footprint(side));
             samples.add(Sample { load: table::PROCESS.to_owned(), by: Generator::Light, server, round: 0, figures });
         }
     }
@@ -34,16 +32,11 @@ pub fn run() -> Missed {
 /// Measures sizes, idle memory and startup times, as the `footprint` benchmark does.
 fn footprint(side: Side) -> Figures {
     let footprint = Footprint::measure(&side.binary());
-    let megabytes = |bytes: u64| bytes as f64 / 1e6;
-    [
-        ("binary_mb", megabytes(footprint.binary)),
-        ("idle_mb", megabytes(footprint.idle)),
-        ("fresh_mb", megabytes(footprint.fresh)),
-        ("start_10k_keys_ms", milliseconds(footprint.start_small)),
-        ("start_1m_revisions_ms", milliseconds(footprint.start_large)),
-        ("start_1m_revisions_cold_ms", milliseconds(footprint.start_large_cold)),
-        ("rss_1m_revisions_mb", megabytes(footprint.memory_large.resident)),
-    ]
-    .map(|(name, figure)| (name.to_owned(), figure))
-    .into()
+    let mut figures = footprint.small.figures();
+    figures.extend([
+        ("start_1m_revisions_ms".to_owned(), milliseconds(footprint.start_large)),
+        ("start_1m_revisions_cold_ms".to_owned(), milliseconds(footprint.start_large_cold)),
+        ("rss_1m_revisions_mb".to_owned(), footprint.memory_large.resident as f64 / 1e6),
+    ]);
+    figures
 }

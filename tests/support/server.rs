@@ -41,6 +41,8 @@ pub struct Builder {
     flags: Vec<String>,
     env: Vec<(String, OsString)>,
     kubeadm: bool,
+    /// SQLite's `synchronous` setting, if the binary is kine.
+    kine: Option<&'static str>,
 }
 
 /// The ports of a server.
@@ -127,6 +129,13 @@ impl Builder {
         self.security(Security::Mutual)
     }
 
+    /// Passes kine's flags instead of etcd's, with mutual TLS. `synchronous` is the SQLite setting, whose
+    /// default in kine is `NORMAL`.
+    pub fn kine(mut self, synchronous: &'static str) -> Builder {
+        self.kine = Some(synchronous);
+        self.security(Security::Mutual)
+    }
+
     /// Starts the server and waits until it serves a linearizable read.
     pub fn start(self) -> Server {
         let mut server = self.prepare();
@@ -159,7 +168,14 @@ impl Builder {
             child: None,
             _dir: dir,
         };
-        server.flags = if self.kubeadm { server.kubeadm_flags() } else { server.base_flags() };
+        server.flags = match self.kine {
+            Some(synchronous) => {
+                std::fs::create_dir_all(&server.data_dir).unwrap();
+                server.kine_flags(synchronous)
+            }
+            None if self.kubeadm => server.kubeadm_flags(),
+            None => server.base_flags(),
+        };
         server.flags.extend(self.flags);
         server
     }
@@ -196,6 +212,7 @@ impl Server {
             flags: Vec::new(),
             env: Vec::new(),
             kubeadm: false,
+            kine: None,
         }
     }
 
@@ -250,6 +267,21 @@ impl Server {
             "--snapshot-count=10000".to_owned(),
             format!("--trusted-ca-file={ca}"),
             "--watch-progress-notify-interval=5s".to_owned(),
+        ]
+    }
+
+    fn kine_flags(&self, synchronous: &str) -> Vec<String> {
+        let certs = self.certs.as_ref().expect("kine is configured with TLS");
+        let (cert, key) = certs.pair("server");
+        // An explicit endpoint replaces all of kine's default parameters, so they are repeated here.
+        let defaults = "_journal_mode=WAL&_busy_timeout=30000&_txlock=immediate&_stmt_cache_size=20&cache=shared";
+        vec![
+            format!("--endpoint=sqlite://{}/state.db?{defaults}&_synchronous={synchronous}", self.data_dir.display()),
+            format!("--listen-address={}", self.addr()),
+            "--metrics-bind-address=0".to_owned(),
+            format!("--server-cert-file={}", cert.display()),
+            format!("--server-key-file={}", key.display()),
+            format!("--trusted-ca-file={}", certs.ca().display()),
         ]
     }
 

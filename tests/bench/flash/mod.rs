@@ -1,12 +1,11 @@
-//! Measures flash wear: the bytes, write requests and flushes that reach the *block device*,
-//! including the file system's journal and metadata.
+//! Measures the bytes, write requests and flushes per put that reach the *block device*, including
+//! the file system's journal and metadata.
 //!
 //! Each server has its own ext4 file system on its own loop device ([`Volume`]), whose counters are
 //! read. A measurement starts right after a checkpoint (forced by a defragmentation). It ends after
 //! a clean shutdown and a file system sync, so it includes every deferred write that the load
 //! caused. Light loads run on both servers concurrently.
 
-mod idle;
 pub mod kube;
 mod loads;
 
@@ -15,6 +14,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
+
+pub use loads::warm_up;
 
 use super::Missed;
 use super::report::Report;
@@ -27,14 +28,17 @@ use crate::support::{Server, oracle, under_test};
 /// Size of each device. etcd's first two WAL segments alone take 128 MB.
 const DEVICE_BYTES: u64 = 1 << 30;
 
-/// The relaxed durability flags that the documentation suggests for Kubernetes.
-const RELAXED: [&str; 2] = [
-    "--relaxed-prefixes=/registry/leases/,/registry/masterleases/,/registry/peerserverleases/,/registry/events/",
-    "--relaxed-leases",
-];
+/// The interval of an idle Bramble's checkpoints.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The flag that gives each sync its own flash page.
-const PAGED: &str = "--wal-page-size=16384";
+pub const PAGED: &str = "--wal-page-size=16384";
+
+/// Extrapolates a counter of an idle store to a day. `serving` was counted over `took`. `shutdown` was
+/// counted during a clean shutdown, which writes the checkpoint that is due once an hour.
+pub fn per_day(serving: u64, shutdown: u64, took: Duration) -> f64 {
+    86_400.0 * (serving as f64 / took.as_secs_f64() + shutdown as f64 / took.max(CHECKPOINT_INTERVAL).as_secs_f64())
+}
 
 /// A server on its own device. The fields are in drop order.
 struct Instance {
@@ -104,11 +108,7 @@ impl Wear {
     }
 
     fn gb_per_day(&self) -> f64 {
-        self.rate_per_day(self.serving.bytes + self.shutdown.bytes)
-    }
-
-    fn rate_per_day(&self, bytes: u64) -> f64 {
-        bytes as f64 / 1e9 / self.took.as_secs_f64() * 86_400.0
+        per_day(self.serving.bytes, self.shutdown.bytes, self.took) / 1e9
     }
 
     fn flushes_per_request(&self) -> f64 {
@@ -126,9 +126,10 @@ impl Wear {
     /// Lists the GB per day by writer. The last entry is the remainder that no thread accounts for.
     fn by_writer(&self) -> String {
         let rest = self.serving.bytes.saturating_sub(self.threads.values().sum());
-        let result_name = self.threads.iter().map(|(name, bytes)| (name.as_str(), *bytes));
-        let all = result_name.chain([("shutdown", self.shutdown.bytes), ("file system", rest)]);
-        all.map(|(name, bytes)| format!("{name} {:.3}", self.rate_per_day(bytes))).collect::<Vec<_>>().join(", ")
+        let threads = self.threads.iter().map(|(name, bytes)| (name.as_str(), *bytes, 0));
+        let all = threads.chain([("deferred", 0, self.shutdown.bytes), ("file system", rest, 0)]);
+        let describe = |(name, serving, shutdown)| format!("{name} {:.3}", per_day(serving, shutdown, self.took) / 1e9);
+        all.map(describe).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -199,43 +200,24 @@ fn unloaded(length: Duration) -> Unloaded {
     Unloaded { fresh_bytes, memory, written }
 }
 
-/// Measures an idle Kubernetes on Bramble with additional flags.
-fn idle_kubernetes_with(flags: &[&str], nodes: usize, length: Duration) -> Wear {
-    let mut instance = Instance::start(under_test(), |builder| flags.iter().fold(builder.kubeadm(), |all, flag| all.flag(*flag)));
-    instance.warm_up();
-    idle::fill(&instance.server, nodes);
-    instance.measure(|server| idle::play(server, nodes, length))
-}
-
 /// Runs the `flash` benchmark.
 pub fn run() -> Missed {
     let length = minutes();
-    let nodes = env_number("NODES").unwrap_or(0);
     let mut report = Report::new(&result_name("flash"), &disk());
-    report.note(&format!("MINUTES={} NODES={nodes}", length.as_secs_f64() / 60.0));
-    let (puts, kubernetes, [relaxed, paged, both, paged_puts], unloaded) = std::thread::scope(|scope| {
+    report.note(&format!("MINUTES={}", length.as_secs_f64() / 60.0));
+    let (puts, paged_puts, unloaded) = std::thread::scope(|scope| {
         let puts = scope.spawn(|| {
             let mut pair = Pair::start(|builder| builder);
             pair.warm_up();
             pair.measure_together(|server| loads::slow_puts(server, length))
         });
-        let kubernetes = scope.spawn(|| {
-            let mut pair = Pair::start(Builder::kubeadm);
-            pair.warm_up();
-            pair.each(|instance| idle::fill(&instance.server, nodes));
-            pair.measure_together(|server| idle::play(server, nodes, length))
-        });
-        let relaxed = scope.spawn(|| idle_kubernetes_with(&RELAXED, nodes, length));
-        let paged = scope.spawn(|| idle_kubernetes_with(&[PAGED], nodes, length));
-        let both = scope.spawn(|| idle_kubernetes_with(&[RELAXED[0], RELAXED[1], PAGED], nodes, length));
         let paged_puts = scope.spawn(|| {
             let mut instance = Instance::start(under_test(), |builder| builder.flag(PAGED));
             instance.warm_up();
             instance.measure(|server| loads::slow_puts(server, length))
         });
         let unloaded = unloaded(length);
-        let variants = [relaxed, paged, both, paged_puts].map(|load| load.join().expect("a load with other flags"));
-        (puts.join().expect("slow puts"), kubernetes.join().expect("idle Kubernetes"), variants, unloaded)
+        (puts.join().expect("slow puts"), paged_puts.join().expect("slow puts with a WAL page size"), unloaded)
     });
     let mut pair = Pair::start(|builder| builder);
     let many = {
@@ -253,22 +235,11 @@ pub fn run() -> Missed {
     report.row("  write requests per put", many.map(Wear::writes_per_request), None);
     report.row("  flushes per put", many.map(Wear::flushes_per_request), None);
     report.row("  peak RSS, MB", many.map(|wear| wear.memory.peak as f64 / 1e6), Some(40.0));
-    idle_rows(&mut report, "simulated idle Kubernetes", &kubernetes);
-    let relaxed = Pair { ours: relaxed, etcd: kubernetes.etcd.clone() };
-    report.row("  with relaxed durability: GB to the device a day", relaxed.map(Wear::gb_per_day), Some(0.1));
-    report.row("  flushes a minute", relaxed.map(Wear::flushes_per_minute), None);
-    report.note(&format!("with relaxed durability, GB a day by writer: {}", relaxed.ours.by_writer()));
-    for (title, wear) in [("--wal-page-size", paged), ("both", both)] {
-        let wear = Pair { ours: wear, etcd: kubernetes.etcd.clone() };
-        report.row(&format!("  with {title}: GB to the device a day"), wear.map(Wear::gb_per_day), None);
-        report.row("  flushes a minute", wear.map(Wear::flushes_per_minute), None);
-    }
     report.row("no request at all: kB to the device", Pair::map(&unloaded.written, |bytes| bytes / 1e3), Some(0.0));
     report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(9.0));
     report.row("fresh data directory, MB on disk", unloaded.fresh_bytes.map(|bytes| bytes / 1e6), Some(10.0));
     report.raw("1 KiB put, 20 a second", &puts);
     report.raw("1 KiB put, 1000 clients", &many);
-    report.raw("simulated idle Kubernetes", &kubernetes);
     report.finish()
 }
 
@@ -295,6 +266,6 @@ fn disk() -> String {
 }
 
 /// The duration of each load, from `MINUTES` (default 10).
-fn minutes() -> Duration {
+pub fn minutes() -> Duration {
     Duration::from_secs_f64(60.0 * env_number("MINUTES").unwrap_or(10.0))
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use super::Missed;
 use super::footprint::median_start;
 use super::loads::{calls, deliver};
-use super::samples::{Generator, Sample, Samples};
+use super::samples::{Generator, Sample, Samples, rounds};
 use super::table::show;
 use crate::support::Server;
 use crate::support::load::{Keys, LoadSpec, Puts, Watchers, Watches, Workload, fill, fill_for};
-use crate::support::measure::{Figures, Side, env_number, wanted};
+use crate::support::measure::{Figures, Side, wanted};
 use crate::support::process::Memory;
 use plot::{Curve, Panel};
 
@@ -65,14 +65,12 @@ const WATCHER_COSTS: &[(&str, &str)] = &[
 
 /// Runs the `growth` benchmark.
 pub fn run() -> Missed {
-    let rounds = env_number("ROUNDS").unwrap_or(3);
     let mut samples = Samples::create("growth");
     for quantity in QUANTITIES.iter().filter(|quantity| wanted(quantity.name)) {
         for &step in quantity.steps {
-            for (round, server) in Side::interleaved(rounds) {
-                let figures = (quantity.measure)(&mut server.start(), step);
-                println!("{} {step} {server:?} {round}: {}", quantity.name, serde_json::to_string(&figures).unwrap());
-                samples.add(Sample { load: load(quantity, step), by: Generator::Light, server, round, figures });
+            for (round, side) in Side::interleaved(rounds()) {
+                let figures = (quantity.measure)(&mut side.start(), step);
+                samples.add(Sample { load: load(quantity, step), by: Generator::Light, server: side.into(), round, figures });
             }
         }
     }

@@ -41,12 +41,9 @@ impl Side {
         }
     }
 
-    /// Starts a fresh server and gives it time to become idle. It has the default configuration,
-    /// except for a quota that fits a million keys.
+    /// Starts a fresh server with [`start_idle`].
     pub fn start(self) -> Server {
-        let server = Server::builder().binary(self.binary()).flag("--quota-backend-bytes=8589934592").start();
-        std::thread::sleep(Duration::from_millis(500));
-        server
+        start_idle(self.binary())
     }
 
     /// Yields `(round, side)` for both servers in each round, alternating which one goes first.
@@ -55,6 +52,14 @@ impl Side {
             |round: usize| if round.is_multiple_of(2) { [Side::Etcd, Side::Bramble] } else { [Side::Bramble, Side::Etcd] };
         (0..rounds).flat_map(move |round| order(round).map(|side| (round, side)))
     }
+}
+
+/// Starts a fresh server and gives it time to become idle. It has the default configuration, except
+/// for a quota that fits a million keys.
+pub fn start_idle(binary: PathBuf) -> Server {
+    let server = Server::builder().binary(binary).flag("--quota-backend-bytes=8589934592").start();
+    std::thread::sleep(Duration::from_millis(500));
+    server
 }
 
 /// One value for Bramble and one for etcd.

@@ -3,7 +3,10 @@
 //!
 //! Both servers therefore wait at the same point, however they sync. As on an SD card, no other I/O
 //! reaches the device during a flush. Reads from the page cache are unaffected.
+//!
+//! The device also counts the flash pages that are written between two flushes.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +21,9 @@ use fuser::{
 use tempfile::TempDir;
 
 use crate::support::volume::Volume;
+
+/// The size of a flash page, which is programmed as a whole.
+pub const FLASH_PAGE_BYTES: u64 = 16 << 10;
 
 const BYTES: usize = 1 << 29;
 const NAME: &str = "image";
@@ -39,15 +45,21 @@ impl SlowVolume {
     /// Mounts a volume, initially without a delay. Reports a skipped test and returns `None` if
     /// mounting is not permitted.
     pub fn mount() -> Option<SlowVolume> {
+        SlowVolume::mount_with("noatime")
+    }
+
+    /// Like [`SlowVolume::mount`], with the given mount options.
+    pub fn mount_with(options: &str) -> Option<SlowVolume> {
         let dir = tempfile::Builder::new().prefix("bramble-slow-").tempdir().unwrap();
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("slow-device".to_owned()), MountOption::NoAtime];
         let flush_state = FlushState::default();
-        let device = Device { content: Mutex::new(vec![0; BYTES]), flush_state: flush_state.clone() };
+        let device =
+            Device { content: Mutex::new(vec![0; BYTES]), unflushed_pages: Mutex::default(), flush_state: flush_state.clone() };
         match fuser::spawn_mount(device, dir.path(), &config) {
             Ok(session) => {
                 let own = tempfile::Builder::new().prefix("bramble-volume-").tempdir().unwrap();
-                let volume = Volume::mount_image(&dir.path().join(NAME), "noatime", own)?;
+                let volume = Volume::mount_image(&dir.path().join(NAME), options, own)?;
                 Some(SlowVolume { volume, flush_state, _session: session, _dir: dir })
             }
             Err(why) => {
@@ -66,22 +78,33 @@ impl SlowVolume {
     pub fn flushes(&self) -> u64 {
         self.flush_state.flushes.load(Ordering::SeqCst)
     }
+
+    /// The number of distinct flash pages that were written between two flushes, summed over all flushes.
+    pub fn flushed_pages(&self) -> u64 {
+        self.flush_state.pages.load(Ordering::SeqCst)
+    }
 }
 
 #[derive(Clone, Default)]
 struct FlushState {
     nanos: Arc<AtomicU64>,
     flushes: Arc<AtomicU64>,
+    pages: Arc<AtomicU64>,
 }
 
 struct Device {
     content: Mutex<Vec<u8>>,
+    unflushed_pages: Mutex<BTreeSet<u64>>,
     flush_state: FlushState,
 }
 
 impl Device {
     fn content(&self) -> MutexGuard<'_, Vec<u8>> {
         self.content.lock().expect("the lock is not poisoned")
+    }
+
+    fn unflushed_pages(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.unflushed_pages.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -185,6 +208,7 @@ impl Filesystem for Device {
         match self.content().get_mut(offset as usize..offset as usize + data.len()) {
             Some(range) => {
                 range.copy_from_slice(data);
+                self.unflushed_pages().extend(offset / FLASH_PAGE_BYTES..(offset + data.len() as u64).div_ceil(FLASH_PAGE_BYTES));
                 reply.written(data.len() as u32);
             }
             None => reply.error(Errno::ENOSPC),
@@ -193,6 +217,7 @@ impl Filesystem for Device {
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         self.flush_state.flushes.fetch_add(1, Ordering::SeqCst);
+        self.flush_state.pages.fetch_add(std::mem::take(&mut *self.unflushed_pages()).len() as u64, Ordering::SeqCst);
         std::thread::sleep(Duration::from_nanos(self.flush_state.nanos.load(Ordering::SeqCst)));
         reply.ok();
     }
@@ -215,13 +240,14 @@ mod tests {
         file.sync_all().unwrap();
         let time = Duration::from_millis(50);
         slow.set_flush_time(time);
-        let before = slow.flushes();
+        let (before, pages_before) = (slow.flushes(), slow.flushed_pages());
         let started = Instant::now();
         file.write_all_at(&[2; 4096], 0).unwrap();
         file.sync_data().unwrap();
         assert!(started.elapsed() >= time, "the sync returned before the flush delay");
         let after = slow.flushes();
         assert!(after > before, "the sync did not flush the device");
+        assert!(slow.flushed_pages() > pages_before, "the written page was not counted");
         slow.set_flush_time(Duration::ZERO);
         let mut read = [0; 8192];
         file.read_exact_at(&mut read, 0).unwrap();

@@ -5,7 +5,6 @@
 //! renews its identity every 10 s. Every 10 s the apiserver also rewrites its two peer entries,
 //! each with a new etcd lease, and lets the previous lease expire.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
@@ -22,8 +21,10 @@ const MASTER_LEASE_TTL: i64 = 15;
 /// Seconds between two compactions.
 const COMPACTION: f64 = 300.0;
 const COMPACTION_LOCK: &str = "compact_rev_key";
+/// The number of older revisions at the start. kine never compacts the last 1000.
+const HISTORY: usize = 1000;
 
-/// Stores the objects of a fresh cluster with `nodes` nodes.
+/// Stores the objects of a fresh cluster with `nodes` nodes, and a history of lease renewals.
 pub fn fill(server: &Server, nodes: usize) {
     let filler = Bytes::from(vec![b'x'; 1 << 20]);
     let mut puts: Vec<PutRequest> = Vec::new();
@@ -33,31 +34,28 @@ pub fn fill(server: &Server, nodes: usize) {
     let minions = Resource::named("minions");
     puts.extend((0..nodes).map(|node| put(minions.key_of(&format!("node-{node}")), filler.slice(..minions.size))));
     assert!(server.client().call_all(&puts, 8).iter().all(Result::is_ok));
+    let leases = Resource::named("leases");
+    let mut lease = Object::new(server, leases.key_in("kube-system", "kube-scheduler"), leases.size);
+    (0..HISTORY).for_each(|_| lease.write(0));
 }
 
-/// Runs the load for `length`. Returns the number of Raft entries that it caused: writes, lease
-/// grants and lease expiries.
-pub fn play(server: &Server, nodes: usize, length: Duration) -> u64 {
-    let stop = AtomicBool::new(false);
+/// Runs the load for `length`.
+pub fn play(server: &Server, nodes: usize, length: Duration) {
     let end = Instant::now() + length;
     let every = |seconds: f64, offset: f64, action: &mut dyn FnMut()| {
         let started = Instant::now() + Duration::from_secs_f64(offset);
-        (0..).map(|n| started + Duration::from_secs_f64(seconds * f64::from(n))).take_while(|next| *next < end).fold(
-            0,
-            |iterations, next| {
-                std::thread::sleep(next.saturating_duration_since(Instant::now()));
-                action();
-                iterations + 1
-            },
-        )
+        for next in (0..).map(|n| started + Duration::from_secs_f64(seconds * f64::from(n))).take_while(|next| *next < end) {
+            std::thread::sleep(next.saturating_duration_since(Instant::now()));
+            action();
+        }
     };
     std::thread::scope(|scope| {
-        let (every, stop) = (&every, &stop);
+        let every = &every;
         for resource in &RESOURCES {
             let mut watch = open_watch(&server.client(), resource);
             scope.spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    if let Some(Err(status)) = watch.stream.recv_within(Duration::from_millis(500)) {
+                while let Some(left) = end.checked_duration_since(Instant::now()) {
+                    if let Some(Err(status)) = watch.stream.recv_within(left) {
                         panic!("a watch has ended: {status:?}");
                     }
                 }
@@ -69,50 +67,46 @@ pub fn play(server: &Server, nodes: usize, length: Duration) -> u64 {
             ("kube-scheduler", 2.0, leases.size, 0.7),
             ("apiserver-1", 10.0, 720, 0.3),
         ];
-        let mut writers: Vec<_> = Vec::new();
         for (name, seconds, size, offset) in renewals {
             let mut object = Object::new(server, leases.key_in("kube-system", name), size);
-            writers.push(scope.spawn(move || every(seconds, offset, &mut || object.write(0))));
+            scope.spawn(move || every(seconds, offset, &mut || object.write(0)));
         }
         for (name, size, offset) in [("masterleases/10.0.0.1", 63, 1.1), ("peerserverleases/apiserver-1", 140, 5.4)] {
             let mut object = Object::new(server, format!("/registry/{name}").into(), size);
-            writers.push(scope.spawn(move || {
-                let iterations = every(10.0, offset, &mut || {
+            scope.spawn(move || {
+                every(10.0, offset, &mut || {
                     object.client.call(&key(&object.key));
                     let lease = object.client.call(&LeaseGrantRequest { ttl: MASTER_LEASE_TTL, id: 0 }).id;
                     object.write(lease);
                 });
-                // Each iteration causes three entries: the grant, the write, and the previous
-                // lease's expiry.
-                3 * iterations
-            }));
+            });
         }
         for node in 0..nodes {
             let name = format!("node-{node}");
             let offset = 10.0 / nodes as f64 * node as f64;
             let mut lease = Object::new(server, leases.key_in("kube-node-lease", &name), leases.size);
             let mut status = Object::new(server, Resource::named("minions").key_of(&name), Resource::named("minions").size);
-            writers.push(scope.spawn(move || every(10.0, offset, &mut || lease.write(0))));
-            writers.push(scope.spawn(move || every(300.0, 30.0 * offset, &mut || status.write(0))));
+            scope.spawn(move || every(10.0, offset, &mut || lease.write(0)));
+            scope.spawn(move || every(300.0, 30.0 * offset, &mut || status.write(0)));
         }
         let client = server.client();
         scope.spawn(move || every(10.0, 2.0, &mut || read_service(&client)));
         let client = server.client();
-        let mut lock = Object::new(server, COMPACTION_LOCK.into(), 7);
-        let mut seen = 0;
-        writers.push(scope.spawn(move || {
+        let (mut compactions, mut seen) = (0, 0_i64);
+        scope.spawn(move || {
             every(COMPACTION, 1.5, &mut || {
-                lock.write(0);
+                // kine recognises this transaction, because it uses the same key internally.
+                let guard = cmp(COMPACTION_LOCK, CompareResult::Equal, TargetUnion::Version(compactions));
+                let claim = put(COMPACTION_LOCK, seen.to_string());
+                let response = client.call(&txn(vec![guard], vec![claim.op()], vec![key(COMPACTION_LOCK).op()]));
+                assert!(response.succeeded, "no other client takes the compaction lock");
                 if seen > 0 {
                     client.call(&CompactionRequest { revision: seen, physical: false });
                 }
-                seen = client.call(&key(COMPACTION_LOCK)).revision();
-            })
-        }));
-        let entries = writers.into_iter().map(|writer| writer.join().expect("a writer has failed")).sum();
-        stop.store(true, Ordering::Relaxed);
-        entries
-    })
+                (compactions, seen) = (compactions + 1, response.revision());
+            });
+        });
+    });
 }
 
 fn open_watch(client: &Client, resource: &Resource) -> Watch {

@@ -1,0 +1,117 @@
+//! Rewrites the generated parts of the documentation from the stored results, without measuring.
+//!
+//! A generated block starts with the line `<!-- generated: NAME -->` and ends with `<!-- end -->`.
+//! After a partial run, the output is a preview in `target/tmp/bench`.
+
+mod chart;
+mod reports;
+mod tables;
+mod targets;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::samples::{Generator, Samples};
+use super::store::Store;
+use super::wear::Setup;
+use super::{Missed, kubernetes, one_member, restart, results, wear};
+
+const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
+const CHART: &str = "docs/img/kubernetes.svg";
+const START: &str = "<!-- generated: ";
+const END: &str = "<!-- end -->";
+
+/// The samples of the benchmarks that `make performance` runs by default.
+struct Measured {
+    kubernetes: Samples,
+    restart: Samples,
+    one_member: Samples,
+    wear: Samples,
+}
+
+/// Each method returns the median of a figure, or `None` if it was not measured.
+impl Measured {
+    fn kubernetes(&self, store: Store, figure: &str) -> Option<f64> {
+        self.kubernetes.median(kubernetes::NAME, Generator::Kube, store, figure)
+    }
+
+    fn restart(&self, store: Store, figure: &str) -> Option<f64> {
+        self.restart.median(restart::NAME, Generator::Light, store, figure)
+    }
+
+    fn one_member(&self, load: &str, store: Store, figure: &str) -> Option<f64> {
+        self.one_member.median(load, Generator::Light, store, figure)
+    }
+
+    fn wear(&self, setup: &Setup, mount: &str, figure: &str) -> Option<f64> {
+        self.wear.median(&setup.load(mount), Generator::Light, setup.store, figure)
+    }
+}
+
+/// Runs the `page` command. Returns the targets that the stored results miss.
+pub fn run() -> Missed {
+    let measured = Measured {
+        kubernetes: Samples::stored(kubernetes::NAME),
+        restart: Samples::stored(restart::NAME),
+        one_member: Samples::stored(one_member::NAME),
+        wear: Samples::stored(wear::NAME),
+    };
+    for file in FILES {
+        let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
+        let path = results::document(file);
+        std::fs::write(&path, rewrite(&text, &measured)).unwrap();
+        println!("wrote {}", path.display());
+    }
+    let path = results::document(CHART);
+    chart::draw(&path, &measured).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
+    println!("wrote {}", path.display());
+    targets::missed(&measured)
+}
+
+fn rewrite(text: &str, measured: &Measured) -> String {
+    let mut parts = text.split(START);
+    let mut new = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (name, rest) = part.split_once(" -->\n").expect("a block starts with its name");
+        let (_, after) = rest.split_once(END).unwrap_or_else(|| panic!("the block {name} has no end"));
+        let block = block(name, measured).unwrap_or_else(|| {
+            eprintln!("the results for the block {name} are missing or incomplete");
+            "Not measured.\n".to_owned()
+        });
+        new += &format!("{START}{name} -->\n{block}{END}{after}");
+    }
+    new
+}
+
+/// The text of a block, or `None` if a result that it needs is missing.
+fn block(name: &str, measured: &Measured) -> Option<String> {
+    match name {
+        "headline" => tables::headline(measured),
+        "kubernetes" => tables::kubernetes(measured),
+        "targets" => Some(targets::table(measured)),
+        "one-member" => tables::one_member(measured),
+        "restart" => tables::restart(measured),
+        "wear" => tables::wear(measured),
+        "growth" => tables::growth(),
+        "cluster" => reports::cluster(),
+        "slow-disk" => reports::slow_disk(),
+        "background" => reports::background(),
+        "flash" => reports::flash(),
+        _ => panic!("unknown block {name:?}"),
+    }
+}
+
+/// Formats a Markdown table. The first `text_columns` columns are left-aligned.
+fn markdown(header: &[&str], text_columns: usize, rows: &[Vec<String>]) -> String {
+    let mut table = format!("| {} |\n|", header.join(" | ")).replacen("|  |", "| |", 1);
+    table.extend((0..header.len()).map(|column| if column < text_columns { "---|" } else { "--:|" }));
+    table.extend(rows.iter().map(|row| format!("\n| {} |", row.join(" | "))));
+    table + "\n"
+}
+
+/// A sentence that says which build was measured, where and how often.
+fn provenance(benchmark: &str, machine: &BTreeMap<String, String>, rounds: usize) -> Option<String> {
+    let rounds = if rounds == 1 { "one round".to_owned() } else { format!("medians of {rounds} rounds") };
+    let (build, commit, cpu) = (machine.get("build")?, machine.get("commit")?, machine.get("cpu")?);
+    Some(format!("`{benchmark}`: {build} build at commit {commit}, {rounds}; {cpu}.\n"))
+}

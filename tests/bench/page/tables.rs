@@ -1,0 +1,122 @@
+//! The blocks that are computed from samples.
+
+use super::{Measured, markdown, provenance, reports};
+use crate::samples::{Generator, Samples};
+use crate::store::Store;
+use crate::table::{PROCESS, show};
+use crate::{kubernetes, one_member, restart, wear};
+
+const BOTH: [Store; 2] = [Store::Bramble, Store::Etcd];
+
+/// A row with one figure per store.
+fn row(title: &str, stores: &[Store], figure: impl Fn(Store) -> Option<f64>) -> Option<Vec<String>> {
+    std::iter::once(Some(title.to_owned())).chain(stores.iter().map(|store| figure(*store).map(show))).collect()
+}
+
+/// A table with one column per store.
+fn by_store(stores: &[Store], rows: impl IntoIterator<Item = Option<Vec<String>>>) -> Option<String> {
+    let header: Vec<&str> = std::iter::once("").chain(stores.iter().map(|store| store.name())).collect();
+    Some(markdown(&header, 1, &rows.into_iter().collect::<Option<Vec<_>>>()?))
+}
+
+fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Option<String> {
+    Some(format!("{table}\n{}", provenance(benchmark, &samples.machine, samples.rounds())?))
+}
+
+/// The README's summary.
+pub fn headline(measured: &Measured) -> Option<String> {
+    let process = |figure| move |store| measured.one_member(PROCESS, store, figure);
+    let wear = |figure| move |store| measured.wear(&wear::defaults(store), wear::NOATIME, figure);
+    let rows = [
+        row("Kubernetes updates a second, 2 KB objects over mutual TLS", &BOTH, |store| {
+            measured.kubernetes(store, "update_rate")
+        }),
+        row("Puts a second, 1000 clients", &BOTH, |store| measured.one_member("put-1000", store, "per_second")),
+        row("Device writes under a simulated idle Kubernetes, GB a day", &BOTH, wear("gb_per_day")),
+        row("Device flushes a minute meanwhile", &BOTH, wear("flushes_per_minute")),
+        reports::silent_leader(),
+        row("Memory (RSS), idle, MB", &BOTH, process("idle_mb")),
+        row("Restart after SIGKILL, 10,000 keys, warm cache, ms", &BOTH, process("start_10k_keys_ms")),
+        row("Binary, MB", &BOTH, process("binary_mb")),
+    ];
+    by_store(&BOTH, rows)
+}
+
+pub fn kubernetes(measured: &Measured) -> Option<String> {
+    let rows = [
+        ("Updates a second", "update_rate"),
+        ("Update p50, ms", "update_p50_ms"),
+        ("Update p99, ms", "update_p99_ms"),
+        ("Server CPU per update and its event, µs", "update_server_cpu_us_per_object"),
+        ("Client CPU for the same, µs", "update_client_cpu_us_per_object"),
+        ("Objects listed a second", "list_rate"),
+        ("Server CPU per listed object, µs", "list_server_cpu_us_per_object"),
+        ("Client CPU for the same, µs", "list_client_cpu_us_per_object"),
+        ("Peak RSS with mapped file pages, MB", "peak_mb"),
+    ];
+    let stores = &Store::FOR_KUBERNETES;
+    let table = by_store(stores, rows.map(|(title, figure)| row(title, stores, |store| measured.kubernetes(store, figure))))?;
+    with_provenance(&table, kubernetes::NAME, &measured.kubernetes)
+}
+
+pub fn one_member(measured: &Measured) -> Option<String> {
+    use Generator::{Benchmark, Light};
+    let rows = [
+        ("Puts a second, 1 client", "put-1", Light, "per_second"),
+        ("Puts a second, 1000 clients", "put-1000", Light, "per_second"),
+        ("The same with etcd's `benchmark`, which uses most of the CPU", "put-1000", Benchmark, "per_second"),
+        ("Linearizable reads a second, 1 client", "range-1", Light, "per_second"),
+        ("Linearizable reads a second, 1000 clients", "range-1000", Light, "per_second"),
+        ("Server CPU per put, 1000 clients, µs", "put-1000", Light, "cpu_us"),
+        ("Server CPU per linearizable read, 1000 clients, µs", "range-1000", Light, "cpu_us"),
+        ("Written per put, 1000 clients, kB", "put-1000", Light, "written_kb"),
+        ("Events a second to 10,000 watchers", "watch", Light, "per_second"),
+        ("RSS, idle, MB", PROCESS, Light, "idle_mb"),
+        ("Peak RSS, 1000 clients putting 1 KiB, MB", "put-1k", Light, "peak_mb"),
+        ("SIGKILL to the first linearizable read, 10,000 keys, warm cache, ms", PROCESS, Light, "start_10k_keys_ms"),
+        ("Fresh data directory, MB", PROCESS, Light, "fresh_mb"),
+        ("Binary, MB", PROCESS, Light, "binary_mb"),
+    ];
+    let samples = &measured.one_member;
+    let rows = rows.map(|(title, load, by, figure)| row(title, &BOTH, |store| samples.median(load, by, store, figure)));
+    with_provenance(&by_store(&BOTH, rows)?, one_member::NAME, samples)
+}
+
+pub fn restart(measured: &Measured) -> Option<String> {
+    let rows = [
+        ("SIGKILL to the first linearizable read, warm cache, s", "warm_s"),
+        ("The same with a cold cache, s", "cold_s"),
+        ("Heap per key after that start, bytes", "heap_per_key"),
+        ("Heap per key of the process that wrote the keys, bytes, one run", "written_heap_per_key"),
+    ];
+    let table = by_store(&BOTH, rows.map(|(title, figure)| row(title, &BOTH, |store| measured.restart(store, figure))))?;
+    with_provenance(&table, restart::NAME, &measured.restart)
+}
+
+pub fn wear(measured: &Measured) -> Option<String> {
+    let mut rows = Vec::new();
+    for (mount, setups) in wear::CASES {
+        for (index, setup) in setups.iter().enumerate() {
+            let options = if index == 0 { format!("`{mount}`") } else { String::new() };
+            let mut row = vec![options, format!("{}{}", setup.store.name(), setup.suffix)];
+            for figure in ["gb_per_day", "flushes_per_minute", "pages_per_flush", "page_gb_per_day"] {
+                row.push(show(measured.wear(setup, mount, figure)?));
+            }
+            rows.push(row);
+        }
+    }
+    let header = ["Mount options", "Store", "GB a day", "Flushes a minute", "Pages per flush", "GB a day in whole pages"];
+    let text = with_provenance(&markdown(&header, 2, &rows), wear::NAME, &measured.wear)?;
+    let minutes = measured.wear(&wear::DURABLE, wear::NOATIME, "minutes")?;
+    let expiry = measured.wear.machine.get("dirty_expire_centisecs")?;
+    Some(text + &format!("The rounds ran at once, for {minutes} minutes, with `vm.dirty_expire_centisecs={expiry}`.\n"))
+}
+
+pub fn growth() -> Option<String> {
+    let samples = Samples::stored("growth");
+    let start = |keys: u32, store| samples.median(&format!("keys-{keys}"), Generator::Light, store, "start_ms");
+    let [ours, etcd] = BOTH.map(|store| Some(start(1_000_000, store)? / start(10_000, store)?));
+    let text =
+        format!("From 10,000 to a million keys, Bramble's startup time grows {:.0}-fold and etcd's {:.0}-fold.\n", ours?, etcd?);
+    with_provenance(&text, "growth", &samples)
+}

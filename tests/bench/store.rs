@@ -1,0 +1,74 @@
+//! The servers that the benchmarks compare.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::support::measure::{Side, env_var};
+use crate::support::server::Builder;
+use crate::support::{Server, oracle};
+
+/// A server binary and its configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Store {
+    /// The binary under test.
+    Bramble,
+    /// Bramble's glibc build, which `GLIBC_BIN` names.
+    Glibc,
+    Etcd,
+    /// kine on SQLite with its default settings, which do not sync a commit.
+    Kine,
+    /// kine with `_synchronous=FULL`, which syncs every commit.
+    KineFull,
+}
+
+impl From<Side> for Store {
+    fn from(side: Side) -> Store {
+        match side {
+            Side::Bramble => Store::Bramble,
+            Side::Etcd => Store::Etcd,
+        }
+    }
+}
+
+impl Store {
+    /// The stores that a Kubernetes user chooses between.
+    pub const FOR_KUBERNETES: [Store; 4] = [Store::Bramble, Store::Etcd, Store::Kine, Store::KineFull];
+
+    /// The store's name in tables and charts.
+    pub fn name(self) -> &'static str {
+        match self {
+            Store::Bramble => "Bramble",
+            Store::Glibc => "Bramble, glibc build",
+            Store::Etcd => "etcd",
+            Store::Kine => "kine, no sync",
+            Store::KineFull => "kine, synced",
+        }
+    }
+
+    /// The path of the server's binary.
+    pub fn binary(self) -> PathBuf {
+        match self {
+            Store::Bramble => Side::Bramble.binary(),
+            Store::Glibc => env_var("GLIBC_BIN").expect("set GLIBC_BIN to the path of the glibc release build").into(),
+            Store::Etcd => Side::Etcd.binary(),
+            Store::Kine | Store::KineFull => oracle("kine"),
+        }
+    }
+
+    /// The configuration for a Kubernetes control plane, with mutual TLS.
+    pub fn for_kubernetes(self) -> Builder {
+        let builder = Server::builder().binary(self.binary());
+        match self {
+            Store::Bramble | Store::Glibc | Store::Etcd => builder.kubeadm(),
+            Store::Kine => builder.kine("NORMAL"),
+            Store::KineFull => builder.kine("FULL"),
+        }
+    }
+}
+
+/// Yields `(round, store)` for all stores in each round. Each round starts with the next store.
+pub fn interleaved(stores: &[Store], rounds: usize) -> impl Iterator<Item = (usize, Store)> {
+    (0..rounds).flat_map(move |round| (0..stores.len()).map(move |turn| (round, stores[(round + turn) % stores.len()])))
+}

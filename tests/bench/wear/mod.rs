@@ -1,0 +1,174 @@
+//! Measures the steady-state flash wear of each store under a simulated idle Kubernetes ([`idle`]).
+//!
+//! Each server has its own ext4 file system on its own loop device, which counts bytes, flushes, and
+//! the flash pages that are written between two flushes. The load is light, so all cases and all
+//! their rounds run at once.
+//!
+//! The counters are read while the load runs, after a lead-in, and nothing is synced for them. Work
+//! that a store defers for longer is measured by a clean shutdown, and counted once an hour: the
+//! interval of an idle Bramble's checkpoints. The warm-up creates the WAL segments, which a running
+//! member only recycles.
+
+mod idle;
+
+use std::time::{Duration, Instant};
+
+use super::Missed;
+use super::flash::{PAGED, minutes, per_day, warm_up};
+use super::samples::{Generator, Sample, Samples, rounds};
+use super::store::Store;
+use crate::support::Server;
+use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
+use crate::support::measure::{Figures, env_number, wanted};
+use crate::support::process::Memory;
+
+/// The benchmark's name.
+pub const NAME: &str = "wear";
+
+/// The time until the first compaction, and until Bramble may reuse the WAL segments of its warm-up.
+const LEAD_IN: Duration = Duration::from_secs(300);
+
+/// The relaxed durability flags that the documentation suggests for Kubernetes.
+const RELAXED: [&str; 2] = [
+    "--relaxed-prefixes=/registry/leases/,/registry/masterleases/,/registry/peerserverleases/,/registry/events/",
+    "--relaxed-leases",
+];
+
+/// A store with additional flags.
+pub struct Setup {
+    pub store: Store,
+    /// The start of the load's name in the samples.
+    name: &'static str,
+    /// Describes the flags. Follows the store's name in the table.
+    pub suffix: &'static str,
+    flags: &'static [&'static str],
+}
+
+/// A store with its default durability.
+pub const fn defaults(store: Store) -> Setup {
+    Setup { store, name: "default", suffix: "", flags: &[] }
+}
+
+const fn bramble(name: &'static str, suffix: &'static str, flags: &'static [&'static str]) -> Setup {
+    Setup { store: Store::Bramble, name, suffix, flags }
+}
+
+pub const DURABLE: Setup = defaults(Store::Bramble);
+pub const WITH_RELAXED: Setup = bramble("relaxed", ", relaxed", &RELAXED);
+const WITH_PAGES: Setup = bramble("paged", ", `--wal-page-size=16384`", &[PAGED]);
+const WITH_BOTH: Setup = bramble("both", ", both", &[RELAXED[0], RELAXED[1], PAGED]);
+const ETCD: Setup = defaults(Store::Etcd);
+const KINE: Setup = defaults(Store::Kine);
+const KINE_FULL: Setup = defaults(Store::KineFull);
+
+pub const NOATIME: &str = "noatime";
+pub const LAZYTIME: &str = "noatime,lazytime";
+
+/// The mount options, each with the setups that are measured on them.
+pub const CASES: &[(&str, &[Setup])] = &[
+    (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PAGES, WITH_BOTH, ETCD, KINE, KINE_FULL]),
+    (LAZYTIME, &[DURABLE, WITH_RELAXED, ETCD, KINE, KINE_FULL]),
+    ("noatime,commit=60", &[DURABLE, WITH_RELAXED]),
+];
+
+impl Setup {
+    /// The name of the load in the samples.
+    pub fn load(&self, mount: &str) -> String {
+        format!("{} {mount}", self.name)
+    }
+}
+
+/// Runs the `wear` benchmark. The `page` command checks its targets.
+pub fn run() -> Missed {
+    let (length, nodes) = (minutes(), env_number("NODES").unwrap_or(0));
+    let mut samples = Samples::create(NAME);
+    let mut instances = Vec::new();
+    for (mount, setups) in CASES {
+        for setup in setups.iter().filter(|setup| wanted(&setup.load(mount))) {
+            instances.extend((0..rounds()).map(|round| (setup, mount, round, Instance::start(setup, mount, nodes))));
+        }
+    }
+    println!("measuring {} servers for {:.0?}", instances.len(), LEAD_IN.min(length) + length);
+    std::thread::scope(|scope| {
+        let spawn = |(setup, mount, round, instance): (&'static Setup, &'static &str, usize, Instance)| {
+            scope.spawn(move || {
+                let figures = instance.measure(nodes, length);
+                Sample { load: setup.load(mount), by: Generator::Light, server: setup.store, round, figures }
+            })
+        };
+        let threads: Vec<_> = instances.into_iter().map(spawn).collect();
+        threads.into_iter().for_each(|thread| samples.add(thread.join().expect("the load has failed")));
+    });
+    samples.save(NAME);
+    Missed::new()
+}
+
+/// A server on its own device. The fields are in drop order.
+struct Instance {
+    server: Server,
+    device: SlowVolume,
+}
+
+/// The counters of a device.
+#[derive(Clone, Copy)]
+struct Counters {
+    bytes: u64,
+    flushes: u64,
+    pages: u64,
+}
+
+impl Instance {
+    /// Starts a server that has the objects of a fresh cluster and their recent history on disk.
+    fn start(setup: &Setup, mount: &str, nodes: usize) -> Instance {
+        let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
+        let builder = setup.store.for_kubernetes().data_dir(device.volume.path().join("data"));
+        let mut server = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start();
+        if setup.store == Store::Bramble {
+            warm_up(&server);
+        }
+        idle::fill(&server, nodes);
+        server.terminate();
+        server.restart();
+        device.volume.settle();
+        Instance { server, device }
+    }
+
+    fn counters(&self) -> Counters {
+        let written = self.device.volume.written();
+        Counters { bytes: written.bytes, flushes: written.flushes, pages: self.device.flushed_pages() }
+    }
+
+    fn synced_counters(&self) -> Counters {
+        self.device.volume.written_and_synced();
+        self.counters()
+    }
+
+    fn measure(mut self, nodes: usize, length: Duration) -> Figures {
+        let lead_in = LEAD_IN.min(length);
+        let (start, end, took) = std::thread::scope(|scope| {
+            scope.spawn(|| idle::play(&self.server, nodes, lead_in + length));
+            std::thread::sleep(lead_in);
+            let (start, started) = (self.counters(), Instant::now());
+            std::thread::sleep(length);
+            (start, self.counters(), started.elapsed())
+        });
+        let memory = Memory::of(&self.server);
+        let running = self.synced_counters();
+        self.server.terminate();
+        let stopped = self.synced_counters();
+
+        let daily = |of: fn(Counters) -> u64| per_day(of(end) - of(start), of(stopped) - of(running), took);
+        let (bytes, flushes, pages) = (daily(|all| all.bytes), daily(|all| all.flushes), daily(|all| all.pages));
+        [
+            ("gb_per_day", bytes / 1e9),
+            ("flushes_per_minute", flushes / (24.0 * 60.0)),
+            ("pages_per_flush", pages / flushes),
+            ("page_gb_per_day", pages * FLASH_PAGE_BYTES as f64 / 1e9),
+            ("shutdown_kb", (stopped.bytes - running.bytes) as f64 / 1e3),
+            ("rss_mb", memory.resident as f64 / 1e6),
+            ("minutes", length.as_secs_f64() / 60.0),
+        ]
+        .map(|(name, figure)| (name.to_owned(), figure))
+        .into()
+    }
+}
