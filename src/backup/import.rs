@@ -56,18 +56,14 @@ pub fn import_member(
             .push(format!("{} keys refer to leases that the snapshot lacks; they are restored without a lease", rows.detached));
     }
     // Loading the checkpoint completes a compaction that etcd had only scheduled.
-    let mut compacted = -1;
-    for name in schema::COMPACTIONS {
-        if let Some(value) = database.get(schema::META, name)? {
-            compacted = compacted.max(RevisionKey::decode(&value)?.revision.main);
-        }
-    }
+    let compacted = schema::compacted(database)?;
     let tables = Tables { alarms: read_alarms(database)?, auth: super::auth::read(database)?, membership };
     let revision = rows.last_main.max(compacted).max(1);
     Ok(Imported { state: InitialState { revision, compacted, leases, tables }, warnings })
 }
 
-fn check_supported(database: &Database) -> Result<(), Fault> {
+/// Fails for a database of a newer etcd, whose buckets may mean something else.
+pub fn check_supported(database: &Database) -> Result<(), Fault> {
     if let Some([major, minor, _]) = schema::storage_version(database)?
         && [major, minor] > NEWEST_VERSION
     {

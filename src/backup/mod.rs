@@ -7,6 +7,7 @@
 //! | [`throttle`] | Slow that thread down while clients write |
 //! | [`input`], [`output`], [`checksum`] | Open, create and check snapshot files |
 //! | [`status`] | The figures of `snapshot status` |
+//! | [`keyspace`] | Read a snapshot's keys and their history without restoring it |
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
 //! | [`schedule`], [`directory`] | Scheduled backups and their retention |
 //!
@@ -19,6 +20,7 @@ mod directory;
 mod export;
 mod import;
 pub(crate) mod input;
+mod keyspace;
 mod output;
 mod restore;
 mod schedule;
@@ -31,6 +33,7 @@ mod throttle;
 pub(crate) use checksum::Verifier;
 pub(crate) use export::save;
 pub(crate) use import::{Imported, import, import_member};
+pub(crate) use keyspace::{Keyspace, Location};
 pub(crate) use output::{PendingFile, parent, sync_dir};
 pub(crate) use restore::new_cluster;
 pub use restore::{RestoreOptions, Restored, restore};

@@ -70,6 +70,17 @@ pub fn decode_row<'a>(key: &[u8], value: &'a [u8]) -> Result<(RevisionKey, RowFi
     Ok((key, RowFields::parse(value).ok_or_else(malformed)?))
 }
 
+/// The revision of the last compaction, finished or only scheduled; -1 if there was none.
+pub fn compacted(database: &Database) -> Result<i64, Fault> {
+    let mut compacted = -1;
+    for name in COMPACTIONS {
+        if let Some(value) = database.get(META, name)? {
+            compacted = compacted.max(RevisionKey::decode(&value)?.revision.main);
+        }
+    }
+    Ok(compacted)
+}
+
 /// The storage version, as major, minor and patch. etcd records it from 3.6 on.
 pub fn storage_version(database: &Database) -> Result<Option<[u32; 3]>, Fault> {
     let text = database.get(META, STORAGE_VERSION)?;

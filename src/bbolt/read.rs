@@ -26,13 +26,15 @@ const NODE_PREFIX_BYTES: u64 = (HEADER_BYTES + u16::MAX as usize * ELEMENT_BYTES
 
 /// Receives each key and value of a bucket.
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Fault>;
+/// Like [`Visitor`], and also receives the file offset of the value.
+type OffsetVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8], u64) -> Result<(), Fault>;
 
 /// An open database file.
 pub struct Database {
     file: File,
     meta: Meta,
-    /// The entries of the root tree, in name order.
-    buckets: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The entries of the root tree, in name order: key, value, and the value's file offset.
+    buckets: Vec<(Vec<u8>, Vec<u8>, u64)>,
 }
 
 impl Database {
@@ -48,14 +50,14 @@ impl Database {
         }
         let database = Database { file, meta, buckets: Vec::new() };
         let mut buckets = Vec::new();
-        let mut collect = |name: &[u8], value: &[u8]| {
+        let mut collect = |name: &[u8], value: &[u8], offset| {
             if buckets.len() == MAX_BUCKETS {
                 return Err(Fault::new(format!("the file is not an etcd snapshot: it has more than {MAX_BUCKETS} buckets")));
             }
             if !(BUCKET_BYTES..=meta.page_bytes).contains(&value.len()) {
                 return Err(corrupt(meta.root, "a bucket header has an impossible length"));
             }
-            buckets.push((name.to_vec(), value.to_vec()));
+            buckets.push((name.to_vec(), value.to_vec(), offset));
             Ok(())
         };
         Scan::new(&database, BUCKET_FLAG, &mut collect).subtree(meta.root, 1)?;
@@ -74,7 +76,7 @@ impl Database {
 
     /// The names of all buckets, in order.
     pub fn buckets(&self) -> impl Iterator<Item = &[u8]> {
-        self.buckets.iter().map(|(name, _)| &name[..])
+        self.buckets.iter().map(|(name, ..)| &name[..])
     }
 
     /// Calls `visit(key, value)` for each entry of `bucket` in key order. A missing bucket counts as empty.
@@ -82,13 +84,24 @@ impl Database {
     /// # Errors
     /// Any error of `visit`, or if the bucket is unreadable or corrupt.
     pub fn scan(&self, bucket: &[u8], visit: Visitor<'_>) -> Result<(), Fault> {
-        let Some((_, value)) = self.buckets.iter().find(|(name, _)| name == bucket) else { return Ok(()) };
+        self.scan_with_offsets(bucket, &mut |key, value, _| visit(key, value))
+    }
+
+    /// Like [`scan`](Database::scan), and also passes the offset at which [`value_at`](Database::value_at) finds each value.
+    pub(crate) fn scan_with_offsets(&self, bucket: &[u8], visit: OffsetVisitor<'_>) -> Result<(), Fault> {
+        let Some((_, value, offset)) = self.buckets.iter().find(|(name, ..)| name == bucket) else { return Ok(()) };
+        let offset = offset + BUCKET_BYTES as u64;
         let (mut header, inline) = value.split_at(BUCKET_BYTES);
         let mut scan = Scan::new(self, 0, visit);
         match header.get_u64_le() {
-            0 => scan.node(&Node { page: self.meta.root, prefix: inline, length: inline.len() as u64 }, MAX_DEPTH),
+            0 => scan.node(&Node { page: self.meta.root, offset, prefix: inline, length: inline.len() as u64 }, MAX_DEPTH),
             root => scan.subtree(root, 1),
         }
+    }
+
+    /// Reads a value again, given the offset and the length that a scan reported.
+    pub(crate) fn value_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, Fault> {
+        read(&self.file, offset, length as u64)
     }
 
     /// Finds `key` by scanning `bucket`, which should be small.
@@ -106,6 +119,8 @@ impl Database {
 
 struct Node<'a> {
     page: u64,
+    /// The file offset of the node's first byte.
+    offset: u64,
     /// The first bytes of the node; all of them if it is inline.
     prefix: &'a [u8],
     length: u64,
@@ -116,14 +131,14 @@ struct Scan<'a> {
     database: &'a Database,
     /// The flags that every leaf element must have.
     flags: u32,
-    visit: Visitor<'a>,
+    visit: OffsetVisitor<'a>,
     /// One bit per page.
     visited: Vec<u8>,
     last_key: Vec<u8>,
 }
 
 impl<'a> Scan<'a> {
-    fn new(database: &'a Database, flags: u32, visit: Visitor<'a>) -> Scan<'a> {
+    fn new(database: &'a Database, flags: u32, visit: OffsetVisitor<'a>) -> Scan<'a> {
         Scan { database, flags, visit, visited: vec![0; database.meta.pages.div_ceil(8) as usize], last_key: Vec::new() }
     }
 
@@ -140,7 +155,7 @@ impl<'a> Scan<'a> {
         if overflow > 0 {
             prefix = read(file, page * page_bytes, length.min(NODE_PREFIX_BYTES))?;
         }
-        self.node(&Node { page, prefix: &prefix, length }, depth)
+        self.node(&Node { page, offset: page * page_bytes, prefix: &prefix, length }, depth)
     }
 
     fn mark_visited(&mut self, page: u64) -> Result<(), Fault> {
@@ -189,14 +204,14 @@ impl<'a> Scan<'a> {
             let entry = if end <= node.prefix.len() as u64 {
                 Cow::Borrowed(&node.prefix[start as usize..end as usize])
             } else {
-                Cow::Owned(read(&self.database.file, node.page * self.database.meta.page_bytes as u64 + start, end - start)?)
+                Cow::Owned(read(&self.database.file, node.offset + start, end - start)?)
             };
             let (key, value) = entry.split_at(key_bytes as usize);
             if key <= &self.last_key[..] {
                 return Err(corrupt(node.page, "the keys are out of order"));
             }
             key.clone_into(&mut self.last_key);
-            (self.visit)(key, value)?;
+            (self.visit)(key, value, node.offset + start + key_bytes)?;
         }
         Ok(())
     }

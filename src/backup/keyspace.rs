@@ -1,0 +1,98 @@
+//! Reads the keys of a snapshot and their history, without restoring it.
+//!
+//! A snapshot stores its rows in revision order, so each query is a scan. Callers remember the [`Location`] of a value instead
+//! of the value, which keeps their memory use independent of the size of the values.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::input::{self, HashCheck};
+use super::schema::{self, corrupt};
+use super::{Progress, import, scratch_dir};
+use crate::bbolt::Database;
+use crate::error::Fault;
+use crate::mvcc::RowFields;
+use crate::pb::mvccpb::KeyValue;
+
+/// A snapshot that is open for reading.
+pub struct Keyspace {
+    database: Database,
+    path: PathBuf,
+    /// The store's revision when the snapshot was taken.
+    pub revision: i64,
+    /// The oldest revision that can be read; -1 if the store was never compacted.
+    pub compacted: i64,
+}
+
+/// The position of a row in the file.
+#[derive(Clone, Copy, Debug)]
+pub struct Location {
+    offset: u64,
+    length: usize,
+}
+
+impl Keyspace {
+    /// Opens any file that a restore accepts, and checks its rows, and its checksum if it has one.
+    pub fn open(path: &Path, progress: Progress<'_>) -> Result<Keyspace, Fault> {
+        let open = || {
+            let database = input::open(path, &scratch_dir(path), HashCheck::IfPresent, progress)?;
+            import::check_supported(&database)?;
+            let compacted = schema::compacted(&database)?;
+            let (mut revision, mut done) = (compacted.max(1), 0);
+            database.scan(schema::KEY, &mut |key, value| {
+                done += (key.len() + value.len()) as u64;
+                progress("Reading", done, database.size());
+                let (key, row) = schema::decode_row(key, value)?;
+                let main = key.revision.main;
+                revision = revision.max(main);
+                // An empty row only carries the store's revision.
+                if value.is_empty() || row.is_valid(main) && row.is_tombstone() == key.is_tombstone {
+                    return Ok(());
+                }
+                Err(corrupt(&format!("the key-value at revision {main} is inconsistent")))
+            })?;
+            Ok(Keyspace { database, path: path.to_owned(), revision, compacted })
+        };
+        open().map_err(|fault| unreadable(path, &fault))
+    }
+
+    /// Visits the rows of the keys in `start..end`, in revision order, until `visit` returns false. As in a watch event, a
+    /// deletion has version 0.
+    pub fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(KeyValue, Location) -> bool) -> Result<(), Fault> {
+        let mut is_stopped = false;
+        let result = self.database.scan_with_offsets(schema::KEY, &mut |key, value, offset| {
+            let (key, row) = schema::decode_row(key, value)?;
+            if !value.is_empty() && (start..end).contains(&row.key) {
+                let kv = KeyValue { mod_revision: key.revision.main, ..key_value(&row) };
+                is_stopped = !visit(kv, Location { offset, length: value.len() });
+            }
+            // Only an error ends a scan early.
+            if is_stopped { Err(Fault::new("stopped")) } else { Ok(()) }
+        });
+        if is_stopped { Ok(()) } else { result.map_err(|fault| unreadable(&self.path, &fault)) }
+    }
+
+    /// Reads a put that [`scan`](Keyspace::scan) has visited.
+    pub fn read(&self, location: Location) -> Result<KeyValue, Fault> {
+        let bytes = self.database.value_at(location.offset, location.length).map_err(|fault| unreadable(&self.path, &fault))?;
+        let changed = || unreadable(&self.path, &Fault::new("the file changed while it was being read"));
+        RowFields::parse(&bytes).map(|row| key_value(&row)).ok_or_else(changed)
+    }
+}
+
+fn key_value(row: &RowFields<'_>) -> KeyValue {
+    let RowFields { key, create_revision, mod_revision, version, value, lease } = *row;
+    KeyValue {
+        key: Bytes::copy_from_slice(key),
+        create_revision,
+        mod_revision,
+        version,
+        value: Bytes::copy_from_slice(value),
+        lease,
+    }
+}
+
+fn unreadable(path: &Path, fault: &Fault) -> Fault {
+    Fault::new(format!("cannot read snapshot {path:?}: {fault}"))
+}
