@@ -72,6 +72,13 @@ impl WatchStream {
         self.send(client, request(RequestUnion::ProgressRequest(WatchProgressRequest {})))
     }
 
+    /// Ends the stream, so that the connection does not keep receiving its events.
+    pub fn close(self, client: &mut Client) {
+        if let (Some(call), Some(connection)) = (self.call, client.connected()) {
+            connection.cancel(call);
+        }
+    }
+
     /// Sends `request` if a stream is open. A new stream starts by recreating all open watches.
     fn send(&mut self, client: &mut Client, request: WatchRequest) -> Result<(), Failure> {
         match (self.call, client.connected()) {

@@ -4,6 +4,7 @@
 mod arguments;
 mod credentials;
 mod escaping;
+mod registry;
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,10 +1,12 @@
 //! The arguments of the `registry` commands. argh turns the doc comments into their help.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
 
 use super::{View, names};
+use crate::config::lossless;
 use crate::config::value::{Value, duration};
 use crate::ctl::flags::integer;
 
@@ -12,7 +14,7 @@ use crate::ctl::flags::integer;
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     help_triggers("-h", "--help"),
-    example = "{command_name} ls pods -n default\n{command_name} get node pi-1\n{command_name} top --time 1m"
+    example = "{command_name} ls pods -n default\n{command_name} get node pi-1 -o yaml\n{command_name} history pod default/web --backup backup.db\n{command_name} top --time 1m"
 )]
 pub struct Registry {
     #[argh(subcommand)]
@@ -24,9 +26,23 @@ pub struct Registry {
 pub(super) enum Subcommand {
     Ls(Ls),
     Get(Get),
+    History(History),
     Diff(Diff),
     Watch(Watch),
     Top(Top),
+}
+
+/// One side of `registry diff`.
+pub(super) enum Point {
+    Revision(i64),
+    Backup(PathBuf),
+}
+
+/// The value of `--output`.
+#[derive(Clone, Copy)]
+pub(super) enum Notation {
+    Yaml,
+    Json,
 }
 
 /// Declares subcommands with the flags that all of them share, because argh cannot flatten structs.
@@ -46,12 +62,15 @@ macro_rules! subcommands {
             /// reveal the contents of Secrets
             #[argh(switch)]
             show_secrets: bool,
+            /// read this backup of Bramble or etcd instead of a server
+            #[argh(option, arg_name = "file")]
+            backup: Option<String>,
         }
 
         impl $name {
-            /// The objects that the shared flags select within `resource`, or within all resources.
-            pub(super) fn view(&self, resource: Option<&str>) -> View {
-                View::new(&self.etcd_prefix, resource, &self.namespace, self.show_secrets)
+            /// The objects that the shared flags select.
+            pub(super) fn view(&self) -> View {
+                View::new(&self.etcd_prefix, &self.namespace, self.show_secrets, self.backup.as_deref())
             }
         }
     )*};
@@ -67,7 +86,7 @@ subcommands! {
     }
 
     /// Decode and print one object.
-    #[argh(subcommand, name = "get", example = "{command_name} pod default/web\n{command_name} nodes/pi-1 --rev 1200")]
+    #[argh(subcommand, name = "get", example = "{command_name} pod default/web -o yaml\n{command_name} nodes/pi-1 --rev 1200\n{command_name} deploy web --deleted --export | kubectl apply -f -")]
     struct Get {
         /// a resource, then NAME or NAMESPACE/NAME
         #[argh(positional)]
@@ -75,17 +94,34 @@ subcommands! {
         /// read the object as it was at this revision (default: latest)
         #[argh(option, default = "0", from_str_fn(number))]
         pub rev: i64,
+        /// if the object is deleted, print its last retained revision
+        #[argh(switch)]
+        pub deleted: bool,
+        /// print the object as kubectl does: yaml or json
+        #[argh(option, short = 'o', arg_name = "format", from_str_fn(notation))]
+        pub output: Option<Notation>,
+        /// omit what the cluster has set, so that kubectl apply accepts the object (default format: yaml)
+        #[argh(switch)]
+        pub export: bool,
     }
 
-    /// List the objects that changed between two revisions.
-    #[argh(subcommand, name = "diff")]
+    /// Print the changes in each retained revision of one object, and its Events.
+    #[argh(subcommand, name = "history", example = "{command_name} pod default/web")]
+    struct History {
+        /// a resource, then NAME or NAMESPACE/NAME
+        #[argh(positional)]
+        pub object: Vec<String>,
+    }
+
+    /// List the objects that changed between two revisions or backups.
+    #[argh(subcommand, name = "diff", example = "{command_name} 4711\n{command_name} monday.db tuesday.db --values")]
     struct Diff {
-        /// the revision to compare from; its own changes are excluded
-        #[argh(positional, from_str_fn(revision))]
-        pub from: i64,
-        /// the revision to compare to (default: latest)
-        #[argh(positional, from_str_fn(revision))]
-        pub to: Option<i64>,
+        /// the revision or backup file to compare from; its own changes are excluded
+        #[argh(positional, from_str_fn(point))]
+        pub from: Point,
+        /// the revision or backup file to compare to (default: the latest revision)
+        #[argh(positional, from_str_fn(point))]
+        pub to: Option<Point>,
         /// also print the fields that changed in each object
         #[argh(switch)]
         pub values: bool,
@@ -124,8 +160,21 @@ fn number(text: &str) -> Result<i64, String> {
     i64::parse(text).map_err(|_| "expected a 64-bit integer".to_owned())
 }
 
-fn revision(text: &str) -> Result<i64, String> {
-    integer(text, 10, "ParseInt")
+fn point(text: &str) -> Result<Point, String> {
+    match (integer(text, 10, "ParseInt"), lossless::path(text)) {
+        (Ok(revision), _) => Ok(Point::Revision(revision)),
+        // Any other failure, such as a denied permission, is reported when the file is opened.
+        (Err(why), path) if matches!(path.try_exists(), Ok(false)) => Err(format!("{why}, and no file has this name")),
+        (Err(_), path) => Ok(Point::Backup(path)),
+    }
+}
+
+fn notation(text: &str) -> Result<Notation, String> {
+    match text {
+        "yaml" => Ok(Notation::Yaml),
+        "json" => Ok(Notation::Json),
+        _ => Err("expected yaml or json".to_owned()),
+    }
 }
 
 fn go_duration(text: &str) -> Result<Duration, String> {

@@ -1,176 +1,130 @@
-//! Replays events over a revision range or a time span, and sums them up per key.
+//! `registry history`: prints the changes in each retained revision of an object, and its Events.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use futures_lite::future;
-use smol::Timer;
+use serde_json::Value;
 
-use super::names::Name;
-use crate::client::block_on;
+use super::args::History;
+use super::contents::{Contents, contains, difference};
+use super::decode::decode;
+use super::fields::text;
+use super::lookup::Target;
+use super::names::{self, Name};
+use super::source::{Keys, Source};
+use super::{Printer, View};
 use crate::ctl::Exit;
-use crate::ctl::kv::prefix_end;
-use crate::ctl::output::Output;
-use crate::ctl::session::Session;
-use crate::ctl::watch_stream::{WatchStream, reason};
-use crate::pb::etcdserverpb::WatchCreateRequest;
-use crate::pb::mvccpb::Event;
-use crate::pb::mvccpb::event::EventType;
+use crate::ctl::flags::CommandLine;
+use crate::ctl::format::Listing;
+use crate::ctl::output::{Format, Table};
 
-/// How often progress is requested while waiting for a revision.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-
-/// When [`follow`] stops.
-#[derive(Clone, Copy, Debug)]
-pub enum Until {
-    /// After all events up to this revision.
-    Revision(i64),
-    /// After this much time.
-    Time(Duration),
-    Never,
-}
-
-/// Calls `each` for every event under `path`, starting at revision `from` (0: new events only). A
-/// `from` of 1 means all retained history. Any other compacted revision is an error.
-pub fn follow(
-    session: &mut Session,
-    path: &str,
-    from: i64,
-    prev_kv: bool,
-    until: Until,
-    mut each: impl FnMut(&mut Output, &Event) -> Result<(), Exit>,
-) -> Result<(), Exit> {
-    let create = WatchCreateRequest {
-        key: path.to_owned().into(),
-        range_end: prefix_end(path.as_bytes()).into(),
-        start_revision: from,
-        prev_kv,
-        ..WatchCreateRequest::default()
-    };
-    let mut events = WatchStream::default();
-    events.add(&mut session.client, create.clone())?;
-    let start = Instant::now();
-    loop {
-        let pause = match until {
-            Until::Revision(_) => PROGRESS_INTERVAL,
-            Until::Time(time) => time.saturating_sub(start.elapsed()),
-            Until::Never => Duration::MAX,
+pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
+    let target = Target::parse(&args.object, "history")?;
+    let mut timeline = Timeline { printer: Printer::new(line)?, events: VecDeque::new(), rows: Vec::new() };
+    let mut view = args.view();
+    let mut source = view.open(line, Some(&target.resource))?;
+    let found = target.find(&mut source, &view, 0)?;
+    let (name, last) = (&found.name, found.response.header.unwrap_or_default().revision);
+    let [_, kind] = Contents::read(name, &found.response.kvs[0].value, view.show_secrets).type_names();
+    if let Err(error) = timeline.read_events(&mut source, &view, name, &kind, last) {
+        eprintln_lossy!("Warning: cannot read the Events: {}", crate::escape::text(&error.text));
+    }
+    // This outlives a deletion, so that a new object is compared with the one that it replaces.
+    let mut previous: Option<Bytes> = None;
+    source.history(&Keys::one(&found.key), last, &mut |write| {
+        let kv = write.kv;
+        timeline.add_events_before(kv.mod_revision);
+        let (change, detail) = match (kv.version, &previous) {
+            (0, _) => ("deleted", String::new()),
+            (1, None) => ("created", String::new()),
+            (1, Some(_)) => ("created", "(again; compared with the deleted object)".to_owned()),
+            (writes, None) => ("changed", format!("(write {writes}; the earlier ones are compacted)")),
+            (_, Some(_)) => ("changed", String::new()),
         };
-        let next = async { events.next(&mut session.client).await.map(Some) };
-        let timeout = async {
-            Timer::after(pause).await;
-            Ok(None)
-        };
-        let notification = block_on(future::or(next, timeout))?;
-        let Some(notification) = notification else {
-            if matches!(until, Until::Time(_)) {
-                return Ok(());
+        timeline.add(kv.mod_revision, change, &detail);
+        if kv.version > 0 {
+            difference(name, [previous.as_deref(), Some(&kv.value)], view.show_secrets, &mut |sign, field| {
+                timeline.add(kv.mod_revision, if sign == '-' { "-" } else { "+" }, field);
+            });
+            previous = Some(kv.value);
+        }
+        timeline.printer.out.flush()
+    })?;
+    timeline.finish()
+}
+
+/// Merges an object's Events into its writes.
+struct Timeline {
+    printer: Printer,
+    /// The revision and the summary of each Event that is not printed yet, in order.
+    events: VecDeque<(i64, String)>,
+    /// The output so far, in the formats that cannot be printed line by line.
+    rows: Vec<Vec<String>>,
+}
+
+impl Timeline {
+    /// Finds the retained writes of the Events about an object, including those that have expired.
+    fn read_events(&mut self, source: &mut Source, view: &View, name: &Name, kind: &str, last: i64) -> Result<(), Exit> {
+        // An Event is in its object's namespace. That of a cluster-scoped object can be in any.
+        let slash = if name.namespace.is_empty() { "" } else { "/" };
+        let keys = Keys::under(&format!("{}/events/{}{slash}", view.prefix, name.namespace));
+        source.history(&keys, last, &mut |write| {
+            // Searching is much faster than decoding.
+            if !name.name.is_empty()
+                && contains(&write.kv.value, name.name.as_bytes())
+                && let Ok(event) = decode(&write.kv.value)
+                && refers_to(&event["involvedObject"], name, kind)
+            {
+                let at = self.events.partition_point(|(revision, _)| *revision <= write.kv.mod_revision);
+                self.events.insert(at, (write.kv.mod_revision, summary(&event)));
             }
-            events.request_progress(&mut session.client)?;
-            continue;
-        };
-        if notification.response.canceled {
-            let oldest = notification.response.compact_revision;
-            if oldest > 0 && from == 1 {
-                events.add(&mut session.client, WatchCreateRequest { start_revision: oldest, ..create.clone() })?;
-                continue;
-            }
-            let hint = if oldest > 0 { format!("; the oldest available revision is {oldest}") } else { String::new() };
-            return Err(Exit::error(format!("{}{hint}", reason(&notification.response))));
-        }
-        for event in &notification.response.events {
-            let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            if matches!(until, Until::Revision(last) if revision > last) {
-                return Ok(());
-            }
-            each(&mut session.out, event)?;
-        }
-        if matches!(until, Until::Revision(last) if notification.is_progress() && notification.revision() >= last) {
-            return Ok(());
-        }
-    }
-}
-
-/// The net change of each object.
-#[derive(Default)]
-pub struct Changes(BTreeMap<Name, Change>);
-
-/// The net change of one object.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Change {
-    /// The number of puts and deletes.
-    pub writes: u64,
-    /// The total size of the written values.
-    pub bytes: u64,
-    /// The value before the first write, if values are kept.
-    pub before: Option<Bytes>,
-    /// The value after the last one, if values are kept.
-    pub after: Option<Bytes>,
-    existed: bool,
-    exists: bool,
-}
-
-impl Changes {
-    /// Accounts for one event. Values are kept only if `with_values` is set.
-    pub fn add(&mut self, name: Name, event: &Event, with_values: bool) {
-        let Some(kv) = &event.kv else { return };
-        let is_put = event.r#type() == EventType::Put;
-        let change = self.0.entry(name).or_insert_with(|| Change {
-            before: event.prev_kv.as_ref().filter(|_| with_values).map(|kv| kv.value.clone()),
-            // A delete implies that the key existed.
-            existed: !is_put || kv.version > 1,
-            ..Change::default()
-        });
-        change.writes += 1;
-        change.bytes += kv.value.len() as u64;
-        change.exists = is_put;
-        change.after = (is_put && with_values).then(|| kv.value.clone());
+            Ok(())
+        })
     }
 
-    /// Iterates in name order.
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, &Change)> {
-        self.0.iter()
+    fn add_events_before(&mut self, end: i64) {
+        while let Some((revision, summary)) = self.events.pop_front_if(|(revision, _)| *revision < end) {
+            self.add(revision, "event", &summary);
+        }
     }
-}
 
-impl Change {
-    /// The net effect. `passed` means that the object was created and deleted again.
-    pub fn kind(&self) -> &'static str {
-        match (self.existed, self.exists) {
-            (false, true) => "created",
-            (true, true) => "changed",
-            (true, false) => "deleted",
-            (false, false) => "passed",
+    /// Adds a write, an Event, or a field if `change` is `-` or `+`.
+    fn add(&mut self, revision: i64, change: &str, detail: &str) {
+        match (self.printer.format, change) {
+            (Format::Simple, "-" | "+") => self.printer.out.escaped_line(format!("  {change} {detail}")),
+            (Format::Simple, _) => self.printer.out.escaped_line(format!("{revision} {change} {detail}").trim_end()),
+            _ => self.rows.push(vec![revision.to_string(), change.to_owned(), detail.to_owned()]),
+        }
+    }
+
+    fn finish(mut self) -> Result<(), Exit> {
+        self.add_events_before(i64::MAX);
+        match self.printer.format {
+            Format::Simple => self.printer.out.flush(),
+            _ => self.printer.show(&Listing(Table { columns: vec!["revision", "change", "detail"], rows: self.rows })),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::pb::mvccpb::KeyValue;
+/// Whether an ObjectReference names the object. The UID is ignored, because the history spans
+/// re-creations. `kind` is empty if the object is encrypted.
+fn refers_to(reference: &Value, name: &Name, kind: &str) -> bool {
+    let (plural, group) = name.resource.split_once('.').unwrap_or((&name.resource, ""));
+    let its_kind = text(&reference["kind"]);
+    let its_group = text(&reference["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
+    text(&reference["name"]) == name.name
+        && text(&reference["namespace"]) == name.namespace
+        && (its_kind == kind || names::plural(&its_kind.to_lowercase()) == plural)
+        && (its_group == group || group.is_empty() && names::is_built_in_group(its_group))
+}
 
-    fn event(version: i64, value: &'static str) -> Event {
-        let kind = if version == 0 { EventType::Delete } else { EventType::Put };
-        Event { r#type: kind.into(), kv: Some(KeyValue { version, value: value.into(), ..Default::default() }), prev_kv: None }
-    }
-
-    #[test]
-    fn events_sum_to_one_change() {
-        let cases: [(&[i64], &str, u64); 5] = [
-            (&[1, 2, 3], "created", 3),
-            (&[7], "changed", 1),
-            (&[4, 0], "deleted", 2),
-            (&[1, 0], "passed", 2),
-            (&[0, 1], "changed", 2),
-        ];
-        for (versions, kind, writes) in cases {
-            let mut changes = Changes::default();
-            let name = Name { resource: "pods".into(), namespace: String::new(), name: "a".into() };
-            versions.iter().for_each(|version| changes.add(name.clone(), &event(*version, "ab"), true));
-            let change = &changes.0[&name];
-            assert_eq!((change.kind(), change.writes, change.bytes), (kind, writes, 2 * writes), "{versions:?}");
-        }
-    }
+/// Describes an Event in one line. The two Event APIs fill in different fields.
+fn summary(event: &Value) -> String {
+    let field = |pointers: &[&str]| pointers.iter().filter_map(|at| event.pointer(at)?.as_str()).find(|text| !text.is_empty());
+    let time = field(&["/series/lastObservedTime", "/lastTimestamp", "/eventTime", "/metadata/creationTimestamp"]).unwrap_or("-");
+    let reporter = field(&["/source/component", "/reportingComponent"]).map_or(String::new(), |name| format!(" from {name}"));
+    let count = event["series"]["count"].as_i64().or(event["count"].as_i64()).filter(|count| *count > 1);
+    let count = count.map_or(String::new(), |count| format!(" ({count} times)"));
+    let [severity, reason, message] = ["type", "reason", "message"].map(|field| text(&event[field]));
+    format!("{time} {severity} {reason}{reporter}{count}: {message}")
 }

@@ -18,6 +18,24 @@ const WITHOUT_GROUP: [(&str, &str); 2] = [
     ("apiservices", "apiregistration.k8s.io/apiservices"),
 ];
 
+/// The resources that kube-apiserver stores, as `PLURAL` or `PLURAL:SHORT_NAME`. They take precedence
+/// over custom resources of the same name. A newer resource is found by its keys.
+const BUILT_IN: &str = "apiservices certificatesigningrequests:csr clusterrolebindings clusterroles clustertrustbundles \
+    configmaps:cm controllerrevisions cronjobs:cj csidrivers csinodes csistoragecapacities customresourcedefinitions:crd \
+    daemonsets:ds deployments:deploy deviceclasses devicetaintrules endpoints:ep endpointslices events:ev flowschemas \
+    horizontalpodautoscalers:hpa ingressclasses ingresses:ing ipaddresses:ip jobs leasecandidates leases limitranges:limits \
+    mutatingadmissionpolicies mutatingadmissionpolicybindings mutatingwebhookconfigurations namespaces:ns \
+    networkpolicies:netpol nodes:no persistentvolumeclaims:pvc persistentvolumes:pv podcertificaterequests \
+    poddisruptionbudgets:pdb pods:po podtemplates priorityclasses:pc prioritylevelconfigurations replicasets:rs \
+    replicationcontrollers:rc resourceclaims resourceclaimtemplates resourcequotas:quota resourceslices rolebindings roles \
+    runtimeclasses secrets serviceaccounts:sa servicecidrs services:svc statefulsets:sts storageclasses:sc \
+    storageversionmigrations storageversions validatingadmissionpolicies validatingadmissionpolicybindings \
+    validatingwebhookconfigurations volumeattachments volumeattributesclasses:vac";
+/// The built-in API groups that end in `.k8s.io`, without that suffix.
+const BUILT_IN_GROUPS: &str = "admissionregistration apiextensions apiregistration certificates coordination discovery events \
+    flowcontrol.apiserver internal.apiserver lifecycle networking node rbac.authorization resource scheduling storage \
+    storagemigration";
+
 /// The identity of a Kubernetes object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
@@ -61,20 +79,47 @@ impl std::fmt::Display for Name {
     }
 }
 
-/// Returns the key prefix, with a trailing slash, of a resource such as `pod`, `pods` or
+/// Returns the key prefix, with a trailing slash, of a plural name such as `pods` or
 /// `backups.example.com`.
 pub fn path(resource: &str, prefix: &str) -> String {
-    let plural = plural(&resource.to_lowercase());
-    let known = IRREGULAR_PATHS.iter().chain(&WITHOUT_GROUP).find(|(name, _)| *name == plural);
-    let stored = match (known, plural.split_once('.')) {
-        (Some((_, stored)), _) => (*stored).to_owned(),
-        (None, Some((plural, group))) => format!("{group}/{plural}"),
-        (None, None) => plural,
-    };
-    format!("{prefix}/{stored}/")
+    let known = IRREGULAR_PATHS.iter().chain(&WITHOUT_GROUP).find(|(name, _)| *name == resource);
+    match (known, resource.split_once('.')) {
+        (Some((_, stored)), _) => format!("{prefix}/{stored}/"),
+        (None, Some((plural, group))) => format!("{prefix}/{group}/{plural}/"),
+        (None, None) => format!("{prefix}/{resource}/"),
+    }
 }
 
-fn plural(word: &str) -> String {
+/// Finds the plural name of a built-in resource, given a lowercase name that kubectl accepts:
+/// `deploy`, `deployment`, `deployments.apps` or `deployment.v1.apps`.
+pub fn built_in(word: &str) -> Option<&'static str> {
+    let (name, group) = word.split_once('.').unwrap_or((word, ""));
+    if !is_built_in_group(without_version(group)) {
+        return None;
+    }
+    let wanted = plural(name);
+    BUILT_IN.split(' ').find_map(|entry| {
+        let (resource, short) = entry.split_once(':').unwrap_or((entry, entry));
+        (resource == wanted || short == name || name.strip_suffix('s') == Some(short)).then_some(resource)
+    })
+}
+
+/// Whether kube-apiserver itself serves `group`. The group of a custom resource must contain a dot.
+pub fn is_built_in_group(group: &str) -> bool {
+    !group.contains('.')
+        || group.strip_suffix(".k8s.io").is_some_and(|name| BUILT_IN_GROUPS.split(' ').any(|known| known == name))
+}
+
+/// Removes a leading version, as in `v1beta1.example.com`.
+pub fn without_version(group: &str) -> &str {
+    match (group.as_bytes(), group.split_once('.')) {
+        ([b'v', b'0'..=b'9', ..], Some((_, rest))) => rest,
+        _ => group,
+    }
+}
+
+/// Guesses the plural of a lowercase name, which may be followed by a group.
+pub fn plural(word: &str) -> String {
     let (word, group) = word.split_once('.').map_or((word, None), |(word, group)| (word, Some(group)));
     let plural = match word {
         "endpoints" => "endpoints".to_owned(),
@@ -121,8 +166,18 @@ mod tests {
             ("storageclass", "/registry/storageclasses/"),
             ("backup.example.com", "/registry/example.com/backups/"),
             ("apiservice", "/registry/apiregistration.k8s.io/apiservices/"),
+            ("svc", "/registry/services/specs/"),
+            ("crds", "/registry/apiextensions.k8s.io/customresourcedefinitions/"),
+            ("deploy.apps", "/registry/deployments/"),
+            ("deployment.v1.apps", "/registry/deployments/"),
+            ("pods.v1.", "/registry/pods/"),
+            ("events.events.k8s.io", "/registry/events/"),
+            ("ingress.v1.networking.k8s.io", "/registry/ingress/"),
+            ("nodes.longhorn.io", "/registry/longhorn.io/nodes/"),
+            ("pods.metrics.k8s.io", "/registry/metrics.k8s.io/pods/"),
         ] {
-            assert_eq!(path(resource, PREFIX), expected, "{resource}");
+            let word = resource.to_lowercase();
+            assert_eq!(path(built_in(&word).unwrap_or(&plural(&word)), PREFIX), expected, "{resource}");
         }
     }
 }

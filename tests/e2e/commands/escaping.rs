@@ -27,6 +27,8 @@ fn registry_escapes_names_and_values() {
         }
     }
     assert_escaped(&etcdctl.stdout(&["registry", "get", "pod", "-n", "default", HOSTILE]));
+    assert_escaped(&etcdctl.stdout(&["registry", "get", "pod", HOSTILE, "-o", "yaml"]));
+    assert_escaped(&etcdctl.stdout(&["registry", "history", "pod", HOSTILE]));
     assert_escaped(&etcdctl.run(&["registry", "get", "node", HOSTILE]).stderr);
     let json: serde_json::Value = serde_json::from_str(&etcdctl.stdout(&["registry", "ls", "pods", "-w", "json"])).unwrap();
     assert_eq!(json[0]["name"], HOSTILE);

@@ -1,0 +1,127 @@
+//! Turns a stored value into lines of text. This is where the contents of Secrets are hidden.
+
+use serde_json::Value;
+
+use super::decode::{Undecodable, decode, hide_secret, is_protobuf};
+use super::fields::{Emit, compare};
+use super::names::Name;
+use super::object::Object;
+
+/// A stored value, and whether it may be shown.
+pub struct Contents<'v> {
+    bytes: &'v [u8],
+    decoded: Result<Value, Undecodable>,
+    /// Set for a Secret whose contents were not requested.
+    pub is_hidden: bool,
+}
+
+impl Contents<'_> {
+    /// Decodes the value of the object `name`.
+    pub fn read<'v>(name: &Name, bytes: &'v [u8], show_secrets: bool) -> Contents<'v> {
+        let decoded = decode(bytes);
+        let is_secret = match &decoded {
+            Err(Undecodable::Encrypted(_)) => false,
+            _ if name.resource == "secrets" => true,
+            Ok(object) => object["kind"] == "Secret",
+            // The kind of a malformed value is unknown, so any JSON or protobuf string that names this kind counts.
+            Err(_) => contains(bytes, b"\"Secret\"") || contains(bytes, b"\x06Secret"),
+        };
+        Contents { bytes, decoded, is_hidden: is_secret && !show_secrets }
+    }
+
+    /// The decoded object, with placeholders for whatever is hidden.
+    pub fn object(&self) -> Result<Value, &Undecodable> {
+        let mut object = self.decoded.as_ref()?.clone();
+        if self.is_hidden {
+            hide_secret(&mut object);
+        }
+        Ok(object)
+    }
+
+    /// The API version and the kind; empty if unknown.
+    pub fn type_names(&self) -> [String; 2] {
+        match &self.decoded {
+            Ok(object) => ["apiVersion", "kind"].map(|field| object[field].as_str().unwrap_or_default().to_owned()),
+            Err(_) => {
+                let Object { api_version, kind, .. } = self.without_schema();
+                [api_version, kind]
+            }
+        }
+    }
+
+    /// Decodes as much as possible without the schemas, and labels the rest.
+    fn without_schema(&self) -> Object {
+        Object::read(self.bytes, self.is_hidden, !self.is_hidden)
+    }
+
+    /// Emits all fields: JSON as it is stored, and other formats with one field per line.
+    pub fn describe(&self, emit: Emit<'_>) {
+        let mut lines = self.without_schema().lines;
+        let mut rest = None;
+        match self.object() {
+            Ok(_) if self.bytes.starts_with(b"{") && !self.is_hidden => {}
+            Ok(mut object) if is_protobuf(self.bytes) => {
+                // These lines summarise the managed fields, which would otherwise outnumber the rest.
+                lines.retain(|line| line.starts_with("metadata."));
+                for field in ["apiVersion", "kind", "metadata"] {
+                    object.as_object_mut().and_then(|fields| fields.remove(field));
+                }
+                rest = Some(object).filter(|object| object.as_object().is_some_and(|fields| !fields.is_empty()));
+            }
+            Ok(object) => (lines, rest) = (Vec::new(), Some(object)),
+            // Corruption can move the contents into any field.
+            Err(problem) if self.is_hidden => lines = vec![format!("(hidden, {} bytes; {problem})", self.bytes.len())],
+            Err(Undecodable::Encrypted(_) | Undecodable::NotAnObject) => {}
+            Err(problem) => emit('+', &format!("({problem})")),
+        }
+        lines.iter().for_each(|line| emit('+', line));
+        compare("", None, rest.as_ref(), emit);
+    }
+
+    /// The object as a difference shows it: without the field lists of its managers, which repeat
+    /// the rest.
+    fn comparable(&self) -> Option<Value> {
+        let mut object = self.object().ok()?;
+        for manager in object.pointer_mut("/metadata/managedFields").and_then(Value::as_array_mut).into_iter().flatten() {
+            manager.as_object_mut().and_then(|fields| fields.remove("fieldsV1"));
+        }
+        Some(object)
+    }
+}
+
+/// Emits the fields that differ between two values of the object `name`. Either may be missing.
+pub fn difference(name: &Name, values: [Option<&[u8]>; 2], show_secrets: bool, emit: Emit<'_>) {
+    if values[0] == values[1] {
+        return;
+    }
+    let [old, new] = values.map(|value| value.map(|bytes| Contents::read(name, bytes, show_secrets)));
+    let [old_object, mut new_object] = [&old, &new].map(|side| side.as_ref().and_then(Contents::comparable));
+    if let (Some(Contents { decoded: Ok(before), .. }), Some(Contents { decoded: Ok(after), is_hidden: true, .. }), Some(shown)) =
+        (&old, &new, &mut new_object)
+    {
+        mark_hidden_changes(shown, before, after);
+    }
+    for (sign, side) in [('-', &old), ('+', &new)] {
+        if let Some(contents) = side.as_ref().filter(|contents| contents.decoded.is_err()) {
+            contents.describe(&mut |_, line| emit(sign, line));
+        }
+    }
+    compare("", old_object.as_ref(), new_object.as_ref(), emit);
+}
+
+/// Marks the placeholders in `shown` whose value has changed. A new password often has the size of
+/// the old one, so its placeholder would be the same.
+fn mark_hidden_changes(shown: &mut Value, before: &Value, after: &Value) {
+    match shown {
+        Value::Object(fields) => fields.iter_mut().for_each(|(key, value)| mark_hidden_changes(value, &before[key], &after[key])),
+        Value::String(placeholder) if after != placeholder.as_str() && !before.is_null() && before != after => {
+            placeholder.push_str(" (changed)");
+        }
+        _ => {}
+    }
+}
+
+/// Whether `part`, which must not be empty, occurs in `bytes`.
+pub fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}

@@ -1,0 +1,73 @@
+//! `registry get`: prints one object.
+
+use super::args::{Get, Notation};
+use super::contents::Contents;
+use super::decode::{drop_unknown_fields, is_protobuf};
+use super::export::{export, set};
+use super::lookup::{Found, Target};
+use super::{Printer, render};
+use crate::ctl::Exit;
+use crate::ctl::flags::CommandLine;
+use crate::ctl::output::{Format, Output};
+
+pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
+    let target = Target::parse(&args.object, "get")?;
+    let mut printer = Printer::new(line)?;
+    let mut view = args.view();
+    let mut source = view.open(line, Some(&target.resource))?;
+    let found = target.find(&mut source, &view, args.rev)?;
+    let Found { key, name, response, deleted_at } = &found;
+    let kv = &response.kvs[0];
+    if let (Some(deleted_at), false) = (deleted_at, args.deleted) {
+        let last = kv.mod_revision;
+        return Err(Exit::error(format!(
+            "{key} not found: it was deleted at revision {deleted_at}; add --deleted to read its last retained revision, {last}"
+        )));
+    }
+    let contents = Contents::read(name, &kv.value, view.show_secrets);
+    if args.export || args.output.is_some() {
+        print_manifest(args, &found, &contents, &mut printer.out)?;
+    } else if printer.format == Format::Simple {
+        print_fields(&found, &contents, &mut printer.out);
+    } else if contents.is_hidden {
+        return Err(Exit::error("this output format would reveal the contents of a Secret: add --show-secrets"));
+    } else {
+        printer.show(response)?;
+    }
+    printer.out.flush()
+}
+
+fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {
+    let (kv, [api_version, kind]) = (&found.response.kvs[0], contents.type_names());
+    out.escaped_line(format!("{}: {api_version} {kind}, {} bytes", found.name, kv.value.len()));
+    let (created, changed, writes) = (kv.create_revision, kv.mod_revision, kv.version);
+    let deleted = found.deleted_at.map_or(String::new(), |revision| format!(", deleted at {revision}"));
+    out.escaped_line(format!("revision {changed}, created at {created}, written {writes} times{deleted}"));
+    contents.describe(&mut |_, line| out.escaped_line(line));
+}
+
+/// Prints the object as kubectl does.
+fn print_manifest(args: &Get, found: &Found, contents: &Contents<'_>, out: &mut Output) -> Result<(), Exit> {
+    let (name, kv) = (&found.name, &found.response.kvs[0]);
+    let mut object = contents.object().map_err(|problem| Exit::error(format!("cannot decode {name}: {problem}")))?;
+    if !args.export {
+        // The API server does not store the resource version: it is the key's revision.
+        if let Some(metadata) = object.get_mut("metadata") {
+            set(metadata, "resourceVersion", Some(kv.mod_revision.to_string().into()));
+        }
+    } else if contents.is_hidden {
+        return Err(Exit::error("an export would reveal the contents of a Secret: add --show-secrets"));
+    } else {
+        let unknown = if is_protobuf(&kv.value) { drop_unknown_fields(&mut object) } else { 0 };
+        if unknown > 0 {
+            eprintln_lossy!("Warning: the export omits {unknown} fields that this release does not know; -o yaml shows them");
+        }
+        export(&name.resource, &mut object);
+    }
+    let render = match args.output {
+        Some(Notation::Json) => render::json,
+        Some(Notation::Yaml) | None => render::yaml,
+    };
+    render(&object, &mut |line| out.line(line));
+    Ok(())
+}
