@@ -12,6 +12,7 @@ mod new_pod;
 mod restore;
 mod scenario;
 mod switch;
+mod tutorial;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

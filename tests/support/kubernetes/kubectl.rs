@@ -21,6 +21,11 @@ impl Kubectl {
         Kubectl { home: home.to_path_buf(), config }
     }
 
+    /// The kubeconfig file.
+    pub fn config(&self) -> &Path {
+        &self.config
+    }
+
     /// Starts a command.
     pub fn spawn(&self, args: &[&str], stdin: &str) -> Running {
         let mut command = Command::new(oracle("kubectl"));
