@@ -1,4 +1,4 @@
-//! The global allocator of static builds: dlmalloc, with a way to return free pages to the kernel.
+//! The heap of static builds: dlmalloc, with a way to return free pages to the kernel.
 //!
 //! Zig's libc, which `cross/build.sh` links, never frees blocks under 32 KiB and keeps each size
 //! class separate, so a burst would hold its memory forever. LMDB is written in C and still uses
@@ -24,6 +24,24 @@ impl Heap {
     /// Locks the heap. On Linux a mutex does not allocate.
     fn lock(&self) -> MutexGuard<'_, Dlmalloc<Pages>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Allocates `count` blocks of `size` bytes under one lock, or fewer if memory runs out, and
+    /// passes each to `receive`, which must not allocate. They are aligned to two words.
+    pub fn allocate_batch(&self, size: usize, count: usize, receive: impl FnMut(*mut u8)) {
+        let mut heap = self.lock();
+        // SAFETY: any size is valid.
+        (0..count).map(|_| unsafe { heap.c_malloc(size) }).take_while(|block| !block.is_null()).for_each(receive);
+    }
+
+    /// Frees blocks under one lock. The iterator must not allocate.
+    ///
+    /// # Safety
+    /// Each block must have come from this heap, and must not be used or freed again.
+    pub unsafe fn free_batch(&self, blocks: impl Iterator<Item = *mut u8>) {
+        let mut heap = self.lock();
+        // SAFETY: the caller guarantees it.
+        blocks.for_each(|block| unsafe { heap.c_free(block) });
     }
 
     /// Returns every completely free page to the kernel.
@@ -154,19 +172,19 @@ unsafe impl Allocator for Pages {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::host::sim::SimRandom;
 
     /// An allocation filled with one byte value.
-    struct Block {
+    pub struct Block {
         at: *mut u8,
         layout: Layout,
         byte: u8,
     }
 
     impl Block {
-        fn new(heap: &Heap, layout: Layout, byte: u8) -> Block {
+        pub fn new(heap: &impl GlobalAlloc, layout: Layout, byte: u8) -> Block {
             // SAFETY: no layout here is empty.
             let at = unsafe { heap.alloc(layout) };
             assert!(!at.is_null() && at.addr().is_multiple_of(layout.align()));
@@ -181,7 +199,7 @@ mod tests {
             assert!(bytes.iter().all(|byte| *byte == self.byte));
         }
 
-        fn resize(&mut self, heap: &Heap, size: usize) {
+        fn resize(&mut self, heap: &impl GlobalAlloc, size: usize) {
             // SAFETY: the block is of this heap and layout, and the new size is not 0.
             self.at = unsafe { heap.realloc(self.at, self.layout, size) };
             assert!(!self.at.is_null() && self.at.addr().is_multiple_of(self.layout.align()));
@@ -191,31 +209,39 @@ mod tests {
             unsafe { self.at.write_bytes(self.byte, size) };
         }
 
-        fn free(self, heap: &Heap) {
+        pub fn free(self, heap: &impl GlobalAlloc) {
             self.check(self.layout.size());
             // SAFETY: the block is of this heap and layout, and is gone afterwards.
             unsafe { heap.dealloc(self.at, self.layout) };
         }
     }
 
-    #[test]
-    fn trim_preserves_live_blocks() {
-        static HEAP: Heap = Heap::new();
-        let random = SimRandom::new(7);
-        let mut blocks: Vec<Block> = Vec::new();
+    // SAFETY: a block owns its memory, and the allocators accept it from any thread.
+    unsafe impl Send for Block {}
+
+    /// Allocates, resizes and frees at random, checks the contents, and returns the live blocks.
+    pub fn churn(heap: &impl GlobalAlloc, mut blocks: Vec<Block>, seed: u64, trim: impl Fn()) -> Vec<Block> {
+        let random = SimRandom::new(seed);
         for n in 0..5000 {
             if n % 500 == 0 {
-                HEAP.trim();
+                trim();
             }
             let size = 1 + random.below(1 << random.below(17)) as usize;
             let any = random.below(blocks.len().max(1) as u64) as usize;
+            let align = 1 << random.below(1 + random.below(13));
             match random.below(4) {
-                0 if !blocks.is_empty() => blocks.swap_remove(any).free(&HEAP),
-                1 if !blocks.is_empty() => blocks[any].resize(&HEAP, size),
-                _ => blocks.push(Block::new(&HEAP, Layout::from_size_align(size, 1 << random.below(13)).unwrap(), n as u8)),
+                0 if !blocks.is_empty() => blocks.swap_remove(any).free(heap),
+                1 if !blocks.is_empty() => blocks[any].resize(heap, size),
+                _ => blocks.push(Block::new(heap, Layout::from_size_align(size, align).unwrap(), n as u8)),
             }
         }
-        blocks.into_iter().for_each(|block| block.free(&HEAP));
+        blocks
+    }
+
+    #[test]
+    fn trim_preserves_live_blocks() {
+        static HEAP: Heap = Heap::new();
+        churn(&HEAP, Vec::new(), 7, || HEAP.trim()).into_iter().for_each(|block| block.free(&HEAP));
     }
 
     /// Counts the resident whole pages in the address range.

@@ -31,12 +31,12 @@ pub fn trim_heap() {
 /// Returns all free heap pages to the kernel. Allocations block meanwhile.
 #[cfg(not(target_env = "gnu"))]
 pub fn trim_heap() {
-    HEAP.trim();
+    ALLOCATOR.trim();
 }
 
 #[cfg(not(target_env = "gnu"))]
 #[global_allocator]
-static HEAP: super::heap::Heap = super::heap::Heap::new();
+static ALLOCATOR: super::thread_cache::CachedHeap = super::thread_cache::CachedHeap;
 
 /// The process's anonymous memory in bytes, resident or swapped. Returns `None` if `/proc` does not
 /// report it.

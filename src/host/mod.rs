@@ -15,6 +15,8 @@ mod heap;
 mod memory;
 mod real;
 pub mod sim;
+#[cfg(any(test, not(target_env = "gnu")))]
+mod thread_cache;
 mod wall_clock;
 
 pub(crate) use file_system::{WritePath, disable_copy_on_write};
