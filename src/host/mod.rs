@@ -9,6 +9,8 @@
 
 #[cfg(any(test, target_env = "musl"))]
 mod compare;
+#[cfg(all(target_env = "musl", target_arch = "arm"))]
+mod copy;
 mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;
