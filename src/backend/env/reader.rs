@@ -138,14 +138,20 @@ impl Reader {
     /// Fails if LMDB reports an error, or if the first part of a split row is corrupt.
     pub fn value_len(&mut self, table: Table, key: &[u8]) -> Result<Option<usize>, Fault> {
         tree_key(table, key, &mut self.key);
-        let Reader { txn, generation, path, key, .. } = self;
-        let next = generation.borrow_dependent().get_greater_than_or_equal_to(txn, key).map_err(|e| fault(path, "read", &e))?;
+        let Reader { txn, generation, path, key, was_split, .. } = self;
+        let tree = generation.borrow_dependent();
+        if !(*was_split && may_be_split(key)) {
+            let stored = tree.get(txn, key).map_err(|e| fault(path, "read", &e))?;
+            if stored.is_some() || !may_be_split(key) {
+                return Ok(stored.map(|stored| stored.len().saturating_sub(CRC_BYTES)));
+            }
+        }
+        let next = tree.get_greater_than_or_equal_to(txn, key).map_err(|e| fault(path, "read", &e))?;
         let Some((found_key, stored)) = next else { return Ok(None) };
+        *was_split = found_key.len() > key.len();
         match found_key.strip_prefix(&key[..]) {
             Some([]) => Ok(Some(stored.len().saturating_sub(CRC_BYTES))),
-            Some([0]) if may_be_split(key) => {
-                verify_checksum(found_key, stored).map(parts::whole_len).ok_or_else(|| checksum_fault(path, found_key))
-            }
+            Some([0]) => verify_checksum(found_key, stored).map(parts::whole_len).ok_or_else(|| checksum_fault(path, found_key)),
             _ => Ok(None),
         }
     }
