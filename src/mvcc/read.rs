@@ -436,7 +436,7 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
     if filter.is_unset()
         && let KeyRange::One(_) = range
     {
-        selection.first = found().next().map(|found| select_row(state, projection, &found));
+        selection.first = found().next().map(|found| select_row(state, projection, &found, &mut Vec::new()));
         selection.count = usize::from(selection.first.is_some());
         return Ok(selection);
     }
@@ -467,8 +467,9 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
             wanted.push(found);
         }
     }
+    let mut scratch = Vec::new();
     if selection.sorter.is_some() {
-        selection.rest = wanted.iter().map(|found| select_row(state, Projection::Whole, found)).collect();
+        selection.rest = wanted.iter().map(|found| select_row(state, Projection::Whole, found, &mut scratch)).collect();
         return Ok(selection);
     }
     if sorted {
@@ -478,16 +479,19 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
         selection.more = wanted.len() > limit;
         wanted.truncate(limit);
     }
-    selection.rest = wanted.iter().map(|found| select_row(state, projection, found)).collect();
+    selection.rest = wanted.iter().map(|found| select_row(state, projection, found, &mut scratch)).collect();
     Ok(selection)
 }
 
-fn select_row(state: &State, projection: Projection, found: &Found<'_>) -> SelectedRow {
+/// Selects the row of a key. `scratch` is a reusable buffer for the key.
+fn select_row(state: &State, projection: Projection, found: &Found<'_>, scratch: &mut Vec<u8>) -> SelectedRow {
     if projection == Projection::KeysOnly
         && let Some(metadata) = found.described()
     {
+        scratch.clear();
+        found.key.append_to(scratch);
         return SelectedRow::InMemory(encode_row(&RowFields {
-            key: &found.key.to_vec(),
+            key: scratch,
             create_revision: metadata.create_revision,
             mod_revision: found.revision.main,
             version: metadata.version,
