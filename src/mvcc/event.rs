@@ -79,6 +79,17 @@ pub trait History: Send + Sync {
     /// compacted.
     fn prev_row(&self, event: &Event) -> Result<Option<Bytes>, Fault>;
 
+    /// Passes the [`History::prev_row`] of each event to `each`, until that returns false. `each`
+    /// must not block, because a read transaction may be open.
+    fn each_prev_row(&self, events: &[Arc<Event>], each: &mut dyn FnMut(Option<Bytes>) -> bool) -> Result<(), Fault> {
+        for event in events {
+            if !each(self.prev_row(event)?) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Whether [`History::prev_row`] can return for `event` without disk I/O. An implementation may
     /// do a cheap lookup to decide.
     fn prev_is_at_hand(&self, event: &Event) -> bool {

@@ -8,8 +8,8 @@ use super::Revision;
 use super::event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
 use super::row::encode_delete;
 use super::state::State;
-use super::store::{Store, validate_row};
-use crate::backend::Table;
+use super::store::{STEP_ROWS, Store, validate_row};
+use crate::backend::{Reader, Table};
 use crate::error::Fault;
 
 /// Maximum rows scanned per page. Bounds the work for a quiet key range in a busy store.
@@ -104,10 +104,39 @@ impl History for Store {
     }
 
     fn prev_row(&self, event: &Event) -> Result<Option<Bytes>, Fault> {
+        self.read_prev_row(event, &mut None)
+    }
+
+    fn each_prev_row(&self, events: &[Arc<Event>], each: &mut dyn FnMut(Option<Bytes>) -> bool) -> Result<(), Fault> {
+        // Defragmentation waits for open readers, so each serves a bounded number of rows.
+        for step in events.chunks(STEP_ROWS) {
+            let mut reader = None;
+            for event in step {
+                if !each(self.read_prev_row(event, &mut reader)?) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Store {
+    /// Reads the event's previous row. `reader` keeps a read transaction open between calls.
+    fn read_prev_row(&self, event: &Event, reader: &mut Option<Reader>) -> Result<Option<Bytes>, Fault> {
         let Some(revision) = event.prev.revision else { return Ok(None) };
         if let Some(row) = &event.prev.row {
             return Ok(Some(row.clone()));
         }
+        let read = |reader: &mut Reader| Ok(reader.get(Table::Row, &revision.to_key())?.map(Bytes::copy_from_slice));
+        if let Some(open) = reader
+            && let Some(row) = read(open)?
+        {
+            return Ok(Some(row));
+        }
+        // The row may be newer than the reader. Close it before taking the lock: the lock's holder
+        // may wait for a defragmentation, which waits for this reader.
+        *reader = None;
         let backend = {
             let state = self.state();
             if let Some(row) = state.recent.get(revision) {
@@ -115,8 +144,7 @@ impl History for Store {
             }
             state.backend.clone()
         };
-        let mut reader = backend.reader()?;
-        Ok(reader.get(Table::Row, &revision.to_key())?.map(Bytes::copy_from_slice))
+        read(reader.insert(backend.reader()?))
     }
 }
 

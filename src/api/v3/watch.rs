@@ -460,16 +460,12 @@ type PrevRows = Vec<Option<Bytes>>;
 /// known only now, and most clients reject messages above 4 MiB.
 fn look_up(history: &dyn History, events: &[Arc<Event>]) -> Result<PrevRows, Fault> {
     let (mut prev_rows, mut bytes) = (Vec::new(), 0);
-    for transaction in events.chunk_by(|a, b| a.revision.main == b.revision.main) {
-        if bytes >= MAX_BATCH_BYTES {
-            break;
-        }
-        for event in transaction {
-            let row = history.prev_row(event)?;
-            bytes += event.kv.len() + row.as_ref().map_or(0, Bytes::len);
-            prev_rows.push(row);
-        }
-    }
+    history.each_prev_row(events, &mut |row| {
+        let event = &events[prev_rows.len()];
+        bytes += event.kv.len() + row.as_ref().map_or(0, Bytes::len);
+        prev_rows.push(row);
+        bytes < MAX_BATCH_BYTES || events.get(prev_rows.len()).is_some_and(|next| next.revision.main == event.revision.main)
+    })?;
     Ok(prev_rows)
 }
 

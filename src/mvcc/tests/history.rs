@@ -118,3 +118,36 @@ fn future_start_revision_is_preserved() {
     assert_eq!(page_revisions(&store, -1), (vec![2], 3));
     assert_eq!(page_revisions(&store, 9), (vec![], 9));
 }
+
+/// The values are of sizes that are stored whole and in parts.
+#[test]
+fn prev_rows_are_found_across_a_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = backend(&dir);
+    let store = open(&backend);
+    let values: Vec<String> = (0..40).map(|n| "v".repeat([2048, 2100, 10, 9000, 1100][n % 5] + n)).collect();
+    for (n, value) in values.iter().enumerate() {
+        write_put(&store, &format!("{n}"), value);
+        if n == 19 {
+            checkpoint_fully(&store, &backend);
+        }
+    }
+    let from = store.current() + 1;
+    (0..values.len()).for_each(|n| write_put(&store, &format!("{n}"), ""));
+    let events = store.page(from, usize::MAX, &all_keys).unwrap().events;
+    let mut found = Vec::new();
+    let mut collect = |row: Option<Bytes>| {
+        found.push(KeyValue::decode(row.unwrap()).unwrap().value);
+        if found.len() == 10 {
+            // The later rows leave memory, and the open reader cannot see them.
+            checkpoint_fully(&store, &backend);
+        }
+        found.len() < 35
+    };
+    store.each_prev_row(&events, &mut collect).unwrap();
+    assert_eq!(found, values[..35]);
+    let mut rows = store.range(&everything(from - 1)).unwrap().unwrap().rows;
+    let mut lengths = Vec::new();
+    rows.lengths(|length| lengths.push(length)).unwrap();
+    assert_eq!(lengths, drain(&mut rows).iter().map(KeyValue::encoded_len).collect::<Vec<_>>());
+}
