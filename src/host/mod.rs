@@ -11,18 +11,22 @@
 mod compare;
 #[cfg(all(target_env = "musl", target_arch = "arm"))]
 mod copy;
+mod device;
 mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;
 mod memory;
+mod note;
 mod real;
 pub mod sim;
 #[cfg(any(test, not(target_env = "gnu")))]
 mod thread_cache;
 mod wall_clock;
 
+pub(crate) use device::{DeviceMeter, DeviceWear};
 pub(crate) use file_system::{WritePath, disable_copy_on_write};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
+pub(crate) use note::NOTE_FILE;
 pub(crate) use real::ReadOnlyDisk;
 pub use real::{BootClock, OsDisk, OsRandom, free_bytes};
 pub(crate) use wall_clock::{TlsClock, modified_time, system_time, unix_time};
@@ -115,8 +119,8 @@ pub trait File: Send {
     fn len(&self) -> io::Result<u64>;
     /// Truncates the file, or extends it with a hole, to `len` bytes.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Attaches a note to the file's inode, if that costs no extra write to the device. The note
-    /// survives the process, and is never synced.
+    /// Attaches a note to the file's inode, if that adds no write to a sync. The note survives the
+    /// process, and is never synced. It may displace the notes of other files in the directory.
     fn set_note(&self, _note: u128) {}
     /// The last value of [`File::set_note`], if it was kept.
     fn note(&self) -> Option<u128> {

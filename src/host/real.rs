@@ -1,6 +1,5 @@
 //! The I/O traits implemented on the operating system.
 
-use std::ffi::CStr;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -12,10 +11,8 @@ use rustix::fs::{AtFlags, StatxFlags, statx};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::file_system::set_nocow;
+use super::note::Note;
 use super::{Clock, DIRECT_ALIGN, Disk, File, Random, SECTOR, suits_direct};
-
-/// The extended attribute that holds a file's note.
-const NOTE: &CStr = c"user.bramble";
 
 /// The operating system's file systems.
 pub struct OsDisk;
@@ -24,12 +21,12 @@ struct OsFile {
     file: fs::File,
     /// A second descriptor for direct, synchronous writes, if the file system supports them.
     direct: Option<fs::File>,
-    has_notes: bool,
+    note: Note,
 }
 
 impl OsFile {
     fn boxed(file: fs::File, path: &Path) -> Box<dyn File> {
-        Box::new(OsFile { has_notes: has_free_notes(&file), file, direct: open_direct(path) })
+        Box::new(OsFile { file, direct: open_direct(path), note: Note::of(path) })
     }
 }
 
@@ -45,16 +42,6 @@ pub(super) fn open_direct(path: &Path) -> Option<fs::File> {
     let whole_sectors = (1..=SECTOR as u32).contains(&stat.stx_dio_offset_align);
     (stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && whole_sectors && stat.stx_dio_mem_align <= DIRECT_ALIGN as u32)
         .then_some(file)
-}
-
-/// Whether changing an extended attribute adds no write to `fdatasync`. On ext4 it joins the journal
-/// entry that the file's timestamps need anyway. XFS and F2FS would write the inode at every sync.
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::unnecessary_cast)] // `f_type` differs by target
-fn has_free_notes(file: &fs::File) -> bool {
-    const EXT4: u32 = 0xef53;
-    const OVERLAYFS: u32 = 0x794c_7630;
-    const TMPFS: u32 = 0x0102_1994;
-    rustix::fs::fstatfs(file).is_ok_and(|stat| matches!(stat.f_type as u32, EXT4 | OVERLAYFS | TMPFS))
 }
 
 impl Disk for OsDisk {
@@ -111,7 +98,7 @@ pub(crate) struct ReadOnlyDisk;
 
 impl Disk for ReadOnlyDisk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(OsFile { file: fs::File::open(path)?, direct: None, has_notes: false }))
+        Ok(Box::new(OsFile { file: fs::File::open(path)?, direct: None, note: Note::read_only(path) }))
     }
 
     fn create(&self, _: &Path) -> io::Result<Box<dyn File>> {
@@ -194,15 +181,11 @@ impl File for OsFile {
     }
 
     fn set_note(&self, note: u128) {
-        if self.has_notes {
-            // Best effort: an outdated note proves less, but is still true.
-            let _ = rustix::fs::fsetxattr(&self.file, NOTE, &note.to_le_bytes(), rustix::fs::XattrFlags::empty());
-        }
+        self.note.set(&self.file, note);
     }
 
     fn note(&self) -> Option<u128> {
-        let mut note = [0; 16];
-        (rustix::fs::fgetxattr(&self.file, NOTE, &mut note[..]).ok()? == note.len()).then(|| u128::from_le_bytes(note))
+        self.note.get(&self.file)
     }
 
     fn drop_cache(&self) -> io::Result<()> {

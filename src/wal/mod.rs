@@ -44,7 +44,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::error::{Fault, is_no_space};
-use crate::host::Host;
+use crate::host::{Host, NOTE_FILE};
 use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId};
 
@@ -200,7 +200,7 @@ impl Wal {
         Ok(!Listing::read_if_exists(&*host.disk, dir)?.segments.is_empty())
     }
 
-    /// Removes the segments and spares in `dir`, and leaves other files alone.
+    /// Removes the segments, spares and notes in `dir`, and leaves other files alone.
     ///
     /// The removal is not atomic, so call this only for a WAL that no checkpoint refers to.
     pub fn remove(host: &Host, dir: &Path) -> Result<(), Fault> {
@@ -208,8 +208,8 @@ impl Wal {
         let segments = listing.segments.iter().map(|number| Name::Segment(*number));
         let spares = listing.spares.iter().map(|number| Name::Spare(*number));
         let unfinished = listing.unfinished.iter().map(|number| Name::Unfinished(*number));
-        for name in segments.chain(spares).chain(unfinished) {
-            let path = name.path(dir);
+        let note = listing.has_note_file.then(|| dir.join(NOTE_FILE));
+        for path in segments.chain(spares).chain(unfinished).map(|name| name.path(dir)).chain(note) {
             host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
         Ok(())

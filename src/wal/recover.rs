@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
-use crate::host::Disk;
+use crate::host::{Disk, NOTE_FILE};
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId};
 
 use super::boot::LastExit;
@@ -32,6 +32,8 @@ pub(super) struct Listing {
     pub segments: Vec<u64>,
     pub spares: Vec<u64>,
     pub unfinished: Vec<u64>,
+    /// Whether the directory has a [`NOTE_FILE`].
+    pub has_note_file: bool,
 }
 
 impl Listing {
@@ -51,7 +53,7 @@ impl Listing {
                 Some(Name::Segment(number)) => listing.segments.push(number),
                 Some(Name::Spare(number)) => listing.spares.push(number),
                 Some(Name::Unfinished(number)) => listing.unfinished.push(number),
-                None => {}
+                None => listing.has_note_file |= name == NOTE_FILE,
             }
         }
         listing.segments.sort_unstable();

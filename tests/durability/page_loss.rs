@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use bramble::pb::etcdserverpb::WatchCreateRequest;
 
 use crate::support::cluster::members::Cluster;
 use crate::support::random::Random;
 use crate::support::requests::{Revision, Watch, everything, put, watch_prefix};
+use crate::support::volume::Volume;
 use crate::support::{Server, http, skipped};
 
 const PAGE: usize = 16 << 10;
@@ -38,7 +40,10 @@ fn change_boot_id(data_dir: &Path) {
 
 /// Makes 90 puts, which end at revision 91, and kills the server.
 fn killed_after_puts(flag: &str) -> Server {
-    let mut server = Server::builder().flag(flag).start();
+    kill_after_puts(Server::builder().flag(flag).start())
+}
+
+fn kill_after_puts(mut server: Server) -> Server {
     let client = server.client();
     (0..90).for_each(|n| drop(client.call(&put(format!("key{n:02}"), "value"))));
     server.kill();
@@ -75,6 +80,28 @@ fn page_destroyed_after_a_kill_is_reported() {
         destroy_last_page(server.data_dir(), || if is_noise { random.next().to_le_bytes()[0] } else { 0 });
         assert_reports_loss(&mut server);
     }
+}
+
+/// The mount option selects where the synced offset is recorded, and may change between starts.
+#[test]
+fn system_page_destroyed_after_a_kill_is_reported_with_any_lazytime_setting() {
+    for (first, second) in [("lazytime", "lazytime"), ("nolazytime", "lazytime"), ("lazytime", "nolazytime")] {
+        let Some(volume) = Volume::mount_with(64 << 20, first) else { return };
+        let mut server = Server::builder().data_dir(volume.path().join("data")).start();
+        server.kill();
+        remount(&volume, second);
+        server.restart();
+        let mut server = kill_after_puts(server);
+        // Recovery must find the record under the other setting too.
+        remount(&volume, first);
+        destroy_last_page(server.data_dir(), || 0);
+        assert_reports_loss(&mut server);
+    }
+}
+
+fn remount(volume: &Volume, option: &str) {
+    let mut mount = Command::new("mount");
+    assert!(mount.arg(format!("-oremount,{option}")).arg(volume.path()).status().unwrap().success());
 }
 
 #[test]
