@@ -359,6 +359,11 @@ impl Handle {
         files.filter_map(|entry| entry.ok()?.metadata().ok()).map(|file| file.len()).sum()
     }
 
+    /// The writes to the WAL's device since startup, if the kernel reports them. Reads `/sys` and `/proc`.
+    pub(crate) fn device_wear(&self) -> Option<crate::host::DeviceWear> {
+        self.shared.storage.device_wear()
+    }
+
     /// Watch statistics, for the metrics.
     pub fn watch_counters(&self) -> &Counters {
         self.shared.hub.counters()

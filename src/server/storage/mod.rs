@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::backend;
 use crate::error::Fault;
-use crate::host::Host;
+use crate::host::{DeviceMeter, DeviceWear, Host};
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::Term;
 use crate::wal::{self, Identity};
@@ -67,6 +67,8 @@ pub(crate) struct Storage {
     receiving: AtomicBool,
     /// If the last snapshot did not fit: the bytes that it needs at least, and when it failed.
     snapshot_needs: Mutex<Option<(u64, Duration)>>,
+    /// Counts the writes to the WAL's device.
+    device: Option<DeviceMeter>,
 }
 
 /// The right to receive a snapshot, held until it is committed or dropped. There is at most one.
@@ -88,6 +90,7 @@ impl Storage {
         wal_number: u64,
     ) -> Storage {
         Storage {
+            device: DeviceMeter::start(&paths.wal),
             host,
             identity,
             paths,
@@ -122,6 +125,11 @@ impl Storage {
 
     pub fn current_wal_dir(&self) -> PathBuf {
         wal_dir(&self.paths.wal, self.wal_number())
+    }
+
+    /// The writes to the WAL's device since startup, if the kernel reports them.
+    pub fn device_wear(&self) -> Option<DeviceWear> {
+        self.device.as_ref()?.read()
     }
 
     fn set_wal_number(&self, number: u64) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::tests::sample;
 use super::{MemberRow, MemberStatus, html};
+use crate::host::DeviceWear;
 use crate::metrics::WriteStats;
 
 /// A script that records any overflow in an attribute of the page.
@@ -66,6 +67,12 @@ fn home_cluster() -> MemberStatus {
             bytes: megabytes.map(|megabytes| megabytes * 1_000_000).to_vec(),
             writes: writes.map(|(prefix, count)| (prefix.to_owned(), count)).to_vec(),
         },
+        device: Some(DeviceWear {
+            name: "mmcblk0p2".into(),
+            bytes: 720_000_000,
+            time: Duration::from_secs(70_500),
+            needs_lazytime: true,
+        }),
         syncs: [
             ("0.002", 900),
             ("0.004", 61_000),

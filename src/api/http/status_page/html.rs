@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{MemberRow, MemberStatus, milliseconds, span, yearly_estimate};
+use super::{MemberRow, MemberStatus, milliseconds, span};
 use crate::config::value::format_bytes;
 use crate::escape;
 
@@ -102,8 +102,8 @@ fn bars(values: &[(String, u64)], page: &mut String) {
 
 fn flash(status: &MemberStatus, page: &mut String) {
     let (written, time) = (format_bytes(status.written_bytes()), span(status.written.time));
-    _ = writeln!(page, "<section><h2>Written to flash</h2>\n<p><strong>{written}</strong> in the last {time}</p>");
-    _ = writeln!(page, "<small>{}</small>", yearly_estimate(status));
+    _ = writeln!(page, "<section><h2>Written by Bramble</h2>\n<p><strong>{written}</strong> in the last {time}</p>");
+    _ = writeln!(page, "<small>{}, without the file system's journal</small>", status.own_yearly_estimate());
     let hours = status.written.bytes.len();
     let named = status.written.bytes.iter().enumerate().map(|(at, bytes)| {
         let ago = hours - at - 1;
@@ -113,7 +113,13 @@ fn flash(status: &MemberStatus, page: &mut String) {
     // Pad to 24 hours, so that the bars always have the same width.
     let missing = (hours..24).map(|_| (String::new(), 0));
     bars(&missing.chain(named).collect::<Vec<_>>(), page);
-    page.push_str("<div class=\"scale\"><span>24 h ago</span><span>now</span></div>\n</section>\n");
+    page.push_str("<div class=\"scale\"><span>24 h ago</span><span>now</span></div>\n");
+    for (name, summary) in [("Device", status.device_summary()), ("Advice", status.advice())] {
+        if let Some(summary) = summary {
+            _ = writeln!(page, "<p><small><b>{name}:</b> {}</small></p>", escaped(&summary));
+        }
+    }
+    page.push_str("</section>\n");
 }
 
 fn syncs(status: &MemberStatus, page: &mut String) {
@@ -173,6 +179,8 @@ mod tests {
             "123\u{202f}456",
             "<strong>50 MB</strong> in the last 2 h",
             "219 GB per year at this rate",
+            "<b>Device:</b> 110 MB written to mmcblk0p2",
+            "<b>Advice:</b> mount mmcblk0p2 with the lazytime option",
             "<strong>≤ 2 ms</strong> median",
             "/registry/leases/<td>60.0",
             "pi2 <small>http://pi2:2379</small><td>leader",

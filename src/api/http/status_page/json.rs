@@ -25,6 +25,8 @@ struct Status<'a> {
     written_bytes: u64,
     #[serde(rename = "writtenBytesAYear")]
     written_bytes_per_year: u64,
+    device: Option<Device<'a>>,
+    advice: &'a [String],
     writes_by_prefix: Vec<PrefixWrites<'a>>,
     syncs: Vec<SyncBucket<'a>>,
     backups: Option<Backups<'a>>,
@@ -39,6 +41,14 @@ struct Member<'a> {
     client_urls: &'a [String],
     is_leader: bool,
     is_learner: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Device<'a> {
+    name: &'a str,
+    written_seconds: u64,
+    written_bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -80,6 +90,9 @@ pub fn write(status: &MemberStatus) -> String {
         failures: backups.failures,
         error: backups.error.as_deref(),
     });
+    let device = status.device.as_ref();
+    let device = device.map(|wear| Device { name: &wear.name, written_seconds: wear.time.as_secs(), written_bytes: wear.bytes });
+    let advice = status.advice();
     let json = Status {
         name: status.name(),
         member: hex(status.member),
@@ -98,6 +111,8 @@ pub fn write(status: &MemberStatus) -> String {
         written_seconds: status.written.time.as_secs(),
         written_bytes: status.written_bytes(),
         written_bytes_per_year: status.bytes_per_year(),
+        device,
+        advice: advice.as_slice(),
         writes_by_prefix: status.written.writes.iter().map(|(prefix, count)| PrefixWrites { prefix, writes: *count }).collect(),
         syncs: status.syncs.iter().map(|(bound, count)| SyncBucket { seconds: bound, count: *count }).collect(),
         backups,

@@ -16,6 +16,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use super::gateway::HeaderMetadata;
 use super::{HttpEndpoints, PLAIN_TEXT, respond};
 use crate::config::value::format_bytes;
+use crate::host::DeviceWear;
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
 use crate::rpc::service::{Body, Peer};
@@ -54,8 +55,10 @@ pub struct MemberStatus {
     pub errors: Vec<String>,
     /// Problems that do not make the member unhealthy, such as a certificate that expires soon.
     pub warnings: Vec<String>,
-    /// Writes during the last 24 hours.
+    /// This process's writes during the last 24 hours.
     pub written: WriteStats,
+    /// All writes to the WAL's device since startup; `None` if the kernel does not report them.
+    pub(crate) device: Option<DeviceWear>,
     /// WAL sync latency: each bucket's upper bound in seconds and its non-cumulative count.
     pub syncs: Vec<(String, u64)>,
     /// The health of scheduled backups; `None` if there are none.
@@ -98,6 +101,7 @@ impl MemberStatus {
             wal_bytes: server.wal_bytes(),
             warnings: expiry_warnings(),
             written: server.written(),
+            device: server.device_wear(),
             syncs: bucket_counts(&metrics::WAL_FSYNC.values()),
             backups: metrics::BACKUPS.status(),
             ..MemberStatus::default()
@@ -129,7 +133,7 @@ impl MemberStatus {
 
     /// Bytes written per year at the observed rate.
     fn bytes_per_year(&self) -> u64 {
-        (self.written_bytes() as f64 / self.written.time.as_secs_f64().max(1.0) * YEAR) as u64
+        per_year(self.written_bytes(), self.written.time)
     }
 
     /// Converts a count over the observed period to a rate per minute.
@@ -147,6 +151,24 @@ impl MemberStatus {
             seen > 0 && seen * 100 >= all * percent
         });
         found.map(|(bound, _)| bound.as_str())
+    }
+
+    /// The yearly estimate for this process's writes.
+    fn own_yearly_estimate(&self) -> String {
+        yearly_estimate(self.written_bytes(), self.written.time)
+    }
+
+    /// One line about the writes to the WAL's device.
+    fn device_summary(&self) -> Option<String> {
+        let DeviceWear { name, bytes, time, .. } = self.device.as_ref()?;
+        let (written, estimate) = (format_bytes(*bytes), yearly_estimate(*bytes, *time));
+        Some(format!("{written} written to {name} in {} by all programs and the file system; {estimate}", span(*time)))
+    }
+
+    /// A change to the machine that would reduce flash wear.
+    fn advice(&self) -> Option<String> {
+        let name = &self.device.as_ref().filter(|device| device.needs_lazytime)?.name;
+        Some(format!("mount {name} with the lazytime option: ext4's journal writes up to 0.2 GB a day for the WAL's timestamps"))
     }
 
     /// One line about scheduled backups.
@@ -176,12 +198,17 @@ fn span(time: Duration) -> String {
     }
 }
 
+/// Projects the `bytes` that were written in `time` to a year.
+fn per_year(bytes: u64, time: Duration) -> u64 {
+    (bytes as f64 / time.as_secs_f64().max(1.0) * YEAR) as u64
+}
+
 /// The projected writes per year. Startup writes more than steady state, so the first hour gives no
 /// estimate.
-fn yearly_estimate(status: &MemberStatus) -> String {
-    match status.written.time.as_secs() {
+fn yearly_estimate(bytes: u64, time: Duration) -> String {
+    match time.as_secs() {
         0..3600 => "yearly estimate available after one hour".to_owned(),
-        _ => format!("{} per year at this rate", format_bytes(status.bytes_per_year())),
+        _ => format!("{} per year at this rate", format_bytes(per_year(bytes, time))),
     }
 }
 
@@ -271,6 +298,12 @@ pub mod tests {
                 bytes: vec![30_000_000, 20_000_000],
                 writes: vec![("/registry/leases/".into(), 7200), ("/registry/pods/".into(), 12), (String::new(), 1)],
             },
+            device: Some(DeviceWear {
+                name: "mmcblk0p2".into(),
+                bytes: 110_000_000,
+                time: Duration::from_secs(7200),
+                needs_lazytime: true,
+            }),
             syncs: vec![("0.002".into(), 50), ("0.004".into(), 49), ("0.008".into(), 0), ("+Inf".into(), 1)],
         }
     }
@@ -318,6 +351,7 @@ pub mod tests {
             r#""name":"pi1""#,
             r#""leader":"2""#,
             r#""writtenBytesAYear":219000000000"#,
+            r#""device":{"name":"mmcblk0p2","writtenSeconds":7200,"writtenBytes":110000000},"advice":["mount mmcblk0p2 "#,
             r#"{"prefix":"/registry/pods/","writes":12}"#,
         ] {
             assert!(json.contains(part), "{part} is not in {json}");

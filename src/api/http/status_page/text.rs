@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{MemberStatus, milliseconds, span, yearly_estimate};
+use super::{MemberStatus, milliseconds, span};
 use crate::config::value::format_bytes;
 use crate::escape;
 
@@ -34,7 +34,12 @@ pub fn write(status: &MemberStatus) -> String {
         line("backups", summary);
     }
     let (written, time) = (format_bytes(status.written_bytes()), span(status.written.time));
-    line("flash", format!("{written} written in {time}; {}", yearly_estimate(status)));
+    line("flash", format!("{written} written in {time} by Bramble itself; {}", status.own_yearly_estimate()));
+    for (name, summary) in [("device", status.device_summary()), ("advice", status.advice())] {
+        if let Some(summary) = summary {
+            line(name, summary);
+        }
+    }
     let syncs = status.sync_percentile(50).zip(status.sync_percentile(99));
     let syncs = syncs.map(|(p50, p99)| format!("p50 <= {}, p99 <= {}", milliseconds(p50), milliseconds(p99)));
     line("WAL sync", syncs.unwrap_or_else(|| "none yet".into()));
@@ -61,7 +66,9 @@ health    healthy
 store     789 keys at revision 123456
 disk      4.2 MB database (2.1 MB in use, quota 2.1 GB), 8.4 MB WAL
 backups   last good 2 h ago at revision 1200311; every 12 h
-flash     50 MB written in 2 h; 219 GB per year at this rate
+flash     50 MB written in 2 h by Bramble itself; 219 GB per year at this rate
+device    110 MB written to mmcblk0p2 in 2 h by all programs and the file system; 482 GB per year at this rate
+advice    mount mmcblk0p2 with the lazytime option: ext4's journal writes up to 0.2 GB a day for the WAL's timestamps
 WAL sync  p50 <= 2 ms, p99 <= 4 ms
 writes        60.0 per minute  /registry/leases/
                0.1 per minute  /registry/pods/
