@@ -1,8 +1,8 @@
-//! Hourly write statistics for the last 24 hours: bytes written to flash, and writes per key
-//! prefix.
+//! Hourly write statistics for the last 24 hours: bytes that the process wrote, and writes per
+//! key prefix.
 //!
-//! The checkpoint thread counts keys as it checkpoints them, so requests pay nothing. A reader
-//! supplies the keys that are not checkpointed yet.
+//! The store counts a key when its row leaves memory, so requests pay nothing. A reader supplies the
+//! keys of the rows that are still in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

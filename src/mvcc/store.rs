@@ -307,27 +307,10 @@ impl Store {
     /// [`Store::on_checkpoint_durable`] before capturing another.
     pub fn checkpoint(&self) -> Checkpoint {
         let mut guard = self.state_mut();
-        // A reader selects and pins its rows under one lock acquisition, so no pin can appear
-        // between this check and the choice of rows to delete.
-        let oldest_pin = self.pins.lock().expect("pin lock poisoned").keys().next().copied().unwrap_or(i64::MAX);
-        let state = &mut *guard;
-        let old = state.garbage.iter().take_while(|garbage| garbage.compacted <= oldest_pin);
-        let mut stored = 0;
-        let fits = |revision: &Revision| {
-            stored += usize::from(!state.recent.covers(*revision));
-            stored <= MAX_DELETES_PER_CHECKPOINT
-        };
-        let removed: Vec<Revision> = old.flat_map(Garbage::left).copied().take_while(fits).collect();
-        for revision in &removed {
-            // A compacted row that is still in memory need not be written. Delete it from disk
-            // anyway: a write that reported failure may have stored it, and a put that outlives its
-            // tombstone would resurrect the key.
-            if state.recent.covers(*revision) {
-                state.recent.forget(*revision);
-            }
-        }
+        let (removed, released) = self.take_compacted(&mut guard);
         // The rest only reads, so let readers in.
         let state = RwLockWriteGuard::downgrade(guard);
+        count_writes(&released);
         Checkpoint {
             rows: state.recent.from(Revision::default()).map(|(revision, row)| (revision, row.clone())).collect(),
             leaves_garbage: removed.len() < state.garbage_len() || state.pruning != Pruning::Done && self.has_open_snapshot(),
@@ -337,6 +320,41 @@ impl Store {
             revisions_changed: state.checkpointed != Some((state.current, state.compacted)),
             snapshots_installed: state.snapshots_installed,
         }
+    }
+
+    /// Frees the compacted rows that are only in memory, so that they do not make a checkpoint due.
+    ///
+    /// No checkpoint may be in progress. Its rows would use up the next one's quota of deletes, which
+    /// could then leave a put on disk whose tombstone was freed here.
+    pub(crate) fn release_compacted(&self) {
+        let (_, released) = self.take_compacted(&mut self.state_mut());
+        count_writes(&released);
+    }
+
+    /// Returns the compacted revisions that the next checkpoint deletes, and takes those of their rows
+    /// that are in memory.
+    fn take_compacted(&self, state: &mut State) -> (Vec<Revision>, Vec<Bytes>) {
+        // A reader selects and pins its rows under one lock acquisition, so no pin can appear
+        // between this check and the choice of rows to delete.
+        let oldest_pin = self.pins.lock().expect("pin lock poisoned").keys().next().copied().unwrap_or(i64::MAX);
+        let old = state.garbage.iter().take_while(|garbage| garbage.compacted <= oldest_pin);
+        let mut stored = 0;
+        let fits = |revision: &Revision| {
+            stored += usize::from(!state.recent.covers(*revision));
+            stored <= MAX_DELETES_PER_CHECKPOINT
+        };
+        let removed: Vec<Revision> = old.flat_map(Garbage::left).copied().take_while(fits).collect();
+        let mut released = Vec::new();
+        for revision in &removed {
+            // A compacted row that is still in memory need not be written. Delete it from disk
+            // anyway: a write that reported failure may have stored it, and a put that outlives its
+            // tombstone would resurrect the key.
+            if let Some(row) = state.recent.get(*revision) {
+                released.push(row.clone());
+                state.recent.forget(*revision);
+            }
+        }
+        (removed, released)
     }
 
     /// Records that `checkpoint` is durable, and releases its rows from memory.
@@ -351,9 +369,16 @@ impl Store {
         drop(state);
         // Freeing and counting thousands of rows is slow, so do it outside the lock.
         metrics::COMPACTED_KEYS.add(checkpoint.removed.len() as u64);
-        // Skip the rows that were compacted before they were written.
+        // Compacted rows were counted when they were released.
         metrics::DAILY_WRITES.count(written.iter().filter(|(_, row)| !row.is_empty()).map(|(_, row)| key_of(row)));
         drop((written, finished_passes));
+    }
+}
+
+/// Adds rows that no checkpoint will write to the statistics of writes by key prefix.
+fn count_writes(rows: &[Bytes]) {
+    if !rows.is_empty() {
+        metrics::DAILY_WRITES.count(rows.iter().map(|row| key_of(row)));
     }
 }
 

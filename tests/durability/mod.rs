@@ -1,7 +1,8 @@
-//! Acknowledged writes survive kills and power loss, and histories are linearizable.
+//! Acknowledged writes survive kills and power loss, and histories are linearizable. Flash wear stays low.
 
 mod crash;
 pub mod linearizability;
 mod page_loss;
 mod power_cut;
 mod syncs;
+mod wear;

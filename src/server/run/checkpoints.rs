@@ -67,6 +67,9 @@ pub(super) struct Checkpoints {
 
     /// The key index is being pruned.
     pruning: bool,
+    /// Checkpoints wait for the running pruning job, because they would write the rows that it finds.
+    /// They do not wait for a second job, so that frequent compactions cannot starve them.
+    awaits_pruning: bool,
     /// Compacted rows remain on disk.
     garbage: bool,
     /// Current backoff for readers that still need compacted rows. Zero if none did last time.
@@ -96,6 +99,7 @@ impl Checkpoints {
             compactions: Vec::new(),
             defragments: Vec::new(),
             pruning: false,
+            awaits_pruning: false,
             garbage: false,
             blocked_wait: Duration::ZERO,
         }
@@ -146,7 +150,7 @@ impl Checkpoints {
             || io.wal.written_bytes() - self.wal_bytes >= limits.wal_bytes && entries > 0
             || entries >= limits.entries
             || (entries > 0 || self.garbage) && now >= self.written_at + limits.interval;
-        if due && !self.running && now >= self.not_before && self.may_have_space(now) {
+        if due && !self.running && !self.awaits_pruning && now >= self.not_before && self.may_have_space(now) {
             let batch = self.take_batch(applied, core, applier);
             self.running = true;
             self.wal_bytes = io.wal.written_bytes();
@@ -184,6 +188,7 @@ impl Checkpoints {
 
     /// Starts pruning after a compaction was applied.
     pub fn on_compacted(&mut self, io: &Io) {
+        self.awaits_pruning |= !self.pruning;
         self.prune(io);
         if let Some((delay, _)) = &mut self.full {
             // Compacting is the first step in recovering from a full disk, so retry soon.
@@ -193,8 +198,13 @@ impl Checkpoints {
         self.compactions.iter_mut().for_each(|(revision, _)| *revision = compacted);
     }
 
+    /// Frees the compacted rows that no checkpoint has written, and continues pruning if necessary.
     pub fn on_pruned(&mut self, io: &Io) {
-        self.pruning = false;
+        (self.pruning, self.awaits_pruning) = (false, false);
+        if !self.running {
+            self.shared.state.store.release_compacted();
+            self.shared.admission.on_applied();
+        }
         // Another compaction may have been applied meanwhile.
         if self.shared.state.store.needs_pruning() {
             self.prune(io);

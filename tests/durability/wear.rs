@@ -1,0 +1,80 @@
+//! Writes that Bramble must avoid, and the status page's report of those that it makes.
+
+use std::fs::{self, File};
+
+use bramble::pb::etcdserverpb::CompactionRequest;
+use serde_json::Value;
+
+use crate::support::requests::{Revision, put};
+use crate::support::volume::Volume;
+use crate::support::wait::until;
+use crate::support::{Server, http};
+
+fn status(server: &Server) -> Value {
+    serde_json::from_str(&http::request(server, "GET", "/status", &[("Accept", "application/json")]).body).unwrap()
+}
+
+fn value(n: u8) -> Vec<u8> {
+    [format!("<value {n}>").into_bytes(), vec![b'x'; 100_000]].concat()
+}
+
+/// The values add up to three times the 2 MiB of rows that make a checkpoint due.
+#[test]
+fn compacted_rows_are_written_only_to_the_wal() {
+    const PUTS: u8 = 60;
+    for flag in ["--relaxed-prefixes=/registry/leases/", "--relaxed-prefixes=/other/"] {
+        let mut server = Server::builder().flag(flag).start();
+        let client = server.client();
+        for n in 1..=PUTS {
+            let revision = client.call(&put("/registry/leases/a", value(n))).revision();
+            if n % 10 == 0 {
+                client.call(&CompactionRequest { revision, physical: false });
+                until("the compacted rows to be freed", || (status(&server)["dbInUseBytes"].as_u64()? < 300_000).then_some(()));
+            }
+        }
+        until("every write to be counted", || (status(&server)["writesByPrefix"][0]["writes"] == PUTS).then_some(()));
+        server.terminate();
+        // LMDB does not erase the pages that it frees.
+        let checkpoint = fs::read(server.data_dir().join("member/snap/db")).unwrap();
+        let checkpoint = String::from_utf8_lossy(&checkpoint);
+        assert!(checkpoint.contains(&format!("<value {PUTS}>")), "{flag}");
+        assert_eq!(checkpoint.matches("<value ").count(), 1, "{flag}");
+    }
+}
+
+/// Syncing a directory commits the journal if anything in the file system has changed it.
+#[test]
+fn system_puts_leave_the_journal_alone_with_lazytime() {
+    for (options, is_lazy) in [("noatime", false), ("noatime,lazytime", true)] {
+        let Some(volume) = Volume::mount_with(64 << 20, options) else { return };
+        let server = Server::builder().data_dir(volume.path().join("data")).start();
+        let client = server.client();
+        let root = File::open(volume.path()).unwrap();
+        let mut rounds = (0..20).map(|_| {
+            // The WAL has recorded the first put's sync by the time that it acknowledges the second.
+            (0..2).for_each(|_| drop(client.call(&put("key", "value"))));
+            let before = volume.written();
+            root.sync_all().unwrap();
+            (volume.written() - before).bytes
+        });
+        // The first round commits the changes of startup.
+        assert!(rounds.next().is_some());
+        let commits = rounds.filter(|bytes| *bytes > 0).count();
+        assert!(if is_lazy { commits < 5 } else { commits > 10 }, "{commits} commits with {options}");
+    }
+}
+
+#[test]
+fn system_status_counts_the_device_and_advises_lazytime() {
+    for (options, is_advised) in [("noatime", true), ("lazytime", false), ("commit=60", false)] {
+        let Some(volume) = Volume::mount_with(64 << 20, options) else { return };
+        let server = Server::builder().data_dir(volume.path().join("data")).start();
+        assert_eq!(http::get(&server, "/status").body.contains("with the lazytime option"), is_advised, "{options}");
+        let counted = || status(&server)["device"]["writtenBytes"].as_u64().unwrap();
+        let (device_before, before) = (volume.written(), counted());
+        fs::write(volume.path().join("another program's file"), vec![1; 1 << 20]).unwrap();
+        volume.written_and_synced();
+        let more = counted() - before;
+        assert!((1 << 20..=(volume.written() - device_before).bytes).contains(&more), "{more} bytes with {options}");
+    }
+}
