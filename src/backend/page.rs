@@ -61,10 +61,13 @@ impl<'a> Page<'a> {
             return Err("the page has too few nodes");
         }
         nodes.clear();
-        for at in 0..page.len() {
+        // LMDB fills a page from its end, so appended nodes are already sorted in this order.
+        for at in (0..page.len()).rev() {
             nodes.push(page.extent(at).ok_or("a node lies outside its page")?);
         }
-        nodes.sort_unstable();
+        if !nodes.is_sorted() {
+            nodes.sort_unstable();
+        }
         let end = nodes.iter().try_fold(upper, |end, (begin, len)| (*begin == end).then_some(end + len));
         if end != Some(bytes.len()) {
             return Err("the page's nodes overlap or leave gaps");

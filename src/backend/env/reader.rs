@@ -17,8 +17,9 @@ use crate::backend::table::{CRC_BYTES, Table, tree_key, verify_checksum};
 use crate::error::Fault;
 use crate::metrics;
 
-/// Bytes per read-ahead request, which matches the kernel's own step.
-const READ_AHEAD: u64 = 2 << 20;
+/// Bytes per read-ahead request. Linux truncates a request to the larger of the device's `read_ahead_kb`
+/// and `max_sectors_kb`, and this is the former's default.
+const READ_AHEAD: u64 = 128 << 10;
 
 /// Keeps read-ahead running until it is dropped.
 pub struct ReadAhead {
