@@ -74,7 +74,7 @@ impl Store {
         let (current, snapshots_installed) = (state.current, state.snapshots_installed);
         // The pin keeps later compactions from removing rows that the hash includes.
         let _pin = self.pin(compacted);
-        let keep_all = state.index.count(&KeyRange::From(b""), upto) == 0;
+        let keep_all = state.keys(&KeyRange::From(b"")).all(|(_, index)| index.at(upto).is_none());
         drop(state);
         let seen_at = if keep_all { compacted } else { upto };
         let mut hasher = Hasher { hash: crc32c_append(0, b"key"), compacted, upto, seen_at };

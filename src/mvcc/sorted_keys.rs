@@ -95,11 +95,8 @@ impl SortedKeys {
         };
         let head = head(suffix);
         // Unlike a binary search, a count loads the slots' cache lines in parallel, and is vectorised.
-        let (below, up_to) = self
-            .slots
-            .iter()
-            .fold((0, 0), |(below, up_to), slot| (below + u32::from(slot.head < head), up_to + u32::from(slot.head <= head)));
-        let (mut low, mut high) = (below as usize, up_to as usize);
+        let mut low = self.slots.iter().map(|slot| u32::from(slot.head < head)).sum::<u32>() as usize;
+        let mut high = low + self.slots[low..].iter().take_while(|slot| slot.head == head).count();
         while low < high {
             let middle = low.midpoint(high);
             match self.suffix(middle).cmp(suffix) {

@@ -268,6 +268,18 @@ impl Run {
         self.log(Entry::Txn(request, response));
     }
 
+    /// Puts enough keys to fill several leaves of the key tree, between the keys of the other operations.
+    fn put_many(&mut self) {
+        let op = |n: usize| {
+            let key = [self.key(), n.to_string().into_bytes()].concat();
+            let request = PutRequest { lease: self.rng.below(LEASES as usize) as i64, ..put(&key, b"v") };
+            RequestOp { request: Some(Request::RequestPut(request)) }
+        };
+        let request = TxnRequest { success: (0..150).map(op).collect(), ..TxnRequest::default() };
+        let response = self.model.txn(&request);
+        self.log(Entry::Txn(request, response));
+    }
+
     fn compact(&mut self) {
         let revision = self.revision();
         let response = self.model.compact(revision);
@@ -485,4 +497,14 @@ fn store_matches_model() {
         }
         run.finish();
     }
+}
+
+#[test]
+fn store_with_many_keys_matches_model() {
+    let mut run = Run::new(1);
+    for _ in 0..4 {
+        run.put_many();
+        (0..30).for_each(|_| run.step());
+    }
+    run.finish();
 }
