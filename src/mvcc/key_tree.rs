@@ -20,6 +20,9 @@ const MAX_KEYS: usize = 64;
 const MAX_BYTES: usize = 16 << 10;
 /// Fewest keys of a node that is split. Each half of a branch then has a key and two children.
 const MIN_SPLIT_KEYS: usize = 3;
+/// Memory per key in bytes, besides the key itself: its slot, its index with one revision, and its share of
+/// spare capacity and of the nodes.
+const KEY_OVERHEAD: u64 = 70;
 
 /// Returns the metadata of a key's new row, given the key's index if it has one.
 pub type NextRow<'f> = &'f mut dyn FnMut(Option<&KeyIndex>) -> KeyMetadata;
@@ -29,6 +32,8 @@ pub type NextRow<'f> = &'f mut dyn FnMut(Option<&KeyIndex>) -> KeyMetadata;
 pub struct KeyTree {
     root: Node,
     len: usize,
+    /// The total length of the keys.
+    key_bytes: u64,
 }
 
 #[derive(Default)]
@@ -63,6 +68,11 @@ impl KeyTree {
     /// The number of keys at the current revision.
     pub fn live_keys(&self) -> usize {
         self.root.live
+    }
+
+    /// Estimated memory use in bytes, if no keys shared a prefix and each had one revision.
+    pub fn estimated_bytes(&self) -> u64 {
+        self.len as u64 * KEY_OVERHEAD + self.key_bytes
     }
 
     /// The index of `key`.
@@ -112,7 +122,10 @@ impl KeyTree {
 
     /// Appends a row, whose metadata `next_row` returns, to the index of `key`. Adds the key if it is new.
     pub fn append(&mut self, key: &[u8], next_row: NextRow<'_>) {
-        self.len += usize::from(self.root.append(key, next_row).is_new);
+        if self.root.append(key, next_row).is_new {
+            self.len += 1;
+            self.key_bytes += key.len() as u64;
+        }
         if self.root.is_overfull() {
             let mut root = Node::new(SortedKeys::default(), Items::Branch(vec![std::mem::take(&mut self.root)]));
             root.split_child(0);
@@ -129,6 +142,7 @@ impl KeyTree {
     pub fn remove(&mut self, key: &[u8]) {
         self.root.remove(key);
         self.len -= 1;
+        self.key_bytes -= key.len() as u64;
         if let Items::Branch(children) = &mut self.root.items
             && children.len() == 1
         {

@@ -236,6 +236,11 @@ impl Store {
         }
     }
 
+    /// Estimated memory use of the key index in bytes, with one revision per key.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.state().index.estimated_bytes()
+    }
+
     /// Write statistics for the last 24 hours, including rows that are not yet checkpointed.
     pub fn written(&self) -> metrics::WriteStats {
         // Clone the row handles, so that the counting happens outside the lock.

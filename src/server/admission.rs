@@ -28,8 +28,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_RECENT_BYTES: u64 = 64 << 20;
 /// Above this many bytes of such rows, checkpoint work no longer yields the disk to WAL syncs.
 const URGENT_RECENT_BYTES: u64 = MAX_RECENT_BYTES / 4;
-/// Measured index memory per key of 40 bytes.
-const KEY_BYTES: u64 = 240;
 /// Approximate index memory per additional revision of a key.
 const REVISION_BYTES: u64 = 24;
 
@@ -285,6 +283,6 @@ impl Admission {
     fn index_bytes(&self) -> u64 {
         let stats = self.store.stats();
         let revisions = u64::try_from(stats.current - stats.compacted).unwrap_or(0);
-        (stats.keys as u64).saturating_mul(KEY_BYTES).saturating_add(revisions.saturating_mul(REVISION_BYTES))
+        self.store.index_bytes().saturating_add(revisions.saturating_mul(REVISION_BYTES))
     }
 }
