@@ -50,7 +50,7 @@ impl Pair {
     fn check(&self) -> usize {
         self.check_range(&KeyRange::From(b""), self.main);
         assert_eq!(self.tree.len(), self.model.len());
-        assert_eq!(self.tree.estimated_bytes(), self.model.keys().map(|key| KEY_OVERHEAD + key.len() as u64).sum());
+        assert_eq!(self.tree.estimated_bytes(), self.model.keys().map(|key| KEY_OVERHEAD + key.len() as u64).sum::<u64>());
         for (key, index) in &self.model {
             assert_eq!(self.tree.get(key).map(KeyIndex::entries), Some(index.entries()));
         }
@@ -70,7 +70,7 @@ fn check_node(node: &Node) -> usize {
         }
         Items::Branch(children) => {
             assert!(children.len() >= 2 && children.len() == node.keys.len() + 1);
-            assert_eq!(node.live, children.iter().map(|child| child.live).sum());
+            assert_eq!(node.live, children.iter().map(|child| child.live).sum::<usize>());
             assert!(children.iter().all(|child| child.newest <= node.newest && child.keys.len() > 0));
             let heights: Vec<_> = children.iter().map(check_node).collect();
             assert!(heights.iter().all(|height| *height == heights[0]));
