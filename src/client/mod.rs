@@ -157,6 +157,22 @@ impl Client {
         connection::decode(self.exchange(R::PATH, R::ONLY_READS, connection::frame(request), limit).await?)
     }
 
+    /// Like [`Client::call`], and blocks. All request types share one instance of the asynchronous code.
+    pub(crate) fn call_blocking<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
+        connection::decode(self.exchange_blocking(R::PATH, R::ONLY_READS, connection::frame(request), limit)?)
+    }
+
+    #[inline(never)]
+    fn exchange_blocking(
+        &mut self,
+        path: &str,
+        read_only: bool,
+        request: Bytes,
+        limit: Option<Duration>,
+    ) -> Result<Bytes, Failure> {
+        block_on(self.exchange(path, read_only, request, limit))
+    }
+
     async fn exchange(&mut self, path: &str, read_only: bool, request: Bytes, limit: Option<Duration>) -> Result<Bytes, Failure> {
         let deadline = limit.map(|limit| Instant::now() + limit);
         let mut renewals = Renewals::default();

@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 
 use super::Exit;
+use super::cluster::{Cluster, use_installed_certificates};
 use super::flags::{CommandLine, Flag, flag};
 use super::help::{global_flags, usage};
 use super::migrate::Migrate;
@@ -67,6 +68,11 @@ const SNAPSHOT: Command = group(
 );
 const VERIFY: Command =
     native("verify", "Check a stopped member's data directory, or salvage a corrupt one", Native::of::<Verify>());
+const CLUSTER: Command = native(
+    "cluster",
+    "Set up a cluster with mutual TLS, grow it, replace a board or renew certificates",
+    Native::of::<Cluster>(),
+);
 const AUTH: Command = group(
     "auth",
     "Turn authentication on or off",
@@ -133,7 +139,7 @@ const OPTIONS: Command = command("options", "", "List the global flags, such as 
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
-const LOW_PRIORITY: [&str; 6] = [SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
+const LOW_PRIORITY: [&str; 7] = [CLUSTER.name, SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
 
 /// The commands when the binary is named `etcdutl`.
 static ETCDUTL: Command = group(
@@ -238,6 +244,7 @@ pub static ROOT: Command = group(
                 command("disarm", "", "Clear all alarms; fix their cause first", &[], maintenance::alarm_disarm),
             ],
         ),
+        CLUSTER,
         AUTH,
         USER,
         ROLE,
@@ -339,12 +346,13 @@ fn check_strings(path: &[&Command], line: &CommandLine) -> Result<(), Exit> {
     }
 }
 
-/// Applies the `ETCDCTL_*` environment variables.
+/// Applies the `ETCDCTL_*` environment variables, and then the defaults of an installed board.
 fn apply_env(line: &mut CommandLine, env: &[(String, String)]) -> Result<(), Exit> {
     line.allow(watch::VARIABLES);
     for flags in [session::FLAGS, watch::VARIABLES] {
         line.read_env("ETCDCTL", flags, env).map_err(Exit::error)?;
     }
+    use_installed_certificates(line);
     Ok(())
 }
 

@@ -154,6 +154,11 @@ impl CommandLine {
         Ok(())
     }
 
+    /// Sets a text flag as if it had been given.
+    pub fn set_text(&mut self, name: &'static str, value: String) {
+        self.given.push((name, value));
+    }
+
     /// Sets `flags` from environment variables: `PREFIX_WRITE_OUT` for `--write-out`. Empty
     /// variables are ignored. Setting both a flag and its variable is ambiguous, and an error.
     pub fn read_env(&mut self, prefix: &str, flags: &'static [Flag], env: &[(String, String)]) -> Result<(), String> {

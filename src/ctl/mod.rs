@@ -14,8 +14,8 @@
 //! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
 //!
-//! `migrate.rs`, `registry/`, `status.rs` and `verify.rs` are Bramble's own commands. The remaining files
-//! implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
+//! `cluster/`, `migrate.rs`, `registry/`, `status.rs` and `verify.rs` are Bramble's own commands. The remaining
+//! files implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
 
 /// Like `println!`, but ignores write errors instead of panicking.
 macro_rules! println_lossy {
@@ -42,6 +42,7 @@ macro_rules! println_escaped {
 
 mod auth;
 mod check;
+mod cluster;
 mod commands;
 mod completion;
 mod endpoint;

@@ -88,12 +88,12 @@ impl Session {
 
     /// Sends a request and waits up to `--command-timeout` for the response.
     pub fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
-        Ok(block_on(self.client.call(request, Some(self.timeout)))?)
+        Ok(self.client.call_blocking(request, Some(self.timeout))?)
     }
 
     /// Sends a request and waits indefinitely for the response.
     pub fn call_without_timeout<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
-        Ok(block_on(self.client.call(request, None))?)
+        Ok(self.client.call_blocking(request, None)?)
     }
 
     /// Prints a response in the session's format and flushes it.

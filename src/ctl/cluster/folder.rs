@@ -1,0 +1,140 @@
+//! The files of one board: their names, their texts, and atomic writes.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use super::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
+use crate::backup::{PendingFile, parent, sync_dir};
+use crate::ctl::Exit;
+use crate::ctl::flags::CommandLine;
+use crate::error::Fault;
+
+pub const CA_CERT: &str = "ca.crt";
+pub const CA_KEY: &str = "ca.key";
+pub const MEMBER_CERT: &str = "member.crt";
+pub const MEMBER_KEY: &str = "member.key";
+pub const CLIENT_CERT: &str = "client.crt";
+pub const CLIENT_KEY: &str = "client.key";
+pub const ROSTER: &str = "boards.txt";
+
+/// The installed copy of a board's folder. The service's dynamic user can read all of it but the keys.
+pub const INSTALLED: &str = "/etc/bramble-cluster";
+/// Settings for the one start that founds the cluster. A reboot removes the file.
+pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
+
+/// Largest file that is read, in bytes.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+const NOTICE: &str = "# Written by `bramble cluster`, which overwrites changes.";
+
+/// The systemd drop-in. The key is a credential, which systemd copies at startup. The certificates are not, so that the
+/// server can reload them.
+pub fn drop_in() -> String {
+    format!(
+        "{NOTICE}\n[Service]\nLoadCredential=cluster.key:{INSTALLED}/{MEMBER_KEY}\nEnvironmentFile={INSTALLED}/bramble.env\n\
+         EnvironmentFile=-{FOUNDING_SETTINGS}\n"
+    )
+}
+
+/// The service's settings. They never found a cluster: a board that has lost its store must not serve an empty one.
+fn settings(roster: &Roster, board: &Board) -> String {
+    let (name, client_url, peer_url) = (&board.name, board.url(CLIENT_PORT), board.url(PEER_PORT));
+    let members = roster.join(",", &|board| format!("{}={}", board.name, board.url(PEER_PORT)));
+    let tls = |prefix: &str| {
+        format!(
+            "{prefix}_CERT_FILE={INSTALLED}/{MEMBER_CERT}\n{prefix}_KEY_FILE=/run/credentials/bramble.service/cluster.key\n\
+             {prefix}_TRUSTED_CA_FILE={INSTALLED}/{CA_CERT}\n{prefix}_CLIENT_CERT_AUTH=true\n"
+        )
+    };
+    format!(
+        "{NOTICE} Other settings go in /etc/default/bramble.\nETCD_NAME={name}\n\
+         ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:{CLIENT_PORT}\nETCD_ADVERTISE_CLIENT_URLS={client_url}\n\
+         ETCD_LISTEN_PEER_URLS=https://0.0.0.0:{PEER_PORT}\nETCD_INITIAL_ADVERTISE_PEER_URLS={peer_url}\n\
+         ETCD_INITIAL_CLUSTER={members}\nETCD_INITIAL_CLUSTER_STATE=existing\n{}{}",
+        tls("ETCD"),
+        tls("ETCD_PEER")
+    )
+}
+
+/// Writes the files of a board's folder that follow from the roster.
+pub fn write_configuration(dir: &Path, roster: &Roster, board: &Board) -> Result<(), Exit> {
+    let endpoints = roster.join(",", &|board| board.url(CLIENT_PORT));
+    let quoted = roster.join(", ", &|board| format!("\"{}\"", board.url(CLIENT_PORT)));
+    let [ca, cert, key] = [CA_CERT, CLIENT_CERT, CLIENT_KEY].map(|name| format!("{INSTALLED}/{name}"));
+    let client = format!(
+        "{NOTICE}\nexport ETCDCTL_ENDPOINTS='{endpoints}'\nexport ETCDCTL_CACERT={ca}\nexport ETCDCTL_CERT={cert}\n\
+         export ETCDCTL_KEY={key}\n"
+    );
+    let k3s = format!(
+        "{NOTICE}\ndatastore-endpoint: \"{endpoints}\"\ndatastore-cafile: {ca}\ndatastore-certfile: {cert}\n\
+         datastore-keyfile: {key}\n"
+    );
+    let kubeadm = format!(
+        "{NOTICE}\napiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\netcd:\n  external:\n    \
+         endpoints: [{quoted}]\n    caFile: {ca}\n    certFile: {cert}\n    keyFile: {key}\n"
+    );
+    write(&dir.join("bramble.env"), &settings(roster, board))?;
+    write(&dir.join("cluster.conf"), &drop_in())?;
+    write(&dir.join("client.env"), &client)?;
+    write(&dir.join("k3s.yaml"), &k3s)?;
+    write(&dir.join("kubeadm.yaml"), &kubeadm)?;
+    write(&dir.join(ROSTER), &roster.to_text(Some(board)))
+}
+
+/// On a board with an installed folder, makes its client certificate the default. It has no effect if a flag or a
+/// variable says where or how to connect.
+pub fn use_installed_certificates(line: &mut CommandLine) {
+    let connection_flags = ["endpoints", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
+    if !connection_flags.iter().any(|name| line.is_given(name)) && Path::new(INSTALLED).join(ROSTER).exists() {
+        for (flag, file) in [("cacert", CA_CERT), ("cert", CLIENT_CERT), ("key", CLIENT_KEY)] {
+            line.set_text(flag, format!("{INSTALLED}/{file}"));
+        }
+    }
+}
+
+/// The text of a small file.
+pub fn read(path: &Path) -> Result<String, Exit> {
+    read_if_exists(path)?.ok_or_else(|| Exit::error(format!("{} does not exist", path.display())))
+}
+
+/// The text of a small file, or `None` if it does not exist.
+pub fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Fault::io("read", path, &error).into()),
+    }
+}
+
+/// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode 0600, and any other
+/// 0644, whatever the umask.
+pub fn write(path: &Path, text: &str) -> Result<(), Exit> {
+    if read_if_exists(path)?.as_deref() == Some(text) {
+        return Ok(());
+    }
+    let mode = if path.extension().is_some_and(|extension| extension == "key") { 0o600 } else { 0o644 };
+    let mut file = PendingFile::create(path)?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
+    written.map_err(|error| Fault::io("write", path, &error))?;
+    Ok(file.commit()?)
+}
+
+/// Creates a directory durably if it is missing, and gives it `mode`.
+pub fn create_dir(path: &Path, mode: u32) -> Result<(), Exit> {
+    let created = DirBuilder::new().recursive(true).mode(mode).create(path);
+    let created = created.and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)));
+    created.map_err(|error| Fault::io("create", path, &error))?;
+    Ok(sync_dir(parent(path))?)
+}
+
+/// Locks a directory against a second `cluster` command, until the result is dropped.
+pub fn lock(dir: &Path) -> Result<File, Exit> {
+    let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
+    match file.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => Err(Exit::error("another `bramble cluster` command is running: wait for it")),
+        // Some network file systems cannot lock a directory.
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),
+    }
+}

@@ -1,0 +1,281 @@
+//! `cluster install`: makes this board match its folder.
+//!
+//! A running member of a cluster is never stopped. Any other server is stopped before its store is inspected, and started
+//! again if the installation is refused. The drop-in is written last: until then, a reboot starts the old configuration.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Instant;
+
+use super::certificates;
+use super::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY};
+use super::membership::{self, CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, Others, Quorum, RETRY_DELAY};
+use super::roster::{Board, PEER_PORT, Roster};
+use super::service::{SEE_LOG, Service, systemctl};
+use super::store::{Contents, Store};
+use crate::backup::parent;
+use crate::config::Tls;
+use crate::ctl::Exit;
+use crate::error::Fault;
+use crate::host::{OsRandom, Random as _};
+use crate::pb::etcdserverpb::{Member, ResponseHeader};
+
+const UNIT_DIR: &str = "/etc/systemd/system";
+const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/cluster.conf";
+
+/// A validated folder of this board.
+struct Installer<'a> {
+    dir: &'a Path,
+    roster: Roster,
+    board: Board,
+    /// The client certificate in `dir`.
+    tls: Tls,
+}
+
+/// Installs the folder `dir`, and returns when this board is a voting member.
+pub fn install(dir: &Path) -> Result<(), Exit> {
+    let (roster, Some(board)) = Roster::read(dir)? else {
+        return Err(Exit::error(format!("{} is not a board's folder: name the one for this board inside it", dir.display())));
+    };
+    certificates::check(dir)?;
+    check_is_this_board(&board)?;
+    if !rustix::process::geteuid().is_root() {
+        return Err(Exit::error("install changes the service: run it with sudo"));
+    }
+    let service = Service::query()?;
+    let _lock = folder::lock(Path::new(UNIT_DIR))?;
+    for name in ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"] {
+        if service.variable(name)?.is_some() {
+            return Err(Exit::error(format!("bramble.service sets {name}, which overrides the cluster's settings: remove it")));
+        }
+    }
+    let installer = Installer { dir, roster, board, tls: certificates::tls(dir, CLIENT_CERT, CLIENT_KEY) };
+    let identity = installer.start(&service)?;
+    remove_founding_settings()?;
+    installer.complete(&identity)
+}
+
+/// Fails unless one of the board's addresses belongs to this machine.
+fn check_is_this_board(board: &Board) -> Result<(), Exit> {
+    let addresses = board.addresses.join(" or ");
+    let mut why = format!("this machine does not have the address {addresses}. Install it on {}", board.name);
+    for host in &board.addresses {
+        match membership::resolve(&format!("{host}:{PEER_PORT}")) {
+            Ok(found) if found.iter().copied().any(is_local) => return Ok(()),
+            Ok(_) => {}
+            Err(error) => why = format!("{error}. Add it to DNS or /etc/hosts, or give the boards as NAME=ADDRESS"),
+        }
+    }
+    Err(Exit::error(format!("cannot install the folder of {}: {why}", board.name)))
+}
+
+fn is_local(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).is_ok()
+}
+
+fn remove_founding_settings() -> Result<(), Exit> {
+    match fs::remove_file(FOUNDING_SETTINGS) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(Fault::io("remove", Path::new(FOUNDING_SETTINGS), &error).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Installer<'_> {
+    /// Makes the service run with this folder's files. Returns the ids of its member.
+    fn start(&self, service: &Service) -> Result<ResponseHeader, Exit> {
+        let is_installed = self.is_installed()?;
+        // With the default peer URL, the server can have no members on other boards.
+        if service.is_running() && service.variable("ETCD_LISTEN_PEER_URLS")?.is_some() {
+            if !is_installed {
+                return Err(Exit::error(
+                    "bramble.service runs with another cluster's settings or another key, and stopping it could cost that \
+                     cluster its quorum. If it can spare this member, run `systemctl stop bramble` and install again",
+                ));
+            }
+            self.write_files()?;
+            println_lossy!("Updated {INSTALLED}. The running member reloads its certificates.");
+            let identity = membership::local_identity(&self.tls);
+            return identity.map_err(|why| Exit::error(format!("this board's member does not respond: {why}: {SEE_LOG}")));
+        }
+        let others = Others::find(&self.roster, &self.board, &self.tls);
+        if !is_installed {
+            check_others(&others, &self.board)?;
+        }
+        systemctl("stop bramble")?;
+        let how_to_discard = self.prepare_store(service, others, is_installed).inspect_err(|_| {
+            if !service.is_stopped() {
+                // The refusal is the error to report.
+                _ = systemctl("start --no-block bramble");
+            }
+        })?;
+        self.write_files()?;
+        systemctl("start --no-block bramble")?;
+        println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");
+        self.wait_until_running().map_err(|Exit { text, .. }| Exit::error(format!("{text}{how_to_discard}")))
+    }
+
+    /// Whether an earlier run has configured the service as this member of this cluster.
+    fn is_installed(&self) -> Result<bool, Exit> {
+        for name in [CA_CERT, MEMBER_KEY] {
+            if folder::read_if_exists(&Path::new(INSTALLED).join(name))? != Some(folder::read(&self.dir.join(name))?) {
+                return Ok(false);
+            }
+        }
+        let is_same =
+            |(_, installed): (_, Option<Board>)| installed.is_some_and(|old| old.addresses[0] == self.board.addresses[0]);
+        Ok(Path::new(DROP_IN).exists() && Roster::read(Path::new(INSTALLED)).is_ok_and(is_same))
+    }
+
+    /// Prepares the stopped service's store, and the cluster, for this member's start. Returns the text to append to the
+    /// error if that start fails.
+    fn prepare_store(&self, service: &Service, others: Others, is_installed: bool) -> Result<String, Exit> {
+        remove_founding_settings()?;
+        let store = Store::inspect(service)?;
+        if should_keep(&store.contents, &others, &self.board, is_installed).map_err(|problem| store.refusal(&problem))? {
+            println_lossy!("Keeping this board's store.");
+            return Ok(format!(". {}", store.how_to_discard()));
+        }
+        check_others(&others, &self.board)?;
+        store.check_is_movable()?;
+        let founds = matches!(others, Others::Idle);
+        if let Others::Running(mut quorum) = others {
+            quorum.admit(&self.roster, &self.board)?;
+        }
+        store.move_aside()?;
+        if founds {
+            println_lossy!("Founding a new, empty cluster.");
+            // The random token gives new ids, which no member of an earlier cluster accepts.
+            let (name, url, token) = (&self.board.name, self.board.url(PEER_PORT), OsRandom::new().next_u64());
+            let settings = format!(
+                "ETCD_INITIAL_CLUSTER={name}={url}\nETCD_INITIAL_CLUSTER_STATE=new\nETCD_INITIAL_CLUSTER_TOKEN={token:x}\n"
+            );
+            folder::write(Path::new(FOUNDING_SETTINGS), &settings)?;
+        }
+        Ok(String::new())
+    }
+
+    /// Installs the files and enables the service. The configuration is generated again from the validated roster.
+    fn write_files(&self) -> Result<(), Exit> {
+        let (target, drop_in) = (Path::new(INSTALLED), Path::new(DROP_IN));
+        folder::create_dir(target, 0o755)?;
+        for name in [CA_CERT, CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY] {
+            folder::write(&target.join(name), &folder::read(&self.dir.join(name))?)?;
+        }
+        folder::write_configuration(target, &self.roster, &self.board)?;
+        folder::create_dir(parent(drop_in), 0o755)?;
+        folder::write(drop_in, &folder::drop_in())?;
+        systemctl("daemon-reload")?;
+        systemctl("enable bramble").map(drop)
+    }
+
+    fn wait_until_running(&self) -> Result<ResponseHeader, Exit> {
+        let start = Instant::now();
+        loop {
+            sleep(RETRY_DELAY);
+            let service = Service::query()?;
+            let why = if service.is_running() {
+                match membership::local_identity(&self.tls) {
+                    Ok(identity) => return Ok(identity),
+                    Err(why) => why,
+                }
+            } else if service.is_restarting() {
+                "it has exited".into()
+            } else {
+                "it has not started".into()
+            };
+            // A start can wait for the network or a mount, during which the service counts as stopped.
+            let is_starting = !service.is_running() && !service.is_stopped();
+            if service.is_restarting() || start.elapsed() > if is_starting { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT } {
+                return Err(Exit::error(format!("bramble.service does not serve: {why}. For the cause, {SEE_LOG}")));
+            }
+        }
+    }
+
+    /// Makes the running member a voter, and prints the next step.
+    fn complete(&self, identity: &ResponseHeader) -> Result<(), Exit> {
+        let mut quorum = self.wait_for_quorum()?;
+        if quorum.cluster_id != identity.cluster_id {
+            return Err(Exit::error(format!(
+                "this board runs cluster {:x}, but the other boards run {:x}: run `systemctl stop bramble` and install again",
+                identity.cluster_id, quorum.cluster_id
+            )));
+        }
+        quorum.complete(&self.board, identity.member_id)?;
+        let (name, voters) = (&self.board.name, quorum.members.iter().filter(|member| !member.is_learner).count());
+        println_lossy!("{name} is a voting member. Voters: {voters}, of which {} may fail.", (voters - 1) / 2);
+        let is_voter = |board: &Board| {
+            quorum.members.iter().any(|member| !member.is_learner && member.peer_ur_ls.contains(&board.url(PEER_PORT)))
+        };
+        match self.roster.boards.iter().find(|board| !is_voter(board)) {
+            Some(Board { name, .. }) => println_lossy!("Next, on {name}: sudo bramble cluster install {name}"),
+            None => println_lossy!("Next: sudo bramble status"),
+        }
+        println_lossy!("Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env.");
+        Ok(())
+    }
+
+    /// Prefers another board's view of the cluster: a learner has none, and this member may be in the wrong cluster.
+    fn wait_for_quorum(&self) -> Result<Quorum, Exit> {
+        let start = Instant::now();
+        loop {
+            if let Others::Running(quorum) = Others::find(&self.roster, &self.board, &self.tls) {
+                return Ok(*quorum);
+            }
+            match Quorum::at(membership::local_client(&self.tls)) {
+                Ok(quorum) => return Ok(quorum),
+                Err(why) if start.elapsed() > CHANGE_TIMEOUT => {
+                    return Err(Exit::error(format!(
+                        "the folder is installed and the member runs, but it finds no quorum: {why}. Start the other boards, \
+                         or install their folders too"
+                    )));
+                }
+                Err(_) => sleep(RETRY_DELAY),
+            }
+        }
+    }
+}
+
+/// Fails unless the other boards let `board` join their cluster or found one.
+fn check_others(others: &Others, board: &Board) -> Result<(), Exit> {
+    Err(Exit::error(match others {
+        Others::Running(_) => return Ok(()),
+        Others::Idle if board.is_founder => return Ok(()),
+        Others::Idle => "no other board runs the cluster: install or start the first board first".into(),
+        // They may hold a cluster's data. A second cluster with the same certificates would mislead its clients.
+        Others::Unknown(why) if board.is_founder => {
+            format!("cannot tell whether the cluster already exists: {why}. Switch on all boards first")
+        }
+        Others::Unknown(why) => format!("cannot join without a quorum of the other boards: {why}"),
+    }))
+}
+
+/// Chooses whether `board` starts on its store. If not, the store is missing or unused. The error says why the store can be
+/// neither kept nor replaced, and follows "the store".
+fn should_keep(store: &Contents, others: &Others, board: &Board, is_installed: bool) -> Result<bool, String> {
+    let (cluster_id, member_id, is_alone, usage) = match store {
+        Contents::Missing => return Ok(false),
+        // The server completes a first start that was interrupted, and refuses a corrupt store.
+        Contents::Unreadable(_) if is_installed => return Ok(true),
+        Contents::Unreadable(why) => return Err(format!("cannot be read: {why}")),
+        Contents::Intact { cluster_id, member_id, is_alone, usage } => (*cluster_id, *member_id, *is_alone, *usage),
+    };
+    let is_own = match others {
+        // The ids are not enough: the package's store has the same ones on every board, and a founder may have kept them.
+        Others::Running(quorum) => {
+            let is_listed = |member: &Member| member.id == member_id && member.peer_ur_ls.contains(&board.url(PEER_PORT));
+            !is_alone && quorum.cluster_id == cluster_id && quorum.members.iter().any(is_listed)
+        }
+        // The quorum may depend on an installed member.
+        Others::Idle | Others::Unknown(_) => is_installed || board.is_founder && is_alone && usage.is_some(),
+    };
+    match usage {
+        Some(usage) if !is_own => Err(format!("{usage}, and belongs to no current member of this cluster")),
+        _ => Ok(is_own),
+    }
+}

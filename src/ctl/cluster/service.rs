@@ -1,0 +1,96 @@
+//! Queries and controls `bramble.service` through `systemctl`.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::folder;
+use crate::ctl::Exit;
+
+/// The hint that ends a message about the service.
+pub const SEE_LOG: &str = "see `journalctl -u bramble`";
+
+/// The properties of the service at one moment, as `NAME=VALUE` lines.
+pub struct Service(String);
+
+/// Runs `systemctl` with the space-separated `args`, and returns its output.
+pub fn systemctl(args: &str) -> Result<String, Exit> {
+    let output = Command::new("systemctl").args(args.split(' ')).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| Exit::error(format!("cannot run systemctl: {error}. This command needs systemd")))?;
+    if !output.status.success() {
+        return Err(Exit::error(format!("`systemctl {args}` failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+impl Service {
+    /// Reads the service's current state and settings.
+    pub fn query() -> Result<Service, Exit> {
+        let service = Service(systemctl("show bramble --property=LoadState,SubState,Environment,EnvironmentFiles")?);
+        match service.property("LoadState") {
+            "loaded" => Ok(service),
+            state => Err(Exit::error(format!("bramble.service is {state}: install Bramble's package, or unmask the unit"))),
+        }
+    }
+
+    /// Whether the server has reported that it is ready.
+    pub fn is_running(&self) -> bool {
+        self.property("SubState") == "running"
+    }
+
+    /// Whether the server has exited, and systemd is going to start it again.
+    pub fn is_restarting(&self) -> bool {
+        self.property("SubState").contains("auto-restart")
+    }
+
+    /// Whether the service is stopped and stays so.
+    pub fn is_stopped(&self) -> bool {
+        matches!(self.property("SubState"), "dead" | "failed")
+    }
+
+    /// The non-empty value of a variable in the service's environment. As in systemd, later assignments override earlier
+    /// ones, and files override `Environment=`.
+    pub fn variable(&self, name: &str) -> Result<Option<String>, Exit> {
+        let mut is_quoted = false;
+        let words = self.property("Environment").split(|c| {
+            is_quoted ^= c == '"';
+            c == ' ' && !is_quoted
+        });
+        let mut assignments = words.map(|word| word.trim_matches('"')).collect::<Vec<_>>().join("\n");
+        for file in values(&self.0, "EnvironmentFiles") {
+            let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
+            assignments.push('\n');
+            assignments += &folder::read_if_exists(Path::new(path))?.unwrap_or_default();
+        }
+        let value = values(&assignments, name).pop().unwrap_or_default().trim_matches(['"', '\'']);
+        Ok((!value.is_empty()).then(|| value.to_owned()))
+    }
+
+    fn property(&self, name: &str) -> &str {
+        values(&self.0, name).pop().unwrap_or_default()
+    }
+}
+
+/// The values of all lines of the form `name=value`.
+fn values<'t>(text: &'t str, name: &str) -> Vec<&'t str> {
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    pairs.filter(|(key, _)| key.trim() == name).map(|(_, value)| value.trim()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_override_the_unit() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("a (b)");
+        std::fs::write(&file, "#B=comment\n C = '/c d'\nD=\n").unwrap();
+        let service = Service(format!(
+            "Environment=A=1 \"B=/x y\" C=3 D=4 A=2\nEnvironmentFiles={0} (ignore_errors=no)\n\
+             EnvironmentFiles={0}.missing (ignore_errors=yes)\n",
+            file.display()
+        ));
+        let found = ["A", "B", "C", "D", "E"].map(|name| service.variable(name).unwrap());
+        assert_eq!(found.each_ref().map(Option::as_deref), [Some("2"), Some("/x y"), Some("/c d"), None, None]);
+    }
+}
