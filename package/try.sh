@@ -126,7 +126,49 @@ inside dpkg -i /bramble.deb >/dev/null
 serves || fail "installed again, it should have its data"
 echo "ok: removed and installed again, it has its data"
 
+# The steps of docs/clustering.md for one board. As on Debian, the board's name resolves to a loopback address.
+install_folder() {
+    inside sh -c 'umask 077; timeout 120 bramble cluster install /root/bramble-cluster/pi1' || fail "$1"
+}
+serves_with_tls() {
+    inside sh -c '. /etc/bramble-cluster/client.env; etcdctl get greeting' | grep -q hello
+}
+certificate_expiries() {
+    inside bash -c 'exec 3<>/dev/tcp/127.0.0.1/2381; printf "GET /metrics HTTP/1.0\r\n\r\n" >&3; cat <&3' |
+        grep '^bramble_certificate_expiry'
+}
+inside sh -ec 'echo "127.0.1.1 pi1" >>/etc/hosts; cd /root; bramble cluster init pi1 --days 400 >/dev/null
+    echo ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:2381 >/etc/default/bramble'
+install_folder "the folder should install on a store with data"
+serves_with_tls || fail "with TLS, it should have its data"
+inside bramble status >/dev/null || fail "status should need no flags"
+inside bramble member list | grep -q ', pi1, https://pi1:2380,' || fail "its peer URL should have changed"
+! inside etcdctl --command-timeout=1s get greeting 2>/dev/null || fail "it should serve no client without a certificate"
+echo "ok: a member with data has mutual TLS"
+
+pid=$(property MainPID)
+before=$(certificate_expiries)
+inside sh -c 'cd /root; bramble cluster renew >/dev/null'
+install_folder "renewed certificates should install"
+[ "$(certificate_expiries)" != "$before" ] || fail "it should use the renewed certificate"
+[ "$(property MainPID)" = "$pid" ] || fail "a renewal should restart nothing"
+inside sh -c "kill -9 $pid"
+until_true "renewed without a restart; killed, it serves with TLS again" serves_with_tls
+
+inside sh -c 'systemctl stop bramble; rm -r /var/lib/bramble/member'
+! inside timeout 20 systemctl start bramble 2>/dev/null || fail "without its store, it should not start an empty one"
+echo "ok: without its store, it founds no cluster"
+
+inside sh -ec 'dpkg -P bramble; dpkg -i /bramble.deb' >/dev/null
+install_folder "the folder should install on the package's unused store"
+inside test -d /var/lib/private/bramble.unused-1 || fail "the unused store should have been moved aside"
+inside bramble put greeting hello >/dev/null || fail "as a new cluster, it should serve"
+inside systemctl restart bramble
+serves_with_tls || fail "restarted, the new cluster should have its data"
+echo "ok: the package's unused store makes way for a new cluster"
+
 inside dpkg -P bramble >/dev/null
+! inside test -e /etc/bramble-cluster || fail "purged, it should leave no keys"
 ! inside test -e /var/lib/private/bramble || fail "purged, it should leave nothing"
 ! inside test -e /etc/default/bramble || fail "purged, it should leave no settings"
 ! inside test -e /usr/bin/bramble || fail "purged, it should leave no program"
