@@ -15,6 +15,7 @@ mod hashes;
 mod load;
 mod membership;
 mod scenarios;
+mod setup;
 mod upgrade;
 
 use bramble::pb::etcdserverpb::{MemberListRequest, RangeRequest};

@@ -1,0 +1,99 @@
+//! `cluster install` on boards in namespaces: its refusals, and interruptions.
+
+use super::boards::Boards;
+use crate::support::wait::{DEADLINE, until};
+
+/// Waits until a board's service answers a request without TLS.
+fn wait_for_plain_service(boards: &Boards, number: u8) {
+    until("the old service", || (boards.on(number, "bramble --endpoints=127.0.0.1:2379 get a").code == Some(0)).then_some(()));
+}
+
+#[test]
+fn system_install_replaces_no_used_store() {
+    let Some(boards) = Boards::boot(2) else { return };
+    boards.sh("bramble cluster init pi1 pi2; scp -r bramble-cluster/pi1 pi2:").success();
+    boards.on(2, "bramble cluster install pi1").failure(1, "Install it on pi1");
+    boards.install(2).failure(1, "install or start the first board first");
+    wait_for_plain_service(&boards, 2);
+    boards.install(1).success();
+
+    for (history, cause) in [
+        ("bramble put a b", "holds keys"),
+        ("bramble put a b; bramble del a; bramble compaction 3; systemctl stop bramble", "has had writes"),
+        ("bramble put a b; kill -9 $(cat /run/service/pid)", "holds keys"),
+        ("bramble lease grant 1000", "holds leases"),
+        ("bramble role add r; bramble role delete r", "has had users or roles"),
+        ("bramble member add x --learner --peer-urls=http://127.0.0.1:1", "has had other members"),
+        ("systemctl stop bramble; yes | head -c 65536 >/var/lib/bramble/member/snap/db", "cannot be read"),
+    ] {
+        boards.on(2, history).success();
+        boards.install(2).failure(1, cause);
+        boards.on(2, "test ! -e /etc/bramble-cluster; test $(ls /var/lib) = bramble").success();
+        if !history.contains("systemctl stop") {
+            wait_for_plain_service(&boards, 2);
+        }
+        boards.on(2, "systemctl stop bramble; rm -r /var/lib/bramble/member; systemctl start bramble").success();
+    }
+    assert_eq!(boards.voters(1), ["pi1"]);
+
+    boards.on(2, "systemctl stop bramble").success();
+    let mut outside_systemd = boards.start("ssh pi2 'bramble --data-dir=/var/lib/bramble 2>&1'");
+    assert!(outside_systemd.wait_for(DEADLINE, |log| log.contains("ready to serve")));
+    boards.install(2).failure(1, "in use by a running member");
+}
+
+#[test]
+fn system_interrupted_install_continues() {
+    let Some(boards) = Boards::boot(2) else { return };
+    boards.on(1, "bramble put a b").success();
+    boards.sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2").success();
+    for number in [1, 2] {
+        // The calls of systemctl surround every change. The sixth is the first after the start.
+        for call in 1..=6 {
+            boards.on(number, &format!("echo {call} >/run/interrupt")).success();
+            assert_ne!(boards.install(number).code, Some(0), "call {call}");
+        }
+        boards.install(number).success();
+    }
+    assert_eq!(boards.voters(2), ["pi1", "pi2"]);
+    assert_eq!(boards.on(2, "bramble get a").success(), "a\nb\n");
+
+    // Both members are down, so neither install finds a quorum before it starts its member.
+    boards.sh("ssh pi1 systemctl stop bramble; ssh pi2 systemctl stop bramble").success();
+    boards.sh("ssh pi1 bramble cluster install pi1 & ssh pi2 bramble cluster install pi2; wait $!").success();
+    // A variable or a flag that says how to connect turns the installed certificate off.
+    boards.on(1, "bramble -w json status").success();
+    assert_ne!(boards.on(1, "ETCDCTL_ENDPOINTS=127.0.0.1:2379 bramble --command-timeout=1s get a").code, Some(0));
+}
+
+#[test]
+fn system_install_costs_no_quorum() {
+    let Some(mut boards) = Boards::boot(4) else { return };
+    // pi1 keeps the ids of the package's store, which a new card's store has too.
+    boards.on(1, "bramble put a b").success();
+    boards.sh("bramble cluster init pi1 pi2 pi3").success();
+    (1..=3).for_each(|number| drop(boards.install(number).success()));
+
+    boards.sh("bramble cluster init pi1 --out other; scp -r other/pi1 pi1:").success();
+    boards.on(1, "bramble cluster install pi1").failure(1, "could cost that cluster its quorum");
+    boards.sh("bramble cluster replace pi3 pi4").success();
+    boards.install(4).failure(1, "pi3 is still running");
+
+    // The first board's old folder founds no second cluster on a new card.
+    boards.destroy(1);
+    boards.boot_new_card(1);
+    until("an election", || (boards.on(2, "bramble get a").code == Some(0)).then_some(()));
+    boards.install(1).failure(1, "bramble cluster replace pi1");
+    boards.on(3, "systemctl stop bramble").success();
+    boards.install(1).failure(1, "cannot tell whether the cluster already exists");
+    boards.install(4).failure(1, "cannot join without a quorum");
+    boards.on(3, "systemctl start bramble").success();
+    until("the quorum", || (boards.on(2, "bramble get a").code == Some(0)).then_some(()));
+
+    boards.sh("bramble cluster replace pi1").success();
+    boards.install(1).success();
+    boards.destroy(3);
+    boards.install(4).success();
+    assert_eq!(boards.voters(4), ["pi1", "pi2", "pi4"]);
+    assert_eq!(boards.on(4, "bramble get a").success(), "a\nb\n");
+}

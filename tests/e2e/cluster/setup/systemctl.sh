@@ -1,0 +1,78 @@
+#!/bin/sh
+# Stands in for systemd on a test board: runs bramble.service with the credentials and environment files of its drop-ins, and
+# starts it again when it exits. package/try.sh covers the real one.
+set -eu
+
+state=/run/service
+mkdir -p $state
+
+# directive NAME: its values in the drop-ins, as of the last daemon-reload.
+directive() {
+    sed -n "s/^$1=-\{0,1\}//p" $state/unit
+}
+
+run_server() {
+    mkdir -p /run/credentials/bramble.service /var/lib/bramble
+    for credential in $(directive LoadCredential); do
+        cp "${credential#*:}" "/run/credentials/bramble.service/${credential%%:*}"
+    done
+    set -a
+    export ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board
+    for file in $(directive EnvironmentFile); do
+        # shellcheck source=/dev/null
+        [ ! -e "$file" ] || . "$file"
+    done
+    exec bramble
+}
+
+sub_state() {
+    if [ ! -e $state/group ]; then
+        echo dead
+    elif [ -e $state/exited ]; then
+        echo auto-restart
+    elif grep -qs 'ready to serve client requests' $state/log; then
+        echo running
+    else
+        echo start
+    fi
+}
+
+# A test counts down in this file to the call at which the caller is killed.
+if [ -e /run/interrupt ] && [ "$1" != supervise ]; then
+    calls=$(($(cat /run/interrupt) - 1))
+    echo $calls >/run/interrupt
+    [ $calls -gt 0 ] || { rm /run/interrupt && kill -9 $PPID && exit 1; }
+fi
+
+case $1 in
+show)
+    printf 'Environment=ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board\nLoadState=loaded\nSubState=%s\n' "$(sub_state)"
+    directive EnvironmentFile | sed 's/.*/EnvironmentFiles=& (ignore_errors=yes)/'
+    ;;
+daemon-reload) cat /etc/systemd/system/bramble.service.d/*.conf >$state/unit 2>/dev/null || true ;;
+enable) ;;
+supervise)
+    echo $$ >$state/group
+    while :; do
+        : >$state/log
+        rm -f $state/exited
+        run_server >>$state/log 2>&1 &
+        echo $! >$state/pid
+        wait $! || touch $state/exited
+        sleep 2
+    done
+    ;;
+start)
+    [ -e $state/group ] || setsid "$0" supervise </dev/null >/dev/null 2>&1 &
+    until [ -s $state/group ] && [ -s $state/pid ]; do sleep 0.02; done
+    until [ "$2" = --no-block ] || [ "$(sub_state)" = running ]; do sleep 0.02; done
+    ;;
+stop)
+    if [ -e $state/group ]; then
+        kill -TERM "-$(cat $state/group)"
+        while kill -0 "$(cat $state/pid)" 2>/dev/null; do sleep 0.02; done
+        rm -f $state/group $state/pid $state/exited $state/log
+    fi
+    ;;
+*) echo "systemctl: unknown command $1" >&2 && exit 1 ;;
+esac
