@@ -92,10 +92,15 @@ pub enum Type {
     Message(usize),
 }
 
-/// Returns the fields of a kind. An unknown kind has only `metadata`.
-pub fn kind(api_version: &str, kind: &str) -> &'static [Field] {
+/// Returns the fields of a kind. `None` if the table lacks it.
+pub fn kind(api_version: &str, kind: &str) -> Option<&'static [Field]> {
     let name = format!("{api_version} {kind} ");
-    message(TABLE.kinds.split('\n').find_map(|line| line.strip_prefix(&name)?.parse().ok()).unwrap_or(0))
+    TABLE.kinds.split('\n').find_map(|line| line.strip_prefix(&name)?.parse().ok()).map(message)
+}
+
+/// Returns the fields that all stored kinds share: only `metadata`.
+pub fn any_kind() -> &'static [Field] {
+    message(0)
 }
 
 /// Returns the fields of the message that a [`Type`] refers to.
@@ -156,7 +161,7 @@ mod tests {
     fn every_reference_in_the_table_resolves() {
         for line in TABLE.kinds.lines() {
             let words: Vec<&str> = line.split(' ').collect();
-            assert!(kind(words[0], words[1]).len() > 1, "{line}");
+            assert!(kind(words[0], words[1]).is_some_and(|fields| fields[0].name == "metadata"), "{line}");
         }
         for field in TABLE.messages.iter().flatten() {
             match field.item {

@@ -1,12 +1,14 @@
 //! Decodes a value that kube-apiserver stored into the JSON that the API server returns for it.
 //!
 //! ```text
-//! protobuf.rs   built-in kinds, by the table in schema.rs
-//! cbor.rs       custom resources, if the API server stores them as CBOR
-//! wire.rs       protobuf's wire format
+//! protobuf.rs     built-in kinds, by the table in schema.rs
+//! cbor.rs         custom resources, if the API server stores them as CBOR
+//! definition.rs   CustomResourceDefinitions, whose stored version is no longer served
+//! wire.rs         protobuf's wire format
 //! ```
 
 mod cbor;
+mod definition;
 mod protobuf;
 #[cfg(test)]
 mod tests;
@@ -73,12 +75,22 @@ pub fn decode(value: &[u8]) -> Result<Value> {
         return Err(Undecodable::Encrypted(provider));
     }
     let mut decoder = Decoder { memory_left: MAX_MEMORY_BYTES };
-    let object = match value.strip_prefix(PROTOBUF) {
+    let mut object = match value.strip_prefix(PROTOBUF) {
         Some(envelope) => decoder.protobuf(envelope)?,
         None if value.starts_with(CBOR) || value.trim_ascii_start().starts_with(b"{") => decoder.document(value, 0)?,
         None => Value::Null,
     };
+    decoder.upgrade_definition(&mut object)?;
+    default_claim_phase(&mut object);
     if object.is_object() { Ok(object) } else { Err(Undecodable::NotAnObject) }
+}
+
+/// Adds the phase of a new PersistentVolumeClaim. The API server stores the other defaults, but adds this one as it reads.
+fn default_claim_phase(object: &mut Value) {
+    let is_claim = object["apiVersion"] == "v1" && object["kind"] == "PersistentVolumeClaim";
+    if is_claim && let Some(Value::Object(status)) = object.get_mut("status").filter(|status| status["phase"].is_null()) {
+        status.insert("phase".to_owned(), "Pending".into());
+    }
 }
 
 /// Returns the provider, its version and the key name of an encrypted value, such as `aescbc:v1:key1`.

@@ -54,7 +54,11 @@ impl Decoder {
         let [type_meta @ Some(_), object @ Some(_), _] = parts(Some(Wire::Bytes(envelope)))? else { return Err(invalid()) };
         let [api_version, kind, _] = parts(type_meta)?;
         let (api_version, kind) = (text(bytes(api_version)?), text(bytes(kind)?));
-        let mut object = self.object(schema::kind(&api_version, &kind), bytes(object)?, 0)?;
+        let message = bytes(object)?;
+        let mut object = match schema::kind(&api_version, &kind) {
+            Some(fields) => self.object(fields, message, 0)?,
+            None => self.object(schema::any_kind(), message, 0).or_else(|_| self.object(&[], message, 0))?,
+        };
         object.insert("apiVersion".to_owned(), api_version.into());
         object.insert("kind".to_owned(), kind.into());
         Ok(Value::Object(object))

@@ -20,11 +20,17 @@ pub fn is_typed(text: &str) -> bool {
     match text.as_bytes().first() {
         None => true,
         _ if text.len() <= 5 && KEYWORDS.split(' ').any(|keyword| keyword == text) => true,
+        // Go ignores all underscores, except that after a leading dot each must stand between digits.
+        Some(b'.') if !underscores_separate_digits(text.as_bytes()) => false,
         Some(b'.' | b'+' | b'-' | b'0'..=b'9') => {
             is_number(&text.replace('_', "")) || is_sexagesimal(text) || timestamp(text.as_bytes()).is_some()
         }
         Some(_) => false,
     }
+}
+
+fn underscores_separate_digits(text: &[u8]) -> bool {
+    !text.ends_with(b"_") && text.windows(3).all(|three| matches!(three, [b'0'..=b'9', b'_', b'0'..=b'9']) || three[1] != b'_')
 }
 
 fn without_sign(text: &str) -> &str {
