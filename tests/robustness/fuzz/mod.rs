@@ -84,6 +84,11 @@ fn peer_connections() {
 }
 
 #[test]
+fn kubernetes_objects() {
+    replay_and_mutate("registry");
+}
+
+#[test]
 fn request_messages() {
     replay_and_mutate("requests");
 }

@@ -22,6 +22,7 @@ mod log;
 mod members;
 mod messages;
 mod pipe;
+mod registry;
 mod requests;
 mod snapshot;
 mod sqlite;
@@ -53,6 +54,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "http2", run: http2::run },
     Target { name: "log", run: log::run },
     Target { name: "members", run: members::run },
+    Target { name: "registry", run: registry::run },
     Target { name: "requests", run: requests::run },
     Target { name: "snapshot", run: snapshot::run },
     Target { name: "sqlite", run: sqlite::run },
