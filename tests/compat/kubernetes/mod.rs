@@ -9,6 +9,7 @@ mod checks;
 mod idle;
 mod members;
 mod new_pod;
+mod objects;
 mod restore;
 mod scenario;
 mod switch;

@@ -90,6 +90,16 @@ impl ControlPlane {
     /// Starts the components with the existing certificates and keys.
     pub fn start_components(&mut self, store: &Store<'_>) {
         self.start_apiserver(store, &[]);
+        self.start_controllers();
+    }
+
+    /// Kills all components but the apiserver.
+    pub fn stop_controllers(&mut self) {
+        self.components.retain(|component| !CONTROLLERS.contains(&component.name));
+    }
+
+    /// Starts the controller manager and the scheduler, and waits until they hold their leases.
+    pub fn start_controllers(&mut self) {
         for name in CONTROLLERS {
             self.run(self.files.controller(name));
         }
