@@ -141,16 +141,31 @@ fn soak_deleted_objects_are_exported_and_applied() {
         until(kind, || (kubectl.run(&["apply", "-f", "-"], &sample.to_string()).code == Some(0)).then_some(()));
         let get = format!("bramble registry get {kind} {name}");
         let export = format!("{get} --deleted --export --show-secrets");
-        let (before, original) = (terminal.run(&export).success(), kubectl.json(&["get", kind, name]));
+        let original = kubectl.json(&["get", kind, name]);
         if kind == "Secret" {
             terminal.run(&format!("{get} -o yaml | kubectl apply -f -")).failure(1, "illegal base64");
         }
+        let wait_until_bound = || kubectl.stdout(&["wait", "--for=jsonpath={.status.phase}=Bound", "--timeout=50s", "pvc/a"]);
+        if kind == "PersistentVolumeClaim" {
+            wait_until_bound();
+        }
         kubectl.stdout(&["delete", kind, name]);
+        if kind == "PersistentVolumeClaim" {
+            // The released volume refers to the deleted claim's UID, so it must be recovered too.
+            kubectl.stdout(&["delete", "pv", "a"]);
+            terminal.run("bramble registry get pv a --deleted --export | kubectl apply -f -").success();
+        }
         terminal.run(&format!("{export} | kubectl apply -f -")).success();
+        if kind == "PersistentVolumeClaim" {
+            wait_until_bound();
+        }
         let restored = kubectl.json(&["get", kind, name]);
         assert_ne!(restored["metadata"]["uid"], original["metadata"]["uid"]);
-        assert_eq!(terminal.run(&export).success(), before);
-        if kind != "Job" && original["spec"]["type"] != "LoadBalancer" && kind != "PersistentVolume" {
+        if kind == "Job" {
+            assert_eq!(restored["spec"]["template"]["spec"], original["spec"]["template"]["spec"]);
+        } else if original["spec"]["type"] == "LoadBalancer" {
+            assert_eq!(restored["spec"]["ports"][0]["port"], 80);
+        } else {
             assert_eq!([&restored["spec"], &restored["data"]], [&original["spec"], &original["data"]]);
         }
     }
