@@ -140,15 +140,15 @@ fn short(name: &str) -> String {
     words[named.saturating_sub(1)..].join("::")
 }
 
-/// `a::B<C>::d` is `a::B::d`; `<a::B as c::D>::e` is `a::B::e`, and so is `a::<impl a::B>::e`.
+/// `a::B<C>::d::<E>` is `a::B::d`; `<a::B as c::D>::e` is `a::B::e`, and so is `a::<impl a::B>::e`.
 fn without_generics(name: &str) -> String {
     let mut path = String::new();
     let mut rest = name;
     while let Some(start) = rest.find('<') {
         let end = closing(&rest[start..]).map_or(rest.len(), |length| start + length);
         let inside = rest[start..end].trim_start_matches('<').trim_end_matches('>');
-        path += &rest[..start];
-        if path.is_empty() || path.ends_with("::") {
+        path += rest[..start].trim_end_matches("::");
+        if path.is_empty() || inside.starts_with("impl ") {
             let subject = inside.trim_start_matches("impl ").split(" as ").next().unwrap_or_default();
             path = without_generics(subject);
         }
@@ -201,6 +201,7 @@ mod tests {
             ("<core::iter::Map<I,F> as core::iter::Iterator>::fold", "Map::fold"),
             ("core::ops::function::FnOnce::call_once{{vtable.shim}}", "FnOnce::call_once{{vtable.shim}}"),
             ("async_executor::Executor::run::{{closure}}", "Executor::run::{closure}"),
+            ("<bramble::mvcc::Index>::range::<[u8]>::{closure#0}", "mvcc::Index::range::{closure#0}"),
             ("_int_malloc", "_int_malloc"),
         ] {
             assert_eq!(short(long), expected);
