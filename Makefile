@@ -46,7 +46,7 @@ test-system: toolchain oracle static ## Run the tests that need root, qemu, valg
 	@sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
 
 # Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
-SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load upgrade clients migrate tls guards mutants
+SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load upgrade clients migrate setup tls guards mutants
 SEED ?= 1
 SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
 .PHONY: $(addprefix soak-,$(SUITES))
@@ -83,6 +83,8 @@ soak-clients: toolchain
 soak-migrate: toolchain oracle oracle-kube
 	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
 	$(SOAK) e2e::etcd_directory:: e2e::migrate::soak:: compat::kubernetes::switch::
+soak-setup: toolchain oracle
+	$(SOAK) e2e::cluster::setup::
 soak-tls: toolchain oracle
 	$(SOAK) e2e::serving::tls:: compat::certificates::
 soak-guards: toolchain oracle
@@ -177,7 +179,7 @@ toolchain-go:
 
 # Aliases for the first release's target names.
 
-SUITE_ALIASES := $(filter-out kube kube-load upgrade clients migrate tls,$(SUITES))
+SUITE_ALIASES := $(filter-out kube kube-load upgrade clients migrate setup tls,$(SUITES))
 BENCH_ALIASES := bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside figures counts profile
 .PHONY: $(SUITE_ALIASES) $(BENCH_ALIASES) test-kube kube-shaped fmt clippy doc board
 $(SUITE_ALIASES): %: soak-%
