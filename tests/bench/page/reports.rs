@@ -21,7 +21,7 @@ pub fn cluster() -> Option<String> {
 }
 
 pub fn slow_disk() -> Option<String> {
-    let title = "Linearizable read p99, while 50 clients write and each flush takes 100 ms, ms";
+    let title = "Linearizable read p99 in ms, while 50 clients write and each flush takes 100 ms";
     table("slow-disk", &[(title, &["| 100 ms", "linearizable GET, p99"])])
 }
 

@@ -109,7 +109,11 @@ pub fn wear(measured: &Measured) -> Option<String> {
     let text = with_provenance(&markdown(&header, 2, &rows), wear::NAME, &measured.wear)?;
     let minutes = measured.wear(&wear::DURABLE, wear::NOATIME, "minutes")?;
     let expiry = measured.wear.machine.get("dirty_expire_centisecs")?;
-    Some(text + &format!("The rounds ran at once, for {minutes} minutes, with `vm.dirty_expire_centisecs={expiry}`.\n"))
+    Some(
+        text + &format!(
+            "All servers ran at once and were measured for {minutes} minutes, with `vm.dirty_expire_centisecs={expiry}`.\n"
+        ),
+    )
 }
 
 pub fn growth() -> Option<String> {

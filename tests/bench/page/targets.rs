@@ -52,17 +52,20 @@ impl Target {
         })
     }
 
-    fn row(&self) -> Vec<String> {
-        let bound = match self.bound {
+    fn bound(&self) -> String {
+        match self.bound {
             Bound::AtLeast(min) => format!("≥ {min}"),
             Bound::AtMost(max) => format!("≤ {max}"),
-        };
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
         let figure = match self.figure {
             None => "not measured".to_owned(),
             Some(figure) if self.is_missed() => format!("**{}, missed**", show(figure)),
             Some(figure) => show(figure),
         };
-        vec![self.title.to_owned(), bound, figure]
+        vec![self.title.to_owned(), self.bound(), figure]
     }
 }
 
@@ -73,5 +76,6 @@ pub fn table(measured: &Measured) -> String {
 
 /// The targets that were measured and missed.
 pub fn missed(measured: &Measured) -> Missed {
-    all(measured).iter().filter(|target| target.is_missed()).map(|target| target.row().join(": ")).collect()
+    let describe = |target: &Target| Some(format!("{}: {}, target {}", target.title, show(target.figure?), target.bound()));
+    all(measured).iter().filter(|target| target.is_missed()).filter_map(describe).collect()
 }

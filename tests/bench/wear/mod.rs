@@ -13,6 +13,8 @@ mod idle;
 
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 use super::Missed;
 use super::flash::{PAGED, minutes, per_day, warm_up};
 use super::samples::{Generator, Sample, Samples, rounds};
@@ -74,13 +76,17 @@ pub const CASES: &[(&str, &[Setup])] = &[
 impl Setup {
     /// The name of the load in the samples.
     pub fn load(&self, mount: &str) -> String {
-        format!("{} {mount}", self.name)
+        // `LOADS` is separated by commas.
+        format!("{} {}", self.name, mount.replace(',', "+"))
     }
 }
 
 /// Runs the `wear` benchmark. The `page` command checks its targets.
 pub fn run() -> Missed {
     let (length, nodes) = (minutes(), env_number("NODES").unwrap_or(0));
+    // Each server has about 70 connections.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
     let mut samples = Samples::create(NAME);
     let mut instances = Vec::new();
     for (mount, setups) in CASES {
