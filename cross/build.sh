@@ -42,7 +42,7 @@ flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
 # To fit the size budget, Bramble's own code is inlined less than by default (225, and 325 with #[inline]). Most of it is cold.
 # Calls in loops keep the threshold of opt-level 3.
 llvm() { printf '"-Cllvm-args=-%s",' "$@"; }
-own="$(llvm inlinedefault-threshold=80 inlinehint-threshold=250 locally-hot-callsite-threshold=525 unroll-runtime=false)\"-Clinker=cross/relink.sh\""
+own="$(llvm inlinedefault-threshold=80 inlinehint-threshold=250 locally-hot-callsite-threshold=525 unroll-runtime=false)"
 export RELINK_TARGET="$target"
 export CARGO_PROFILE_DEV_PANIC=abort
 export RUSTC_BOOTSTRAP=1 # -Z build-std on a stable compiler
@@ -55,5 +55,5 @@ commit=$(git rev-parse HEAD 2>/dev/null | cut -c-7)
 PYTHONPATH=$tools RUSTFLAGS=$flags \
     "$tools/bin/cargo-zigbuild" zigbuild --locked --bin bramble --profile "$profile" --target "$target" \
     -Zprofile-rustflags --config "profile.release.package.bramble.rustflags=[$own]" \
-    --config profile.release.package.bramble.opt-level=2 \
+    --config profile.release.package.bramble.opt-level=2 --config "target.$target.linker='cross/relink.sh'" \
     -Zbuild-std=std,panic_abort -Zbuild-std-features=

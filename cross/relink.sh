@@ -3,9 +3,6 @@
 # This script therefore links once through Zig, which prints the LLD command, and runs that command again with them.
 set -euf
 
-# Cargo gives a package's flags to its build script too, which runs on the host.
-[ "$CARGO_CRATE_NAME" = bramble ] || exec cc "$@"
-
 # cargo-zigbuild names its wrapper of Zig in the variable for the target's C compiler.
 zig_cc=$(printenv "CC_$(echo "$RELINK_TARGET" | tr - _)")
 log=$(ZIG_VERBOSE_LINK=1 "$zig_cc" "$@" 2>&1) || {
@@ -14,7 +11,7 @@ log=$(ZIG_VERBOSE_LINK=1 "$zig_cc" "$@" 2>&1) || {
 }
 command=$(echo "$log" | grep '^ld\.lld .* -o ' | tail -n 1)
 [ -n "$command" ] || {
-    echo "cross/link.sh: Zig printed no LLD command" >&2
+    echo "cross/relink.sh: Zig printed no LLD command" >&2
     exit 1
 }
 # shellcheck disable=SC2086 # a list of words
