@@ -1,7 +1,7 @@
-//! The global allocator of static builds: a per-thread cache of small blocks in front of the [`Heap`].
+//! The global allocator of static builds: a per-thread cache of free blocks in front of the [`Heap`].
 //!
-//! A request allocates on its connection's thread and frees on the event loop's, or the reverse. The
-//! cache moves blocks to and from the heap in batches, so that most calls do not take the heap's lock.
+//! A request allocates on its connection's thread and frees on the event loop's, or the reverse. Each
+//! thread reuses the blocks that it frees, and moves the excess in batches, so that most calls do not take the heap's lock.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -14,21 +14,29 @@ static HEAP: Heap = Heap::new();
 const WORD: usize = size_of::<usize>();
 /// The alignment of dlmalloc's blocks, and the step between their sizes.
 const GRANULE: usize = 2 * WORD;
-/// The number of size classes. Blocks of up to about 1 KiB are cached.
-const CLASSES: usize = 1024 / GRANULE + 1;
-/// A bin returns half of its blocks to the heap when it holds more bytes than this.
-const BIN_BYTES: usize = 2560;
+/// Small classes, of up to 1 KiB, are one granule apart.
+const SMALL_CLASSES: usize = 1024 / GRANULE;
+/// The step between large classes. They hold most Kubernetes objects, for which dlmalloc searches a tree.
+const LARGE_STEP: usize = 128;
+/// The number of size classes. Blocks of up to 4 KiB are cached.
+const CLASSES: usize = SMALL_CLASSES + 3072 / LARGE_STEP;
+/// A small class returns half of its blocks to the heap when it holds more bytes than this.
+const SMALL_BIN_BYTES: usize = 2560;
+/// The large classes return all of their blocks when together they hold more bytes than this.
+const LARGE_BYTES: usize = 192 << 10;
 
 /// The size class of a layout, unless it is too large or too strictly aligned to be cached.
 #[inline]
 fn class_of(size: usize, align: usize) -> Option<usize> {
-    let class = (size + WORD - 1) / GRANULE;
+    let last = size + WORD - 1;
+    let class = if last < 1024 { last / GRANULE } else { SMALL_CLASSES + (last - 1024) / LARGE_STEP };
     (class < CLASSES && align <= GRANULE).then_some(class)
 }
 
-/// The size of a class's blocks. dlmalloc adds a one-word header, so rounding up to it wastes nothing.
+/// The size of a class's blocks, without dlmalloc's one-word header. A small class wastes no memory.
+#[inline]
 const fn block_size(class: usize) -> usize {
-    class * GRANULE + WORD
+    if class < SMALL_CLASSES { (class + 1) * GRANULE - WORD } else { 1024 + (class - SMALL_CLASSES + 1) * LARGE_STEP - WORD }
 }
 
 /// The free blocks of one size class. The first word of each points to the next.
@@ -56,11 +64,11 @@ impl Bin {
         Some(block)
     }
 
-    /// Fills the bin halfway, and returns one of its blocks. Returns null if memory has run out.
+    /// Adds at least one block, and returns one. Returns null if memory has run out.
     #[cold]
     fn refill(&self, size: usize) -> *mut u8 {
         // SAFETY: each block is new, and has this bin's size.
-        HEAP.allocate_batch(size, BIN_BYTES / 2 / size, |block| unsafe { self.push(block, size) });
+        HEAP.allocate_batch(size, (SMALL_BIN_BYTES / 2 / size).max(1), |block| unsafe { self.push(block, size) });
         self.pop(size).unwrap_or(ptr::null_mut())
     }
 
@@ -72,24 +80,62 @@ impl Bin {
     }
 }
 
-/// One thread's bins, by size class.
-struct Cache([Bin; CLASSES]);
+/// One thread's free blocks.
+struct Cache {
+    bins: [Bin; CLASSES],
+    /// The bytes in the bins of all large classes.
+    large_bytes: Cell<usize>,
+}
 
 impl Cache {
-    fn clear(&self) {
-        self.0.iter().enumerate().for_each(|(class, bin)| bin.drain(block_size(class), 0));
+    #[inline]
+    fn take(&self, class: usize) -> *mut u8 {
+        let (bin, size) = (&self.bins[class], block_size(class));
+        let Some(block) = bin.pop(size) else { return bin.refill(size) };
+        if class >= SMALL_CLASSES {
+            self.large_bytes.set(self.large_bytes.get() - size);
+        }
+        block
+    }
+
+    /// # Safety
+    /// `block` must be an unused block of [`HEAP`] with the size of `class`.
+    #[inline]
+    unsafe fn put(&self, class: usize, block: *mut u8) {
+        let (bin, size) = (&self.bins[class], block_size(class));
+        // SAFETY: the caller guarantees it.
+        unsafe { bin.push(block, size) };
+        if class >= SMALL_CLASSES {
+            self.large_bytes.set(self.large_bytes.get() + size);
+            if self.large_bytes.get() > LARGE_BYTES {
+                self.clear_from(SMALL_CLASSES);
+            }
+        } else if bin.bytes.get() > SMALL_BIN_BYTES {
+            bin.drain(size, SMALL_BIN_BYTES / 2);
+        }
+    }
+
+    /// Empties the bins of class `first` and above, which must include all large classes.
+    #[cold]
+    fn clear_from(&self, first: usize) {
+        (first..CLASSES)
+            .filter(|class| self.bins[*class].bytes.get() > 0)
+            .for_each(|class| self.bins[class].drain(block_size(class), 0));
+        self.large_bytes.set(0);
     }
 }
 
 impl Drop for Cache {
     fn drop(&mut self) {
-        self.clear();
+        self.clear_from(0);
     }
 }
 
 thread_local! {
     // The standard library guarantees that `thread_local!` does not use the global allocator.
-    static CACHE: Cache = const { Cache([const { Bin { head: Cell::new(ptr::null_mut()), bytes: Cell::new(0) } }; CLASSES]) };
+    static CACHE: Cache = const {
+        Cache { bins: [const { Bin { head: Cell::new(ptr::null_mut()), bytes: Cell::new(0) } }; CLASSES], large_bytes: Cell::new(0) }
+    };
 }
 
 /// The process's heap, reached through the calling thread's cache.
@@ -98,7 +144,7 @@ pub struct CachedHeap;
 impl CachedHeap {
     /// Returns all free pages to the kernel, except those with a block in another thread's cache.
     pub fn trim(&self) {
-        _ = CACHE.try_with(Cache::clear);
+        _ = CACHE.try_with(|cache| cache.clear_from(0));
         HEAP.trim();
     }
 }
@@ -112,10 +158,9 @@ unsafe impl GlobalAlloc for CachedHeap {
             // SAFETY: the caller's guarantees are the same.
             return unsafe { HEAP.alloc(layout) };
         };
-        let size = block_size(class);
-        CACHE.try_with(|cache| cache.0[class].pop(size).unwrap_or_else(|| cache.0[class].refill(size))).unwrap_or_else(|_| {
+        CACHE.try_with(|cache| cache.take(class)).unwrap_or_else(|_| {
             let mut new = ptr::null_mut();
-            HEAP.allocate_batch(size, 1, |block| new = block);
+            HEAP.allocate_batch(block_size(class), 1, |block| new = block);
             new
         })
     }
@@ -125,15 +170,8 @@ unsafe impl GlobalAlloc for CachedHeap {
             // SAFETY: a block with this layout came directly from the heap.
             return unsafe { HEAP.dealloc(block, layout) };
         };
-        let cached = CACHE.try_with(|cache| {
-            let (bin, size) = (&cache.0[class], block_size(class));
-            // SAFETY: the caller gives up the block, which `alloc` took from the heap with this size.
-            unsafe { bin.push(block, size) };
-            if bin.bytes.get() > BIN_BYTES {
-                bin.drain(size, BIN_BYTES / 2);
-            }
-        });
-        if cached.is_err() {
+        // SAFETY: the caller gives up the block, which `alloc` took from the heap with the size of this class.
+        if CACHE.try_with(|cache| unsafe { cache.put(class, block) }).is_err() {
             // SAFETY: the caller gives up the block, which came from the heap.
             unsafe { HEAP.free_batch(iter::once(block)) };
         }
@@ -168,7 +206,6 @@ mod tests {
         for size in 1..=block_size(CLASSES - 1) {
             let class = class_of(size, 1).unwrap();
             assert!(block_size(class) >= size && (class == 0 || block_size(class - 1) < size), "{size}");
-            assert!(BIN_BYTES / 2 / block_size(class) > 0, "a refill of {size} bytes is empty");
         }
         assert_eq!((class_of(block_size(CLASSES - 1) + 1, 1), class_of(8, 2 * GRANULE)), (None, None));
     }
@@ -183,12 +220,14 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_trim_empties_it() {
-        let cached = || CACHE.with(|cache| cache.0.iter().map(|bin| bin.bytes.get()).sum::<usize>());
-        CachedHeap.trim();
-        let blocks: Vec<Block> = (0..1000).map(|_| Block::new(&CachedHeap, Layout::new::<[u8; 100]>(), 1)).collect();
-        blocks.into_iter().for_each(|block| block.free(&CachedHeap));
-        assert!((1..=BIN_BYTES).contains(&cached()), "{}", cached());
-        CachedHeap.trim();
-        assert_eq!(cached(), 0);
+        let cached = || CACHE.with(|cache| cache.bins.iter().map(|bin| bin.bytes.get()).sum::<usize>());
+        for (size, limit) in [(100, SMALL_BIN_BYTES), (block_size(SMALL_CLASSES), LARGE_BYTES), (3000, LARGE_BYTES)] {
+            let layout = Layout::from_size_align(size, 1).unwrap();
+            let blocks: Vec<Block> = (0..1000).map(|_| Block::new(&CachedHeap, layout, 1)).collect();
+            blocks.into_iter().for_each(|block| block.free(&CachedHeap));
+            assert!((1..=limit).contains(&cached()), "{size}: {}", cached());
+            CachedHeap.trim();
+            assert_eq!(cached(), 0);
+        }
     }
 }
