@@ -11,6 +11,7 @@
 mod compare;
 #[cfg(all(target_env = "musl", target_arch = "arm"))]
 mod copy;
+pub(crate) mod crc32c;
 mod device;
 mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests

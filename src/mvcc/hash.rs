@@ -14,8 +14,6 @@
 
 use std::sync::RwLockReadGuard;
 
-use crc32c::crc32c_append;
-
 use super::Revision;
 use super::key_index::KeyIndex;
 use super::key_range::KeyRange;
@@ -23,6 +21,7 @@ use super::read::{StoreResult, parse_row};
 use super::state::State;
 use super::store::{STEP_ROWS, Store, StoredRows};
 use crate::error::Error;
+use crate::host::crc32c::crc32c_append;
 
 /// Bytes of stored rows hashed per lock acquisition. The last row may exceed the limit.
 const STEP_BYTES: usize = 256 << 10;

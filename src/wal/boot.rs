@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::error::{Fault, is_no_space};
-use crate::host::Disk;
+use crate::host::{Disk, crc32c};
 
 use super::segment::u32_at;
 

@@ -7,7 +7,7 @@
 
 use std::io;
 
-use crate::host::{DIRECT_ALIGN, File};
+use crate::host::{DIRECT_ALIGN, File, crc32c};
 
 use super::record::Payload;
 use super::segment::{SECTOR, u32_at, u64_at};

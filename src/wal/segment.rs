@@ -12,7 +12,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::host::{self, File};
+use crate::host::{self, File, crc32c};
 use crate::raft::{HardState, Index, LogId, MemberId, Term};
 
 use super::Identity;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crc32c::crc32c_append;
-
 use super::{MAGIC, MAGIC_WITH_AUTH, ROW_HEADER_BYTES};
 use crate::backend::{self, Backend, Table, WriteError};
 use crate::error::Fault;
+use crate::host::crc32c::crc32c_append;
 use crate::lease;
 use crate::metrics;
 use crate::raft::{ConfState, LogId};

@@ -2,11 +2,10 @@
 
 use std::io::{self, Read};
 
-use crc32c::crc32c_append;
-
 use super::{MAGIC, MAGIC_WITH_AUTH};
 use crate::backend::Table;
 use crate::error::Fault;
+use crate::host::crc32c::crc32c_append;
 use crate::mvcc::StoreSnapshot;
 use crate::server::state::StateView;
 use crate::server::state::tables::write_lease;

@@ -1,0 +1,111 @@
+//! CRC-32C, with the processor's instructions where it has them.
+//!
+//! The `crc32c` crate does that well on x86-64. On 64-bit ARM it makes a function call for each
+//! word, and on 32-bit ARM it uses tables even if the processor is an ARMv8, as in a Pi 3 or later.
+
+/// The CRC-32C of `data`.
+#[inline]
+pub(crate) fn crc32c(data: &[u8]) -> u32 {
+    crc32c_append(0, data)
+}
+
+/// Extends `crc`, the CRC-32C of earlier bytes, by `data`.
+#[inline]
+pub(crate) fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
+    #[cfg(any(target_arch = "aarch64", target_arch = "arm"))]
+    if arm::has_crc() {
+        // SAFETY: the processor has the CRC instructions.
+        return unsafe { arm::append(crc, data) };
+    }
+    ::crc32c::crc32c_append(crc, data)
+}
+
+#[cfg(target_arch = "aarch64")]
+mod arm {
+    use std::arch::aarch64::{__crc32cb, __crc32cd};
+
+    #[inline]
+    pub fn has_crc() -> bool {
+        std::arch::is_aarch64_feature_detected!("crc")
+    }
+
+    #[target_feature(enable = "crc")]
+    pub fn append(crc: u32, data: &[u8]) -> u32 {
+        let (words, rest) = data.as_chunks::<8>();
+        let mut crc = !crc;
+        for word in words {
+            crc = __crc32cd(crc, u64::from_le_bytes(*word));
+        }
+        for byte in rest {
+            crc = __crc32cb(crc, *byte);
+        }
+        !crc
+    }
+}
+
+#[cfg(target_arch = "arm")]
+mod arm {
+    use std::sync::LazyLock;
+
+    /// From Linux's `asm/hwcap.h`.
+    const HWCAP2_CRC32: usize = 1 << 4;
+
+    #[inline]
+    pub fn has_crc() -> bool {
+        static HAS_CRC: LazyLock<bool> = LazyLock::new(|| rustix::param::linux_hwcap().1 & HWCAP2_CRC32 != 0);
+        *HAS_CRC
+    }
+
+    // Stable Rust has no CRC intrinsics on 32-bit ARM. The instructions are given as numbers, because
+    // enabling them in the assembler would mark the whole binary as ARMv8.
+    std::arch::global_asm!(
+        ".pushsection .text.bramble_crc32c, \"ax\", %progbits",
+        ".arm",
+        ".balign 4",
+        ".globl bramble_crc32c",
+        ".type bramble_crc32c, %function",
+        "bramble_crc32c:",
+        "    subs r2, r2, #4",
+        "    blo 3f",
+        "2:  ldr r3, [r1], #4",
+        "    subs r2, r2, #4",
+        "    .inst 0xe1400243", // crc32cw r0, r0, r3
+        "    bhs 2b",
+        "3:  adds r2, r2, #4",
+        "    bxeq lr",
+        "4:  ldrb r3, [r1], #1",
+        "    subs r2, r2, #1",
+        "    .inst 0xe1000243", // crc32cb r0, r0, r3
+        "    bne 4b",
+        "    bx lr",
+        ".popsection",
+    );
+
+    /// # Safety
+    /// The processor must have the CRC instructions.
+    #[inline]
+    pub unsafe fn append(crc: u32, data: &[u8]) -> u32 {
+        unsafe extern "C" {
+            fn bramble_crc32c(crc: u32, data: *const u8, length: usize) -> u32;
+        }
+        // SAFETY: the routine reads `length` bytes and changes only argument registers. A processor
+        // with these instructions is an ARMv8, which allows unaligned loads.
+        !unsafe { bramble_crc32c(!crc, data.as_ptr(), data.len()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_the_crate_at_every_length_and_alignment() {
+        assert_eq!(crc32c(b"123456789"), 0xe306_9283); // the standard check value
+        let data: Vec<u8> = (0..=255).collect();
+        for start in 0..8 {
+            for end in start..64 {
+                assert_eq!(crc32c_append(7, &data[start..end]), ::crc32c::crc32c_append(7, &data[start..end]), "{start}..{end}");
+            }
+        }
+    }
+}
