@@ -94,8 +94,7 @@ impl SortedKeys {
             return Err(if key < self.prefix() { 0 } else { self.len() });
         };
         let head = head(suffix);
-        // Unlike a binary search, a count loads the slots' cache lines in parallel, and is vectorised.
-        let mut low = self.slots.iter().map(|slot| u32::from(slot.head < head)).sum::<u32>() as usize;
+        let mut low = self.slots.partition_point(|slot| slot.head < head);
         let mut high = low + self.slots[low..].iter().take_while(|slot| slot.head == head).count();
         while low < high {
             let middle = low.midpoint(high);
