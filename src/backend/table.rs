@@ -1,6 +1,6 @@
 //! The checkpoint's tables, and the encoding of their keys and values.
 
-use crc32c::{crc32c, crc32c_append};
+use crate::host::crc32c::{crc32c, crc32c_append};
 
 /// A table in the checkpoint. The discriminant is the first byte of its keys. `Row` sorts last, so
 /// that new revisions are appended at the end of the tree.

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use super::output::PARTIAL_SUFFIX;
 use crate::error::Fault;
-use crate::host::{Disk, OsDisk};
+use crate::host::{Disk, OsDisk, crc32c};
 
 const SUFFIX: &str = ".db.gz";
 /// Longest member name in a file name, which has at most 255 bytes.

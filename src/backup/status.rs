@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crc32c::crc32c_append;
-
 use super::input::{self, HashCheck};
 use super::{Progress, schema};
 use crate::bbolt::Database;
 use crate::error::Fault;
+use crate::host::crc32c::crc32c_append;
 
 /// The summary of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crc32c::crc32c;
-
 use super::Summary;
 use super::space::Footprint;
 use crate::backup::{Progress, Verified};
 use crate::error::Fault;
+use crate::host::crc32c::{crc32c, crc32c_append};
 use crate::mvcc::{Revision, RowFields, encode_row};
 
 /// Bytes of rows that are read from the converted store at a time.
@@ -129,5 +128,5 @@ impl Survey {
 fn checksum(revision: Revision, row: RowFields<'_>, leases: &BTreeSet<i64>) -> u32 {
     let lease = if leases.contains(&row.lease) { row.lease } else { 0 };
     let numbers = [row.create_revision, row.mod_revision, row.version, lease, row.key.len() as i64].map(i64::to_be_bytes);
-    [numbers.as_flattened(), row.key, row.value].into_iter().fold(crc32c(&revision.to_key()), crc32c::crc32c_append)
+    [numbers.as_flattened(), row.key, row.value].into_iter().fold(crc32c(&revision.to_key()), crc32c_append)
 }

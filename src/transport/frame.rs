@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 
+use crate::host::crc32c;
 use crate::outgoing::Outgoing;
 
 const HEADER_LEN: usize = 5;

@@ -15,6 +15,7 @@ use super::handshake::Lane;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
 use super::peer::{Peer, open};
 use super::{Shared, SnapshotSink, message};
+use crate::host::crc32c;
 use crate::metrics::{PeerCounts, SnapshotCounts};
 use crate::net::stream::Stream;
 use crate::net::timers::{Timers, with_timeout};

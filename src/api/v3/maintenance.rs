@@ -11,6 +11,7 @@ use crate::api::methods::Permission;
 use crate::config::ETCD_VERSION;
 use crate::error::Error;
 use crate::grpc::{Code, Status};
+use crate::host::crc32c;
 use crate::metrics;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;

@@ -9,6 +9,7 @@ use super::request::{Ambiguity, Body, Request};
 use crate::backup::schema;
 use crate::backup::{Imported, Progress, import, import_member};
 use crate::error::Fault;
+use crate::host::crc32c;
 use crate::mvcc::{Revision, RowFields};
 use crate::raft::HardState;
 use crate::server::offline::{CheckpointBuilder, InitialState, LogStart, MemberBuilder, StagedMember};

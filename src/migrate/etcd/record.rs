@@ -13,6 +13,7 @@ use prost::Message;
 use prost::encoding::decode_varint;
 
 use crate::error::Fault;
+use crate::host::crc32c;
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 use crate::wal::Identity;
 

@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::members::{MemberJson, parse_id};
 use crate::error::Fault;
+use crate::host::crc32c;
 use crate::raft::{LogId, MemberId};
 use crate::server::{Member, Membership};
 
