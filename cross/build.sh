@@ -34,7 +34,8 @@ flags="--remap-path-prefix=$out=target --remap-path-prefix=$root=bramble"
 flags="$flags --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo --remap-path-prefix=$sysroot/lib/rustlib/src/rust=/rustc/$commit"
 
 # The standard library is built along: not every mirror of rustup has it for all boards, and this one is smaller. It lacks what names the
-# callers in a panic, which a stripped binary cannot do, and what unwinds, which ours never does.
+# callers in a panic, which a stripped binary cannot do, and what unwinds, which ours never does. Its fast sorts, 5 to 14 KB for
+# each element type, are replaced by heapsort and merge sort; no frequent path sorts much.
 rustup component list --installed | grep -q '^rust-src' || rustup component add rust-src || fail "rustup has no rust-src, see above"
 flags="$flags -Cforce-unwind-tables=no"
 # Static, and yet at another address each time (ASLR).
@@ -56,4 +57,4 @@ PYTHONPATH=$tools RUSTFLAGS=$flags \
     "$tools/bin/cargo-zigbuild" zigbuild --locked --bin bramble --profile "$profile" --target "$target" \
     -Zprofile-rustflags --config "profile.release.package.bramble.rustflags=[$own]" \
     --config profile.release.package.bramble.opt-level=2 --config "target.$target.linker='cross/relink.sh'" \
-    -Zbuild-std=std,panic_abort -Zbuild-std-features=
+    -Zbuild-std=std,panic_abort -Zbuild-std-features=optimize_for_size

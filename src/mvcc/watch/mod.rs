@@ -273,7 +273,8 @@ impl Matches {
                 }
             });
         }
-        if transaction.len() > 1 {
+        // Static builds sort with heapsort, which gains nothing from sorted input.
+        if transaction.len() > 1 && !self.0.is_sorted() {
             self.0.sort_unstable();
         }
     }
