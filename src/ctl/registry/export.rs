@@ -44,8 +44,8 @@ pub fn export(resource: &str, object: &mut Value) {
             object,
             "/metadata/annotations/pv.kubernetes.io~1bind-completed /metadata/annotations/pv.kubernetes.io~1bound-by-controller",
         ),
-        "customresourcedefinitions" if object["apiVersion"] == "apiextensions.k8s.io/v1beta1" => convert_definition(object),
-        "apiservices" => set(object, "apiVersion", Some("apiregistration.k8s.io/v1".into())),
+        // Older API servers stored v1beta1, which has the same fields and is no longer served.
+        "apiservices" => set(object, "apiVersion", "apiregistration.k8s.io/v1"),
         _ => {}
     }
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
@@ -66,59 +66,24 @@ fn release_addresses(service: &mut Value, is_assigned: &dyn Fn(&str) -> bool) {
     if is_assigned("healthCheckNodePort") {
         remove(service, "/spec/healthCheckNodePort");
     }
-    if is_assigned("nodePort") {
-        items_mut(service, "/spec/ports").iter_mut().for_each(|port| remove(port, "/nodePort"));
+    if is_assigned("nodePort")
+        && let Some(Value::Array(ports)) = service.pointer_mut("/spec/ports")
+    {
+        ports.iter_mut().for_each(|port| remove(port, "/nodePort"));
     }
 }
 
-/// Converts a CustomResourceDefinition from v1beta1, which the API server stores but no longer
-/// serves, to v1.
-fn convert_definition(definition: &mut Value) {
-    set(definition, "apiVersion", Some("apiextensions.k8s.io/v1".into()));
-    remove(definition, "/spec/version");
-    // v1beta1 stores a field once if it is the same in all versions.
-    for (shared, field) in [
-        ("/spec/validation", "schema"),
-        ("/spec/subresources", "subresources"),
-        ("/spec/additionalPrinterColumns", "additionalPrinterColumns"),
-        ("/spec/selectableFields", "selectableFields"),
-    ] {
-        let value = take(definition, shared);
-        items_mut(definition, "/spec/versions").iter_mut().for_each(|version| set(version, field, value.clone()));
+/// Sets a field to a string, if `object` is an object.
+pub fn set(object: &mut Value, field: &str, text: &str) {
+    if let Value::Object(fields) = object {
+        fields.insert(field.to_owned(), text.into());
     }
-    for version in items_mut(definition, "/spec/versions") {
-        for column in items_mut(version, "/additionalPrinterColumns") {
-            let path = take(column, "/JSONPath");
-            set(column, "jsonPath", path);
-        }
-    }
-    if let Some(conversion) = definition.pointer_mut("/spec/conversion") {
-        let mut webhook = Value::Object(serde_json::Map::new());
-        set(&mut webhook, "clientConfig", take(conversion, "/webhookClientConfig"));
-        set(&mut webhook, "conversionReviewVersions", take(conversion, "/conversionReviewVersions"));
-        let is_used = conversion["strategy"] == "Webhook";
-        set(conversion, "webhook", is_used.then_some(webhook));
-    }
-}
-
-/// Sets a field, if `object` is an object and there is a value.
-pub fn set(object: &mut Value, field: &str, value: Option<Value>) {
-    if let (Value::Object(fields), Some(value)) = (object, value) {
-        fields.insert(field.to_owned(), value);
-    }
-}
-
-fn take(object: &mut Value, pointer: &str) -> Option<Value> {
-    let (parent, field) = pointer.rsplit_once('/')?;
-    object.pointer_mut(parent)?.as_object_mut()?.remove(&field.replace("~1", "/"))
 }
 
 fn remove(object: &mut Value, pointers: &str) {
-    for pointer in pointers.split(' ') {
-        take(object, pointer);
+    for (parent, field) in pointers.split(' ').filter_map(|pointer| pointer.rsplit_once('/')) {
+        if let Some(Value::Object(fields)) = object.pointer_mut(parent) {
+            fields.remove(&field.replace("~1", "/"));
+        }
     }
-}
-
-fn items_mut<'v>(object: &'v mut Value, pointer: &str) -> &'v mut [Value] {
-    object.pointer_mut(pointer).and_then(Value::as_array_mut).map_or(&mut [], Vec::as_mut_slice)
 }

@@ -53,7 +53,7 @@ fn print_manifest(args: &Get, found: &Found, contents: &Contents<'_>, out: &mut 
     if !args.export {
         // The API server does not store the resource version: it is the key's revision.
         if let Some(metadata) = object.get_mut("metadata") {
-            set(metadata, "resourceVersion", Some(kv.mod_revision.to_string().into()));
+            set(metadata, "resourceVersion", &kv.mod_revision.to_string());
         }
     } else if contents.is_hidden {
         return Err(Exit::error("an export would reveal the contents of a Secret: add --show-secrets"));

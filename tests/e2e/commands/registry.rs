@@ -285,21 +285,10 @@ fn export_omits_what_the_cluster_has_set() {
             json!({ "spec": { "selector": {}, "template": { "metadata": { "labels": { "batch.kubernetes.io/controller-uid": "1" } } } } }),
             json!({ "spec": { "template": { "metadata": { "labels": {} } } } }),
         ),
-        (
-            "apiextensions.k8s.io/customresourcedefinitions",
-            json!({
-                "apiVersion": "apiextensions.k8s.io/v1beta1",
-                "spec": { "version": "v1", "versions": [{}], "validation": {}, "additionalPrinterColumns": [{ "JSONPath": ".a" }] },
-            }),
-            json!({
-                "apiVersion": "apiextensions.k8s.io/v1",
-                "spec": { "versions": [{ "schema": {}, "additionalPrinterColumns": [{ "jsonPath": ".a" }] }] },
-            }),
-        ),
     ];
     for (path, object, expected) in cases {
         server.client().call(&put(format!("/registry/{path}/a"), object.to_string()));
-        let resource = path.trim_end_matches("/specs").rsplit('/').next().unwrap();
+        let resource = path.trim_end_matches("/specs");
         assert_eq!(parse(&registry(&server, &format!("get {resource} a --export -o json"))), expected);
     }
 }
