@@ -32,8 +32,8 @@ pub type NextRow<'f> = &'f mut dyn FnMut(Option<&KeyIndex>) -> KeyMetadata;
 pub struct KeyTree {
     root: Node,
     len: usize,
-    /// The total length of the keys.
-    key_bytes: u64,
+    /// The total length of the keys at the current revision.
+    live_key_bytes: u64,
 }
 
 #[derive(Default)]
@@ -70,9 +70,10 @@ impl KeyTree {
         self.root.live
     }
 
-    /// Estimated memory use in bytes, if no keys shared a prefix and each had one revision.
+    /// Estimated memory use in bytes of the keys at the current revision, if none shared a prefix and each
+    /// had one revision.
     pub fn estimated_bytes(&self) -> u64 {
-        self.len as u64 * KEY_OVERHEAD + self.key_bytes
+        self.live_keys() as u64 * KEY_OVERHEAD + self.live_key_bytes
     }
 
     /// The index of `key`.
@@ -122,10 +123,10 @@ impl KeyTree {
 
     /// Appends a row, whose metadata `next_row` returns, to the index of `key`. Adds the key if it is new.
     pub fn append(&mut self, key: &[u8], next_row: NextRow<'_>) {
-        if self.root.append(key, next_row).is_new {
-            self.len += 1;
-            self.key_bytes += key.len() as u64;
-        }
+        let Appended { is_new, was_live, row } = self.root.append(key, next_row);
+        self.len += usize::from(is_new);
+        self.live_key_bytes += u64::from(!row.is_tombstone()) * key.len() as u64;
+        self.live_key_bytes -= u64::from(was_live) * key.len() as u64;
         if self.root.is_overfull() {
             let mut root = Node::new(SortedKeys::default(), Items::Branch(vec![std::mem::take(&mut self.root)]));
             root.split_child(0);
@@ -142,7 +143,6 @@ impl KeyTree {
     pub fn remove(&mut self, key: &[u8]) {
         self.root.remove(key);
         self.len -= 1;
-        self.key_bytes -= key.len() as u64;
         if let Items::Branch(children) = &mut self.root.items
             && children.len() == 1
         {

@@ -236,7 +236,8 @@ impl Store {
         }
     }
 
-    /// Estimated memory use of the key index in bytes, with one revision per key.
+    /// Estimated memory use of the key index in bytes, with one revision per key. Deleted keys do not count:
+    /// a compaction keeps the tombstones at its own revision, and only a further write lets the next one remove them.
     pub(crate) fn index_bytes(&self) -> u64 {
         self.state().index.estimated_bytes()
     }

@@ -50,7 +50,8 @@ impl Pair {
     fn check(&self) -> usize {
         self.check_range(&KeyRange::From(b""), self.main);
         assert_eq!(self.tree.len(), self.model.len());
-        assert_eq!(self.tree.estimated_bytes(), self.model.keys().map(|key| KEY_OVERHEAD + key.len() as u64).sum::<u64>());
+        let live = self.model.iter().filter(|(_, index)| index.live().is_some());
+        assert_eq!(self.tree.estimated_bytes(), live.map(|(key, _)| KEY_OVERHEAD + key.len() as u64).sum::<u64>());
         for (key, index) in &self.model {
             assert_eq!(self.tree.get(key).map(KeyIndex::entries), Some(index.entries()));
         }
