@@ -2,10 +2,11 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{Stream, StreamExt};
 
 use super::{CallReport, CallResources, OpenCall};
 use crate::grpc::frame::Reader;
@@ -16,53 +17,52 @@ use crate::rpc::service::{MethodId, RESPONSE_STALL_TIMEOUT, UnaryResponse};
 use crate::rpc::stream::{CallError, ClientGone, Incoming, Segment, Sender};
 
 /// Runs a unary call to its end.
-pub fn unary(shared: &CallResources, mut open_call: OpenCall) -> impl Future<Output = ()> {
-    // An `async fn` would keep two more copies of `open_call` in every call's future.
-    let reservation = open_call.reservation.take();
-    run_unary(shared, open_call).map(|()| shared.finished.push(reservation))
-}
-
-async fn run_unary(shared: &CallResources, open_call: OpenCall) {
-    let OpenCall { id, method, call, encoding, body, mut sender, .. } = open_call;
-    // A call whose deadline has already passed does not start.
-    if call.deadline.is_some_and(|at| at <= shared.timers.now()) {
-        return sender.finish(Err(&Status::deadline_exceeded()));
-    }
-    let mut alarm = call.deadline.map(|at| shared.alarms.wait_until(at, id));
-    let mut report = CallReport::new(shared, method);
-    // The request stays charged until the handler returns, because the handler keeps it alive.
-    let mut incoming = Incoming::new(Reader::new(shared.message_limit, encoding), body, &shared.requests, Code::Unknown);
-    let outcome = {
-        let mut work = pin!(async {
-            let message = incoming.next().await?.ok_or(Status::new(Code::Unknown, "EOF"))?;
-            let _running = wait_to_run(shared).await;
-            report.start();
-            shared.services.received(method, message.len());
-            Ok::<UnaryResponse, CallError>(shared.services.clone().unary(method, call, message).await?)
-        });
-        poll_fn(|cx| {
-            if let Poll::Ready(outcome) = work.as_mut().poll(cx) {
-                return Poll::Ready(outcome);
+///
+/// This is no `async fn`, which would keep a second copy of `open_call` in its future. Allocators
+/// are much faster for blocks of up to 1 KiB.
+pub fn unary(shared: Arc<CallResources>, open_call: OpenCall) -> impl Future<Output = ()> {
+    let OpenCall { id, method, call, encoding, body, mut sender, reservation } = open_call;
+    async move {
+        let mut report = CallReport::new(&shared, method);
+        // A call whose deadline has already passed does not start.
+        let outcome = if call.deadline.is_some_and(|at| at <= shared.timers.now()) {
+            drop(body);
+            Err(Status::deadline_exceeded().into())
+        } else {
+            let mut alarm = call.deadline.map(|at| shared.alarms.wait_until(at, id));
+            // The request stays charged until the handler returns, because the handler keeps it alive.
+            let mut incoming = Incoming::new(Reader::new(shared.message_limit, encoding), body, &shared.requests, Code::Unknown);
+            let mut work = pin!(async {
+                let message = incoming.next().await?.ok_or(Status::new(Code::Unknown, "EOF"))?;
+                let _running = wait_to_run(&shared).await;
+                report.start();
+                shared.services.received(method, message.len());
+                Ok::<UnaryResponse, CallError>(shared.services.clone().unary(method, call, message).await?)
+            });
+            poll_fn(|cx| {
+                if let Poll::Ready(outcome) = work.as_mut().poll(cx) {
+                    return Poll::Ready(outcome);
+                }
+                if alarm.as_mut().is_some_and(|alarm| Pin::new(alarm).poll(cx).is_ready()) {
+                    return Poll::Ready(Err(Status::deadline_exceeded().into()));
+                }
+                sender.poll_client_gone(cx).map(|()| Err(CallError::ClientGone))
+            })
+            .await
+        };
+        match outcome {
+            Ok(response) => {
+                if send_response(&shared, method, response, sender).await.is_ok() {
+                    report.code = Code::Ok;
+                }
             }
-            if alarm.as_mut().is_some_and(|alarm| Pin::new(alarm).poll(cx).is_ready()) {
-                return Poll::Ready(Err(Status::deadline_exceeded().into()));
+            Err(CallError::Failed(status)) => {
+                report.code = status.code;
+                sender.finish(Err(&status));
             }
-            sender.poll_client_gone(cx).map(|()| Err(CallError::ClientGone))
-        })
-        .await
-    };
-    drop(incoming);
-    match outcome {
-        Ok(response) => {
-            if send_response(shared, method, response, sender).await.is_ok() {
-                report.code = Code::Ok;
-            }
+            Err(CallError::ClientGone) => drop(sender),
         }
-        Err(CallError::Failed(status)) => {
-            report.code = status.code;
-            sender.finish(Err(&status));
-        }
-        Err(CallError::ClientGone) => {}
+        shared.finished.push(reservation);
     }
 }
 

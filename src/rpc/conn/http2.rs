@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use futures_util::StreamExt;
+use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 
 use super::context::ConnectionContext;
@@ -25,6 +26,7 @@ use crate::grpc::metadata::parse_timeout;
 use crate::grpc::{Code, Status};
 use crate::http2::{Reason, RequestHeaders, Settings};
 use crate::metrics::Rejection;
+use crate::net::BoxFuture;
 use crate::net::poller::wakeups::{Target, WakeBatch};
 use crate::net::stream::{Socket, Stream};
 use crate::net::timers::{ArmedTimer, DeadlineQueue, with_timeout};
@@ -81,15 +83,18 @@ enum Job {
     Http(Arc<dyn Endpoints>, HttpRequest, Arc<ExchangeResources>, Reservation, Arc<FinishedCalls>),
 }
 
-async fn run_job(conn: Arc<ConnectionContext>, job: Job) {
+/// Other futures than the far more numerous unary ones are boxed, because they are larger.
+fn run_job(conn: &Arc<ConnectionContext>, job: Job) -> Either<impl Future<Output = ()> + use<>, BoxFuture<()>> {
     match job {
-        Job::Unary(shared, open_call) => call::unary(&shared, open_call).await,
-        // Boxed, because this future is larger than the far more numerous unary ones.
-        Job::Stream(shared, open_call) => Box::pin(call::stream(shared, open_call)).await,
+        Job::Unary(shared, open_call) => Either::Left(call::unary(shared, open_call)),
+        Job::Stream(shared, open_call) => Either::Right(Box::pin(call::stream(shared, open_call))),
         Job::Http(endpoints, request, resources, reservation, finished) => {
-            // The only error is that the client is gone.
-            let _ = Box::pin(http2_endpoints::serve(&conn, endpoints, request, &resources)).await;
-            finished.push(reservation);
+            let conn = conn.clone();
+            Either::Right(Box::pin(async move {
+                // The only error is that the client is gone.
+                let _ = http2_endpoints::serve(&conn, endpoints, request, &resources).await;
+                finished.push(reservation);
+            }))
         }
     }
 }
@@ -122,7 +127,7 @@ struct Connection<A, F> {
 /// The connection must be closed.
 struct Closed;
 
-impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection<A, F> {
+impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection<A, F> {
     fn new(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration, run_job: A) -> Self {
         let alarms = DeadlineQueue::new(conn.timers.clone());
         let (budget, finished) = (conn.memory.of_connection(), Arc::<FinishedCalls>::default());
@@ -345,7 +350,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
             (Some(endpoints), _) => {
                 let request = HttpRequest { head, body, writer };
                 let job = Job::Http(endpoints.clone(), request, self.resources.clone(), reservation, self.finished.clone());
-                self.jobs.push((self.run_job)(self.conn.clone(), job));
+                self.jobs.push((self.run_job)(&self.conn, job));
             }
             (None, _) => {
                 let text = format!("invalid gRPC request content-type {:?}", String::from_utf8_lossy(content_type));
@@ -387,7 +392,7 @@ impl<A: Fn(Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection
             }
             Route::UnknownMethod | Route::UnknownService => unreachable!("rejected by `open`"),
         };
-        self.jobs.push((self.run_job)(self.conn.clone(), job));
+        self.jobs.push((self.run_job)(&self.conn, job));
     }
 }
 

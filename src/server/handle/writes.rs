@@ -95,16 +95,20 @@ impl Handle {
         self.submit_txn(caller, request, true).await
     }
 
-    async fn submit_txn(
+    /// This is no `async fn`, which would keep a second copy of `txn` in its future.
+    fn submit_txn(
         &self,
         caller: &Caller,
         txn: TxnRequest,
         is_strict: bool,
-    ) -> Result<BudgetedResponse<TxnResponse>, RequestError> {
-        self.shared.state.store.admit_txn(&txn)?;
-        match self.submit(Request { is_strict, ..Request::new(Command::Txn(txn), caller.clone()) }).await? {
-            Response::Txn(response) => Ok(response),
-            other => unreachable!("unexpected response to a transaction: {other:?}"),
+    ) -> impl Future<Output = Result<BudgetedResponse<TxnResponse>, RequestError>> {
+        let store = &self.shared.state.store;
+        async move {
+            store.admit_txn(&txn)?;
+            match self.submit(Request { is_strict, ..Request::new(Command::Txn(txn), caller.clone()) }).await? {
+                Response::Txn(response) => Ok(response),
+                other => unreachable!("unexpected response to a transaction: {other:?}"),
+            }
         }
     }
 
