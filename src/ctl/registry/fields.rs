@@ -10,6 +10,9 @@ use super::render::compact;
 const ITEM_KEYS: [&str; 9] = ["name", "type", "mountPath", "containerPort", "port", "ip", "uid", "key", "manager"];
 /// The objects whose keys are chosen by users, and are therefore written in brackets.
 const MAPS: [&str; 4] = [".labels", ".annotations", ".matchLabels", ".nodeSelector"];
+/// The length above which a path is abbreviated. Every line repeats its path, so one long key above
+/// many fields would otherwise turn a small value into gigabytes of output.
+const MAX_PATH_BYTES: usize = 512;
 
 /// Receives a line: `'-'` for the old value or `'+'` for the new one, and the field with that value.
 pub type Emit<'a> = &'a mut dyn FnMut(char, &str);
@@ -43,13 +46,13 @@ pub fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, emit: Emit<
     let (old_positions, new_positions) = (positions(&old_children), positions(&new_children));
     for (step, value) in &old_children {
         let counterpart = new_positions.get(step.as_str()).map(|at| new_children[*at].1);
-        compare(&format!("{path}{step}"), Some(value), counterpart, emit);
+        compare(&extend(path, step), Some(value), counterpart, emit);
     }
     let (mut last_position, mut is_reordered) = (0, false);
     for (step, value) in &new_children {
         match old_positions.get(step.as_str()) {
             Some(at) => is_reordered |= *at < std::mem::replace(&mut last_position, *at),
-            None => compare(&format!("{path}{step}"), None, Some(value), emit),
+            None => compare(&extend(path, step), None, Some(value), emit),
         }
     }
     // The order of init containers and of environment variables has a meaning.
@@ -58,6 +61,17 @@ pub fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, emit: Emit<
             emit(sign, &children.iter().fold(format!("{path} in order: "), |line, (step, _)| line + step));
         }
     }
+}
+
+/// Appends a step to a path, and replaces the middle of an overlong result by `...`.
+fn extend(path: &str, step: &str) -> String {
+    let mut path = format!("{path}{step}");
+    if path.len() > MAX_PATH_BYTES {
+        let kept = MAX_PATH_BYTES / 2;
+        let middle = path.floor_char_boundary(kept)..path.ceil_char_boundary(path.len() - kept);
+        path.replace_range(middle, "...");
+    }
+    path
 }
 
 /// The parts of `value`, each with the step that extends `path` to it. A list of scalars has none,
@@ -140,6 +154,14 @@ mod tests {
             ["- env in order: [a][b]", "+ env in order: [b][a]"]
         );
         assert_eq!(lines(&json!({ "env": [b] }), &json!({ "env": [b, b] })), [r#"+ env[1].name: "b""#]);
+    }
+
+    #[test]
+    fn long_paths_are_abbreviated() {
+        let object = |value: u32| json!({ "€".repeat(10_000): { "a": value } });
+        let [old, new] = <[String; 2]>::try_from(lines(&object(1), &object(2))).unwrap();
+        assert!(old.starts_with("- [€") && old.contains("...") && old.ends_with("€].a: 1"), "{old}");
+        assert!(new.len() < 2 * MAX_PATH_BYTES, "{new}");
     }
 
     #[test]
