@@ -77,7 +77,8 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
 fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Source, i64), Exit> {
     let (backup, revision) = match point {
         Some(Point::Backup(path)) => (Some(&**path), 0),
-        Some(Point::Revision(revision)) => (view.backup.as_deref(), *revision),
+        // To a range request, 0 would mean the latest revision. Revision 1 is the empty store.
+        Some(Point::Revision(revision)) => (view.backup.as_deref(), (*revision).max(1)),
         None => (view.backup.as_deref(), 0),
     };
     Ok((Source::open(backup, line)?, revision))

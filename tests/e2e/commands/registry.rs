@@ -173,6 +173,9 @@ fn diff_compares_backups() {
     ]);
     assert_eq!(parse(&offline(&format!("diff {} {} -w json", old.path, new.path))), expected);
     assert_eq!(parse(&registry(&server, &format!("diff 4 {} -w json", new.path))), expected);
+    let since_start = parse(&registry(&server, &format!("diff 0 {} -w json", new.path)));
+    let changes: Vec<_> = since_start.as_array().unwrap().iter().map(|row| row["change"].as_str().unwrap()).collect();
+    assert_eq!(changes, ["created"; 3]);
     let fields = "changed configmaps/a/changed\n  - data.n: 1\n  + data.n: 3\n\
         created configmaps/a/created\n  + data.n: 4\ndeleted configmaps/a/deleted\n  - data.n: 1\n";
     assert_eq!(offline(&format!("diff {} {} --values", old.path, new.path)).success(), fields);
