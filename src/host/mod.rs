@@ -120,7 +120,7 @@ pub trait File: Send {
     fn len(&self) -> io::Result<u64>;
     /// Truncates the file, or extends it with a hole, to `len` bytes.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Attaches a note to the file's inode, if that adds no write to a sync. The note survives the
+    /// Attaches a note to the file, if that adds no write to a sync. The note survives the
     /// process, and is never synced. It may displace the notes of other files in the directory.
     fn set_note(&self, _note: u128) {}
     /// The last value of [`File::set_note`], if it was kept.

@@ -21,9 +21,11 @@ use super::device::has_lazytime;
 const ATTRIBUTE: &CStr = c"user.bramble";
 /// The name of the side file.
 pub(crate) const NOTE_FILE: &str = "synced.note";
+/// Starts the side file. The last byte is the format version; a file of another version is ignored.
+const MAGIC: [u8; 8] = *b"BRMBLNT1";
+/// Offset of the note in the side file. The inode number precedes it.
+const NOTE_AT: usize = 16;
 const NOTE_BYTES: usize = 16;
-/// Length of the side file: the note, then the inode number.
-const SIDE_BYTES: usize = NOTE_BYTES + 8;
 
 /// The note of one open file.
 pub(super) struct Note {
@@ -54,21 +56,21 @@ impl Note {
         match self.place.get_or_init(|| self.choose_place(file, note)) {
             Place::Nowhere => {}
             Place::Attribute => _ = fsetxattr(file, ATTRIBUTE, &note.to_le_bytes(), XattrFlags::empty()),
-            Place::SideFile { side, inode } => _ = write_side_file(side, note, *inode),
+            Place::SideFile { side, inode } => _ = side.write_all_at(&encode(note, *inode), 0),
         }
     }
 
     /// Reads the note of `file`. An attribute is newer than the side file, because a switch to the
     /// side file removes it.
     pub fn get(&self, file: &File) -> Option<u128> {
-        let mut bytes = [0; SIDE_BYTES];
-        if fgetxattr(file, ATTRIBUTE, &mut bytes[..NOTE_BYTES]) != Ok(NOTE_BYTES) {
+        let mut bytes = [0; NOTE_AT + NOTE_BYTES];
+        if fgetxattr(file, ATTRIBUTE, &mut bytes[NOTE_AT..]) != Ok(NOTE_BYTES) {
             self.open_side_file(File::options().read(true)).ok()?.read_exact_at(&mut bytes, 0).ok()?;
-            if bytes[NOTE_BYTES..] != file.metadata().ok()?.ino().to_le_bytes() {
+            if bytes[..NOTE_AT] != encode(0, file.metadata().ok()?.ino())[..NOTE_AT] {
                 return None;
             }
         }
-        bytes.first_chunk().copied().map(u128::from_le_bytes)
+        bytes.last_chunk().copied().map(u128::from_le_bytes)
     }
 
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::unnecessary_cast)] // `f_type` differs by target
@@ -90,7 +92,7 @@ impl Note {
     fn move_to_side_file(&self, file: &File, note: u128) -> io::Result<Place> {
         let side = self.open_side_file(File::options().write(true).create(true).truncate(false).mode(0o600))?;
         let inode = file.metadata()?.ino();
-        write_side_file(&side, note, inode)?;
+        side.write_all_at(&encode(note, inode), 0)?;
         match fremovexattr(file, ATTRIBUTE) {
             Ok(()) | Err(rustix::io::Errno::NODATA) => Ok(Place::SideFile { side, inode }),
             Err(error) => Err(error.into()),
@@ -104,9 +106,37 @@ impl Note {
     }
 }
 
-fn write_side_file(side: &File, note: u128, inode: u64) -> io::Result<()> {
-    let mut bytes = [0; SIDE_BYTES];
-    bytes[..NOTE_BYTES].copy_from_slice(&note.to_le_bytes());
-    bytes[NOTE_BYTES..].copy_from_slice(&inode.to_le_bytes());
-    side.write_all_at(&bytes, 0)
+/// The contents of the side file.
+fn encode(note: u128, inode: u64) -> [u8; NOTE_AT + NOTE_BYTES] {
+    let mut bytes = [0; NOTE_AT + NOTE_BYTES];
+    bytes[..MAGIC.len()].copy_from_slice(&MAGIC);
+    bytes[MAGIC.len()..NOTE_AT].copy_from_slice(&inode.to_le_bytes());
+    bytes[NOTE_AT..].copy_from_slice(&note.to_le_bytes());
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn side_file_of_format_1_applies_only_to_its_inode() {
+        const NOTE: u128 = 0x0807_0605_0403_0201_0000_0000_0000_0200;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let file = File::create(&path).unwrap();
+        let inode = file.metadata().unwrap().ino();
+        let fixture =
+            |magic: &[u8], inode: u64| [magic, &inode.to_le_bytes(), &[0, 2, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8]].concat();
+        let read = |bytes: &[u8]| {
+            std::fs::write(dir.path().join("synced.note"), bytes).unwrap();
+            Note::read_only(&path).get(&file)
+        };
+        let valid = fixture(b"BRMBLNT1", inode);
+        assert_eq!(encode(NOTE, inode)[..], valid);
+        assert_eq!(read(&valid), Some(NOTE));
+        assert_eq!(read(&valid[..31]), None);
+        assert_eq!(read(&fixture(b"BRMBLNT1", inode ^ 1)), None);
+        assert_eq!(read(&fixture(b"BRMBLNT2", inode)), None);
+    }
 }

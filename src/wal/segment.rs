@@ -233,7 +233,7 @@ impl Segment {
         self.header.run_after(self.end)
     }
 
-    /// Notes in the file's inode that everything before the next run, at `end`, is synced.
+    /// Records in the file's note that everything before the next run, at `end`, is synced.
     pub(super) fn note_synced(&self) {
         self.file.set_note(u128::from(self.header.nonce) << 64 | u128::from(self.end));
     }
