@@ -40,6 +40,8 @@ pub(super) struct State {
     pub garbage: VecDeque<Garbage>,
     /// `current` and `compacted` as of the last checkpoint; `None` before the first one.
     pub checkpointed: Option<(i64, i64)>,
+    /// Whether the last captured checkpoint is not known to be durable.
+    pub has_pending_checkpoint: bool,
 }
 
 /// The progress of a pruning pass over the key index. A pass runs in steps, so that it never holds
@@ -115,6 +117,7 @@ impl State {
             pruned: Vec::new(),
             garbage: VecDeque::new(),
             checkpointed: None,
+            has_pending_checkpoint: false,
         }
     }
 

@@ -313,6 +313,7 @@ impl Store {
     /// [`Store::on_checkpoint_durable`] before capturing another.
     pub fn checkpoint(&self) -> Checkpoint {
         let mut guard = self.state_mut();
+        guard.has_pending_checkpoint = true;
         let (removed, released) = self.take_compacted(&mut guard);
         // The rest only reads, so let readers in.
         let state = RwLockWriteGuard::downgrade(guard);
@@ -330,10 +331,15 @@ impl Store {
 
     /// Frees the compacted rows that are only in memory, so that they do not make a checkpoint due.
     ///
-    /// No checkpoint may be in progress. Its rows would use up the next one's quota of deletes, which
-    /// could then leave a put on disk whose tombstone was freed here.
+    /// Does nothing while a checkpoint is in progress. Its rows would use up the next one's quota of
+    /// deletes, which could then leave a put on disk whose tombstone was freed here.
     pub(crate) fn release_compacted(&self) {
-        let (_, released) = self.take_compacted(&mut self.state_mut());
+        let mut state = self.state_mut();
+        if state.has_pending_checkpoint {
+            return;
+        }
+        let (_, released) = self.take_compacted(&mut state);
+        drop(state);
         count_writes(&released);
     }
 
@@ -372,6 +378,7 @@ impl Store {
         let written = state.recent.split_through(Revision { main: checkpoint.current, sub: u32::MAX });
         let finished_passes = state.drop_garbage(checkpoint.removed.len());
         state.checkpointed = Some((checkpoint.current, checkpoint.compacted));
+        state.has_pending_checkpoint = false;
         drop(state);
         // Freeing and counting thousands of rows is slow, so do it outside the lock.
         metrics::COMPACTED_KEYS.add(checkpoint.removed.len() as u64);

@@ -102,6 +102,29 @@ fn crash_during_compaction_resurrects_no_key() {
     assert_eq!(stored_revisions(&file).len(), 1);
 }
 
+/// The first checkpoint stores more compacted puts than the second may delete.
+#[test]
+fn release_during_a_checkpoint_resurrects_no_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = backend(&dir);
+    let store = open(&file);
+    (0..5000).for_each(|_| write_put(&store, "hot", ""));
+    let first = store.checkpoint();
+    write_delete(&store, "hot", "");
+    write_put(&store, "other", "");
+    let compacted = store.current();
+    store.batch().compact(compacted).unwrap();
+    while store.prune_step() {}
+    store.release_compacted();
+    file.write(|writer| first.write(writer)).unwrap();
+    store.on_checkpoint_durable(&first);
+    let second = store.checkpoint();
+    assert!(second.leaves_garbage());
+    file.write(|writer| second.write(writer)).unwrap();
+    drop(store);
+    assert_eq!(open(&file).stats().keys, 1);
+}
+
 #[test]
 fn revision_survives_compaction_of_all_keys() {
     let dir = tempfile::tempdir().unwrap();

@@ -68,8 +68,10 @@ pub(super) struct Checkpoints {
     /// The key index is being pruned.
     pruning: bool,
     /// Checkpoints wait for the running pruning job, because they would write the rows that it finds.
-    /// They do not wait for a second job, so that frequent compactions cannot starve them.
     awaits_pruning: bool,
+    /// A due checkpoint has waited for a pruning job. It does not wait for another, so that frequent
+    /// compactions cannot starve it.
+    has_awaited_pruning: bool,
     /// Compacted rows remain on disk.
     garbage: bool,
     /// Current backoff for readers that still need compacted rows. Zero if none did last time.
@@ -100,6 +102,7 @@ impl Checkpoints {
             defragments: Vec::new(),
             pruning: false,
             awaits_pruning: false,
+            has_awaited_pruning: false,
             garbage: false,
             blocked_wait: Duration::ZERO,
         }
@@ -150,11 +153,12 @@ impl Checkpoints {
             || io.wal.written_bytes() - self.wal_bytes >= limits.wal_bytes && entries > 0
             || entries >= limits.entries
             || (entries > 0 || self.garbage) && now >= self.written_at + limits.interval;
+        self.has_awaited_pruning = due && (self.has_awaited_pruning || self.awaits_pruning);
         if due && !self.running && !self.awaits_pruning && now >= self.not_before && self.may_have_space(now) {
             let batch = self.take_batch(applied, core, applier);
             self.running = true;
             self.wal_bytes = io.wal.written_bytes();
-            self.requested = false;
+            (self.requested, self.has_awaited_pruning) = (false, false);
             if self.is_synced(&batch) {
                 io.checkpointer.submit(Job::Checkpoint(batch));
             } else {
@@ -188,7 +192,7 @@ impl Checkpoints {
 
     /// Starts pruning after a compaction was applied.
     pub fn on_compacted(&mut self, io: &Io) {
-        self.awaits_pruning |= !self.pruning;
+        self.awaits_pruning |= !self.has_awaited_pruning;
         self.prune(io);
         if let Some((delay, _)) = &mut self.full {
             // Compacting is the first step in recovering from a full disk, so retry soon.
@@ -201,10 +205,8 @@ impl Checkpoints {
     /// Frees the compacted rows that no checkpoint has written, and continues pruning if necessary.
     pub fn on_pruned(&mut self, io: &Io) {
         (self.pruning, self.awaits_pruning) = (false, false);
-        if !self.running {
-            self.shared.state.store.release_compacted();
-            self.shared.admission.on_applied();
-        }
+        self.shared.state.store.release_compacted();
+        self.shared.admission.on_applied();
         // Another compaction may have been applied meanwhile.
         if self.shared.state.store.needs_pruning() {
             self.prune(io);
