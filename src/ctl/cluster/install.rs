@@ -135,7 +135,6 @@ impl Installer<'_> {
     /// Prepares the stopped service's store, and the cluster, for this member's start. Returns the text to append to the
     /// error if that start fails.
     fn prepare_store(&self, service: &Service, others: Others, is_installed: bool) -> Result<String, Exit> {
-        remove_founding_settings()?;
         let store = Store::inspect(service)?;
         if should_keep(&store.contents, &others, &self.board, is_installed).map_err(|problem| store.refusal(&problem))? {
             println_lossy!("Keeping this board's store.");
@@ -144,7 +143,16 @@ impl Installer<'_> {
         check_others(&others, &self.board)?;
         store.check_is_movable()?;
         let founds = matches!(others, Others::Idle);
+        // The folder may predate the other boards, or they may be stopped. Only an interrupted founding may continue.
+        if founds && is_installed && !Path::new(FOUNDING_SETTINGS).exists() {
+            return Err(Exit::error(format!(
+                "this board has lost its store, and no other board in this folder runs the cluster. Mount its disk, restore a \
+                 backup, or run `bramble cluster replace {}`. To start an empty cluster, remove {DROP_IN} and install again",
+                self.board.name
+            )));
+        }
         if let Others::Running(mut quorum) = others {
+            remove_founding_settings()?;
             quorum.admit(&self.roster, &self.board)?;
         }
         store.move_aside()?;

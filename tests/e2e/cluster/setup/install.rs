@@ -67,6 +67,21 @@ fn system_interrupted_install_continues() {
 }
 
 #[test]
+fn system_lost_store_founds_no_second_cluster() {
+    let Some(boards) = Boards::boot(1) else { return };
+    boards.sh("bramble cluster init pi1").success();
+    // The fifth call of systemctl is the start.
+    boards.on(1, "echo 5 >/run/interrupt").success();
+    assert_ne!(boards.install(1).code, Some(0));
+    boards.install(1).success();
+
+    boards.on(1, "systemctl stop bramble; rm -r /var/lib/bramble/member").success();
+    boards.install(1).failure(1, "has lost its store");
+    boards.on(1, "rm /etc/systemd/system/bramble.service.d/cluster.conf").success();
+    boards.install(1).success();
+}
+
+#[test]
 fn system_install_costs_no_quorum() {
     let Some(mut boards) = Boards::boot(4) else { return };
     // pi1 keeps the ids of the package's store, which a new card's store has too.
