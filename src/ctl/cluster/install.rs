@@ -138,7 +138,9 @@ impl Installer<'_> {
         let store = Store::inspect(service)?;
         if should_keep(&store.contents, &others, &self.board, is_installed).map_err(|problem| store.refusal(&problem))? {
             println_lossy!("Keeping this board's store.");
-            return Ok(format!(". {}", store.how_to_discard()));
+            // An intact store is not why a start fails, and may be the only copy of the data.
+            let is_unreadable = matches!(store.contents, Contents::Unreadable(_));
+            return Ok(if is_unreadable { format!(". {}", store.how_to_discard()) } else { String::new() });
         }
         check_others(&others, &self.board)?;
         store.check_is_movable()?;

@@ -67,6 +67,18 @@ fn system_interrupted_install_continues() {
 }
 
 #[test]
+fn system_failed_start_blames_no_intact_store() {
+    let Some(boards) = Boards::boot(1) else { return };
+    let drop_ins = "/etc/systemd/system/bramble.service.d";
+    boards.on(1, "bramble put a b; echo ETCD_QUOTA_BACKEND_BYTES=x >/etc/bad").success();
+    boards.on(1, &format!("mkdir {drop_ins}; echo EnvironmentFile=/etc/bad >{drop_ins}/bad.conf")).success();
+    boards.sh("bramble cluster init pi1").success();
+    let output = boards.install(1);
+    output.failure(1, "does not serve");
+    assert!(!output.stderr.contains("give up"), "{}", output.stderr);
+}
+
+#[test]
 fn system_lost_store_founds_no_second_cluster() {
     let Some(boards) = Boards::boot(1) else { return };
     boards.sh("bramble cluster init pi1").success();
