@@ -47,6 +47,9 @@ pub fn install(dir: &Path) -> Result<(), Exit> {
     }
     let service = Service::query()?;
     let _lock = folder::lock(Path::new(UNIT_DIR))?;
+    if service.has_flags() {
+        return Err(Exit::error("bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble"));
+    }
     for name in ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"] {
         if service.variable(name)?.is_some() {
             return Err(Exit::error(format!("bramble.service sets {name}, which overrides the cluster's settings: remove it")));

@@ -25,7 +25,7 @@ pub fn systemctl(args: &str) -> Result<String, Exit> {
 impl Service {
     /// Reads the service's current state and settings.
     pub fn query() -> Result<Service, Exit> {
-        let service = Service(systemctl("show bramble --property=LoadState,SubState,Environment,EnvironmentFiles")?);
+        let service = Service(systemctl("show bramble --property=LoadState,SubState,ExecStart,Environment,EnvironmentFiles")?);
         match service.property("LoadState") {
             "loaded" => Ok(service),
             state => Err(Exit::error(format!("bramble.service is {state}: install Bramble's package, or unmask the unit"))),
@@ -45,6 +45,11 @@ impl Service {
     /// Whether the service is stopped and stays so.
     pub fn is_stopped(&self) -> bool {
         matches!(self.property("SubState"), "dead" | "failed")
+    }
+
+    /// Whether the service's command line has flags, which [`Service::variable`] does not see.
+    pub fn has_flags(&self) -> bool {
+        self.property("ExecStart").split(" ; ").any(|field| field.starts_with("argv[]=") && field.contains(" -"))
     }
 
     /// The non-empty value of a variable in the service's environment. As in systemd, later assignments override earlier
@@ -79,6 +84,14 @@ fn values<'t>(text: &'t str, name: &str) -> Vec<&'t str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flags_are_found_in_the_command_line() {
+        let has_flags = |argv: &str| {
+            Service(format!("ExecStart={{ path=/b ; argv[]={argv} ; start_time=[Mon 2026-01-05 10:00:00 -03] }}\n")).has_flags()
+        };
+        assert!(has_flags("/b --config-file /c") && !has_flags("/b"));
+    }
 
     #[test]
     fn files_override_the_unit() {
