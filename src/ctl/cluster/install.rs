@@ -25,6 +25,16 @@ use crate::pb::etcdserverpb::{Member, ResponseHeader};
 
 const UNIT_DIR: &str = "/etc/systemd/system";
 const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/cluster.conf";
+/// Settings of an earlier setup that would bypass TLS or reject the new certificates. The operator may add them later.
+const LEFTOVER_VARIABLES: &[&str] = &[
+    "ETCD_LISTEN_CLIENT_HTTP_URLS",
+    "ETCD_CLIENT_CERT_FILE",
+    "ETCD_CLIENT_CERT_ALLOWED_CN",
+    "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME",
+    "ETCD_PEER_CLIENT_CERT_FILE",
+    "ETCD_PEER_CERT_ALLOWED_CN",
+    "ETCD_PEER_CERT_ALLOWED_HOSTNAME",
+];
 
 /// A validated folder of this board.
 struct Installer<'a> {
@@ -47,18 +57,25 @@ pub fn install(dir: &Path) -> Result<(), Exit> {
     }
     let service = Service::query()?;
     let _lock = folder::lock(Path::new(UNIT_DIR))?;
-    if service.has_flags() {
-        return Err(Exit::error("bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble"));
-    }
-    for name in ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"] {
-        if service.variable(name)?.is_some() {
-            return Err(Exit::error(format!("bramble.service sets {name}, which overrides the cluster's settings: remove it")));
-        }
-    }
+    check_settings(&service)?;
     let installer = Installer { dir, roster, board, tls: certificates::tls(dir, CLIENT_CERT, CLIENT_KEY) };
     let identity = installer.start(&service)?;
     remove_founding_settings()?;
     installer.complete(&identity)
+}
+
+/// Fails if the service has settings that would defeat those of the folder.
+fn check_settings(service: &Service) -> Result<(), Exit> {
+    if service.has_flags() {
+        return Err(Exit::error("bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble"));
+    }
+    let leftovers = if Path::new(DROP_IN).exists() { &[] } else { LEFTOVER_VARIABLES };
+    for name in ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"].iter().chain(leftovers) {
+        if service.variable(name)?.is_some() {
+            return Err(Exit::error(format!("bramble.service sets {name}, which overrides the cluster's settings: remove it")));
+        }
+    }
+    Ok(())
 }
 
 /// Fails unless one of the board's addresses belongs to this machine.

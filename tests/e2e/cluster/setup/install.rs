@@ -73,6 +73,9 @@ fn system_failed_start_blames_no_intact_store() {
     boards.on(1, "bramble put a b; echo ETCD_QUOTA_BACKEND_BYTES=x >/etc/bad").success();
     boards.on(1, &format!("mkdir {drop_ins}; echo EnvironmentFile=/etc/bad >{drop_ins}/bad.conf")).success();
     boards.sh("bramble cluster init pi1").success();
+    boards.on(1, "echo ETCD_PEER_CERT_ALLOWED_CN=old >>/etc/bad; systemctl daemon-reload").success();
+    boards.install(1).failure(1, "sets ETCD_PEER_CERT_ALLOWED_CN");
+    boards.on(1, "sed -i /_CN=/d /etc/bad").success();
     let output = boards.install(1);
     output.failure(1, "does not serve");
     assert!(!output.stderr.contains("give up"), "{}", output.stderr);
