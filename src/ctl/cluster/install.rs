@@ -140,12 +140,15 @@ impl Installer<'_> {
         self.wait_until_running().map_err(|Exit { text, .. }| Exit::error(format!("{text}{how_to_discard}")))
     }
 
+    /// Whether the installed copy of a file equals the folder's.
+    fn has_installed(&self, name: &str) -> Result<bool, Exit> {
+        Ok(folder::read_if_exists(&Path::new(INSTALLED).join(name))? == Some(folder::read(&self.dir.join(name))?))
+    }
+
     /// Whether an earlier run has configured the service as this member of this cluster.
     fn is_installed(&self) -> Result<bool, Exit> {
-        for name in [CA_CERT, MEMBER_KEY] {
-            if folder::read_if_exists(&Path::new(INSTALLED).join(name))? != Some(folder::read(&self.dir.join(name))?) {
-                return Ok(false);
-            }
+        if !self.has_installed(CA_CERT)? || !self.has_installed(MEMBER_KEY)? {
+            return Ok(false);
         }
         let is_same =
             |(_, installed): (_, Option<Board>)| installed.is_some_and(|old| old.addresses[0] == self.board.addresses[0]);
@@ -175,7 +178,9 @@ impl Installer<'_> {
         }
         if let Others::Running(mut quorum) = others {
             remove_founding_settings()?;
-            quorum.admit(&self.roster, &self.board)?;
+            // `cluster replace` issues a certificate, so one that is already installed has had its replacement.
+            let replaces = if self.has_installed(MEMBER_CERT)? { Vec::new() } else { self.board.replaces.clone() };
+            quorum.admit(&self.roster, &Board { replaces, ..self.board.clone() })?;
         }
         store.move_aside()?;
         if founds {

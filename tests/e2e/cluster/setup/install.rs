@@ -122,6 +122,11 @@ fn system_install_costs_no_quorum() {
 
     boards.sh("bramble cluster replace pi1").success();
     boards.install(1).success();
+    // The same folder removes no second member when the disk is missing.
+    boards.on(1, "systemctl stop bramble; mv /var/lib/bramble/member /root").success();
+    boards.install(1).failure(1, "Mount its disk");
+    boards.on(1, "mv /root/member /var/lib/bramble").success();
+    boards.install(1).success();
     boards.destroy(3);
     boards.install(4).success();
     assert_eq!(boards.voters(4), ["pi1", "pi2", "pi4"]);
