@@ -50,7 +50,7 @@ impl Workspace {
         let added = parse_boards(boards)?;
         let (mut roster, _lock) = self.open()?;
         for board in &added {
-            if !roster.get(&board.name).is_some_and(|known| known.addresses == board.addresses) {
+            if roster.get(&board.name).is_none_or(|known| known.addresses != board.addresses) {
                 push(&mut roster, board.clone())?;
             }
         }
