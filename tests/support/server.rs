@@ -131,6 +131,7 @@ impl Builder {
 
     /// Passes kine's flags instead of etcd's, with mutual TLS. `synchronous` is the SQLite setting, whose
     /// default in kine is `NORMAL`.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
     pub fn kine(mut self, synchronous: &'static str) -> Builder {
         self.kine = Some(synchronous);
         self.security(Security::Mutual)

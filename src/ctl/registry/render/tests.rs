@@ -2,7 +2,9 @@ use serde_json::json;
 
 use super::*;
 
-fn printed(render: fn(&Value, &mut dyn FnMut(&str)), value: &Value) -> String {
+type Render = fn(&Value, &mut dyn FnMut(&str));
+
+fn printed(render: Render, value: &Value) -> String {
     let mut lines = Vec::new();
     render(value, &mut |line| lines.push(line.to_owned()));
     lines.join("\n")

@@ -25,7 +25,9 @@ fn assert_printable(line: &str) {
     assert!(!line.contains(char::is_control), "a control character in {line:?}");
 }
 
-fn printed(render: fn(&Value, &mut dyn FnMut(&str)), value: &Value) -> String {
+type Render = fn(&Value, &mut dyn FnMut(&str));
+
+fn printed(render: Render, value: &Value) -> String {
     let mut text = String::new();
     render(value, &mut |line| {
         assert_printable(line);
