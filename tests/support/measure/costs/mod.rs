@@ -41,21 +41,21 @@ const fn limit(name: &'static str, instructions: [f64; 2], calls: [f64; 2], logg
 /// a hundred streams 4,900, or up to 5,700 on a busy machine. System calls that a batch shares vary
 /// for the same reason, so their limits allow at least twice as many.
 ///
-/// The instruction limits of `txn-100` and `event` are only 3% above their references, which are
-/// the first release's counts on an AMD EPYC. Other machines have measured 8% fewer.
+/// The references are those of the static x86-64 binary on an AMD EPYC. The instruction limits of
+/// `txn-100` and `event` are 3% above the counts of the first release's glibc build.
 #[rustfmt::skip]
 const LIMITS: &[Limit] = &[
     //     load                instructions          calls         logged          sent
-    limit("put-1",             [34_200.0, 36_900.0], [12.6, 14.5], [512.0, 520.0], [63.0, 70.0]),
-    limit("put-100",           [21_400.0, 23_500.0], [0.3, 1.2],   [328.0, 370.0], [63.0, 70.0]),
-    limit("txn-100",           [25_980.0, 26_750.0], [0.4, 1.2],   [336.0, 380.0], [73.5, 81.0]),
-    limit("range-1",           [12_550.0, 13_900.0], [3.0, 4.0],   [0.0, 2.0],     [360.5, 380.0]),
-    limit("range-100",         [10_400.0, 11_450.0], [0.1, 0.3],   [0.0, 2.0],     [360.5, 380.0]),
-    limit("serializable-100",  [10_650.0, 11_700.0], [0.1, 0.3],   [0.0, 2.0],     [360.5, 380.0]),
-    limit("row",               [890.0, 980.0],       [0.04, 0.1],  [0.0, 0.1],     [295.9, 300.0]),
-    limit("keepalive-1",       [9_800.0, 14_000.0],  [3.0, 4.0],   [0.0, 2.0],     [45.5, 53.0]),
-    limit("keepalive-100",     [4_900.0, 6_100.0],   [0.1, 0.4],   [0.0, 2.0],     [46.0, 53.0]),
-    limit("event",             [3_790.0, 3_900.0],   [0.21, 0.5],  [5.1, 6.0],     [124.0, 135.0]),
+    limit("put-1",             [34_770.0, 36_900.0], [13.3, 14.5], [512.0, 520.0], [63.0, 70.0]),
+    limit("put-100",           [21_970.0, 23_500.0], [0.3, 1.2],   [328.0, 370.0], [63.0, 70.0]),
+    limit("txn-100",           [25_500.0, 26_750.0], [0.4, 1.2],   [336.0, 380.0], [73.5, 81.0]),
+    limit("range-1",           [13_800.0, 15_200.0], [3.0, 4.0],   [0.0, 2.0],     [360.5, 380.0]),
+    limit("range-100",         [11_630.0, 12_800.0], [0.1, 0.3],   [0.0, 2.0],     [360.5, 380.0]),
+    limit("serializable-100",  [11_750.0, 12_900.0], [0.1, 0.3],   [0.0, 2.0],     [360.5, 380.0]),
+    limit("row",               [620.0, 700.0],       [0.04, 0.1],  [0.0, 0.1],     [295.9, 300.0]),
+    limit("keepalive-1",       [8_810.0, 14_000.0],  [3.0, 4.0],   [0.0, 2.0],     [45.5, 53.0]),
+    limit("keepalive-100",     [4_720.0, 6_100.0],   [0.1, 0.4],   [0.0, 2.0],     [46.0, 53.0]),
+    limit("event",             [3_370.0, 3_900.0],   [0.21, 0.5],  [5.1, 6.0],     [124.0, 135.0]),
 ];
 
 /// The cost of one request of a load.
