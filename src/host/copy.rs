@@ -1,9 +1,8 @@
-//! Block copies for static binaries on 32-bit ARM, where the compiler calls `__aeabi_memcpy`.
+//! `memcpy` for static binaries on 32-bit ARM.
 //!
-//! The `memcpy` of Zig's libc stores one word at a time on ARMv7 and one byte at a time on ARMv6. This
-//! routine copies 64 bytes at a time with NEON if the processor has it, or else 32 if both pointers are
-//! word-aligned. `memcpy` copies the rest. It is assembly because the compiler would turn a copy loop
-//! into a call to the routine itself.
+//! That of Zig's libc stores one word at a time on ARMv7 and one byte at a time on ARMv6. This one copies 32
+//! bytes at a time, with NEON if the processor has it, or else if both pointers are word-aligned. It is
+//! assembly because the compiler would turn a copy loop into a call to `memcpy`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,45 +21,56 @@ static DETECT_NEON: extern "C" fn() = {
     detect
 };
 
-// SAFETY: each loop runs only while r2, the remaining length, is at least its block size. The routine
-// restores r4 to r10, and the calling convention lets it change r0 to r3 and d0 to d7. The symbols are
-// weak, because some C libraries define them in one object file with others that the binary needs.
+// SAFETY: each loop runs only while the remaining length, r2, is at least its block size. The routine returns
+// r0 unchanged and restores r4 to r10; the calling convention lets it change r1 to r3, ip and d0 to d3. Every
+// hard-float target is at least an ARMv6, on which Linux allows unaligned `ldr` and `str`.
 std::arch::global_asm!(
-    ".pushsection .text.__aeabi_memcpy, \"ax\", %progbits",
+    ".pushsection .text.memcpy, \"ax\", %progbits",
     ".arm",
     ".fpu neon",
     ".balign 4",
-    ".irp name, __aeabi_memcpy, __aeabi_memcpy4, __aeabi_memcpy8",
-    ".weak \\name",
-    ".type \\name, %function",
-    "\\name:",
-    ".endr",
-    "    cmp r2, #64",
-    "    blo memcpy",
-    "    ldr r3, 6f",
+    ".globl memcpy",
+    ".type memcpy, %function",
+    "memcpy:",
+    "    mov ip, r0",
+    "    cmp r2, #32",
+    "    blo 6f",
+    "    ldr r3, 9f",
     "2:  ldrb r3, [pc, r3]",
     "    cmp r3, #0",
     "    beq 4f",
+    // Blocks, with NEON.
     "3:  vld1.8 {{d0-d3}}, [r1]!",
-    "    vld1.8 {{d4-d7}}, [r1]!",
-    "    sub r2, r2, #64",
-    "    cmp r2, #64",
-    "    vst1.8 {{d0-d3}}, [r0]!",
-    "    vst1.8 {{d4-d7}}, [r0]!",
+    "    sub r2, r2, #32",
+    "    cmp r2, #32",
+    "    vst1.8 {{d0-d3}}, [ip]!",
     "    bhs 3b",
-    "    b memcpy",
+    "    b 6f",
+    // Aligned blocks, without NEON.
     "4:  orr r3, r0, r1",
     "    tst r3, #3",
-    "    bne memcpy",
+    "    bne 6f",
     "    push {{r4-r10}}",
     "5:  ldm r1!, {{r3-r10}}",
     "    sub r2, r2, #32",
     "    cmp r2, #32",
-    "    stm r0!, {{r3-r10}}",
+    "    stm ip!, {{r3-r10}}",
     "    bhs 5b",
     "    pop {{r4-r10}}",
-    "    b memcpy",
-    "6:  .word {has_neon} - (2b + 8)",
+    // Words.
+    "6:  subs r2, r2, #4",
+    "    ldrhs r3, [r1], #4",
+    "    strhs r3, [ip], #4",
+    "    bhs 6b",
+    "    adds r2, r2, #4",
+    "    bxeq lr",
+    // Bytes.
+    "7:  ldrb r3, [r1], #1",
+    "    subs r2, r2, #1",
+    "    strb r3, [ip], #1",
+    "    bne 7b",
+    "    bx lr",
+    "9:  .word {has_neon} - (2b + 8)",
     ".fpu vfpv2",
     ".popsection",
     has_neon = sym HAS_NEON,

@@ -9,7 +9,7 @@
 
 #[cfg(any(test, target_env = "musl"))]
 mod compare;
-#[cfg(all(target_env = "musl", target_arch = "arm"))]
+#[cfg(all(target_env = "musl", target_arch = "arm", target_abi = "eabihf"))]
 mod copy;
 pub(crate) mod crc32c;
 mod device;
