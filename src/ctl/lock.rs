@@ -82,9 +82,9 @@ fn campaign(line: &CommandLine, name: &str, value: &str, ttl: i64, command: &[St
     // The lease is renewed on a second connection, because the first is busy waiting.
     let mut lease_client = queue.session.client.sibling(0);
     let limit = Some(queue.session.timeout);
-    let lease = block_on(lease_client.call(&LeaseGrantRequest { ttl, id: 0 }, limit))?;
+    let lease = lease_client.call_blocking(&LeaseGrantRequest { ttl, id: 0 }, limit)?;
     let outcome = queue.acquire_and_hold(value, &lease, &mut lease_client, command);
-    let revoked = block_on(lease_client.call(&LeaseRevokeRequest { id: lease.id }, limit));
+    let revoked = lease_client.call_blocking(&LeaseRevokeRequest { id: lease.id }, limit);
     outcome?;
     revoked?;
     Ok(())
