@@ -64,10 +64,11 @@ mod tests {
 
     #[test]
     fn allocation_is_counted() {
-        let before = anonymous_memory().unwrap();
-        let buffer = vec![1_u8; 64 << 20];
-        assert!(anonymous_memory().unwrap() > before + (32 << 20), "{before}");
-        drop(buffer);
+        // Other tests free memory concurrently, so only the total has a lower bound, not its growth.
+        let buffer = std::hint::black_box(vec![1_u8; 64 << 20]);
+        let counted = anonymous_memory().unwrap();
+        drop(std::hint::black_box(buffer));
         trim_heap();
+        assert!(counted > 60 << 20, "{counted}");
     }
 }
