@@ -2,7 +2,7 @@
 //!
 //! tungstenite allocates a frame's declared length as soon as it has the header, and its read buffer
 //! never shrinks. So the largest message is charged from its headers, until the connection closes.
-//! A large message is read on only once it has an [`Admission`].
+//! tungstenite gets the end of a large frame's header only once the message has an [`Admission`].
 
 use std::io::{self, Cursor};
 use std::pin::Pin;
@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use async_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use async_tungstenite::tungstenite::protocol::frame::coding::OpCode;
+use bytes::{Buf as _, Bytes};
 use futures_lite::{AsyncRead, AsyncWrite};
 
 use crate::grpc::Status;
@@ -34,6 +35,8 @@ pub struct ChargedStream {
     covered: usize,
     /// The message that `large` was requested for is incomplete.
     is_arriving: bool,
+    /// The end of the last read, while `large` waits for admission.
+    withheld: Bytes,
     intake: Arc<Intake>,
 }
 
@@ -41,7 +44,8 @@ impl ChargedStream {
     /// `frame_limit` is the length, in bytes, above which tungstenite rejects a frame without allocating.
     pub fn new(stream: Stream, frame_limit: usize, resources: &ExchangeResources) -> ChargedStream {
         let (meter, held) = (FrameMeter { frame_limit, ..FrameMeter::default() }, resources.requests.charge(0));
-        ChargedStream { stream, meter, held, large: None, covered: 0, is_arriving: false, intake: resources.intake.clone() }
+        let intake = resources.intake.clone();
+        ChargedStream { stream, meter, held, large: None, covered: 0, is_arriving: false, withheld: Bytes::new(), intake }
     }
 
     /// Charges the messages that `bytes` begin or continue.
@@ -79,9 +83,22 @@ impl AsyncRead for ChargedStream {
         if let Some(large) = &mut this.large {
             ready!(large.poll_admitted(cx)).map_err(rejected)?;
         }
+        if !this.withheld.is_empty() {
+            let count = this.withheld.len().min(buffer.len());
+            this.withheld.copy_to_slice(&mut buffer[..count]);
+            return Poll::Ready(Ok(count));
+        }
         let read = Pin::new(&mut this.stream).poll_read(cx, buffer)?;
         if let Poll::Ready(count) = read {
             this.charge(&buffer[..count]).map_err(rejected)?;
+            if let Some(large) = &mut this.large
+                && large.poll_admitted(cx).map_err(rejected)?.is_pending()
+            {
+                // Earlier messages go on. Without the last byte of its header, the frame allocates nothing.
+                let passed = count.saturating_sub(this.meter.payload_seen() + 1);
+                this.withheld = Bytes::copy_from_slice(&buffer[passed..count]);
+                return if passed == 0 { Poll::Pending } else { Poll::Ready(Ok(passed)) };
+            }
         }
         match &mut this.large {
             Some(large) if !this.is_arriving => large.retire(this.covered.saturating_mul(BUFFER_GROWTH), cx).map_err(rejected)?,
@@ -112,7 +129,9 @@ struct FrameMeter {
     frame_limit: usize,
     /// The start of the next header.
     header: Vec<u8>,
-    /// The rest of the current frame's payload.
+    /// The length of the current frame's payload.
+    payload: usize,
+    /// The rest of that payload.
     payload_left: usize,
     /// The earlier fragments of the current message.
     fragments: usize,
@@ -123,6 +142,10 @@ struct FrameMeter {
 impl FrameMeter {
     fn is_in_message(&self) -> bool {
         self.payload_left > 0 || self.fragments > 0
+    }
+
+    fn payload_seen(&self) -> usize {
+        self.payload.saturating_sub(self.payload_left)
     }
 
     fn observe(&mut self, mut bytes: &[u8]) {
@@ -144,7 +167,7 @@ impl FrameMeter {
 
     fn begin_frame(&mut self, header: &FrameHeader, length: usize) {
         let needed = self.fragments.saturating_add(length);
-        (self.payload_left, self.largest) = (length, self.largest.max(needed));
+        (self.payload, self.payload_left, self.largest) = (length, length, self.largest.max(needed));
         if matches!(header.opcode, OpCode::Data(_)) {
             self.fragments = if header.is_final { 0 } else { needed };
         }
@@ -166,6 +189,8 @@ mod tests {
             assert_eq!(meter.largest, 100);
             meter.observe(&[0x81, 0x80 | 126, 1, 0, 0, 0, 0, 0]);
             assert_eq!(meter.largest, 256, "before any of its payload");
+            meter.observe(&[0; 3]);
+            assert_eq!(meter.payload_seen(), 3);
         }
     }
 }
