@@ -23,8 +23,7 @@ impl Contents<'_> {
             Err(Undecodable::Encrypted(_)) => false,
             _ if name.resource == "secrets" => true,
             Ok(object) => object["kind"] == "Secret",
-            // The kind of a malformed value is unknown, so any JSON or protobuf string that names this kind counts.
-            Err(_) => contains(bytes, b"\"Secret\"") || contains(bytes, b"\x06Secret"),
+            Err(problem) => may_be_secret(bytes, problem),
         };
         Contents { bytes, decoded, is_hidden: is_secret && !show_secrets }
     }
@@ -87,6 +86,17 @@ impl Contents<'_> {
         }
         Some(object)
     }
+}
+
+/// Whether a value that does not decode could be a Secret.
+fn may_be_secret(bytes: &[u8], problem: &Undecodable) -> bool {
+    let is_over_limit = matches!(problem, Undecodable::TooDeep | Undecodable::TooLarge);
+    let kind = if is_over_limit { Object::read(bytes, true, false).kind } else { String::new() };
+    if kind.is_empty() {
+        // The kind is unknown, so any JSON or protobuf string that names a Secret counts.
+        return contains(bytes, b"\"Secret\"") || contains(bytes, b"\x06Secret");
+    }
+    kind == "Secret"
 }
 
 /// Emits the fields that differ between two values of the object `name`. Either may be missing.

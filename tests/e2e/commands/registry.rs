@@ -220,6 +220,18 @@ fn secrets_are_hidden_in_every_view() {
 }
 
 #[test]
+fn value_over_the_limits_is_hidden_only_if_it_is_a_secret() {
+    let server = Server::start();
+    let deep = |kind: &str| format!(r#"{{"a":{}"Secret"{},"kind":"{kind}"}}"#, "[".repeat(200), "]".repeat(200));
+    server.client().call(&put("/registry/others/a/backup", deep("Backup")));
+    assert_eq!(parse(&registry(&server, "get others/a/backup -w json"))["count"], 1);
+    for value in [deep("Secret"), deep("Backup").replace(']', "")] {
+        server.client().call(&put("/registry/others/a/hidden", value));
+        registry(&server, "get others/a/hidden -w json").failure(1, "add --show-secrets");
+    }
+}
+
+#[test]
 fn undecodable_values_are_labelled() {
     let server = Server::start();
     for (name, value, label) in [
