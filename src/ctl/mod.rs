@@ -77,9 +77,12 @@ use crate::error::Fault;
 use crate::escape;
 
 pub use commands::{is_command, run};
-// For the fuzz target.
+// For the fuzz targets.
 #[doc(hidden)]
-pub use registry::{decode, render};
+pub use {
+    cluster::roster,
+    registry::{decode, render},
+};
 
 /// A command's failure: one of etcdctl's exit codes, and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ mod folder;
 mod install;
 mod membership;
 mod prepare;
-mod roster;
+pub mod roster;
 mod service;
 mod store;
 

@@ -19,7 +19,9 @@ use super::folder::{self, CA_CERT, CA_KEY, ROSTER};
 use crate::config::value::quote;
 use crate::ctl::Exit;
 
+/// The port on which every board serves clients.
 pub const CLIENT_PORT: u16 = 2379;
+/// The port on which every board serves its peers.
 pub const PEER_PORT: u16 = 2380;
 const HEADER: &str = "bramble-cluster 1";
 /// Longest board name, in bytes: the limit of a certificate's common name (RFC 5280, appendix A.1).
@@ -43,6 +45,7 @@ pub struct Board {
 /// The boards of one cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Roster {
+    /// In the order in which they were added.
     pub boards: Vec<Board>,
 }
 
@@ -148,7 +151,8 @@ impl Roster {
         Roster::parse(&text).map_err(|why| Exit::error(format!("cannot use {}: {why}", path.display())))
     }
 
-    fn parse(text: &str) -> Result<(Roster, Option<Board>), String> {
+    /// Parses the text of the file. The error follows "cannot use FILE:".
+    pub fn parse(text: &str) -> Result<(Roster, Option<Board>), String> {
         let mut lines = text.lines();
         if lines.next() != Some(HEADER) || !text.ends_with('\n') {
             return Err("it is incomplete, or a newer release wrote it".into());

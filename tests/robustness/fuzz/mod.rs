@@ -94,6 +94,11 @@ fn request_messages() {
 }
 
 #[test]
+fn board_list() {
+    replay_and_mutate("roster");
+}
+
+#[test]
 fn snapshot_restore() {
     replay_and_mutate("snapshot");
 }

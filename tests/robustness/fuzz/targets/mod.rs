@@ -24,6 +24,7 @@ mod messages;
 mod pipe;
 mod registry;
 mod requests;
+mod roster;
 mod snapshot;
 mod sqlite;
 mod tls;
@@ -56,6 +57,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "members", run: members::run },
     Target { name: "registry", run: registry::run },
     Target { name: "requests", run: requests::run },
+    Target { name: "roster", run: roster::run },
     Target { name: "snapshot", run: snapshot::run },
     Target { name: "sqlite", run: sqlite::run },
     Target { name: "tls", run: tls::run },
