@@ -47,6 +47,8 @@ own="$(llvm inlinedefault-threshold=80 inlinehint-threshold=250 locally-hot-call
 export RELINK_TARGET="$target"
 export CARGO_PROFILE_DEV_PANIC=abort
 export RUSTC_BOOTSTRAP=1 # -Z build-std on a stable compiler
+# That variable invalidates the compiled macros. In a shared directory, this build and the tests would keep rebuilding them.
+export CARGO_BUILD_BUILD_DIR="$out/cross/build"
 
 cd "$root"
 # Where there is no git, the binary says that it was not told. How short git makes a name depends on the clone.
