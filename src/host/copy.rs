@@ -24,6 +24,8 @@ static DETECT_NEON: extern "C" fn() = {
 // SAFETY: each loop runs only while the remaining length, r2, is at least its block size. The routine returns
 // r0 unchanged and restores r4 to r10; the calling convention lets it change r1 to r3, ip and d0 to d3. Every
 // hard-float target is at least an ARMv6, on which Linux allows unaligned `ldr` and `str`.
+//
+// `bx` is given as a number: for LTO, LLVM parses the assembly of an `arm-*` target as ARMv4, which lacks it.
 std::arch::global_asm!(
     ".pushsection .text.memcpy, \"ax\", %progbits",
     ".arm",
@@ -63,13 +65,13 @@ std::arch::global_asm!(
     "    strhs r3, [ip], #4",
     "    bhs 6b",
     "    adds r2, r2, #4",
-    "    bxeq lr",
+    "    .inst 0x012fff1e", // bxeq lr
     // Bytes.
     "7:  ldrb r3, [r1], #1",
     "    subs r2, r2, #1",
     "    strb r3, [ip], #1",
     "    bne 7b",
-    "    bx lr",
+    "    .inst 0xe12fff1e", // bx lr
     "9:  .word {has_neon} - (2b + 8)",
     ".fpu vfpv2",
     ".popsection",

@@ -57,7 +57,7 @@ mod arm {
     }
 
     // Stable Rust has no CRC intrinsics on 32-bit ARM. The instructions are given as numbers, because
-    // enabling them in the assembler would mark the whole binary as ARMv8.
+    // enabling them in the assembler would mark the whole binary as ARMv8. For `bx`, see `copy.rs`.
     std::arch::global_asm!(
         ".pushsection .text.bramble_crc32c, \"ax\", %progbits",
         ".arm",
@@ -72,12 +72,12 @@ mod arm {
         "    .inst 0xe1400243", // crc32cw r0, r0, r3
         "    bhs 2b",
         "3:  adds r2, r2, #4",
-        "    bxeq lr",
+        "    .inst 0x012fff1e", // bxeq lr
         "4:  ldrb r3, [r1], #1",
         "    subs r2, r2, #1",
         "    .inst 0xe1000243", // crc32cb r0, r0, r3
         "    bne 4b",
-        "    bx lr",
+        "    .inst 0xe12fff1e", // bx lr
         ".popsection",
     );
 
