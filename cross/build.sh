@@ -41,9 +41,12 @@ flags="$flags -Cforce-unwind-tables=no"
 # Static, and yet at another address each time (ASLR).
 flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
 # To fit the size budget, Bramble's own code is inlined less than by default (225, and 325 with #[inline]). Most of it is cold.
-# Calls in loops keep the threshold of opt-level 3.
+# Calls in loops keep the threshold of opt-level 3, except on 32-bit ARM, whose code is larger than that of ARM64.
 llvm() { printf '"-Cllvm-args=-%s",' "$@"; }
-own="$(llvm inlinedefault-threshold=80 inlinehint-threshold=250 locally-hot-callsite-threshold=525 unroll-runtime=false)"
+case $target in
+arm*) own=$(llvm inlinedefault-threshold=65 inlinehint-threshold=200 unroll-runtime=false) ;;
+*) own=$(llvm inlinedefault-threshold=80 inlinehint-threshold=250 locally-hot-callsite-threshold=525 unroll-runtime=false) ;;
+esac
 export RELINK_TARGET="$target"
 export CARGO_PROFILE_DEV_PANIC=abort
 export RUSTC_BOOTSTRAP=1 # -Z build-std on a stable compiler
