@@ -75,7 +75,8 @@ impl DailyWrites {
 
     fn with<T>(&self, now: Instant, act: impl FnOnce(&mut Hours) -> T) -> T {
         let mut hours = self.0.lock().expect("a panic aborts the process");
-        let hours = hours.get_or_insert_with(|| Hours::new(now));
+        // The kernel's total survives exec, so it includes the writes of a launcher such as `cargo run`.
+        let hours = hours.get_or_insert_with(|| Hours { last_total: process::written_bytes().unwrap_or(0), ..Hours::new(now) });
         hours.advance(now);
         act(hours)
     }

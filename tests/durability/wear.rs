@@ -1,6 +1,7 @@
 //! Writes that Bramble must avoid, and the status page's report of those that it makes.
 
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt as _;
 
 use bramble::pb::etcdserverpb::CompactionRequest;
 use serde_json::Value;
@@ -8,7 +9,7 @@ use serde_json::Value;
 use crate::support::requests::{Revision, put};
 use crate::support::volume::Volume;
 use crate::support::wait::until;
-use crate::support::{Server, http};
+use crate::support::{Server, http, under_test};
 
 fn status(server: &Server) -> Value {
     serde_json::from_str(&http::request(server, "GET", "/status", &[("Accept", "application/json")]).body).unwrap()
@@ -62,6 +63,22 @@ fn system_puts_leave_the_journal_alone_with_lazytime() {
         let commits = rounds.filter(|bytes| *bytes > 0).count();
         assert!(if is_lazy { commits < 5 } else { commits > 10 }, "{commits} commits with {options}");
     }
+}
+
+#[test]
+fn system_status_omits_the_writes_of_a_launcher() {
+    const LAUNCHER_BYTES: u64 = 16 << 20;
+    let Some(volume) = Volume::mount_with(64 << 20, "noatime") else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let (launcher, output) = (dir.path().join("launcher"), volume.path().join("build"));
+    let script =
+        format!("#!/bin/sh\nPATH=/usr/bin:/bin head -c {LAUNCHER_BYTES} /dev/zero >{output:?}\nexec {:?} \"$@\"\n", under_test());
+    fs::write(&launcher, script).unwrap();
+    fs::set_permissions(&launcher, fs::Permissions::from_mode(0o755)).unwrap();
+    let server = Server::builder().binary(launcher).data_dir(volume.path().join("data")).start();
+    server.client().call(&put("a", value(1)));
+    let written = status(&server)["writtenBytes"].as_u64().unwrap();
+    assert!((100_000..LAUNCHER_BYTES).contains(&written), "{written}");
 }
 
 #[test]
