@@ -7,7 +7,7 @@ use bramble::cli;
 fn main() -> ExitCode {
     #[cfg(panic = "unwind")]
     abort_on_panic();
-    cli::run(std::env::args_os(), std::env::vars_os(), cli::serve)
+    cli::main()
 }
 
 /// Makes a panic in any thread end the process, as it does in release builds.

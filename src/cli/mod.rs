@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, Notice, Program, lossless};
+use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice, Program, lossless};
 use crate::error::Fault;
 use crate::{ctl, escape, host, logging};
 
@@ -21,13 +21,31 @@ const USAGE: u8 = 2;
 /// Exit code of every other failure.
 const FAILURE: u8 = 1;
 
-/// Runs the program and returns its exit code.
+/// Runs the program with the process's arguments and environment, and returns its exit code.
+pub fn main() -> ExitCode {
+    dispatch(std::env::args_os(), std::env::vars_os(), serve::serve_with_extra)
+}
+
+/// Like [`main`], with the caller's arguments, environment and server. `serve` receives only the settings that [`Config`] has.
 ///
 /// `args` starts with the program's path. `serve` runs the server until it stops.
 pub fn run(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
     serve: impl FnOnce(Config) -> Result<(), Fault>,
+) -> ExitCode {
+    dispatch(args, env, |mut config, extra| {
+        let logged = config.notices.len();
+        extra.discard(&mut config);
+        log_notices(&config.notices[logged..]);
+        serve(config)
+    })
+}
+
+fn dispatch(
+    args: impl IntoIterator<Item = OsString>,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+    serve: impl FnOnce(Config, ExtraConfig) -> Result<(), Fault>,
 ) -> ExitCode {
     let mut args = args.into_iter();
     let path = args.next().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
@@ -44,13 +62,15 @@ pub fn run(
     if tool.is_some() || ctl::is_command(&args) {
         return ExitCode::from(ctl::run(tool.unwrap_or(name), &args, &env));
     }
-    match config::read(program, &args, &env) {
-        Ok(Command::Help) => {
+    match config::read_with_extra(program, &args, &env) {
+        Ok((Command::Help, _)) => {
             print_error(&format!("{}\n", config::usage(name)));
             print(&format!("{}\n", config::help()))
         }
-        Ok(Command::Version) => print(&version(program)),
-        Ok(Command::Serve(config)) => start(*config, serve),
+        Ok((Command::Version, _)) => print(&version(program)),
+        Ok((Command::Serve(config), extra)) => {
+            start(*config, |config| serve(config, extra.expect("a server has extra settings")))
+        }
         Err(error) => report_config_error(name, &error),
     }
 }

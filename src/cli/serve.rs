@@ -15,7 +15,7 @@ use super::systemd;
 use crate::api::http::{HttpEndpoints, PeerEndpoints};
 use crate::api::v3::{Api, Limits};
 use crate::backup;
-use crate::config::{Config, ListenAddr, ListenUrl, Tls};
+use crate::config::{Config, ExtraConfig, ListenAddr, ListenUrl, Tls};
 use crate::error::Fault;
 use crate::host::{self, Host};
 use crate::metrics;
@@ -47,6 +47,12 @@ const BLOCKING_THREADS_32_BIT: NonZero<usize> = NonZero::new(32).unwrap();
 /// # Errors
 /// The fault that prevented startup or stopped the server.
 pub fn serve(config: Config) -> Result<(), Fault> {
+    let extra = ExtraConfig::of(&config);
+    serve_with_extra(config, extra)
+}
+
+/// Like [`serve`], with the settings that `config` lacks.
+pub(super) fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(), Fault> {
     host::share_one_heap();
     if cfg!(target_pointer_width = "32") {
         blocking::set_max_blocking_threads(BLOCKING_THREADS_32_BIT);
@@ -73,7 +79,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     let executor = start_executor("peers")?;
     let members = ConnectionServer::new(Settings::for_peers(&config), vec![executor.clone()], timers.clone());
     let acceptor = PeerAcceptor::new(sockets.peers, &members, executor.clone(), timers.clone());
-    let Some(server) = start(&config, &host, &mut signals, acceptor)? else { return Ok(()) };
+    let Some(server) = start(&config, extra, &host, &mut signals, acceptor)? else { return Ok(()) };
     metrics::DAILY_WRITES.start();
     let executors = start_executors()?;
     let connection_server = ConnectionServer::new(Settings::of(&config), executors.clone(), timers.clone());
@@ -122,7 +128,13 @@ pub fn serve(config: Config) -> Result<(), Fault> {
 /// Starts the server on another thread. A signal during startup terminates the process immediately,
 /// even if the disk stalls; startup is crash-safe at every point. Returns `None` if the process
 /// survives that signal, as PID 1 does.
-fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcceptor) -> Result<Option<Server>, Fault> {
+fn start(
+    config: &Config,
+    extra: ExtraConfig,
+    host: &Host,
+    signals: &mut Signals,
+    acceptor: PeerAcceptor,
+) -> Result<Option<Server>, Fault> {
     let (result_sender, result) = channel::bounded(1);
     let (owned_config, host) = (config.clone(), host.clone());
     let transport_context = TransportContext {
@@ -134,7 +146,7 @@ fn start(config: &Config, host: &Host, signals: &mut Signals, acceptor: PeerAcce
     };
     let work = move || {
         let started = migrate::prepare_data_dir(&owned_config).and_then(|()| {
-            Server::start_linked(&owned_config, host, Arc::new(Metered), &transport_context, |own, links| {
+            Server::start_with_extra(&owned_config, &extra, host, Arc::new(Metered), &transport_context, |own, links| {
                 // The data directory is locked by now.
                 Resolver::global().persist_in(&owned_config.data_dir.join("member"));
                 acceptor.open(own, links)

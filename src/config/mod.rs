@@ -16,6 +16,7 @@ mod backups;
 mod bootstrap;
 mod check;
 mod env;
+mod extra;
 mod file;
 mod flags;
 mod help;
@@ -36,6 +37,7 @@ pub use auth::{Auth, JwtOptions, TokenType};
 pub use backups::Backups;
 pub use bootstrap::same_urls;
 pub use env::Env;
+pub(crate) use extra::{ExtraConfig, OnCorruption};
 pub use help::{help, usage};
 pub use logs::LogRotation;
 pub use url::{Scheme, Url};
@@ -134,8 +136,19 @@ impl Notice {
 
 /// Parses and validates the arguments (without the program name) and the environment.
 pub fn read(program: Program, args: &[String], env: &Env) -> Result<Command, Box<ConfigError>> {
+    let (mut command, extra) = read_with_extra(program, args, env)?;
+    if let (Command::Serve(config), Some(extra)) = (&mut command, extra) {
+        extra.discard(config);
+    }
+    Ok(command)
+}
+
+/// Like [`read`], and also returns the [`ExtraConfig`] of a [`Command::Serve`].
+pub(crate) fn read_with_extra(program: Program, args: &[String], env: &Env) -> ReadResult {
     Reader { program, default_host, memory: memory::available }.read(args, env)
 }
+
+type ReadResult = Result<(Command, Option<ExtraConfig>), Box<ConfigError>>;
 
 /// The address of the default route's interface, which etcd advertises when listening on 0.0.0.0.
 /// Connecting a UDP socket sends no packet.
@@ -154,13 +167,13 @@ struct Reader {
 }
 
 impl Reader {
-    fn read(&self, args: &[String], env: &Env) -> Result<Command, Box<ConfigError>> {
+    fn read(&self, args: &[String], env: &Env) -> ReadResult {
         let default_log = self.program.default_log();
         let refuse =
             |cause, log: &Log, notices: &[Notice]| Box::new(ConfigError { cause, log: log.clone(), notices: notices.to_vec() });
         let command_line = flags::read(args).map_err(|text| refuse(ConfigErrorKind::Usage(text), &default_log, &[]))?;
         let (mut settings, mut notices) = match command_line {
-            flags::CommandLine::Help => return Ok(Command::Help),
+            flags::CommandLine::Help => return Ok((Command::Help, None)),
             flags::CommandLine::Flags { positional: Some(positional), .. } => {
                 let text = format!("{} is not a valid flag", value::quote(&positional));
                 return Err(refuse(ConfigErrorKind::Flags(text), &default_log, &[]));
@@ -172,7 +185,7 @@ impl Reader {
         };
         let typed = raw(&settings)?;
         if typed.version == Some(true) {
-            return Ok(Command::Version);
+            return Ok((Command::Version, None));
         }
         let file = typed.config_file.filter(|path| !path.is_empty());
         let file = file.or_else(|| env::get(env, "ETCD_CONFIG_FILE").map(str::to_owned));
@@ -198,10 +211,11 @@ impl Reader {
         let log = logs::log(&raw, self.program, &mut notices)
             .map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
         let context = check::Context { from_file: file.is_some(), default_host: self.default_host, memory: self.memory };
-        match check::config(raw, log.clone(), &context, &mut notices) {
-            Ok(mut config) => {
+        let extra = ExtraConfig::from_flags(&raw);
+        match check::config(raw, log.clone(), &context, &mut notices).and_then(|config| Ok((config, extra?))) {
+            Ok((mut config, extra)) => {
                 config.notices = notices;
-                Ok(Command::Serve(Box::new(config)))
+                Ok((Command::Serve(Box::new(config)), Some(extra)))
             }
             Err(text) => Err(refuse(ConfigErrorKind::Flags(text), &log, &notices)),
         }
@@ -304,7 +318,7 @@ pub struct Config {
     pub extensive_metrics: bool,
     /// `--initial-corrupt-check` in any of its spellings, the feature gate included.
     pub initial_corrupt_check: bool,
-    /// `--corrupt-check-time`. Zero disables the check.
+    /// `--corrupt-check-time`, or zero if it is not set.
     pub corrupt_check_time: Duration,
     /// `--compact-hash-check-time`, or zero (disabled) without the `CompactHashCheck` feature gate.
     pub compact_hash_check_time: Duration,

@@ -3,6 +3,7 @@
 
 use argh::FromArgs;
 
+use super::extra::OnCorruption;
 use super::url::{Origins, Urls};
 use super::value::{ClusterState, FallbackProxy, Form, Gates, List, Nanos, ProxyOff, Set, V2Deprecation, Value};
 
@@ -294,7 +295,7 @@ flags! {
         "distributed-tracing-sampling-rate" distributed_tracing_sampling_rate: i64 = "0", "number of spans sampled per million.", no_effect "tracing is not supported";
     }
     "Features" {
-        "corrupt-check-time" corrupt_check_time: Nanos = "0s", "interval of the corruption check, which compares hashes of the members' data. 0 disables it.";
+        "corrupt-check-time" corrupt_check_time: Nanos = "6h", "interval of the corruption check, which compares hashes of the members' data. 0 disables it, which is the default with --on-corruption=stop.";
         "compact-hash-check-enabled" compact_hash_check_enabled: bool = "false", "compare hashes of the members' data after compactions. Same as --feature-gates=CompactHashCheck=true.";
         "compact-hash-check-time" compact_hash_check_time: Nanos = "1m0s", "minimum time between the hash comparisons enabled by the CompactHashCheck feature gate.";
         "compaction-batch-limit" compaction_batch_limit: i64 = "1000", "maximum number of revisions deleted per compaction batch.", no_effect "compaction batches are always short";
@@ -314,6 +315,10 @@ flags! {
     }
     "Flash storage (not in etcd)" {
         "wal-page-size" wal_page_size: u64 = "0", "size of the disk's flash page in bytes, usually 16384. If set, no two WAL syncs share a page, so a power cut that destroys the page being written loses no acknowledged write. Increases flash wear. 0 packs syncs into 512-byte sectors.";
+    }
+    "Corruption (not in etcd)" {
+        "on-corruption" on_corruption: OnCorruption = "repair", "use repair to rebuild corrupt data from local files or from the other members whenever that loses nothing, or stop to exit and leave the files as they are.";
+        "scrub-interval" scrub_interval: Nanos = "24h", "time between background reads of the checkpoint and the WAL that look for corruption, at least 1s. 0 disables them.";
     }
     "Relaxed durability (not in etcd)" {
         "relaxed-prefixes" relaxed_prefixes: List = "", "comma-separated key prefixes whose writes are acknowledged before they are synced to disk. A power cut may lose the most recent of these writes; other keys are unaffected. Reduces flash wear from node leases, leader election and events. Empty disables relaxed durability.";

@@ -19,7 +19,7 @@ use super::run::{EventLoop, Next, Parts};
 use super::shared::Shared;
 use super::startup::{Opened, Tuning, open};
 use super::state::membership::Membership;
-use crate::config::Config;
+use crate::config::{Config, ExtraConfig};
 use crate::error::Fault;
 use crate::host::Host;
 use crate::raft::{Core, Index, MemberId, Message, Unsynced};
@@ -91,7 +91,8 @@ impl Stepped {
         discovery: Discovery<'_>,
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
-        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, host, tuning, discovery)?;
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } =
+            open(config, &ExtraConfig::of(config), host, tuning, discovery)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
         let (writer, log) = wal::Writer::stepped(wal, Arc::new(NoObserver), report);

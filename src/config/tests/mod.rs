@@ -18,7 +18,8 @@ fn strings(args: &[&str]) -> Vec<String> {
 
 fn read_as(program: Program, args: &[&str], env: &[(&str, &str)]) -> Result<Command, Box<ConfigError>> {
     let env: Vec<(String, String)> = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    Reader { program, default_host: || Some([192, 168, 7, 9].into()), memory: || Some(512 << 20) }.read(&strings(args), &env)
+    let reader = Reader { program, default_host: || Some([192, 168, 7, 9].into()), memory: || Some(512 << 20) };
+    reader.read(&strings(args), &env).map(|(command, _)| command)
 }
 
 fn config_of(args: &[&str]) -> Config {

@@ -20,7 +20,7 @@ use super::links::PeerLinks;
 use super::message::Input;
 use super::run::{EventLoop, Parts};
 use super::shared::Shared;
-use crate::config::Config;
+use crate::config::{Config, ExtraConfig};
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::net::reach::addresses;
@@ -57,6 +57,18 @@ impl Server {
         context: &TransportContext,
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
+        Server::start_with_extra(config, &ExtraConfig::of(config), host, observer, context, on_links)
+    }
+
+    /// Like [`Server::start_linked`], with the settings that `config` lacks.
+    pub(crate) fn start_with_extra(
+        config: &Config,
+        extra: &ExtraConfig,
+        host: Host,
+        observer: Arc<dyn wal::Observer>,
+        context: &TransportContext,
+        on_links: impl FnOnce(&Handle, &Links),
+    ) -> Result<Server, Fault> {
         let connect = |own: &Handle| {
             let linked = PeerLinks::new(own, context.clone());
             on_links(own, linked.links());
@@ -64,7 +76,7 @@ impl Server {
         };
         let ask = |urls: &[String]| discover_cluster(context, urls, config);
         let discovery = Discovery { ask: &ask, resolve: &addresses };
-        Server::start_tuned(config, host, observer, Tuning::default(), discovery, connect)
+        Server::start_tuned(config, extra, host, observer, Tuning::default(), discovery, connect)
     }
 
     /// Starts a member without a peer transport.
@@ -74,20 +86,22 @@ impl Server {
     pub fn start(config: &Config, host: Host, observer: Arc<dyn wal::Observer>) -> Result<Server, Fault> {
         // Other members are unreachable, so waiting for a leader is pointless.
         let tuning = Tuning { ready_wait: Duration::from_millis(50), ..Tuning::default() };
-        Server::start_tuned(config, host, observer, tuning, Discovery::EMPTY, |_| Ok(Box::new(NoPeers)))
+        Server::start_tuned(config, &ExtraConfig::of(config), host, observer, tuning, Discovery::EMPTY, |_| Ok(Box::new(NoPeers)))
     }
 
     /// Starts a member. `discovery` is queried if it has no state yet, and `connect` creates its
     /// transport.
     pub(super) fn start_tuned(
         config: &Config,
+        extra: &ExtraConfig,
         host: Host,
         observer: Arc<dyn wal::Observer>,
         tuning: Tuning,
         discovery: Discovery<'_>,
         connect: impl FnOnce(&Handle) -> Result<Box<dyn PeerIo>, Fault>,
     ) -> Result<Server, Fault> {
-        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } = open(config, &host, tuning, discovery)?;
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } =
+            open(config, extra, &host, tuning, discovery)?;
         let handle = Handle::new(shared.clone());
         let reports = shared.clone();
         let wal = wal::Writer::start(wal, observer, Box::new(move |report| reports.inbox.push(Input::Wal(report))))?;

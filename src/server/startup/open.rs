@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use super::bootstrap::{Discovery, FirstStart};
 use super::data_dir::Dirs;
-use super::recovery::{RecoveredWal, open_wal};
+use super::recovery::{RecoveredWal, open_wal, wal_layout};
 use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
 use crate::backend::{self, Backend};
-use crate::config::Config;
+use crate::config::{Config, ExtraConfig};
 use crate::error::Fault;
 use crate::host::Host;
 use crate::lease;
@@ -28,7 +28,7 @@ use crate::server::shared::{RequestIds, Shared, removal_message};
 use crate::server::state::{LoadedState, ReplicatedState};
 use crate::server::status::{Lifecycle, RaftStatus};
 use crate::server::storage::checkpoint::Stored;
-use crate::server::storage::relaxed::{MAX_UNSYNCED, RelaxedPolicy};
+use crate::server::storage::relaxed::RelaxedPolicy;
 use crate::server::storage::{Paths, Storage, WAL_NUMBERS, wal_dir};
 use crate::wal::{self, Wal};
 
@@ -58,7 +58,13 @@ pub(crate) struct Opened {
 }
 
 /// Recovers from the data directory, or bootstraps a new one.
-pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Discovery<'_>) -> Result<Opened, Fault> {
+pub(crate) fn open(
+    config: &Config,
+    extra: &ExtraConfig,
+    host: &Host,
+    tuning: Tuning,
+    discovery: Discovery<'_>,
+) -> Result<Opened, Fault> {
     let credentials = Credentials::load(&config.auth)?;
     let dirs = Dirs::of(config);
     let first = FirstStart::new(config, discovery);
@@ -78,14 +84,8 @@ pub(crate) fn open(config: &Config, host: &Host, tuning: Tuning, discovery: Disc
     let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
     let backend = Arc::new(open_backend(host, &dirs, options)?);
     let stored = Stored::read(&backend)?;
-    let wal_options = wal::Options {
-        segment_bytes: tuning.wal_segment_bytes,
-        no_fsync: config.unsafe_no_fsync,
-        max_unsynced: if config.relaxed.is_some() { MAX_UNSYNCED } else { 0 },
-        ..wal::Options::default()
-    };
-    let wal_layout = wal::Layout { options: wal_options, page_bytes: config.wal_page_size };
-    let mut log = open_wal(config, host, &dirs, &stored, &first, wal_layout)?;
+    let wal_layout = wal_layout(config, tuning);
+    let mut log = open_wal(config, extra.on_corruption, host, &dirs, &stored, &first, wal_layout)?;
     dirs.log_write_path(stored.log);
     log.wal.retain_released();
     dirs.clear_restored_marker(&*host.disk)?;

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::bootstrap::{FirstStart, Origin};
 use super::data_dir::Dirs;
-use crate::config::Config;
+use super::tuning::Tuning;
+use crate::config::{Config, OnCorruption};
 use crate::error::Fault;
 use crate::host::{Host, MIN_VALID_UNIX_TIME};
 use crate::metrics;
@@ -14,6 +15,7 @@ use crate::server::state::command::Command;
 use crate::server::state::membership::{Change, Member, Membership};
 use crate::server::state::request::Request;
 use crate::server::storage::checkpoint::Stored;
+use crate::server::storage::relaxed::MAX_UNSYNCED;
 use crate::server::storage::{FIRST_TERM, WAL_NUMBERS, revision_skip, wal_dir};
 use crate::wal::{self, BootMarker, Checkpointed, MAX_LOST_TERMS, Recovery, Wal};
 
@@ -37,12 +39,24 @@ pub(super) struct RecoveredWal {
     pub entries: Vec<Entry>,
 }
 
+/// The layout of new WAL segments.
+pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
+    let options = wal::Options {
+        segment_bytes: tuning.wal_segment_bytes,
+        no_fsync: config.unsafe_no_fsync,
+        max_unsynced: if config.relaxed.is_some() { MAX_UNSYNCED } else { 0 },
+        ..wal::Options::default()
+    };
+    wal::Layout { options, page_bytes: config.wal_page_size }
+}
+
 /// Recovers the WAL, or creates one if the checkpoint is empty.
 ///
 /// # Errors
 /// A fault if the WAL is corrupt or does not match the checkpoint.
 pub(super) fn open_wal(
     config: &Config,
+    _on_corruption: OnCorruption,
     host: &Host,
     dirs: &Dirs,
     stored: &Stored,

@@ -17,12 +17,12 @@ use std::path::Path;
 use smol::block_on;
 
 use super::handle::Handle;
-use super::startup::{Discovery, Server, Tuning, open};
+use super::startup::{Discovery, Opened, Server, Tuning, open};
 use super::state::apply::Applier;
 use super::state::command::Command as Applied;
 use super::state::request::Request as LogRequest;
-use crate::config::{Command, Config, Program, read};
-use crate::error::Error;
+use crate::config::{Command, Config, ExtraConfig, Program, read};
+use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::host::sim::SimClock;
 use crate::lease::LeaseId;
@@ -45,6 +45,12 @@ fn config(dir: &Path, more: &[&str]) -> Config {
 
 fn start(dir: &Path, more: &[&str]) -> Server {
     Server::start(&config(dir, more), Host::real(), std::sync::Arc::new(NoObserver)).unwrap()
+}
+
+/// Opens a member that has the default flags and no peers.
+fn open_alone(dir: &Path, host: &Host) -> Result<Opened, Fault> {
+    let config = config(dir, &[]);
+    open(&config, &ExtraConfig::of(&config), host, Tuning::default(), Discovery::EMPTY)
 }
 
 fn stop(server: Server) {
@@ -76,7 +82,7 @@ fn get(handle: &Handle, key: &str) -> Option<String> {
 #[test]
 fn keepalives_do_not_wait_for_apply() {
     let dir = tempfile::tempdir().unwrap();
-    let opened = open(&config(dir.path(), &[]), &Host::real(), Tuning::default(), Discovery::EMPTY).unwrap();
+    let opened = open_alone(dir.path(), &Host::real()).unwrap();
     let shared = opened.shared;
     let mut applier = Applier::default();
     let mut run = applier.batch(&shared.state, &*shared.host.clock);
@@ -171,7 +177,7 @@ fn restored_marker_without_data_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let marker = dir.path().join("restored");
     std::fs::write(&marker, "").unwrap();
-    let open = || open(&config(dir.path(), &[]), &Host::real(), Tuning::default(), Discovery::EMPTY).map(drop);
+    let open = || open_alone(dir.path(), &Host::real()).map(drop);
     for _ in 0..2 {
         let error = open().unwrap_err().to_string();
         assert!(error.contains("marked as restored") && error.contains("holds no data"), "{error}");
@@ -188,7 +194,7 @@ fn restore_requires_the_wall_clock() {
     let marker = dir.path().join("restored");
     std::fs::write(&marker, "").unwrap();
     let unset = Host { clock: std::sync::Arc::new(SimClock::default()), ..Host::real() };
-    let error = open(&config(dir.path(), &[]), &unset, Tuning::default(), Discovery::EMPTY).err().unwrap().to_string();
+    let error = open_alone(dir.path(), &unset).err().unwrap().to_string();
     assert!(error.contains("timedatectl") && marker.exists(), "{error}");
     let server = start(dir.path(), &[]);
     assert!(put(&server.handle(), "a", "1").unwrap() > 1_000_000_000_000_000 && !marker.exists());

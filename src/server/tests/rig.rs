@@ -11,6 +11,7 @@ use smol::block_on;
 use smol::future::poll_once;
 
 use super::config;
+use crate::config::ExtraConfig;
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
@@ -74,9 +75,15 @@ impl Rig {
     pub fn start(&self) -> Result<Server, Fault> {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         let config = config(self.dir.path(), &flags);
-        Server::start_tuned(&config, self.host.clone(), Arc::new(NoObserver), self.tuning, Discovery::EMPTY, |_| {
-            Ok(Box::new(NoPeers))
-        })
+        Server::start_tuned(
+            &config,
+            &ExtraConfig::of(&config),
+            self.host.clone(),
+            Arc::new(NoObserver),
+            self.tuning,
+            Discovery::EMPTY,
+            |_| Ok(Box::new(NoPeers)),
+        )
     }
 
     /// Waits for `work` while advancing the clock, because checkpoints pause between the steps of a

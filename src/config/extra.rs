@@ -1,0 +1,81 @@
+//! The settings that [`Config`] has no field for. Its fields are public and released, so a new one would break the programs
+//! that construct it.
+
+use std::time::Duration;
+
+use super::table::RawArgs;
+use super::value::{Form, Nanos, Value, format_duration};
+use super::{Config, Notice};
+
+const DEFAULT_SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// A check reads the whole store on every member, so it is rare.
+const DEFAULT_HASH_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
+/// `--on-corruption`: how a member responds to corruption of its own data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnCorruption {
+    /// Repair the data from local files or from the other members, if that loses nothing.
+    Repair,
+    /// Exit, and leave the files to the operator.
+    Stop,
+}
+
+impl Value for OnCorruption {
+    const FORM: Form = Form::Text;
+    fn parse(text: &str) -> Result<OnCorruption, String> {
+        match text {
+            "repair" => Ok(OnCorruption::Repair),
+            "stop" => Ok(OnCorruption::Stop),
+            _ => Err("must be repair or stop".into()),
+        }
+    }
+}
+
+/// The validated settings that accompany a [`Config`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ExtraConfig {
+    /// `--on-corruption`
+    pub on_corruption: OnCorruption,
+    /// `--scrub-interval`. Zero disables the scrub.
+    pub scrub_interval: Duration,
+    /// `--corrupt-check-time`, with its default applied. Zero disables the check.
+    pub hash_check_interval: Duration,
+}
+
+impl ExtraConfig {
+    /// The defaults, for a caller of the public API, which has only a `config`.
+    pub fn of(config: &Config) -> ExtraConfig {
+        let given = Some(config.corrupt_check_time).filter(|interval| !interval.is_zero());
+        ExtraConfig {
+            on_corruption: OnCorruption::Repair,
+            scrub_interval: DEFAULT_SCRUB_INTERVAL,
+            hash_check_interval: given.unwrap_or(DEFAULT_HASH_CHECK_INTERVAL),
+        }
+    }
+
+    pub(super) fn from_flags(raw: &RawArgs) -> Result<ExtraConfig, String> {
+        if let Some(interval) = raw.scrub_interval.filter(|time| time.0 != 0 && time.to_duration() < Duration::from_secs(1)) {
+            return Err(format!("--scrub-interval must be 0 or at least 1s (set to {})", format_duration(interval)));
+        }
+        let on_corruption = raw.on_corruption.unwrap_or(OnCorruption::Repair);
+        let default_hash_check = match on_corruption {
+            OnCorruption::Repair => DEFAULT_HASH_CHECK_INTERVAL,
+            // A mismatch then raises the CORRUPT alarm, which stops all members, so the operator has to ask for the check.
+            OnCorruption::Stop => Duration::ZERO,
+        };
+        Ok(ExtraConfig {
+            on_corruption,
+            scrub_interval: raw.scrub_interval.map_or(DEFAULT_SCRUB_INTERVAL, Nanos::to_duration),
+            hash_check_interval: raw.corrupt_check_time.map_or(default_hash_check, Nanos::to_duration),
+        })
+    }
+
+    /// Warns in `config` if these settings are not the defaults, because the caller is about to drop them.
+    pub(crate) fn discard(self, config: &mut Config) {
+        if self != ExtraConfig::of(config) {
+            let message =
+                "this program ignores --on-corruption, --scrub-interval and --corrupt-check-time=0: it must call cli::main";
+            config.notices.push(Notice::warn(message));
+        }
+    }
+}
