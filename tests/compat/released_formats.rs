@@ -1,11 +1,23 @@
-//! Data directories in released formats must keep opening with all their contents.
+//! Data in released formats must keep opening with all its contents. This file covers release 31b32ef, and the submodules
+//! what f171c9a added.
+
+mod backup;
+mod cluster_init;
+// LMDB's layout depends on the word size, and these fixtures are from a 64-bit binary.
+#[cfg(target_pointer_width = "64")]
+mod data_directories;
+
+use std::fmt::Write as _;
 
 use bramble::pb::authpb::permission::Type;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
-use bramble::pb::etcdserverpb::{AlarmRequest, AlarmType, MemberListRequest};
+use bramble::pb::etcdserverpb::{
+    AlarmRequest, AlarmType, AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest, AuthUserListRequest,
+    MemberListRequest,
+};
 
 use crate::support::dataset::{dump, hash, populate};
-use crate::support::requests::{add_user_with_prefix, enable_auth, key, put};
+use crate::support::requests::{add_user_with_prefix, key, put};
 use crate::support::server::Builder;
 use crate::support::{Client, Code, Server, fixtures, released};
 
@@ -28,6 +40,39 @@ fn describe(client: &Client) -> String {
         client.call(&alarm(AlarmAction::Get)).alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
     let cluster = list.header.unwrap().cluster_id;
     format!("{}hash {:?}\ncluster {cluster:x}, members {members:x?}\nalarms {alarms:?}\n", dump(client), hash(client))
+}
+
+/// Describes the auth revision, and every user and role.
+fn describe_auth(root: &Client) -> String {
+    let status = root.call(&AuthStatusRequest {});
+    let mut text = format!("auth enabled {}, revision {}\n", status.enabled, status.auth_revision);
+    for name in root.call(&AuthUserListRequest {}).users {
+        let roles = root.call(&AuthUserGetRequest { name: name.clone() }).roles;
+        writeln!(text, "user {name:?}: roles {roles:?}").unwrap();
+    }
+    for role in root.call(&AuthRoleListRequest {}).roles {
+        let permissions = root.call(&AuthRoleGetRequest { role: role.clone() }).perm;
+        let ranges: Vec<_> = permissions.iter().map(|range| (range.perm_type, &range.key, &range.range_end)).collect();
+        writeln!(text, "role {role:?}: permissions {ranges:?}").unwrap();
+    }
+    text
+}
+
+/// Adds a user who may access only the prefix `USER/`, and who writes `USER/k`. Returns that user's client.
+fn add_user(root: &Client, user: &str) -> Client {
+    add_user_with_prefix(root, user, Type::Readwrite, &format!("{user}/"));
+    let client = root.login(user, user);
+    client.call(&put(format!("{user}/k"), user));
+    client
+}
+
+/// Asserts that the password and the permissions of a user from [`add_user`] apply.
+fn assert_user_is_confined(anonymous: &Client, user: &str) {
+    let own = key(format!("{user}/k"));
+    assert_eq!(anonymous.fail(&own).message, "etcdserver: user name is empty");
+    let client = anonymous.login(user, user);
+    assert_eq!(client.call(&own).kvs[0].value, user);
+    assert_eq!(client.fail(&key("a")).code, Code::PermissionDenied);
 }
 
 /// Opens each fixture with a binary of the given word size, and writes to it.
@@ -70,62 +115,4 @@ fn write_fixtures() {
         server.restart();
         fixtures::set_expected(&name, &describe(&server.client()));
     }
-}
-
-/// WAL format 3 with 16 KiB pages, and a boot marker.
-const PAGED_FIXTURE: &str = "paged-64bit-wal3-killed";
-
-#[test]
-#[cfg(target_pointer_width = "64")]
-fn data_directory_with_isolated_pages_opens_intact() {
-    let mut server = Server::builder().prepare();
-    fixtures::unpack(PAGED_FIXTURE, server.data_dir());
-    server.restart();
-    assert_eq!(describe(&server.client()), fixtures::expected(PAGED_FIXTURE));
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_paged_fixture() {
-    let mut server = Server::builder().flag("--wal-page-size=16384").start();
-    populate(&server.client());
-    fixtures::set_expected(PAGED_FIXTURE, &describe(&server.client()));
-    server.kill();
-    fixtures::pack(PAGED_FIXTURE, server.data_dir());
-}
-
-/// Checkpoint format 2, with the user `early`. The user `late` and a denied put are only in the WAL.
-const AUTH_FIXTURE: &str = "auth-64bit-checkpoint2";
-
-#[test]
-#[cfg(target_pointer_width = "64")]
-fn data_directory_with_auth_opens_intact() {
-    let mut server = Server::builder().prepare();
-    fixtures::unpack(AUTH_FIXTURE, server.data_dir());
-    server.restart();
-    assert_eq!(server.client().fail(&key("early/k")).message, "etcdserver: user name is empty");
-    for (user, other) in [("early", "late"), ("late", "early")] {
-        let client = server.client().login(user, user);
-        assert_eq!(client.call(&key(format!("{user}/k"))).kvs[0].value, user);
-        assert_eq!(client.fail(&key(format!("{other}/k"))).code, Code::PermissionDenied);
-    }
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_auth_fixture() {
-    let mut server = Server::builder().flag("--bcrypt-cost=4").start();
-    let add_user = |server: &Server, user: &str| {
-        add_user_with_prefix(&server.client().login("root", "root"), user, Type::Readwrite, &format!("{user}/"));
-        let client = server.client().login(user, user);
-        client.call(&put(format!("{user}/k"), user));
-        client
-    };
-    enable_auth(&server.client());
-    add_user(&server, "early");
-    server.terminate();
-    server.restart();
-    add_user(&server, "late").fail(&put("early/k", "denied"));
-    server.kill();
-    fixtures::pack(AUTH_FIXTURE, server.data_dir());
 }

@@ -20,16 +20,21 @@ pub fn set_expected(name: &str, text: &str) {
 
 /// Archives a data directory as `NAME.tar.gz`.
 pub fn pack(name: &str, data_dir: &Path) {
-    tar(&["--sparse", "--numeric-owner", "-czf"], name, data_dir);
+    pack_entry(name, data_dir, "member");
 }
 
-/// Extracts `NAME.tar.gz` into a data directory.
-pub fn unpack(name: &str, data_dir: &Path) {
-    std::fs::create_dir_all(data_dir).unwrap();
-    tar(&["--no-same-owner", "-xmzf"], name, data_dir);
+/// Archives one file or subdirectory of `dir` as `NAME.tar.gz`.
+pub fn pack_entry(name: &str, dir: &Path, entry: &str) {
+    tar(&["--sparse", "--numeric-owner", "-czf"], name, dir, &[entry]);
 }
 
-fn tar(flags: &[&str], name: &str, dir: &Path) {
-    let status = Command::new("tar").args(flags).arg(path(&format!("{name}.tar.gz"))).arg("-C").arg(dir).arg("member").status();
+/// Extracts `NAME.tar.gz` into a directory, which it creates if necessary.
+pub fn unpack(name: &str, dir: &Path) {
+    std::fs::create_dir_all(dir).unwrap();
+    tar(&["--no-same-owner", "-xmzf"], name, dir, &[]);
+}
+
+fn tar(flags: &[&str], name: &str, dir: &Path, entries: &[&str]) {
+    let status = Command::new("tar").args(flags).arg(path(&format!("{name}.tar.gz"))).arg("-C").arg(dir).args(entries).status();
     assert!(status.unwrap().success(), "tar failed on {name}");
 }

@@ -1,0 +1,94 @@
+//! Data directories of release f171c9a: checkpoint format 2, WAL format 3 and the boot marker.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use super::{add_user, assert_user_is_confined, describe, describe_auth};
+use crate::support::dataset::populate;
+use crate::support::requests::{enable_auth, key, put};
+use crate::support::{Client, Server, fixtures, released};
+
+/// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another boot id, so its directory
+/// looks as it does after a power cut. Without `wal3`, recovery then skips revisions.
+const CASES: [&str; 5] = ["wal3-clean", "wal3-killed", "auth-clean", "auth-killed", "auth-wal3-killed"];
+
+fn fixture(case: &str) -> String {
+    format!("f171c9a-64bit-{case}")
+}
+
+fn administrator(server: &Server, case: &str) -> Client {
+    if case.contains("auth") { server.client().login("root", "root") } else { server.client() }
+}
+
+fn contents(administrator: &Client) -> String {
+    describe(administrator) + &describe_auth(administrator)
+}
+
+#[test]
+fn data_directories_open_intact() {
+    for case in CASES {
+        let mut server = Server::builder().prepare();
+        fixtures::unpack(&fixture(case), server.data_dir());
+        server.restart();
+        let client = administrator(&server, case);
+        assert_eq!(contents(&client), fixtures::expected(&fixture(case)), "{case}");
+        client.call(&put("new", "value"));
+        let written = contents(&client);
+        server.terminate();
+        server.restart();
+        let client = administrator(&server, case);
+        assert_eq!(client.call(&key("new")).kvs[0].value, "value", "{case}");
+        assert_eq!(contents(&client), written, "{case}");
+        if case.contains("auth") {
+            assert_user_is_confined(&server.client(), "early");
+            assert_user_is_confined(&server.client(), "late");
+        }
+    }
+}
+
+/// Writes a script that runs the released binary in a mount namespace with a fixed boot id. A fixture with the real boot id
+/// would open differently before and after this machine's next reboot.
+fn released_under_another_boot_id(dir: &Path) -> PathBuf {
+    let boot_id = dir.join("boot_id");
+    fs::write(&boot_id, "00000000-0000-4000-8000-000000000001\n").unwrap();
+    let mount = format!("mount --bind {} /proc/sys/kernel/random/boot_id", boot_id.display());
+    let text = format!("#!/bin/sh\nexec unshare --mount sh -ec '{mount}; exec \"$@\"' sh {} \"$@\"\n", released().display());
+    let script = dir.join("bramble");
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    script
+}
+
+/// Puts the user `early` in the checkpoint. The user `late`, a denied put and the end of the data set are only in the WAL.
+fn populate_with_auth(server: &Server) {
+    add_user(&enable_auth(&server.client()), "early");
+    let root = server.client().login("root", "root");
+    populate(&root);
+    add_user(&root, "late").fail(&put("early/k", "denied"));
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_fixtures() {
+    let dir = tempfile::tempdir().unwrap();
+    let binary = released_under_another_boot_id(dir.path());
+    for case in CASES {
+        let builder = Server::builder().binary(binary.clone()).flag("--bcrypt-cost=4");
+        let mut server = if case.contains("wal3") { builder.flag("--wal-page-size=16384") } else { builder }.start();
+        if case.contains("auth") {
+            populate_with_auth(&server)
+        } else {
+            populate(&server.client())
+        }
+        if case.ends_with("clean") {
+            _ = server.terminate()
+        } else {
+            server.kill()
+        }
+        fixtures::pack(&fixture(case), server.data_dir());
+        server.set_binary(released());
+        server.restart();
+        fixtures::set_expected(&fixture(case), &contents(&administrator(&server, case)));
+    }
+}
