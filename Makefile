@@ -76,7 +76,7 @@ soak-kube: toolchain oracle oracle-kube
 soak-kube-load: release oracle
 	BRAMBLE_BIN=$(abspath $(or $(AT),$(RELEASE))) $(SOAK) compat::kubernetes_load::
 soak-upgrade: released
-	RELEASED_BIN=$(RELEASED_DIR)/target/debug/bramble $(SOAK) e2e::cluster::upgrade::
+	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::upgrade::
 soak-clients: toolchain
 	tests/compat/clients/install.sh $(TARGET_DIR)/clients
 	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
@@ -163,12 +163,14 @@ oracle: toolchain-go
 oracle-kube: toolchain-go
 	tests/oracle/build.sh kube
 
-# The first release, built from this repository's history.
-RELEASED := 31b32ef
+# Releases 0.1.0 and 0.2.0, built from this repository's history as $(RELEASED_DIR)/bramble-COMMIT.
+RELEASED := 31b32ef f171c9a
 RELEASED_DIR = $(TARGET_DIR)/released
-released: toolchain
-	mkdir -p $(RELEASED_DIR) && git archive $(RELEASED) | tar -x -C $(RELEASED_DIR)
-	cd $(RELEASED_DIR) && $(CARGO) build --locked --target-dir target
+released: $(addprefix $(RELEASED_DIR)/bramble-,$(RELEASED))
+$(RELEASED_DIR)/bramble-%: | toolchain
+	mkdir -p $(RELEASED_DIR)/$* && git archive $* | tar -x -C $(RELEASED_DIR)/$*
+	cd $(RELEASED_DIR)/$* && $(CARGO) build --locked --target-dir target
+	cp $(RELEASED_DIR)/$*/target/debug/bramble $@
 
 toolchain:
 	@command -v $(CARGO) >/dev/null || { echo "cargo is missing: install Rust 1.95 or later (https://rustup.rs)"; exit 1; }

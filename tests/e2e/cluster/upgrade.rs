@@ -1,54 +1,110 @@
-//! A rolling upgrade from the first release, under load and with the history checked, and how
-//! that release and auth exclude each other.
+//! A rolling upgrade from each release, under load and with the history checked, and how the first
+//! release and auth exclude each other.
+
+mod with_auth;
+
+use std::path::PathBuf;
 
 use bramble::pb::etcdserverpb::{AuthDisableRequest, AuthEnableRequest, AuthStatusRequest, MemberAddRequest};
 
 use super::load::under_load;
 use super::{OPERATIONS, WORKLOAD};
 use crate::support::cluster::members::{Address, Cluster, name};
+use crate::support::cluster::net::Id;
 use crate::support::random::Random;
 use crate::support::requests::{enable_auth, key, put, role_add};
 use crate::support::wait::until;
-use crate::support::{Code, Server, released, under_test};
+use crate::support::{Code, Server, under_test};
 
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time() {
-    // With so short a log, a restarted member needs a Raft snapshot.
-    let mut cluster = Cluster::of(released(), 3, &["--snapshot-catchup-entries=10"]);
+/// The commits of the releases. The first has no auth.
+const RELEASE_0_1: &str = "31b32ef";
+const RELEASE_0_2: &str = "f171c9a";
+
+/// With so short a log, a restarted member needs a Raft snapshot.
+const SHORT_LOG: &str = "--snapshot-catchup-entries=10";
+
+/// The binary of a release, in the directory that `RELEASED_DIR` names.
+fn released(commit: &str) -> PathBuf {
+    let dir = std::env::var_os("RELEASED_DIR").expect("set RELEASED_DIR, or run: make soak SUITE=upgrade");
+    PathBuf::from(dir).join(format!("bramble-{commit}"))
+}
+
+/// One restart of a rolling upgrade.
+struct Step {
+    member: Id,
+    /// The binary that the member runs afterwards.
+    binary: PathBuf,
+    /// The member that leads meanwhile, and sends the snapshot.
+    leader: Id,
+}
+
+impl Step {
+    /// Upgrades three members from a release. Snapshots travel in both directions between the versions.
+    fn all(commit: &str) -> [Step; 6] {
+        [
+            Step { member: 0, binary: under_test(), leader: 1 },
+            Step { member: 1, binary: under_test(), leader: 0 },
+            // A rollback: the release opens a directory that the new version wrote until it was killed.
+            Step { member: 1, binary: released(commit), leader: 0 },
+            Step { member: 2, binary: released(commit), leader: 0 },
+            Step { member: 1, binary: under_test(), leader: 2 },
+            Step { member: 2, binary: under_test(), leader: 0 },
+        ]
+    }
+
+    /// Stops the member, and calls `resume`, which must outrun the log, start the member and wait for it to catch up.
+    fn run(self, cluster: &mut Cluster, resume: impl FnOnce(&mut Cluster)) {
+        let Step { member, binary, .. } = self;
+        let before = installed_snapshots(cluster, member);
+        if member == 1 {
+            cluster.kill(member)
+        } else {
+            cluster.terminate(member)
+        }
+        cluster.set_binary(member, binary);
+        resume(cluster);
+        assert!(installed_snapshots(cluster, member) > before, "member {member} installed no snapshot");
+    }
+}
+
+/// Counts the log messages of every release for an installed snapshot.
+fn installed_snapshots(cluster: &Cluster, member: Id) -> usize {
+    let log = cluster.server(member).log();
+    log.matches("installing snapshot").count() + log.matches("going on from a copy of the state").count()
+}
+
+fn upgrade_one_at_a_time(commit: &str) {
+    let mut cluster = Cluster::of(released(commit), 3, &[SHORT_LOG]);
     let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| {
-        // The second step restarts a released member under an upgraded leader, so snapshots travel in both directions.
-        for (member, binary, leader) in [(0, under_test(), 1), (1, released(), 0), (1, under_test(), 2), (2, under_test(), 0)] {
-            cluster.move_leader(leader);
-            let snapshots = |cluster: &Cluster| {
-                cluster
-                    .server(member)
-                    .log()
-                    .replace("going on from a copy of the state", "installing snapshot")
-                    .matches("installing snapshot")
-                    .count()
-            };
-            let before = snapshots(cluster);
-            if member == 1 {
-                cluster.kill(member)
-            } else {
-                cluster.terminate(member)
-            }
-            (0..10).for_each(|_| load.wait_for(OPERATIONS));
-            cluster.set_binary(member, binary);
-            load.settle(cluster);
-            assert!(snapshots(cluster) > before, "member {member} installed no snapshot");
+        for step in Step::all(commit) {
+            cluster.move_leader(step.leader);
+            step.run(cluster, |cluster| {
+                (0..10).for_each(|_| load.wait_for(OPERATIONS));
+                load.settle(cluster);
+            });
             load.wait_for(OPERATIONS);
         }
     });
-    record.check("cluster-upgrade");
+    record.check(&format!("cluster-upgrade-{commit}"));
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn members_upgrade_one_at_a_time_from_31b32ef() {
+    upgrade_one_at_a_time(RELEASE_0_1);
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn members_upgrade_one_at_a_time_from_f171c9a() {
+    upgrade_one_at_a_time(RELEASE_0_2);
 }
 
 /// Only upgraded members fail over early, and only they may send a forwarded proposal again.
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn silent_leaders_are_replaced_during_an_upgrade_with_default_timeouts() {
-    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::free()), released(), &[]);
+    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::free()), released(RELEASE_0_1), &[]);
     let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(2), |cluster, load, _| {
         // The silent leader is upgraded with released followers, released with upgraded ones, and upgraded like them.
         for (member, leader) in [(0, 0), (1, 2), (2, 1)] {
@@ -71,7 +127,7 @@ fn silent_leaders_are_replaced_during_an_upgrade_with_default_timeouts() {
 fn auth_waits_until_even_the_learners_are_upgraded() {
     let mut cluster = Cluster::of(under_test(), 1, &[]);
     let learner = cluster.prepare(Address::free());
-    cluster.set_binary(learner, released());
+    cluster.set_binary(learner, released(RELEASE_0_1));
     cluster.join(learner, true);
     let client = cluster.server(0).client();
     let refusal =
@@ -95,7 +151,7 @@ fn released_member_cannot_join_a_cluster_with_auth() {
     let initial = [0, old].map(|member| format!("{}={}", name(member), cluster.peer_url(member))).join(",");
     cluster.add_flag(old, &format!("--initial-cluster={initial}"));
     cluster.add_flag(old, "--initial-cluster-state=existing");
-    cluster.set_binary(old, released());
+    cluster.set_binary(old, released(RELEASE_0_1));
     cluster.spawn(old);
     until("the released member to reject the snapshot", || cluster.server(old).log().contains("another version").then_some(()));
     let read = cluster.try_call(old, &bramble::pb::etcdserverpb::RangeRequest { serializable: true, ..key("secret") });
@@ -112,7 +168,7 @@ fn rollback_works_only_until_auth_is_used() {
     client.call(&AuthDisableRequest {});
     client.fail(&AuthEnableRequest {});
     server.kill();
-    server.set_binary(released());
+    server.set_binary(released(RELEASE_0_1));
     server.restart();
     assert_eq!(server.client().call(&key("k")).kvs[0].value, "v");
     server.terminate();
@@ -123,7 +179,7 @@ fn rollback_works_only_until_auth_is_used() {
     // The role is first only in the WAL, and then in the checkpoint.
     server.kill();
     for complaint in ["newer", "format 2"] {
-        server.set_binary(released());
+        server.set_binary(released(RELEASE_0_1));
         server.spawn();
         until("the released binary to exit", || server.has_exited().then_some(()));
         server.kill();
