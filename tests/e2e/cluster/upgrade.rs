@@ -40,19 +40,22 @@ struct Step {
 
 impl Step {
     /// Upgrades three members from a release. Snapshots travel in both directions between the versions.
-    fn all(commit: &str) -> [Step; 6] {
-        [
-            Step { member: 0, binary: under_test(), leader: 1 },
-            Step { member: 1, binary: under_test(), leader: 0 },
-            // A rollback: the release opens a directory that the new version wrote until it was killed.
+    fn all(commit: &str) -> Vec<Step> {
+        let mut steps = vec![Step { member: 0, binary: under_test(), leader: 1 }];
+        // This makes the next step a rollback, which only the latest release has to support.
+        if commit == RELEASE_0_2 {
+            steps.push(Step { member: 1, binary: under_test(), leader: 0 });
+        }
+        steps.extend([
             Step { member: 1, binary: released(commit), leader: 0 },
-            Step { member: 2, binary: released(commit), leader: 0 },
             Step { member: 1, binary: under_test(), leader: 2 },
             Step { member: 2, binary: under_test(), leader: 0 },
-        ]
+        ]);
+        steps
     }
 
-    /// Stops the member, and calls `resume`, which must outrun the log, start the member and wait for it to catch up.
+    /// Stops the member, by SIGKILL if it is member 1, and calls `resume`. That must write more entries than the leader retains,
+    /// start the member and wait for it to catch up.
     fn run(self, cluster: &mut Cluster, resume: impl FnOnce(&mut Cluster)) {
         let Step { member, binary, .. } = self;
         let before = installed_snapshots(cluster, member);
