@@ -2,7 +2,7 @@
 //!
 //! `generate.py` writes a release's module. Never remove or change an entry: give a moved or renamed item a hidden alias, and
 //! add a function or a type instead of a field or a variant. Signatures, generic methods and etcd's generated messages are not
-//! covered.
+//! covered. The compiler reports a new field as "pattern requires `..` due to inaccessible fields".
 
 /// Requires that each path resolves.
 macro_rules! items {
