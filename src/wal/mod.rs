@@ -15,7 +15,8 @@
 //! - Frames overwrite space that was already written and synced. An append therefore allocates
 //!   nothing, and only segment creation can find the disk full.
 //! - Recovery truncates only the tail of the newest segment, and tells its caller if synced frames
-//!   may be missing there. It reports any other corruption with file, offset and remedy.
+//!   may be missing there. It reports any other corruption with file, offset and remedy, and
+//!   skips it only if that provably loses nothing.
 //! - A failed sync is never retried, because the kernel may have marked the unwritten pages clean.
 //!
 //! `segment.rs`, `frame.rs` and `record.rs` define the format. [`Writer`] runs a [`Wal`] on its own
@@ -57,9 +58,11 @@ use segment::{Header, Name, SECTOR, Segment};
 use spare::{Closed, Pool};
 
 pub(crate) use boot::BootMarker;
-pub(crate) use open::{Checkpointed, Layout, Recovery};
+pub(crate) use open::{Checkpointed, Layout, Recovery, Unopened};
 pub(crate) use page_loss::{MAX_LOST_ENTRIES, MAX_LOST_TERMS};
 pub(crate) use recover::inspect::{read_only, readable_prefix};
+#[allow(unused_imports)] // until the scrub thread uses it
+pub(crate) use recover::scrub::scrub;
 pub use spare::{FileJob, FileJobResult};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
 
@@ -176,6 +179,8 @@ pub struct Wal {
     /// Older segments, oldest first.
     closed: VecDeque<Closed>,
     pool: Pool,
+    /// The highest index passed to [`Wal::release`].
+    released_to: Index,
     buffer: Buffer,
     last: LogId,
     hard_state: HardState,
@@ -346,6 +351,10 @@ impl Wal {
     /// Releases the segments that hold only entries up to `up_to`, which must be in a durable
     /// checkpoint. Later file jobs recycle or remove them.
     pub fn release(&mut self, up_to: Index) {
+        if up_to > self.released_to {
+            self.released_to = up_to;
+            self.pool.end_hold();
+        }
         while let Some(segment) = self.closed.pop_front_if(|segment| segment.until <= up_to) {
             self.pool.release(segment, self.host.clock.now());
         }
@@ -353,7 +362,8 @@ impl Wal {
 
     /// Delays the recycling of released segments. `kubeadm upgrade` copies a live data directory,
     /// the checkpoint first, and that copy needs the segments which later checkpoints release.
-    /// Salvage needs them to start from the previous checkpoint.
+    /// Those of the latest release stay until the next, so that a corrupt checkpoint can be rebuilt
+    /// from the previous one.
     pub(crate) fn retain_released(&mut self) {
         self.pool.retain_released(self.host.clock.now());
     }

@@ -5,16 +5,17 @@ use std::path::Path;
 
 use crate::error::Fault;
 use crate::host::Host;
-use crate::raft::{HardState, Index, LogId};
+use crate::raft::{Entry, HardState, Index, LogId};
 
 use super::boot::{BootMarker, Phase};
 use super::frame::Buffer;
+use super::record::Payload;
 use super::recover::{self, Listing, Replayed, Wanted};
 use super::relaxed::Run;
-use super::rotation::first_segment;
+use super::rotation::{Start, first_segment};
 use super::segment::{Header, Name, SECTOR, Segment};
 use super::spare::Pool;
-use super::{Identity, Options, Recovered, Wal};
+use super::{AppendError, Identity, Options, Recovered, Wal};
 
 /// [`Options`], and the page size that the WAL keeps its syncs apart by.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +46,88 @@ pub(crate) struct Recovery {
     pub base: Option<LogId>,
     /// Whether synced entries, terms and votes may be missing from the end. See `page_loss.rs`.
     pub is_tail_suspect: bool,
+    /// Whether the tail is not only suspect, but known to have lost synced frames.
+    pub has_lost_synced_frames: bool,
+    /// The corruption that was skipped without loss, as one sentence. The log then starts at the
+    /// checkpoint's last entry.
+    pub repaired: Option<String>,
+}
+
+/// A WAL that has been read, and whose files are still unchanged.
+pub(crate) struct Unopened<'a> {
+    host: &'a Host,
+    dir: &'a Path,
+    checkpoint: Checkpointed,
+    layout: Layout,
+    listing: Listing,
+    replayed: Replayed,
+}
+
+impl<'a> Unopened<'a> {
+    /// Reads the WAL in `dir`. With a `marker`, it allows for destroyed flash pages. With
+    /// `may_repair`, it skips corruption that the checkpoint covers.
+    pub(crate) fn read(
+        host: &'a Host,
+        dir: &'a Path,
+        checkpoint: Checkpointed,
+        layout: Layout,
+        marker: Option<&BootMarker>,
+        may_repair: bool,
+    ) -> Result<Unopened<'a>, Fault> {
+        let disk = &*host.disk;
+        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
+        if !layout.options.no_fsync {
+            recover::bypass_cache_if_paged(disk, dir, &listing)?;
+        }
+        let last_exit = marker.map(BootMarker::last_exit).transpose()?;
+        let replay = if may_repair { recover::replay } else { recover::replay_intact };
+        let replayed = replay(disk, dir, &listing, Wanted { checkpoint, last_exit })?;
+        Ok(Unopened { host, dir, checkpoint, layout: layout.normalized(), listing, replayed })
+    }
+
+    pub(crate) fn recovery(&self) -> &Recovery {
+        &self.replayed.recovery
+    }
+
+    /// Prepares the WAL for the next append. If the tail is suspect, it stays so on every start until
+    /// the caller calls [`Wal::start_running`].
+    pub(crate) fn open(self, marker: Option<&mut BootMarker>) -> Result<(Wal, Recovery), Fault> {
+        let Unopened { host, dir, checkpoint, layout, listing, replayed } = self;
+        let Replayed {
+            recovery,
+            current,
+            last_run,
+            wipe_to,
+            needs_padding,
+            missing_header,
+            restart,
+            closed,
+            stale,
+            unsealed,
+            clean,
+        } = replayed;
+        if let Some(marker) = marker {
+            marker.record(if recovery.is_tail_suspect { Phase::Recovering } else { Phase::Running })?;
+        }
+        for path in stale {
+            host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
+        }
+        let pool = open_pool(host, dir, &listing, layout.options)?;
+        let Recovered { last, hard_state, .. } = recovery.log;
+        let mut wal =
+            Wal { unsealed, closed: closed.into(), last, hard_state, clean, ..Wal::new(host, dir, layout, pool, current) };
+        missing_header.into_iter().try_for_each(|at| wal.restore_header(at))?;
+        let is_rewritten = recovery.repaired.is_some() && wal.rewrite_after(checkpoint.applied, &recovery.log.entries)?;
+        if !(is_rewritten || recovery.is_tail_suspect && wal.leave_suspect_segment(restart)?) {
+            wal.make_durable(last_run, wipe_to)?;
+            if needs_padding {
+                wal.pad()?;
+            }
+        }
+        wal.seal()?;
+        wal.release(checkpoint.kept);
+        Ok((wal, recovery))
+    }
 }
 
 impl Layout {
@@ -108,6 +191,7 @@ impl Wal {
             unsealed: None,
             closed: VecDeque::new(),
             pool,
+            released_to: Index(0),
             buffer: Buffer::new(options.buffer_bytes),
             last: header.base,
             hard_state: header.hard_state,
@@ -136,41 +220,28 @@ impl Wal {
         Ok((wal, recovery.log))
     }
 
-    /// Like [`Wal::open`]. With a `marker`, it also allows for destroyed flash pages. If the tail is
-    /// suspect, it stays so on every start until the caller calls [`Wal::start_running`].
-    pub(crate) fn recover(
+    /// Like [`Wal::open`]. With a `marker`, it also allows for destroyed flash pages.
+    pub(super) fn recover(
         host: &Host,
         dir: &Path,
         checkpoint: Checkpointed,
         layout: Layout,
         marker: Option<&mut BootMarker>,
     ) -> Result<(Wal, Recovery), Fault> {
-        let layout = layout.normalized();
-        let disk = &*host.disk;
-        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
-        if !layout.options.no_fsync {
-            recover::bypass_cache_if_paged(disk, dir, &listing)?;
+        Unopened::read(host, dir, checkpoint, layout, marker.as_deref(), false)?.open(marker)
+    }
+
+    /// Starts a new chain at `base` with a copy of `entries`, the rest of the log, so that no later
+    /// start reads the corrupt segments. One rename commits it. Returns false if the disk is full.
+    fn rewrite_after(&mut self, base: LogId, entries: &[Entry]) -> Result<bool, Fault> {
+        self.sync_file(&self.current)?;
+        self.sync_dir()?;
+        let start = Start { previous: 0, base, hard_state: HardState { commit: base.index, ..self.hard_state } };
+        match self.rotate_from(start, Payload::new(Some(self.hard_state), entries)) {
+            Ok(_) => self.pad().map(|_| true),
+            Err(AppendError::Full) => Ok(false),
+            Err(AppendError::Fault(fault)) => Err(fault),
         }
-        let last_exit = marker.as_ref().map(|marker| marker.last_exit()).transpose()?;
-        let Replayed { recovery, current, last_run, wipe_to, needs_padding, missing_header, restart, closed, unsealed, clean } =
-            recover::replay(disk, dir, &listing, Wanted { checkpoint, last_exit })?;
-        if let Some(marker) = marker {
-            marker.record(if recovery.is_tail_suspect { Phase::Recovering } else { Phase::Running })?;
-        }
-        let pool = open_pool(host, dir, &listing, layout.options)?;
-        let Recovered { last, hard_state, .. } = recovery.log;
-        let mut wal =
-            Wal { unsealed, closed: closed.into(), last, hard_state, clean, ..Wal::new(host, dir, layout, pool, current) };
-        missing_header.into_iter().try_for_each(|at| wal.restore_header(at))?;
-        if !(recovery.is_tail_suspect && wal.leave_suspect_segment(restart)?) {
-            wal.make_durable(last_run, wipe_to)?;
-            if needs_padding {
-                wal.pad()?;
-            }
-        }
-        wal.seal()?;
-        wal.release(checkpoint.kept);
-        Ok((wal, recovery))
     }
 
     /// Records that startup is complete. The WAL's [`Writer`](super::Writer) records a clean

@@ -97,10 +97,7 @@ impl Wal {
             self.current.chain = 0;
         }
         match self.rotate(Payload::default()) {
-            Ok(_) => {
-                (self.needs_new_format, self.clean) = (false, false);
-                Ok(true)
-            }
+            Ok(_) => Ok(true),
             Err(AppendError::Full) if restart => Err(Fault::new(format!(
                 "cannot recover the WAL in {}: the disk has no space for a new segment. Free {} bytes",
                 self.dir.display(),

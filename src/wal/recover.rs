@@ -2,10 +2,13 @@
 //!
 //! A power cut can tear only the frames written since the last sync: the last run of the newest
 //! segment. `tail.rs` distinguishes that torn tail, which is truncated, from corruption. Any other
-//! failed check is corruption, and recovery fails. `page_loss.rs` describes the exception: a power
-//! cut that destroys a whole flash page.
+//! failed check is corruption, and recovery fails. There are two exceptions: a power cut that
+//! destroys a whole flash page (`page_loss.rs`), and corruption that the checkpoint covers
+//! (`covered.rs`). Nothing here changes a file.
 
+mod covered;
 pub(super) mod inspect;
+pub(super) mod scrub;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,6 +27,7 @@ use super::segment::{FLASH_PAGE, Header, Name, SECTOR, Segment};
 use super::spare::{Closed, Spare};
 use super::tail::{Frame, Tail, Window};
 use super::{Checkpointed, Identity, MAX_LOST_ENTRIES, Recovered, Recovery};
+use covered::Gap;
 
 /// The WAL files in a directory, by number.
 #[derive(Default)]
@@ -110,6 +114,8 @@ pub(super) struct Replayed {
     pub restart: bool,
     /// All older segments, oldest first, including those that were not read.
     pub closed: Vec<Closed>,
+    /// Old names of recycled files, which a crash has brought back.
+    pub stale: Vec<PathBuf>,
     /// A segment without a seal, because the process crashed between rotation and sealing.
     pub unsealed: Option<Segment>,
     /// Whether the WAL ends with a clean-shutdown marker.
@@ -128,56 +134,84 @@ pub(super) fn bypass_cache_if_paged(disk: &dyn Disk, dir: &Path, listing: &Listi
     }
 }
 
-/// Reads the entries that the checkpoint wants, starting at the segment that contains the first.
+/// Like [`replay_intact`], but skips corruption if that provably loses nothing.
 pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -> Result<Replayed, Fault> {
-    let Checkpointed { kept, applied, .. } = wanted.checkpoint;
+    match replay_intact(disk, dir, listing, wanted) {
+        Err(fault) if fault.is_corruption() => {
+            let Some(mut replayed) = covered::replay(disk, dir, listing, wanted) else { return Err(fault) };
+            replayed.recovery.repaired = Some(fault.cause().to_owned());
+            Ok(replayed)
+        }
+        replayed => replayed,
+    }
+}
+
+/// Reads the entries that the checkpoint wants, starting at the segment that contains the first.
+pub(super) fn replay_intact(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -> Result<Replayed, Fault> {
     let (mut current, header_at) = open_newest(disk, dir, listing, wanted)?;
     let earlier = open_earlier(disk, dir, listing, &current, wanted.checkpoint)?;
     let first = earlier.first().unwrap_or(&current).header;
-    let mut log = Log::new(&first, kept.max(first.base.index));
-    let mut closed = older(disk, dir, listing, &first)?;
-    let mut unsealed = None;
+    let mut log = Log::new(&first, wanted.checkpoint.kept.max(first.base.index));
+    let mut older = Older::before(disk, dir, listing, &first)?;
     let mut earlier = earlier.into_iter().peekable();
     while let Some(mut segment) = earlier.next() {
         let end = log.read(&mut segment)?;
         log.check_continuity(&segment, earlier.peek().unwrap_or(&current))?;
-        closed.push(Closed { sequence: segment.header.sequence, len: segment.header.len, until: log.last.index });
-        unsealed = (!end.sealed).then_some(segment);
+        older.closed.push(Closed { sequence: segment.header.sequence, len: segment.header.len, until: log.last.index });
+        older.unsealed = (!end.sealed).then_some(segment);
     }
+    let end = log.read(&mut current)?;
+    finish(log, current, end, header_at, older, wanted)
+}
 
-    let End { last_run, sealed, pad_after } = log.read(&mut current)?;
+/// Judges the end of the newest segment, which `log` has read.
+fn finish(
+    mut log: Log,
+    current: Segment,
+    end: End,
+    header_at: HeaderAt,
+    older: Older,
+    wanted: Wanted,
+) -> Result<Replayed, Fault> {
+    let Checkpointed { kept, applied, .. } = wanted.checkpoint;
+    let End { last_run, sealed, pad_after } = end;
     if sealed {
         return Err(missing_successor(&current));
     }
-    let is_tail_suspect = header_at == HeaderAt::Trailer || wanted.last_exit.is_some_and(|exit| is_suspect(&current, exit));
+    let has_lost_first_page = header_at == HeaderAt::Trailer && last_run.is_none();
+    let has_lost_synced_frames = has_lost_first_page || wanted.last_exit.is_some() && current.was_synced_further();
+    let is_tail_suspect = has_lost_synced_frames || wanted.last_exit.is_some_and(|exit| is_suspect(&current, exit));
     let Tail { torn, wipe_to } = Tail::scan(&current, is_tail_suspect)?;
     let restart = is_tail_suspect && log.restart_if_behind(applied);
     let missing_header = match header_at {
         HeaderAt::Start => lacks_copy(&current).then(|| current.header.trailer_at()),
-        HeaderAt::Trailer => Some(0),
+        // Next to frames, the write could destroy them.
+        HeaderAt::Trailer => has_lost_first_page.then_some(0),
     };
     let needs_padding = pad_after.zip(last_run).is_some_and(|(end, run)| run < end + FLASH_PAGE as u64);
     let clean = log.clean && !torn;
     let base = log.base.filter(|base| base.index > kept);
     let log = Recovered {
-        identity: first.identity,
+        identity: current.header.identity,
         hard_state: log.hard_state,
         last: log.last,
         entries: log.entries,
         torn: torn.then(|| (current.path.clone(), current.end)),
         may_have_lost: if clean { 0 } else { current.header.max_unsynced },
     };
-    let recovery = Recovery { log, base, is_tail_suspect };
-    Ok(Replayed { recovery, current, last_run, wipe_to, needs_padding, missing_header, restart, closed, unsealed, clean })
+    let recovery = Recovery { log, base, is_tail_suspect, has_lost_synced_frames, repaired: None };
+    let Older { closed, stale, unsealed } = older;
+    Ok(Replayed { recovery, current, last_run, wipe_to, needs_padding, missing_header, restart, closed, stale, unsealed, clean })
 }
 
-/// Whether acknowledged frames may be missing from the end of the newest segment.
+/// Whether the way the last process ended may have removed acknowledged frames from the newest
+/// segment.
 fn is_suspect(newest: &Segment, last_exit: LastExit) -> bool {
     let loses_nothing = newest.header.page_bytes > 0 && newest.header.max_unsynced == 0;
     match last_exit {
         LastExit::Recovering => true,
-        LastExit::PowerCut if !loses_nothing => true,
-        LastExit::PowerCut | LastExit::Harmless => newest.was_synced_further(),
+        LastExit::PowerCut => !loses_nothing,
+        LastExit::Harmless => false,
     }
 }
 
@@ -261,7 +295,10 @@ fn open_segment(
     let mut sector = [0; SECTOR];
     let offset = if at == HeaderAt::Start { 0 } else { len - SECTOR as u64 };
     file.read_at(&mut sector, offset).map_err(|error| Fault::unreadable(&path, &error))?;
-    let header = Header::decode(&sector).map_err(|what| corrupt(0, &what))?;
+    let header = Header::decode(&sector).map_err(|what| match Header::is_intact(&sector) {
+        true => Fault::new(format!("cannot read {}: {what}. Start the release that wrote it", path.display())),
+        false => corrupt(0, &what),
+    })?;
     if header.sequence != sequence {
         return Err(corrupt(32, &format!("the file is segment {:016x} under another name", header.sequence)));
     }
@@ -278,24 +315,34 @@ fn open_segment(
     Ok(Segment { header, path, file, end: SECTOR as u64, chain: header.chain() })
 }
 
-/// Returns the segments older than `first`.
-///
-/// Their numbers may have gaps after a crash during recycling. A crash may also leave a recycled
-/// file with both its old and its new name; the stale name is then removed.
-fn older(disk: &dyn Disk, dir: &Path, listing: &Listing, first: &Header) -> Result<Vec<Closed>, Fault> {
-    let mut closed = Vec::new();
-    for &sequence in listing.segments.iter().filter(|&&sequence| sequence < first.sequence) {
-        let path = Name::Segment(sequence).path(dir);
-        let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
-        let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
-        let mut sector = [0; SECTOR];
-        if file.read_at(&mut sector, 0).is_ok() && Header::decode(&sector).is_ok_and(|header| header.sequence != sequence) {
-            disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
-            continue;
+/// The segments before the newest. See [`Replayed`] for the fields.
+#[derive(Default)]
+struct Older {
+    closed: Vec<Closed>,
+    stale: Vec<PathBuf>,
+    unsealed: Option<Segment>,
+}
+
+impl Older {
+    /// Lists the segments before `first`, without reading their frames.
+    ///
+    /// Their numbers may have gaps after a crash during recycling. A crash may also leave a recycled
+    /// file with both its old and its new name.
+    fn before(disk: &dyn Disk, dir: &Path, listing: &Listing, first: &Header) -> Result<Older, Fault> {
+        let mut older = Older::default();
+        for &sequence in listing.segments.iter().filter(|&&sequence| sequence < first.sequence) {
+            let path = Name::Segment(sequence).path(dir);
+            let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
+            let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
+            let mut sector = [0; SECTOR];
+            if file.read_at(&mut sector, 0).is_ok() && Header::decode(&sector).is_ok_and(|header| header.sequence != sequence) {
+                older.stale.push(path);
+            } else {
+                older.closed.push(Closed { sequence, len, until: first.base.index });
+            }
         }
-        closed.push(Closed { sequence, len, until: first.base.index });
+        Ok(older)
     }
-    Ok(closed)
 }
 
 /// How a segment's frames end.
@@ -318,13 +365,15 @@ struct Log {
     entries: Vec<Entry>,
     /// Whether the last record was a clean-shutdown marker.
     clean: bool,
+    /// `None` unless corruption is being skipped.
+    gap: Option<Gap>,
 }
 
 impl Log {
     /// The log at the start of the segment with this header.
     fn new(first: &Header, after: Index) -> Log {
         let base = (first.base.index == after).then_some(first.base);
-        Log { after, base, last: first.base, hard_state: first.hard_state, entries: Vec::new(), clean: false }
+        Log { after, base, last: first.base, hard_state: first.hard_state, entries: Vec::new(), clean: false, gap: None }
     }
 
     /// Makes the log continue from the checkpoint if it has lost the checkpoint's last entry, and
@@ -345,10 +394,15 @@ impl Log {
 
     /// Reads frames until the CRC chain ends, and leaves `segment` positioned for the next append.
     fn read(&mut self, segment: &mut Segment) -> Result<End, Fault> {
+        self.read_in_run(segment, (segment.end, segment.chain))
+    }
+
+    /// Like [`Log::read`]. The first frame may continue `run`: an offset, and the CRC chain there.
+    fn read_in_run(&mut self, segment: &mut Segment, mut run: (u64, u32)) -> Result<End, Fault> {
         let Segment { header, path, file, end, chain } = segment;
-        let mut window = Window::new(&**file, header);
+        let mut window =
+            if self.gap.is_some() { Window::skipping_unreadable(&**file, header) } else { Window::new(&**file, header) };
         let (mut last_run, mut pad_after) = (None, None);
-        let mut run = (*end, *chain);
         loop {
             let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
             let Some((offset, Frame { header: frame, crc, payload, end: frame_end })) = next else {
@@ -372,7 +426,7 @@ impl Log {
                 has_conf_change |= matches!(record, Ok(Record::Entry { kind: EntryKind::ConfChange, .. }));
                 record.and_then(|record| self.add(record)).map_err(corrupt)?;
             }
-            if self.hard_state.commit > self.last.index {
+            if self.hard_state.commit > self.last.index && self.is_complete() {
                 return Err(corrupt("the commit index is beyond the log's end"));
             }
             if has_conf_change || is_term_jump(term, self.hard_state.term) {
@@ -385,6 +439,9 @@ impl Log {
     }
 
     fn add(&mut self, record: Record<'_>) -> Result<(), &'static str> {
+        if !self.resumes_with(&record) {
+            return Ok(());
+        }
         let (id, kind, data) = match record {
             Record::HardState(state) => {
                 self.hard_state = state;
@@ -415,16 +472,22 @@ impl Log {
     /// Checks that the header of `next` continues from the end of `segment`.
     fn check_continuity(&self, segment: &Segment, next: &Segment) -> Result<(), Fault> {
         let header = &next.header;
-        if header.previous != segment.chain {
-            let what = "a frame is invalid here, and the next segment shows that there was one";
-            return Err(Fault::corrupt_at(segment.path.clone(), segment.end, what, REMEDY));
-        }
+        check_chain(segment, header)?;
         if header.base != self.last || header.hard_state != self.hard_state {
             let what = "the log state in the header does not match the end of the previous segment";
             return Err(Fault::corrupt_at(next.path.clone(), 56, what, REMEDY));
         }
         Ok(())
     }
+}
+
+/// Checks that the CRC chain of `segment` was read up to where the `next` segment continues it.
+fn check_chain(segment: &Segment, next: &Header) -> Result<(), Fault> {
+    if next.previous == segment.chain {
+        return Ok(());
+    }
+    let what = "a frame is invalid here, and the next segment shows that there was one";
+    Err(Fault::corrupt_at(segment.path.clone(), segment.end, what, REMEDY))
 }
 
 /// The fault for a newest segment that is sealed, which proves that its successor is lost.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::error::Fault;
 use crate::host::Host;
+use crate::raft::{HardState, LogId};
 
 use super::frame::{self, Kind};
 use super::record::Payload;
@@ -13,10 +14,35 @@ use super::segment::{self, Header, Name, SECTOR, Segment};
 use super::spare::{self, Closed, Spare};
 use super::{AppendError, Options, Wal, failed, write_frame};
 
+/// The state of the log that a new segment's header records.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    pub previous: u32,
+    pub base: LogId,
+    pub hard_state: HardState,
+}
+
 impl Wal {
+    /// Continues in a new segment, unless the disk is full.
+    pub(super) fn leave_segment(&mut self) -> Result<(), Fault> {
+        match self.rotate(Payload::default()) {
+            Ok(_) => self.seal(),
+            Err(AppendError::Full) => Ok(()),
+            Err(AppendError::Fault(fault)) => {
+                self.failed = true;
+                Err(fault)
+            }
+        }
+    }
+
     /// Starts a new segment with `payload` as its first frame. The rename commits both; if a step
     /// before it fails, the file stays a spare.
     pub(super) fn rotate(&mut self, payload: Payload<'_>) -> Result<Duration, AppendError> {
+        self.rotate_from(Start { previous: self.current.chain, base: self.last, hard_state: self.hard_state }, payload)
+    }
+
+    /// Like [`Wal::rotate`], for a segment that need not continue the current one.
+    pub(super) fn rotate_from(&mut self, start: Start, payload: Payload<'_>) -> Result<Duration, AppendError> {
         // Only the newest segment may hold unsynced frames.
         self.sync()?;
         self.seal()?;
@@ -26,9 +52,9 @@ impl Wal {
             sequence: self.current.header.sequence + 1,
             len: spare.len,
             nonce: self.host.random.next_u64(),
-            previous: self.current.chain,
-            base: self.last,
-            hard_state: self.hard_state,
+            previous: start.previous,
+            base: start.base,
+            hard_state: start.hard_state,
             max_unsynced: self.options.max_unsynced,
             page_bytes: self.page_bytes,
             ..self.current.header
@@ -52,6 +78,8 @@ impl Wal {
         self.end_run();
         self.closed.push_back(Closed { sequence: old.header.sequence, len: old.header.len, until: header.base.index });
         self.unsealed = Some(old);
+        self.needs_new_format = false;
+        self.clean = false;
         Ok(sync)
     }
 

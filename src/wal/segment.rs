@@ -128,6 +128,11 @@ impl Header {
         })
     }
 
+    /// Whether `sector` is a header as some release wrote it, whether or not this one can decode it.
+    pub(super) fn is_intact(sector: &[u8; SECTOR]) -> bool {
+        sector[..8] == MAGIC && u32_at(sector, CRC_AT) == crc32c::crc32c(&sector[..CRC_AT])
+    }
+
     /// The alignment, in bytes, of frame offsets and lengths.
     pub(super) fn unit(&self) -> usize {
         if self.max_unsynced == 0 { SECTOR } else { RELAXED_ALIGN }

@@ -37,6 +37,12 @@ const RETENTION: Duration = Duration::from_secs(300);
 const RETAINED_SEGMENTS: u64 = 8;
 /// Free space below which the WAL reuses retained segments instead of growing, in the same unit.
 const MIN_FREE_SEGMENTS: u64 = 32;
+/// Free space below which the WAL also reuses the segments of the previous checkpoint, in the same
+/// unit. It is just above the reserve at which the server rejects writes.
+const FULL_DISK_SEGMENTS: u64 = 6;
+/// Number of segments that a start holds for the previous checkpoint, whose position it does not
+/// know. A checkpoint is due after three. Without a limit, runs too short for one would pile them up.
+const HELD_AT_START: usize = 16;
 
 /// A file that is ready to become a segment. Its contents are irrelevant, because the segment gets
 /// a new nonce.
@@ -82,7 +88,7 @@ impl FileJob {
     pub fn run(self) -> FileJobResult {
         let result = match self.task {
             Task::Prepare { number, len } => self.prepare(number, len).map(Some),
-            Task::Recycle { segment, number } => self.recycle(segment, number).map(Some),
+            Task::Recycle { segment, number } => self.recycle(segment, number),
             Task::Remove { segment } => self.remove(segment).map(|()| None),
         };
         FileJobResult { task: self.task, result }
@@ -108,17 +114,22 @@ impl FileJob {
         written
     }
 
-    fn recycle(&self, segment: Closed, number: u64) -> Result<Spare, AppendError> {
+    /// Returns `None` if corruption has removed or truncated the file.
+    fn recycle(&self, segment: Closed, number: u64) -> Result<Option<Spare>, AppendError> {
         let from = Name::Segment(segment.sequence).path(&self.dir);
         let path = Name::Spare(number).path(&self.dir);
+        let intact = self.disk.open(&from).ok().filter(|file| file.len().is_ok_and(|len| len == segment.len));
+        let Some(file) = intact else { return self.remove(segment).map(|()| None) };
         self.disk.rename(&from, &path).map_err(|error| failed("rename", &from, &error))?;
-        let file = self.disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
-        Ok(Spare { path, file, len: segment.len })
+        Ok(Some(Spare { path, file, len: segment.len }))
     }
 
     fn remove(&self, segment: Closed) -> Result<(), AppendError> {
         let path = Name::Segment(segment.sequence).path(&self.dir);
-        self.disk.remove(&path).map_err(|error| failed("remove", &path, &error))
+        match self.disk.remove(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path, &error)),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -150,6 +161,8 @@ pub(super) struct Pool {
     /// Newer released segments that keep their names for now, with the time of their release.
     /// `None` if retention is off.
     retained: Option<VecDeque<(Closed, Duration)>>,
+    /// The newest released segments, which the previous checkpoint needs, and the time of their release.
+    held: VecDeque<(Closed, Duration)>,
     next_number: u64,
     /// Whether a file job is outstanding.
     job_outstanding: bool,
@@ -168,6 +181,7 @@ impl Pool {
             spares,
             released,
             retained: None,
+            held: VecDeque::new(),
             next_number,
             job_outstanding: false,
             retry_at: Duration::ZERO,
@@ -178,25 +192,40 @@ impl Pool {
     /// first.
     pub(super) fn release(&mut self, segment: Closed, now: Duration) {
         self.retry_at = Duration::ZERO;
-        let Some(retained) = &mut self.retained else { return self.released.push_back(segment) };
-        retained.push_back((segment, now));
+        if self.retained.is_none() {
+            return self.released.push_back(segment);
+        }
+        self.held.push_back((segment, now));
+        self.end_retention_if_disk_is_low();
+    }
+
+    /// Lets the segments that were released so far expire: no checkpoint on disk needs them any more,
+    /// or the disk is full.
+    pub(super) fn end_hold(&mut self) {
+        let Some(retained) = &mut self.retained else { return };
+        retained.append(&mut self.held);
         while retained.iter().map(|(segment, _)| segment.len).sum::<u64>() > RETAINED_SEGMENTS * self.options.segment_bytes {
             self.released.extend(retained.pop_front().map(|(segment, _)| segment));
         }
-        self.end_retention_if_disk_is_low();
     }
 
     /// Turns retention on, also for the segments that are already released.
     pub(super) fn retain_released(&mut self, now: Duration) {
         self.retained.get_or_insert_default();
-        std::mem::take(&mut self.released).into_iter().for_each(|segment| self.release(segment, now));
+        let newest = self.released.split_off(self.released.len().saturating_sub(HELD_AT_START));
+        newest.into_iter().for_each(|segment| self.release(segment, now));
     }
 
     fn end_retention_if_disk_is_low(&mut self) {
-        if let Some(retained) = self.retained.as_mut().filter(|retained| !retained.is_empty())
-            && self.disk.free_bytes(&self.dir).is_ok_and(|free| free < MIN_FREE_SEGMENTS * self.options.segment_bytes)
-        {
-            self.released.extend(retained.drain(..).map(|(segment, _)| segment));
+        if self.held.is_empty() && self.retained.as_ref().is_none_or(VecDeque::is_empty) {
+            return;
+        }
+        let free = self.disk.free_bytes(&self.dir).map_or(u64::MAX, |free| free / self.options.segment_bytes);
+        if free < FULL_DISK_SEGMENTS {
+            self.end_hold();
+        }
+        if free < MIN_FREE_SEGMENTS {
+            self.released.extend(self.retained.iter_mut().flat_map(|retained| retained.drain(..)).map(|(segment, _)| segment));
         }
     }
 
@@ -295,8 +324,13 @@ impl Pool {
             return Ok(self.spares.swap_remove(at));
         }
         let task = self.prepare(len.max(self.options.segment_bytes));
-        let spare = self.job(task).run().result?;
-        Ok(spare.expect("a prepared spare"))
+        match self.job(task).run().result {
+            Err(AppendError::Full) if !self.held.is_empty() => {
+                self.end_hold();
+                self.take(len)
+            }
+            prepared => Ok(prepared?.expect("a prepared spare")),
+        }
     }
 
     /// Returns an unused spare to the pool.

@@ -22,7 +22,7 @@ use super::record::{self, InRun, Record};
 use super::segment::{Header, SECTOR, Segment};
 
 /// Bytes to read from the file at a time.
-const WINDOW: usize = 256 * 1024;
+pub(super) const WINDOW: usize = 256 * 1024;
 
 /// The data after the last frame that recovery accepted.
 pub(super) struct Tail {
@@ -37,9 +37,13 @@ impl Tail {
     /// Scans the newest segment after its last accepted frame. Fails if a later frame proves that
     /// synced data is lost, and a destroyed page does not explain it.
     pub(super) fn scan(segment: &Segment, is_suspect: bool) -> Result<Tail, Fault> {
-        let Segment { header, path, file, end, .. } = segment;
+        Tail::scan_through(&mut Window::new(&*segment.file, &segment.header), segment, is_suspect)
+    }
+
+    /// Like [`Tail::scan`], reading through `window`.
+    pub(super) fn scan_through(window: &mut Window<'_>, segment: &Segment, is_suspect: bool) -> Result<Tail, Fault> {
+        let Segment { header, path, end, .. } = segment;
         let io = |error| Fault::unreadable(path, &error);
-        let mut window = Window::new(&**file, header);
         let mut tail = Tail { torn: false, wipe_to: *end };
         for offset in [*end, segment.next_run()] {
             tail.torn |= window.header(offset).map_err(io)?.is_some();
@@ -73,7 +77,7 @@ fn may_be_truncated(segment: &Segment, offset: u64, frame: &Frame<'_>) -> bool {
 
 /// The start of the run that the frame at `offset` continues, and the CRC chain there. `None` if the
 /// frame starts a run.
-fn run_of(offset: u64, frame: &Frame<'_>) -> Option<(u64, u32)> {
+pub(super) fn run_of(offset: u64, frame: &Frame<'_>) -> Option<(u64, u32)> {
     match record::decode(frame.payload).next() {
         Some(Ok(Record::InRun(InRun { back, chain }))) => Some((offset.saturating_sub(back.into()), chain)),
         _ => None,
@@ -89,9 +93,12 @@ pub(super) struct Frame<'a> {
     pub end: u64,
 }
 
+/// Fills a buffer from an offset of a segment.
+type ReadAt<'a> = Box<dyn FnMut(&mut [u8], u64) -> io::Result<()> + 'a>;
+
 /// A sliding read buffer over a segment. It grows only for a frame that is larger than the buffer.
 pub(super) struct Window<'a> {
-    file: &'a dyn File,
+    read_at: ReadAt<'a>,
     segment: Header,
     start: u64,
     bytes: Vec<u8>,
@@ -99,7 +106,23 @@ pub(super) struct Window<'a> {
 
 impl<'a> Window<'a> {
     pub(super) fn new(file: &'a dyn File, header: &Header) -> Window<'a> {
-        Window { file, segment: *header, start: 0, bytes: Vec::new() }
+        Window::reading_with(header, |bytes, at| file.read_at(bytes, at))
+    }
+
+    pub(super) fn reading_with(header: &Header, read_at: impl FnMut(&mut [u8], u64) -> io::Result<()> + 'a) -> Window<'a> {
+        Window { read_at: Box::new(read_at), segment: *header, start: 0, bytes: Vec::new() }
+    }
+
+    /// A window in which unreadable sectors are zeros, and so hold no valid frame.
+    pub(super) fn skipping_unreadable(file: &'a dyn File, header: &Header) -> Window<'a> {
+        Window::reading_with(header, |bytes, at| {
+            if file.read_at(bytes, at).is_err() {
+                for (sector, at) in bytes.chunks_mut(SECTOR).zip((at..).step_by(SECTOR)) {
+                    file.read_at(sector, at).unwrap_or_else(|_| sector.fill(0));
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Returns `count` bytes from offset `at`. The range must lie within the file.
@@ -109,7 +132,7 @@ impl<'a> Window<'a> {
             let left = usize::try_from(self.segment.len - at).unwrap_or(usize::MAX);
             self.start = at;
             self.bytes.resize(count.max(WINDOW).min(left), 0);
-            self.file.read_at(&mut self.bytes, at)?;
+            (self.read_at)(&mut self.bytes, at).inspect_err(|_| self.bytes.clear())?;
         }
         let from = usize::try_from(at - self.start).expect("within the buffer");
         Ok(&self.bytes[from..from + count])

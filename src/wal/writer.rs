@@ -158,6 +158,14 @@ impl Writer {
         self.shared.wake.notify_all();
     }
 
+    /// Continues in a new segment, unless the disk is full. No batch that is submitted after this call
+    /// goes to the current segment, so a checkpoint of the entries submitted so far makes it unnecessary.
+    #[allow(dead_code)] // until the repair uses it
+    pub(crate) fn rotate(&self) {
+        self.shared.lock().rotate = true;
+        self.shared.wake.notify_all();
+    }
+
     /// How long the oldest unsynced write has waited for a sync, or zero if there is none.
     pub fn unsynced_for(&self) -> Duration {
         self.shared.since(&self.shared.unsynced_since)
@@ -273,6 +281,7 @@ struct State {
     next: Option<Box<NextLog>>,
     release: Index,
     sync: bool,
+    rotate: bool,
     done: Option<FileJobResult>,
     /// Whether a release or a file job result needs handling.
     changed: bool,
@@ -283,7 +292,7 @@ impl State {
     /// Whether there is anything to write, sync or close. `done` is the last completely written
     /// sequence number.
     fn wants_work(&self, done: u64) -> bool {
-        self.queue.sequence != done || self.closing || self.sync || self.next.is_some()
+        self.queue.sequence != done || self.closing || self.sync || self.rotate || self.next.is_some()
     }
 }
 

@@ -136,6 +136,8 @@ fn cluster_member_catches_up_after_losing_acknowledged_entries() {
     let revision = cluster.wait_converged();
     cluster.kill(follower);
     destroy_last_page(cluster.server(follower).data_dir(), || 0xff);
+    // Without the attribute, the loss is only suspected.
+    let _ = rustix::fs::removexattr(segment(cluster.server(follower).data_dir()), "user.bramble");
     change_boot_id(cluster.server(follower).data_dir());
     cluster.spawn(follower);
     cluster.wait_ready();

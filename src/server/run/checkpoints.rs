@@ -138,6 +138,12 @@ impl Checkpoints {
         self.requested |= base > self.kept;
     }
 
+    /// The index after which the checkpoint on disk needs the WAL, if this process wrote it.
+    #[allow(dead_code)] // until the scrub uses it
+    pub fn written_kept(&self) -> Option<Index> {
+        self.written_kept
+    }
+
     /// When a requested checkpoint may start, if it waits only for time to pass.
     pub fn requested_start(&self) -> Option<Duration> {
         let is_idle = !self.pruning && !self.running && self.full.is_none();

@@ -1,5 +1,7 @@
 //! Opens the WAL at startup: creates it, or recovers it and checks it against the checkpoint.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 
 use super::bootstrap::{FirstStart, Origin};
@@ -17,7 +19,7 @@ use crate::server::state::request::Request;
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::relaxed::MAX_UNSYNCED;
 use crate::server::storage::{FIRST_TERM, WAL_NUMBERS, revision_skip, wal_dir};
-use crate::wal::{self, BootMarker, Checkpointed, MAX_LOST_TERMS, Recovery, Wal};
+use crate::wal::{self, BootMarker, Checkpointed, MAX_LOST_TERMS, Recovery, Unopened, Wal};
 
 /// The minimum revision bump after a restore from a backup. It covers 1000 writes per second for
 /// eleven days, and is the value that etcd recommends for `--bump-revision`.
@@ -37,6 +39,9 @@ pub(super) struct RecoveredWal {
     pub base: LogId,
     /// The entries after `base`. The checkpoint may already cover the first of them.
     pub entries: Vec<Entry>,
+    /// The corruption that was skipped without loss, as one sentence.
+    #[allow(dead_code)] // until the repair records it
+    pub repaired: Option<String>,
 }
 
 /// The layout of new WAL segments.
@@ -53,10 +58,10 @@ pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
 /// Recovers the WAL, or creates one if the checkpoint is empty.
 ///
 /// # Errors
-/// A fault if the WAL is corrupt or does not match the checkpoint.
+/// A fault if the WAL is corrupt or does not match the checkpoint. No file has changed then.
 pub(super) fn open_wal(
     config: &Config,
-    _on_corruption: OnCorruption,
+    on_corruption: OnCorruption,
     host: &Host,
     dirs: &Dirs,
     stored: &Stored,
@@ -64,57 +69,112 @@ pub(super) fn open_wal(
     layout: wal::Layout,
 ) -> Result<RecoveredWal, Fault> {
     let mut marker = BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync);
-    let mut log = create_or_recover(config, host, dirs, stored, first, layout, &mut marker)?;
+    let dir = wal_dir(&dirs.wal, stored.log);
+    let mut log = if Wal::exists(host, &dir)? {
+        let may_repair = on_corruption == OnCorruption::Repair;
+        let checkpoint = Checkpointed { identity: stored.identity, kept: stored.kept.index, applied: stored.applied };
+        let unopened = Unopened::read(host, &dir, checkpoint, layout, Some(&marker), may_repair)?;
+        check_covers_checkpoint(dirs, stored, unopened.recovery())?;
+        if may_repair && !config.force_new_cluster {
+            check_remembers_promises(config, dirs, stored, unopened.recovery())?;
+        }
+        // These are left over from a snapshot installation that finished or was interrupted.
+        other_wal_dirs(dirs, stored).try_for_each(|other| Wal::remove(host, &other))?;
+        let (wal, recovery) = unopened.open(Some(&mut marker))?;
+        resume(config, host, dirs, stored, first, wal, recovery)?
+    } else {
+        create(config, host, dirs, stored, first, layout)?
+    };
     log.wal.start_running(marker)?;
     Ok(log)
 }
 
-fn create_or_recover(
+/// The WAL directories that the checkpoint does not name.
+fn other_wal_dirs(dirs: &Dirs, stored: &Stored) -> impl Iterator<Item = PathBuf> {
+    WAL_NUMBERS.into_iter().filter(|number| *number != stored.log).map(|number| wal_dir(&dirs.wal, number))
+}
+
+/// Creates the WAL of a member that has no data.
+fn create(
     config: &Config,
     host: &Host,
     dirs: &Dirs,
     stored: &Stored,
     first: &FirstStart<'_>,
     layout: wal::Layout,
-    marker: &mut BootMarker,
 ) -> Result<RecoveredWal, Fault> {
     let dir = wal_dir(&dirs.wal, stored.log);
-    let others = WAL_NUMBERS.into_iter().filter(|number| *number != stored.log).map(|number| wal_dir(&dirs.wal, number));
-    if !Wal::exists(host, &dir)? {
-        if stored.identity.is_some() {
+    if stored.identity.is_some() {
+        return Err(Fault::corrupt(format!(
+            "{} holds no WAL, but the checkpoint in {} requires one: writes may be missing. Put the WAL back (is \
+             --wal-dir right?)",
+            dir.display(),
+            dirs.snap.display()
+        )));
+    }
+    for other in other_wal_dirs(dirs, stored) {
+        if Wal::exists(host, &other)? {
             return Err(Fault::corrupt(format!(
-                "{} holds no WAL, but the checkpoint in {} requires one: writes may be missing. Put the WAL back (is \
-                 --wal-dir right?)",
-                dir.display(),
+                "{} holds a WAL that continues a checkpoint, but {} holds none: put the checkpoint back",
+                other.display(),
                 dirs.snap.display()
             )));
         }
-        for other in others {
-            if Wal::exists(host, &other)? {
-                return Err(Fault::new(format!(
-                    "{} holds a WAL that continues a checkpoint, but {} holds none: put the checkpoint back, or remove this \
-                     member from its cluster, delete its data directory and add it again",
-                    other.display(),
-                    dirs.snap.display()
-                )));
-            }
-        }
-        if config.force_new_cluster {
-            log::warn!("--force-new-cluster has nothing to do: there is no data yet");
-        }
-        let origin = dirs.origin(first)?;
-        if !config.unsafe_no_fsync {
-            dirs.sync_ancestors(&*host.disk)?;
-        }
-        let wal = Wal::create_with(host, &dir, origin.identity, LogId::default(), layout)?;
-        return bootstrap(config, wal, origin);
     }
-    // These are left over from a snapshot installation that finished or was interrupted.
-    others.into_iter().try_for_each(|other| Wal::remove(host, &other))?;
-    let checkpoint = Checkpointed { identity: stored.identity, kept: stored.kept.index, applied: stored.applied };
-    let (wal, recovery) = Wal::recover(host, &dir, checkpoint, layout, Some(marker))?;
+    if config.force_new_cluster {
+        log::warn!("--force-new-cluster has nothing to do: there is no data yet");
+    }
+    let origin = dirs.origin(first)?;
+    if !config.unsafe_no_fsync {
+        dirs.sync_ancestors(&*host.disk)?;
+    }
+    let wal = Wal::create_with(host, &dir, origin.identity, LogId::default(), layout)?;
+    bootstrap(config, wal, origin)
+}
+
+fn check_covers_checkpoint(dirs: &Dirs, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
+    let last = recovery.log.last;
+    if last.index >= stored.applied.index {
+        return Ok(());
+    }
+    Err(Fault::corrupt(format!(
+        "the WAL in {} ends at {last}, but the checkpoint in {} covers entries up to {}: the WAL is older than the checkpoint",
+        wal_dir(&dirs.wal, stored.log).display(),
+        dirs.snap.display(),
+        stored.applied
+    )))
+}
+
+/// Fails if the WAL has provably lost synced frames, and other members may rely on them. With a
+/// forgotten acknowledgement, this member could elect a leader that lacks a committed entry (Raft
+/// paper §5.4.1).
+fn check_remembers_promises(config: &Config, dirs: &Dirs, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
+    let wal::Recovered { identity, hard_state, last, entries, .. } = &recovery.log;
+    let is_alone = || match last.index {
+        Index(0) => Ok(!config.join_existing && config.initial_cluster.len() <= 1),
+        _ => is_sole_voter(stored, entries, hard_state.commit, *identity),
+    };
+    if !recovery.has_lost_synced_frames || is_alone()? {
+        return Ok(());
+    }
+    Err(Fault::corrupt(format!(
+        "the WAL in {} has lost synced writes after {last}: this member may have forgotten a vote or an acknowledged entry",
+        wal_dir(&dirs.wal, stored.log).display()
+    )))
+}
+
+/// Appends what must precede any new entry in a recovered WAL.
+fn resume(
+    config: &Config,
+    host: &Host,
+    dirs: &Dirs,
+    stored: &Stored,
+    first: &FirstStart<'_>,
+    wal: Wal,
+    recovery: Recovery,
+) -> Result<RecoveredWal, Fault> {
     let skip = revision_skip(&recovery);
-    let Recovery { log: recovered, base, is_tail_suspect } = recovery;
+    let Recovery { log: recovered, base, is_tail_suspect, repaired, .. } = recovery;
     if let Some((path, at)) = &recovered.torn {
         let reason = match recovered.may_have_lost {
             _ if is_tail_suspect => "it was interrupted or is damaged",
@@ -124,16 +184,9 @@ fn create_or_recover(
         log::warn!(path:% = path.display(), offset = *at; "truncated a torn write at the end of the WAL: {reason}");
     }
     let wal::Recovered { identity, hard_state, last, entries, .. } = recovered;
-    let mut log = RecoveredWal { wal, identity, hard_state, base: base.unwrap_or(stored.kept), entries };
+    let mut log = RecoveredWal { wal, identity, hard_state, base: base.unwrap_or(stored.kept), entries, repaired };
     if last.index == Index(0) {
         log = resume_first_start(config, host, dirs, first, log)?;
-    } else if last.index < stored.applied.index {
-        return Err(Fault::corrupt(format!(
-            "the WAL in {} ends at {last}, but the checkpoint in {} covers entries up to {}: the WAL is older than the checkpoint",
-            dir.display(),
-            dirs.snap.display(),
-            stored.applied
-        )));
     } else if config.force_new_cluster {
         log.force_new_cluster(stored)?;
     }
@@ -241,29 +294,37 @@ fn cover_lost_writes(
     log.append(HardState { term: Term(log.hard_state.term.0 + MAX_LOST_TERMS), vote: None, ..log.hard_state }, Vec::new())
 }
 
-impl RecoveredWal {
-    /// The membership at `index`: the checkpoint's, plus the changes in the WAL.
-    fn members(&self, stored: &Stored, index: Index) -> Result<Membership, Fault> {
-        let mut members = stored.tables.membership.clone();
-        for entry in self.entries.iter().filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index) {
-            // A change that was rejected when it was applied is rejected again. That depends on the
-            // peer URLs at the time, so URL updates are replayed too.
-            if entry.kind == EntryKind::ConfChange {
-                let _ = members.change(Change::decode(entry.data.clone())?);
-            } else if Request::is_member_update(&entry.data)
-                && let Command::MemberUpdate(id, urls) = Request::decode(entry.data.clone())?.0.command
-            {
-                let _ = members.update(id, urls);
-            }
+/// The membership at `index`: the checkpoint's, plus the changes in `entries`.
+fn members_at(stored: &Stored, entries: &[Entry], index: Index) -> Result<Membership, Fault> {
+    let mut members = stored.tables.membership.clone();
+    for entry in entries.iter().filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index) {
+        // A change that was rejected when it was applied is rejected again. That depends on the
+        // peer URLs at the time, so URL updates are replayed too.
+        if entry.kind == EntryKind::ConfChange {
+            let _ = members.change(Change::decode(entry.data.clone())?);
+        } else if Request::is_member_update(&entry.data)
+            && let Command::MemberUpdate(id, urls) = Request::decode(entry.data.clone())?.0.command
+        {
+            let _ = members.update(id, urls);
         }
-        Ok(members)
+    }
+    Ok(members)
+}
+
+/// Whether the member alone decides what is committed. An uncommitted removal of the last other
+/// voter does not suffice: that voter may have committed other entries since.
+fn is_sole_voter(stored: &Stored, entries: &[Entry], commit: Index, identity: wal::Identity) -> Result<bool, Fault> {
+    let is_at = |index| Ok(members_at(stored, entries, index)?.conf_state().voters == [MemberId(identity.member_id)]);
+    Ok(is_at(commit)? && is_at(Index(u64::MAX))?)
+}
+
+impl RecoveredWal {
+    fn members(&self, stored: &Stored, index: Index) -> Result<Membership, Fault> {
+        members_at(stored, &self.entries, index)
     }
 
-    /// Whether this member alone decides what is committed. An uncommitted removal of the last other
-    /// voter does not suffice: that voter may have committed other entries since.
     fn is_sole_voter(&self, stored: &Stored) -> Result<bool, Fault> {
-        let is_at = |index| Ok(self.members(stored, index)?.conf_state().voters == [MemberId(self.identity.member_id)]);
-        Ok(is_at(self.hard_state.commit)? && is_at(Index(u64::MAX))?)
+        is_sole_voter(stored, &self.entries, self.hard_state.commit, self.identity)
     }
 
     /// The last entry.
@@ -356,7 +417,14 @@ impl RecoveredWal {
 fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<RecoveredWal, Fault> {
     let identity = origin.identity;
     if origin.members.is_empty() {
-        return Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state: HardState::default(), entries: Vec::new() });
+        return Ok(RecoveredWal {
+            wal,
+            identity,
+            base: LogId::default(),
+            hard_state: HardState::default(),
+            entries: Vec::new(),
+            repaired: None,
+        });
     }
     let entry = |(n, member): (usize, &Member)| Entry {
         id: LogId { term: FIRST_TERM, index: Index(n as u64 + 1) },
@@ -366,7 +434,7 @@ fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<Recovered
     let entries: Vec<Entry> = origin.members.iter().enumerate().map(entry).collect();
     let hard_state = HardState { term: FIRST_TERM, vote: None, commit: Index(entries.len() as u64) };
     match wal.append(Some(hard_state), &entries) {
-        Ok(_) => Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries }),
+        Ok(_) => Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries, repaired: None }),
         Err(wal::AppendError::Full) => {
             Err(Fault::new(format!("cannot write the first WAL entry: the disk of {} is full", config.data_dir.display())))
         }

@@ -12,6 +12,7 @@ use smol::block_on;
 
 use super::rig::{Rig, put, rows};
 use super::stop;
+use crate::config::OnCorruption;
 use crate::error::Fault;
 use crate::host::Disk;
 use crate::pb::etcdserverpb::RangeRequest;
@@ -176,7 +177,8 @@ fn missing_or_misplaced_segments_are_rejected() {
         let crc = crc32c::crc32c(&newer[..508]);
         newer[508..512].copy_from_slice(&crc.to_le_bytes());
         let newer = changed(&|wal| drop(wal.insert(path.clone(), newer.clone())));
-        assert!(sample.refused(&newer, &format!("{name} of a newer format")).contains("format version 2"));
+        let fault = sample.start(&newer).unwrap_err();
+        assert!(!fault.is_corruption() && fault.cause().contains("format version 2"), "{name}: {fault}");
     }
     let newest = segments.last().unwrap();
     let beyond = newest.with_file_name(format!("{:016x}.wal", segments.len() + 5));
@@ -207,6 +209,19 @@ fn files_of_another_cluster_are_rejected() {
     }
     let their_checkpoint = Sample { db: theirs.db.clone(), ..ours };
     assert!(their_checkpoint.refused(&their_checkpoint.wal, "their checkpoint").contains("it comes from another data directory"));
+}
+
+#[test]
+fn corruption_that_the_checkpoint_covers_is_skipped() {
+    let mut sample = sample(8, &[]);
+    let mut wal = sample.wal.clone();
+    let position = |bytes: &[u8]| bytes.windows(5).position(|bytes| bytes == b"key12");
+    let bytes = wal.values_mut().find(|bytes| position(bytes).is_some()).unwrap();
+    let at = position(bytes).unwrap();
+    bytes[at] ^= 1;
+    assert_eq!(sample.start(&wal).unwrap(), sample.revision);
+    sample.rig.on_corruption = OnCorruption::Stop;
+    sample.refused(&wal, "--on-corruption=stop");
 }
 
 #[test]

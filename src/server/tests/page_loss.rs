@@ -103,6 +103,22 @@ fn kill_and_clean_shutdown_skip_nothing() {
 }
 
 #[test]
+fn cluster_member_that_lost_a_synced_frame_does_not_start() {
+    let mut rig = Rig::new(0, &["--initial-cluster=default=http://localhost:2380,b=http://localhost:2381"]);
+    rig.tuning.ready_wait = std::time::Duration::ZERO;
+    stop(rig.start().unwrap());
+    let path = rig.wal_dir().join("0000000000000001.wal");
+    let last_frame = rig.disk.bytes(&path).chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap();
+    rig.disk.flip(&path, last_frame * 512 * 8);
+    let before = rig.disk.counts().writes;
+    let fault = rig.start().err().unwrap();
+    assert!(fault.is_corruption() && fault.cause().contains("may have forgotten a vote"), "{fault}");
+    assert_eq!(rig.disk.counts().writes, before);
+    rig.on_corruption = crate::config::OnCorruption::Stop;
+    stop(rig.start().unwrap());
+}
+
+#[test]
 fn page_size_loses_nothing_and_can_be_switched() {
     for seed in 0..4 {
         let (mut rig, random) = (flash(seed, 16384), SimRandom::new(seed));

@@ -11,7 +11,7 @@ use smol::block_on;
 use smol::future::poll_once;
 
 use super::config;
-use crate::config::ExtraConfig;
+use crate::config::{ExtraConfig, OnCorruption};
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
@@ -28,6 +28,7 @@ pub struct Rig {
     pub disk: SimDisk,
     pub clock: Arc<SimClock>,
     pub tuning: Tuning,
+    pub on_corruption: OnCorruption,
     host: Host,
     dir: tempfile::TempDir,
     flags: Vec<String>,
@@ -43,7 +44,7 @@ impl Rig {
         let flags = OWN_FLAGS.iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
         // Simulated power failures do not affect the LMDB file, so a tmpfs is enough.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        Rig { disk, clock, tuning: Tuning::default(), host, dir, flags }
+        Rig { disk, clock, tuning: Tuning::default(), on_corruption: OnCorruption::Repair, host, dir, flags }
     }
 
     /// Uses checkpoints and segments so small that a short run creates many.
@@ -77,7 +78,7 @@ impl Rig {
         let config = config(self.dir.path(), &flags);
         Server::start_tuned(
             &config,
-            &ExtraConfig::of(&config),
+            &ExtraConfig { on_corruption: self.on_corruption, ..ExtraConfig::of(&config) },
             self.host.clone(),
             Arc::new(NoObserver),
             self.tuning,

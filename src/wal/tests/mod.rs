@@ -2,11 +2,13 @@
 
 mod append;
 mod corruption;
+mod covered;
 mod edge_cases;
 mod model;
 mod page_loss;
 mod relaxed;
 mod retention;
+mod scrub;
 mod writer;
 
 use std::path::{Path, PathBuf};

@@ -105,7 +105,7 @@ impl Card {
     }
 
     /// Checks that only a suffix is lost, and only where the format allows it and recovery says so.
-    fn check(&mut self, Recovery { log, base, is_tail_suspect }: &Recovery) {
+    fn check(&mut self, Recovery { log, base, is_tail_suspect, .. }: &Recovery) {
         let (last, acknowledged) = (log.last.index.0 as usize, self.entries.len());
         assert!(self.was_cut || !is_tail_suspect, "a kill makes the tail suspect");
         assert!(last >= acknowledged || *is_tail_suspect, "entries after {last} are lost silently");

@@ -44,8 +44,31 @@ fn expired_segments_are_reused_instead_of_allocating() {
 }
 
 #[test]
+fn previous_checkpoint_keeps_its_segments_across_a_restart() {
+    let (host, disk) = sim::host(1);
+    disk.set_capacity(Some(31 * SMALL.segment_bytes));
+    let mut wal = retaining(&host);
+    let mut checkpoints = [0, 0];
+    for index in 1..=300 {
+        wal.append(None, &[entry(1, index, 100)]).unwrap();
+        if index % 40 == 0 {
+            checkpoints = [checkpoints[1], index];
+            wal.release(Index(index));
+        }
+        if index % 70 == 0 {
+            wal = open(&next_host(&disk, index), checkpoints[1]).unwrap().0;
+            wal.retain_released();
+        }
+        run_file_jobs(&mut wal);
+        let entries = open(&next_host(&disk.fork(), 0), checkpoints[0]).unwrap().1.entries;
+        assert_eq!(entries.len() as u64, index - checkpoints[0]);
+    }
+    assert!(host.disk.open(&segment(30)).is_err(), "older segments are recycled");
+}
+
+#[test]
 fn nothing_is_retained_on_a_nearly_full_disk() {
     let (host, disk) = sim::host(1);
-    disk.set_capacity(Some(20 * SMALL.segment_bytes));
+    disk.set_capacity(Some(7 * SMALL.segment_bytes));
     assert_eq!(fill(&mut retaining(&host), &host, 10), 2);
 }

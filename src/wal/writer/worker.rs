@@ -117,9 +117,14 @@ impl Worker {
             None => {
                 let mut state = self.shared.lock();
                 let (closing, sync) = (state.closing, std::mem::take(&mut state.sync));
+                let rotate = std::mem::take(&mut state.rotate);
                 let sequence = state.queue.sequence;
                 let queue = std::mem::replace(&mut state.queue, Queue { sequence, ..Queue::default() });
                 drop(state);
+                if rotate {
+                    self.sync()?;
+                    self.wal.leave_segment()?;
+                }
                 if sequence == self.done {
                     if sync {
                         self.sync()?;
