@@ -7,20 +7,15 @@
 //! order of nodes, and that no page is used twice. Plain reads report an unreadable sector as an
 //! error instead of a signal. Startup reads all rows anyway, so verification adds no disk reads.
 //!
-//! The verifier cannot detect a stale page (a write that the disk acknowledged and lost) that holds
-//! the same number of rows within the same key bounds.
+//! A stale page (a write that the disk acknowledged and lost) can be well-formed. `digest.rs` detects
+//! that.
 //!
 //! It depends on LMDB 0.9's private page layout, as decoded by `meta.rs` and `page.rs`, and on the
 //! format of the free list.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-
-use super::REMEDY;
 use super::meta::{Meta, PAGE_HEADER, Record, word_at};
-use super::page::{Kind, Page, Value, overflow_pages};
+use super::page::{Kind, Page, Value};
+use super::source::Source;
 use crate::error::Fault;
 
 const WORD: usize = size_of::<usize>();
@@ -28,33 +23,41 @@ const WORD: usize = size_of::<usize>();
 /// A visitor that receives each entry's raw key and value, including table prefix and checksum.
 pub(super) type Visitor<'e> = &'e mut dyn FnMut(&[u8], &[u8]) -> Result<(), Fault>;
 
-/// Verifies all branch pages, the free list, and the leaves that can hold keys below `rows`.
-pub(super) fn check_structure(path: &Path, rows: &[u8]) -> Result<(), Fault> {
-    Walk::open(path)?.run(Some(rows), &mut |_, _| Ok(()))
+/// Steers a [`Walk`], and learns of its pages. `()` walks everything and stops at the first defect.
+pub(super) trait Observer {
+    /// Whether to visit the subtree or the overflow value that starts at this page.
+    fn enters(&mut self, _page: u64) -> bool {
+        true
+    }
+
+    /// Whether to read overflow values beyond their first page. If not, the visitor receives them
+    /// truncated.
+    fn reads_values(&self) -> bool {
+        true
+    }
+
+    /// Receives each visited page, with its contents if they were read.
+    fn on_page(&mut self, _page: u64, _bytes: Option<&[u8]>) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    /// Whether to continue after a corrupt subtree or value.
+    fn accepts_gap(&mut self, _is_branch: bool) -> bool {
+        false
+    }
 }
 
-/// Verifies the whole file, and passes every entry to `each` in key order.
-pub(super) fn check_all(path: &Path, each: Visitor<'_>) -> Result<(), Fault> {
-    Walk::open(path)?.run(None, each)
-}
+impl Observer for () {}
 
-/// Like [`check_all`] for the commit that `meta` describes, but calls `on_gap` in place of each
-/// corrupt part and continues.
-pub(super) fn check_readable(path: &Path, meta: Meta, each: Visitor<'_>, on_gap: &dyn Fn()) -> Result<(), Fault> {
-    let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
-    let mut walk = Walk { on_gap: Some(on_gap), ..Walk::new(path, file, meta)? };
-    walk.tree(Tree { record: meta.main, found: Record::default(), order: Order::Bytes, until: None, each })
-}
-
-struct Walk<'p> {
-    /// If set, corrupt subtrees and values are skipped.
-    on_gap: Option<&'p dyn Fn()>,
-    has_gaps: bool,
-    path: &'p Path,
-    file: File,
+/// A walk over one commit.
+pub(super) struct Walk<'p> {
+    source: Source<'p>,
     meta: Meta,
+    observer: &'p mut dyn Observer,
+    /// Whether a part of the current tree was skipped, so that its size is unknown.
+    is_partial: bool,
     seen: Seen,
-    /// Buffer for a value on overflow pages.
+    /// Buffer for the overflow pages of a value.
     value: Vec<u8>,
     nodes: Vec<(usize, usize)>,
     /// Reusable page buffers, one per tree level.
@@ -118,52 +121,54 @@ impl Tree<'_, '_> {
 type Bounds<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl<'p> Walk<'p> {
-    fn open(path: &'p Path) -> Result<Walk<'p>, Fault> {
-        let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
-        let meta = Meta::newest(path, &file)?;
-        Walk::new(path, file, meta)
-    }
-
-    fn new(path: &'p Path, file: File, meta: Meta) -> Result<Walk<'p>, Fault> {
-        let len = file.metadata().map_err(|e| Fault::io("stat", path, &e))?.len();
-        let pages = (len / meta.page_bytes).min(meta.last_page + 1);
+    pub fn new(source: Source<'p>, meta: Meta, observer: &'p mut dyn Observer) -> Result<Walk<'p>, Fault> {
+        let pages = (source.len()? / meta.page_bytes).min(meta.last_page + 1);
         let words = usize::try_from(pages.div_ceil(64)).map_err(|_| Fault::new("the checkpoint is larger than memory"))?;
         let seen = Seen { bits: vec![0; words], pages };
-        Ok(Walk {
-            on_gap: None,
-            has_gaps: false,
-            path,
-            file,
-            meta,
-            seen,
-            value: Vec::new(),
-            nodes: Vec::new(),
-            pages: Vec::new(),
-        })
+        Ok(Walk { source, meta, observer, is_partial: false, seen, value: Vec::new(), nodes: Vec::new(), pages: Vec::new() })
+    }
+
+    /// Verifies the main tree, and passes its entries to `each` in key order. Leaves that hold only
+    /// keys from `until` on are not read.
+    pub fn main_tree(&mut self, until: Option<&[u8]>, each: Visitor<'_>) -> Result<(), Fault> {
+        self.tree(Tree { record: self.meta.main, found: Record::default(), order: Order::Bytes, until, each })
+    }
+
+    /// Verifies the free list, also against the pages that this walk has visited.
+    pub fn free_list(&mut self) -> Result<FreeList, Fault> {
+        let mut list = FreeList::default();
+        let mut keep = |txn: &[u8], pages: &[u8]| {
+            list.add(word_at(txn, 0), pages);
+            Ok(())
+        };
+        self.tree(Tree {
+            record: self.meta.free,
+            found: Record::default(),
+            order: Order::Integers,
+            until: None,
+            each: &mut keep,
+        })?;
+        self.check_free_pages(&list)?;
+        Ok(list)
     }
 
     /// Passes `fault` on, unless it is corruption that this walk skips.
-    fn skip(&mut self, fault: Fault) -> Result<(), Fault> {
-        let Some(on_gap) = self.on_gap.filter(|_| fault.is_corruption()) else { return Err(fault) };
-        self.has_gaps = true;
-        on_gap();
+    fn skip(&mut self, fault: Fault, is_branch: bool) -> Result<(), Fault> {
+        if !fault.is_corruption() || !self.observer.accepts_gap(is_branch) {
+            return Err(fault);
+        }
+        self.is_partial = true;
         Ok(())
     }
 
-    fn run(&mut self, until: Option<&[u8]>, each: Visitor<'_>) -> Result<(), Fault> {
-        let main = self.meta.main;
-        self.tree(Tree { record: main, found: Record::default(), order: Order::Bytes, until, each })?;
-        let mut lists: Vec<Box<[u8]>> = Vec::new();
-        let mut keep = |_: &[u8], list: &[u8]| {
-            lists.push(list.into());
-            Ok(())
-        };
-        let free = self.meta.free;
-        self.tree(Tree { record: free, found: Record::default(), order: Order::Integers, until: None, each: &mut keep })?;
-        self.free_pages(&lists)
+    fn enters(&mut self, number: u64) -> bool {
+        let enters = self.observer.enters(number);
+        self.is_partial |= !enters;
+        enters
     }
 
     fn tree(&mut self, mut tree: Tree<'_, '_>) -> Result<(), Fault> {
+        self.is_partial = false;
         if tree.record.depth > 0 {
             let Record { root, depth, .. } = tree.record;
             self.subtree(&mut tree, root, depth - 1, (None, None))?;
@@ -173,7 +178,7 @@ impl<'p> Walk<'p> {
         if tree.until.is_some() {
             (found.entries, found.overflow_pages) = (tree.record.entries, tree.record.overflow_pages);
         }
-        if found != tree.record && !self.has_gaps {
+        if found != tree.record && !self.is_partial {
             return Err(self.corrupt(self.meta.page, "the tree's size does not match the meta page: rows are missing"));
         }
         Ok(())
@@ -184,7 +189,10 @@ impl<'p> Walk<'p> {
         if !self.seen.insert(number) {
             return Err(self.corrupt(number, "the page is used twice, or lies outside the file"));
         }
-        let kind = if height == 0 { Kind::Leaf } else { Kind::Branch };
+        if !self.enters(number) {
+            return Ok(());
+        }
+        let kind = Kind::at_height(height);
         match kind {
             Kind::Leaf => tree.found.leaf_pages += 1,
             Kind::Branch => tree.found.branch_pages += 1,
@@ -194,7 +202,8 @@ impl<'p> Walk<'p> {
         }
         let mut bytes = self.pages.pop().unwrap_or_default();
         bytes.resize(self.meta.page_bytes as usize, 0);
-        self.read(number, &mut bytes)?;
+        self.source.read_at(number * self.meta.page_bytes, &mut bytes)?;
+        self.observer.on_page(number, Some(&bytes))?;
         let mut nodes = std::mem::take(&mut self.nodes);
         let page = Page::check(&bytes, number, kind, &mut nodes);
         self.nodes = nodes;
@@ -223,7 +232,7 @@ impl<'p> Walk<'p> {
             if to.is_some_and(|to| !tree.is_valid_key(to) || from.is_some_and(|from| !tree.is_before(from, to))) {
                 return Err(self.corrupt(number, "the branch page's keys are out of order"));
             }
-            self.subtree(tree, page.child(at), height - 1, (from, to)).or_else(|fault| self.skip(fault))?;
+            self.subtree(tree, page.child(at), height - 1, (from, to)).or_else(|fault| self.skip(fault, height > 1))?;
             from = to;
         }
         Ok(())
@@ -245,59 +254,44 @@ impl<'p> Walk<'p> {
             tree.found.entries += 1;
             match page.value(at) {
                 Value::Inline(value) => (tree.each)(key, value)?,
+                Value::Overflow { page, .. } if !self.enters(page) => {}
                 Value::Overflow { page, bytes } => match self.overflow(page, bytes) {
                     Ok(pages) => {
                         tree.found.overflow_pages += pages;
-                        (tree.each)(key, &self.value)?;
+                        (tree.each)(key, &self.value[PAGE_HEADER..self.value.len().min(PAGE_HEADER + bytes as usize)])?;
                     }
-                    Err(fault) => self.skip(fault)?,
+                    Err(fault) => self.skip(fault, false)?,
                 },
             }
         }
         Ok(())
     }
 
-    /// Reads a value of `bytes` bytes from the overflow pages that start at page `number`. Returns
-    /// how many pages it occupies.
+    /// Reads the overflow pages that start at page `number` and hold a value of `bytes` bytes.
+    /// Returns how many they are.
     fn overflow(&mut self, number: u64, bytes: u64) -> Result<u64, Fault> {
-        let mut header = [0; PAGE_HEADER];
-        let begins = (2..self.seen.pages).contains(&number);
-        if begins {
-            self.read(number, &mut header)?;
-        }
-        let pages = overflow_pages(&header, number).filter(|_| begins).unwrap_or(0);
-        if (PAGE_HEADER as u64 + bytes).div_ceil(self.meta.page_bytes) > pages {
-            return Err(self.corrupt(number, "expected the overflow pages of a value"));
-        }
+        let page_bytes = self.meta.page_bytes;
+        let pages = self.source.read_overflow(page_bytes, number, bytes, self.observer.reads_values(), &mut self.value)?;
+        let mut contents = self.value.chunks_exact(page_bytes as usize);
         for page in number..number + pages {
             if !self.seen.insert(page) {
                 return Err(self.corrupt(page, "the page is used twice, or lies outside the file"));
             }
+            self.observer.on_page(page, contents.next())?;
         }
-        let mut value = std::mem::take(&mut self.value);
-        value.resize(bytes as usize, 0);
-        self.read_at(number * self.meta.page_bytes + PAGE_HEADER as u64, &mut value)?;
-        self.value = value;
         Ok(pages)
     }
 
-    /// Verifies the free lists. Each is a length followed by page numbers in descending order
-    /// (LMDB's `MDB_IDL`).
-    fn free_pages(&mut self, lists: &[Box<[u8]>]) -> Result<(), Fault> {
+    fn check_free_pages(&mut self, list: &FreeList) -> Result<(), Fault> {
+        if list.is_malformed {
+            return Err(self.corrupt_free_list("it is out of order"));
+        }
         let mut beyond = 0;
-        for list in lists {
-            let mut words = list.chunks_exact(WORD).map(|word| word_at(word, 0));
-            let mut last = u64::MAX;
-            for _ in 0..words.next().unwrap_or(0) {
-                let Some(page) = words.next().filter(|page| *page < last) else {
-                    return Err(self.corrupt_free_list("it is out of order"));
-                };
-                last = page;
-                if (self.seen.pages..=self.meta.last_page).contains(&page) {
-                    beyond += 1;
-                } else if !self.seen.insert(page) {
-                    return Err(self.corrupt_free_list(&format!("page {page} is in use or listed twice")));
-                }
+        for &page in &list.pages {
+            if (self.seen.pages..=self.meta.last_page).contains(&page) {
+                beyond += 1;
+            } else if !self.seen.insert(page) {
+                return Err(self.corrupt_free_list(&format!("page {page} is in use or listed twice")));
             }
         }
         // The file may end before pages that were never written, but all of those must be free.
@@ -311,18 +305,29 @@ impl<'p> Walk<'p> {
         self.corrupt(self.meta.free.root.min(self.meta.last_page), &format!("the free list is invalid: {what}"))
     }
 
-    fn read(&self, number: u64, bytes: &mut [u8]) -> Result<(), Fault> {
-        self.read_at(number * self.meta.page_bytes, bytes)
-    }
-
-    fn read_at(&self, at: u64, bytes: &mut [u8]) -> Result<(), Fault> {
-        self.file.read_exact_at(bytes, at).map_err(|e| match e.kind() {
-            io::ErrorKind::UnexpectedEof => Fault::corrupt_at(self.path.to_owned(), at, "the file ends here", REMEDY),
-            _ => Fault::corrupt(format!("cannot read {} at byte {at}: {e}", self.path.display())),
-        })
-    }
-
     fn corrupt(&self, page: u64, what: &str) -> Fault {
-        Fault::corrupt_at(self.path.to_owned(), page.saturating_mul(self.meta.page_bytes), what, REMEDY)
+        self.source.corrupt(page.saturating_mul(self.meta.page_bytes), what)
+    }
+}
+
+/// The records of LMDB's free list. Each has the pages that one transaction freed.
+#[derive(Default)]
+pub(super) struct FreeList {
+    pub pages: Vec<u64>,
+    /// The transaction of the last record.
+    pub txn: u64,
+    pub is_malformed: bool,
+}
+
+impl FreeList {
+    /// Adds a record: a length followed by page numbers in descending order (LMDB's `MDB_IDL`).
+    pub fn add(&mut self, txn: u64, record: &[u8]) {
+        let mut words = record.chunks_exact(WORD).map(|word| word_at(word, 0));
+        let len = words.next().unwrap_or(0);
+        let start = self.pages.len();
+        self.pages.extend(words.take(len as usize));
+        let added = &self.pages[start..];
+        self.is_malformed |= added.len() as u64 != len || !added.is_sorted_by(|a, b| a > b);
+        self.txn = txn;
     }
 }

@@ -7,6 +7,7 @@ mod offline;
 mod open;
 mod reader;
 mod replace;
+mod scrub;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -19,6 +20,7 @@ use heed::types::Bytes as Raw;
 use heed::{Database, Env, WithoutTls};
 use self_cell::self_cell;
 
+use super::ledger::Ledger;
 use crate::error::Fault;
 
 pub use error::WriteError;
@@ -32,14 +34,29 @@ const MAP_UNIT: u64 = 64 << 10;
 type Tree<'e> = Database<'e, Raw, Raw>;
 
 self_cell!(
-    /// One open LMDB environment and its database handle. Reopening the file, as defragmentation
-    /// does, starts a new generation.
-    struct Generation {
+    /// An open LMDB environment and its database handle.
+    struct Lmdb {
         owner: Env<WithoutTls>,
         #[covariant]
         dependent: Tree,
     }
 );
+
+/// One opening of the file. Reopening it, as defragmentation does, starts a new generation.
+struct Generation {
+    lmdb: Lmdb,
+    ledger: Arc<Ledger>,
+}
+
+impl Generation {
+    fn env(&self) -> &Env<WithoutTls> {
+        self.lmdb.borrow_owner()
+    }
+
+    fn tree(&self) -> &Tree<'_> {
+        self.lmdb.borrow_dependent()
+    }
+}
 
 /// Options for opening the checkpoint file.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +83,8 @@ pub struct Backend {
     writer: Mutex<()>,
     /// Whether this process has synced the parent directory for a write. The first batch does so.
     dir_synced: AtomicBool,
+    /// Whether this process maintains the copy of the file's head, once the file is installed.
+    keeps_head: bool,
 }
 
 /// The checkpoint's size in bytes.
@@ -84,7 +103,7 @@ impl Backend {
     /// Fails if the file could not be reopened earlier.
     pub fn size(&self) -> Result<Size, Fault> {
         let generation = self.generation()?;
-        let env = generation.borrow_owner();
+        let env = generation.env();
         let stat = env.unnamed_database_stat();
         // heed needs a new file descriptor for this, and may not get one. The file ends at its last
         // page unless a commit failed.
@@ -100,7 +119,7 @@ impl Backend {
     /// # Errors
     /// Fails if the file could not be reopened earlier.
     pub fn map_bytes(&self) -> Result<u64, Fault> {
-        Ok(self.generation()?.borrow_owner().info().map_size as u64)
+        Ok(self.generation()?.env().info().map_size as u64)
     }
 
     /// The file's current path: the staging path, or else the final one.
@@ -110,6 +129,19 @@ impl Backend {
 
     fn generation(&self) -> Result<Arc<Generation>, Fault> {
         self.current.read().expect("a defragmentation panicked").clone().ok_or_else(|| self.not_open())
+    }
+
+    /// The ledger of the current file. Holding it does not delay a reopening.
+    fn ledger(&self) -> Result<Arc<Ledger>, Fault> {
+        Ok(self.generation()?.ledger.clone())
+    }
+
+    /// Updates the copy of the file's head. The caller holds the write lock.
+    fn save_head(&self) -> Result<(), Fault> {
+        if self.keeps_head && self.staging_path.lock().expect("a writer panicked").is_none() {
+            self.ledger()?.head()?.inspect(|head| head.save(&self.path));
+        }
+        Ok(())
     }
 
     fn not_open(&self) -> Fault {

@@ -48,7 +48,7 @@ const BBOLT_MAGIC_AT: usize = 16;
 const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
 /// A meta page, which describes one commit.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     /// The meta page's number: 0 or 1.
     pub page: u64,
@@ -100,8 +100,7 @@ impl Meta {
 
     /// The meta pages that are valid on their own, newest first.
     pub fn readable(path: &Path, file: &File) -> Vec<Meta> {
-        let mut sizes = (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|bits| 1 << bits);
-        let second = sizes.find_map(|size| Meta::read(path, file, 1, size).ok().filter(|meta| meta.page_bytes == size));
+        let second = page_sizes().find_map(|size| Meta::read(path, file, 1, size).ok().filter(|meta| meta.page_bytes == size));
         let both = Meta::read(path, file, 0, 0).into_iter().chain(second);
         let mut metas: Vec<Meta> = both.filter(|meta| meta.defect().is_none()).collect();
         metas.sort_by_key(|meta| std::cmp::Reverse(meta.txn));
@@ -119,13 +118,26 @@ impl Meta {
             }
             Err(e) => return Err(Fault::unreadable(path, &e)),
         }
+        Meta::parse(path, &bytes, page, page_bytes)
+    }
+
+    /// Parses meta page `page` in a copy of the file's first bytes.
+    pub fn in_head(path: &Path, head: &[u8], page: u64, page_bytes: u64) -> Result<Meta, Fault> {
+        let at = page.saturating_mul(page_bytes);
+        let bytes = usize::try_from(at).ok().and_then(|at| head.get(at..)?.first_chunk());
+        let ends = || Fault::corrupt_at(path.to_owned(), at, "the file ends inside its first pages", REMEDY);
+        Meta::parse(path, bytes.ok_or_else(ends)?, page, page_bytes)
+    }
+
+    fn parse(path: &Path, bytes: &[u8; END], page: u64, page_bytes: u64) -> Result<Meta, Fault> {
+        let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.to_owned(), at, what, REMEDY);
         if bytes[BBOLT_MAGIC_AT..].starts_with(&BBOLT_MAGIC) {
             return Err(Fault::new(format!(
                 "{} is a database of etcd, not a Bramble checkpoint. `bramble snapshot status` can read it",
                 path.display()
             )));
         }
-        if u32_at(&bytes, MAGIC_AT) != MAGIC && u32_at(&bytes, OTHER_MAGIC_AT) == MAGIC {
+        if u32_at(bytes, MAGIC_AT) != MAGIC && u32_at(bytes, OTHER_MAGIC_AT) == MAGIC {
             let (bits, other) = if WORD == 8 { (64, 32) } else { (32, 64) };
             return Err(Fault::new(format!(
                 "{} was written by a {other}-bit bramble, but this is a {bits}-bit build. The file is unchanged. Run \
@@ -133,23 +145,23 @@ impl Meta {
                 path.display()
             )));
         }
-        if u32_at(&bytes, MAGIC_AT) != MAGIC || u16_at(&bytes, FLAGS) != IS_META || word_at(&bytes, 0) != page {
+        if u32_at(bytes, MAGIC_AT) != MAGIC || u16_at(bytes, FLAGS) != IS_META || word_at(bytes, 0) != page {
             return Err(corrupt(page * page_bytes, "not the meta page of an LMDB file"));
         }
-        if u32_at(&bytes, VERSION_AT) != VERSION {
+        if u32_at(bytes, VERSION_AT) != VERSION {
             return Err(corrupt(page * page_bytes, "the meta page is from another version of LMDB"));
         }
-        let page_bytes = u64::from(u32_at(&bytes, FREE_AT));
+        let page_bytes = u64::from(u32_at(bytes, FREE_AT));
         if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes) {
             return Err(corrupt(page * page_bytes, "the meta page has an invalid page size"));
         }
         Ok(Meta {
             page,
             page_bytes,
-            last_page: word_at(&bytes, LAST_PAGE_AT),
-            txn: word_at(&bytes, TXN_AT),
-            free: Record::read(&bytes, FREE_AT),
-            main: Record::read(&bytes, MAIN_AT),
+            last_page: word_at(bytes, LAST_PAGE_AT),
+            txn: word_at(bytes, TXN_AT),
+            free: Record::read(bytes, FREE_AT),
+            main: Record::read(bytes, MAIN_AT),
         })
     }
 
@@ -159,7 +171,7 @@ impl Meta {
     }
 
     /// Describes the first impossible field, if there is one.
-    fn defect(&self) -> Option<&'static str> {
+    pub fn defect(&self) -> Option<&'static str> {
         if self.mapped_bytes() > FILE_BYTES_MAX {
             return Some("the meta page has an invalid file length");
         }
@@ -170,7 +182,7 @@ impl Meta {
         (!flags_match || !possible(&self.free) || !possible(&self.main)).then_some("the meta page has an invalid tree record")
     }
 
-    fn corrupt(&self, path: &Path, what: &str) -> Fault {
+    pub fn corrupt(&self, path: &Path, what: &str) -> Fault {
         Fault::corrupt_at(path.to_owned(), self.page * self.page_bytes, what, REMEDY)
     }
 }
@@ -188,6 +200,11 @@ impl Record {
             root: word(4),
         }
     }
+}
+
+/// Every page size that LMDB supports, in bytes.
+pub(super) fn page_sizes() -> impl Iterator<Item = u64> {
+    (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|bits| 1 << bits)
 }
 
 /// Extends the file to the length that its newest meta page implies.

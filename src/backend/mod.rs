@@ -7,11 +7,13 @@
 //!
 //! All tables share LMDB's unnamed database and differ in the first byte of the key, so a commit
 //! rewrites only one root. Every value carries a CRC-32C of its key and contents, because LMDB 0.9
-//! has no checksums.
+//! has no checksums. Three more records reveal a write that the disk acknowledged and lost: a digest
+//! of all entries in each commit (`digest.rs`), a checksum of each page in memory (`ledger.rs`), and
+//! a copy of the file's first pages beside it (`head.rs`).
 //!
 //! # Dependence on LMDB's page layout
 //!
-//! `meta.rs`, `page.rs` and `check.rs` parse the file without LMDB, to verify it and to load or
+//! `meta.rs`, `page.rs` and `check.rs` parse the file without LMDB, to verify it and to load, scan or
 //! salvage its rows. They mirror private structures of LMDB 0.9's `mdb.c` (`MDB_page`, `MDB_node`,
 //! `MDB_meta`, `MDB_db` and the free list; `MDB_DATA_VERSION` 1), in native byte order and word
 //! size. `parts.rs` mirrors the rules by which LMDB fills a leaf, but only space efficiency depends
@@ -21,12 +23,17 @@
 //! changes the bundled LMDB. A file with another data version is rejected.
 
 mod check;
+mod digest;
 mod env;
+mod head;
+mod leaves;
+mod ledger;
 mod meta;
 mod page;
 mod parts;
 mod salvage;
 mod sigbus;
+mod source;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -35,5 +42,5 @@ mod throttle;
 use crate::error::CORRUPTION_REMEDY as REMEDY;
 
 pub use env::{Backend, Options, ReadAhead, Reader, Size, WriteError, Writer};
-pub(crate) use salvage::{Commit, Salvaged};
+pub(crate) use salvage::{Commit, DamagedFile, Proof, Salvaged};
 pub use table::Table;

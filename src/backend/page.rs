@@ -27,6 +27,13 @@ pub(super) enum Kind {
     Leaf = 0x02,
 }
 
+impl Kind {
+    /// The type of the pages that have `height` levels below them.
+    pub fn at_height(height: u16) -> Kind {
+        if height == 0 { Kind::Leaf } else { Kind::Branch }
+    }
+}
+
 /// A validated page, whose nodes are contiguous and end at the end of the page.
 pub(super) struct Page<'a> {
     bytes: &'a [u8],
@@ -75,6 +82,11 @@ impl<'a> Page<'a> {
         Ok(page)
     }
 
+    /// A page that [`Page::check`] has accepted before.
+    pub fn checked(bytes: &'a [u8], kind: Kind) -> Page<'a> {
+        Page { bytes, kind }
+    }
+
     /// The number of nodes.
     pub fn len(&self) -> usize {
         (usize::from(u16_at(self.bytes, LOWER)) - PAGE_HEADER) / 2
@@ -108,6 +120,17 @@ impl<'a> Page<'a> {
         &node[NODE_HEADER..NODE_HEADER + usize::from(u16_at(node, 6))]
     }
 
+    /// The position of the last node whose key is at most `key`, or 0. In a branch page, that node's
+    /// child covers `key`.
+    pub fn find(&self, key: &[u8]) -> usize {
+        let mut range = 0..self.len();
+        while range.len() > 1 {
+            let middle = range.start + range.len() / 2;
+            range = if self.key(middle) <= key { middle..range.end } else { range.start..middle };
+        }
+        range.start
+    }
+
     /// The child page of a branch node.
     pub fn child(&self, at: usize) -> u64 {
         let node = self.node(at);
@@ -130,7 +153,7 @@ impl<'a> Page<'a> {
 
 /// The length in pages of the overflow value that starts at page `number`, or `None` if the header
 /// does not start one.
-pub(super) fn overflow_pages(header: &[u8; PAGE_HEADER], number: u64) -> Option<u64> {
+pub(super) fn overflow_pages(header: &[u8], number: u64) -> Option<u64> {
     let begins = word_at(header, 0) == number && u16_at(header, FLAGS) == OVERFLOW;
     begins.then(|| u64::from(u32_at(header, OVERFLOW_COUNT)))
 }

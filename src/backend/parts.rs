@@ -26,6 +26,11 @@ pub(super) fn may_be_split(tree_key: &[u8]) -> bool {
     tree_key.len() == ROW_KEY && tree_key[0] == Table::Row as u8
 }
 
+/// Whether this is the key of a part of a row.
+pub(super) fn is_part(tree_key: &[u8]) -> bool {
+    tree_key.split_last().is_some_and(|(_, row)| may_be_split(row))
+}
+
 /// Encodes a part's prefix: the number of the row's bytes in this part and all later ones.
 pub(super) fn encode_remaining(bytes: usize) -> [u8; PREFIX_BYTES] {
     u32::try_from(bytes).expect("a row is far shorter than 4 GiB").to_be_bytes()
@@ -112,7 +117,7 @@ impl Joiner {
     /// Accepts the tree's next entry, with its checksum removed. Returns the entry itself, the row
     /// that this part completes, or `None` if more parts must follow.
     pub fn take<'r>(&'r mut self, key: &'r [u8], value: &'r [u8]) -> Result<Option<Whole<'r>>, Missing> {
-        if !key.split_last().is_some_and(|(_, row)| may_be_split(row)) {
+        if !is_part(key) {
             return self.end().map(|()| Some((key, value)));
         }
         Ok(self.add(key, value)?.then_some((&self.key, &self.row)))

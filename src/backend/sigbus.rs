@@ -1,10 +1,12 @@
 //! A signal handler that reports faults in the checkpoint's memory map.
 //!
 //! If a mapped page becomes unreadable (a bad sector on an SD card, or a file truncated by another
-//! process), the kernel raises SIGBUS. Corruption after startup can also make LMDB access the map
-//! illegally, which raises SIGSEGV. The process cannot continue, but the handler prints the file's
-//! name and the remedy, and exits with the same code as any other fault.
+//! process), the kernel raises SIGBUS. Corruption after startup can also make LMDB follow a wild
+//! pointer, which raises SIGSEGV, or fail an assertion, which raises SIGABRT. The process cannot
+//! continue, but the handler prints the file's name and the remedy, and exits with the same code as
+//! any other fault.
 
+use std::cell::Cell;
 use std::ffi::{c_int, c_void};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +17,7 @@ use std::sync::{Once, OnceLock};
 
 use super::REMEDY;
 
-const SIGNALS: [c_int; 2] = [libc::SIGBUS, libc::SIGSEGV];
+const SIGNALS: [c_int; 3] = [libc::SIGBUS, libc::SIGSEGV, libc::SIGABRT];
 /// The exit code of every fault.
 const EXIT_CODE: c_int = 1;
 
@@ -25,22 +27,38 @@ static END: AtomicUsize = AtomicUsize::new(0);
 /// The message to print. It is never freed, because the handler may be reading it.
 static MESSAGE: AtomicPtr<String> = AtomicPtr::new(ptr::null_mut());
 /// The previous actions for `SIGNALS`.
-static PREVIOUS: [OnceLock<libc::sigaction>; 2] = [OnceLock::new(), OnceLock::new()];
+static PREVIOUS: [OnceLock<libc::sigaction>; 3] = [const { OnceLock::new() }; 3];
 
-/// Reports faults in the map of the file at `path` from now on. Does nothing without `/proc`.
+thread_local! {
+    /// Whether the thread is inside [`in_lmdb`]. It has no destructor and no lazy initialization, so
+    /// the handler may read it.
+    static IS_IN_LMDB: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `call`, in which LMDB follows the file's pages. A crash of this thread meanwhile is reported
+/// as corruption, at whatever address.
+pub(super) fn in_lmdb<T>(call: impl FnOnce() -> T) -> T {
+    IS_IN_LMDB.set(true);
+    let result = call();
+    IS_IN_LMDB.set(false);
+    result
+}
+
+/// Reports faults in the map of the file at `path` from now on. Without `/proc`, only those
+/// inside [`in_lmdb`] are reported.
 pub(super) fn register(path: &Path) {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(install);
     unregister();
-    let Some((begin, end)) = map_of(path) else {
-        return log::debug!(path:% = path.display(); "cannot find the checkpoint's memory map; faults in it will not be explained");
-    };
     let text = format!("{} is no longer readable, or was corrupted while in use. {REMEDY}\n", path.display());
     // SAFETY: MESSAGE is null or points to a leaked Box.
     let known = unsafe { MESSAGE.load(Ordering::Acquire).as_ref() };
     if known != Some(&text) {
         MESSAGE.store(Box::leak(Box::new(text)), Ordering::Release);
     }
+    let Some((begin, end)) = map_of(path) else {
+        return log::debug!(path:% = path.display(); "cannot find the checkpoint's memory map; faults in it will not be explained");
+    };
     BEGIN.store(begin, Ordering::Release);
     END.store(end, Ordering::Release);
 }
@@ -75,9 +93,13 @@ extern "C" fn on_fault(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void
     // address if the code is positive.
     let (code, address) = unsafe { ((*info).si_code, (*info).si_addr() as usize) };
     let in_map = code > 0 && (BEGIN.load(Ordering::Acquire)..END.load(Ordering::Acquire)).contains(&address);
+    // Another process, such as systemd's watchdog, may send SIGABRT to a thread that waits for the disk.
+    // SAFETY: a signal that a process sent carries the sender's id, and getpid is async-signal-safe.
+    let is_own = code > 0 || unsafe { (*info).si_pid() == libc::getpid() };
+    let is_lmdb_crash = is_own && IS_IN_LMDB.get() && !std::thread::panicking();
     // SAFETY: it is null or points to a String that is never freed nor changed.
     let message = unsafe { MESSAGE.load(Ordering::Acquire).as_ref() };
-    if let Some(message) = message.filter(|_| in_map) {
+    if let Some(message) = message.filter(|_| in_map || is_lmdb_crash) {
         // SAFETY: write and _exit may be called in a signal handler, and the bytes are valid.
         unsafe {
             libc::write(libc::STDERR_FILENO, message.as_ptr().cast(), message.len());

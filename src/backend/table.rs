@@ -1,5 +1,8 @@
 //! The checkpoint's tables, and the encoding of their keys and values.
 
+use std::path::Path;
+
+use crate::error::Fault;
 use crate::host::crc32c::{crc32c, crc32c_append};
 
 /// A table in the checkpoint. The discriminant is the first byte of its keys. `Row` sorts last, so
@@ -59,6 +62,15 @@ pub(super) fn add_checksum_to_part(tree_key: &[u8], head: &[u8], rest: &[u8], bu
 pub(super) fn verify_checksum<'a>(tree_key: &[u8], stored: &'a [u8]) -> Option<&'a [u8]> {
     let (crc, value) = stored.split_first_chunk::<CRC_BYTES>()?;
     (u32::from_le_bytes(*crc) == checksum(tree_key, value)).then_some(value)
+}
+
+/// The fault for an entry that fails [`verify_checksum`].
+pub(super) fn checksum_fault(path: &Path, tree_key: &[u8]) -> Fault {
+    Fault::corrupt(format!("{} is corrupt: the row {} has a wrong checksum", path.display(), hex(tree_key)))
+}
+
+pub(super) fn hex(key: &[u8]) -> String {
+    key.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 fn checksum(tree_key: &[u8], value: &[u8]) -> u32 {

@@ -39,6 +39,19 @@ pub(super) fn write(mut from: impl Read, to: &mut File, has_other_writers: &dyn 
     }
 }
 
+/// Returns a callback for a sequence of reads. While `has_other_writers` returns true, it sleeps for
+/// as long as has passed since its last call.
+pub(super) fn pace(has_other_writers: &dyn Fn() -> bool) -> impl FnMut(usize) -> bool {
+    let mut since = Instant::now();
+    move |_| {
+        if has_other_writers() {
+            thread::sleep(since.elapsed());
+        }
+        since = Instant::now();
+        true
+    }
+}
+
 /// Bytes truncated at a time. Freeing blocks costs journal writes, and erase cycles on an SD card.
 const TRUNCATE_STEP: u64 = 16 << 20;
 

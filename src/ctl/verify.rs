@@ -94,23 +94,22 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     }
     let mut member = open_member(&args.data_dir, &args.wal_dir, backup::parent(path))?;
     let file = PendingFile::create(path)?;
-    let Salvage { stats, view, losses } = match member.verify() {
-        Ok(verified) => {
-            report(&verified);
-            Salvage { stats: verified.stats, view: verified.view, losses: Vec::new() }
-        }
-        Err(fault) if fault.is_corruption() => {
-            println_escaped!("Corrupt: {}", fault.cause());
-            member.salvage(args.allow_gaps)?
-        }
+    match member.verify() {
+        Ok(verified) => report(&verified),
+        Err(fault) if fault.is_corruption() => println_escaped!("Corrupt: {}", fault.cause()),
         Err(fault) => return Err(fault.into()),
-    };
+    }
+    // Even a member that would start may have lost writes.
+    let Salvage { stats, view, losses, has_peers } = member.salvage(args.allow_gaps)?;
     with_progress(|progress| backup::save(view, file, progress))?;
     println_escaped!("Salvaged {} keys at revision {}", stats.keys, stats.current);
     if losses.is_empty() {
         println_escaped!("Lost: nothing");
     }
     losses.iter().for_each(|loss| println_escaped!("Lost: {loss}"));
+    if has_peers {
+        println_escaped!("Note: this covers one member's files. The other members may have acknowledged later writes");
+    }
     println_escaped!("Next: bramble snapshot restore {path:?} --data-dir NEW_DIR --bump-revision 1000000000 --mark-compacted");
     Ok(())
 }

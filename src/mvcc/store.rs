@@ -262,10 +262,25 @@ impl Store {
     /// Prunes part of the key index for the latest compaction. Returns whether to call again: false
     /// once pruning is complete, or while an open snapshot suspends it. The first step after a
     /// compaction also hashes the history that it is about to remove, and may block on the disk.
+    ///
+    /// A corrupt row that the hash meets is only logged.
     pub fn prune_step(&self) -> bool {
-        if let Err(fault) = self.hash_compactions() {
+        self.try_prune_step().unwrap_or_else(|fault| {
             log::error!(error:% = fault; "cannot hash the history before a compaction");
-        }
+            true
+        })
+    }
+
+    /// Like [`Store::prune_step`].
+    ///
+    /// # Errors
+    /// A fault if the hash cannot read the checkpoint. The next step continues without that hash.
+    pub(crate) fn try_prune_step(&self) -> Result<bool, Fault> {
+        self.hash_compactions()?;
+        Ok(self.prune_index_step())
+    }
+
+    fn prune_index_step(&self) -> bool {
         let mut state = self.state_mut();
         if self.has_open_snapshot() {
             return false;

@@ -52,10 +52,7 @@ impl Drop for Checkpointer {
 pub(super) fn run_job(shared: &Shared, job: Job) {
     let outcome = match job {
         Job::Checkpoint(batch) => write_checkpoint(shared, batch),
-        Job::Prune => {
-            prune(shared);
-            Ok(Some(Outcome::Pruned))
-        }
+        Job::Prune => prune(shared).map(|()| Some(Outcome::Pruned)),
         Job::Hash(revision, responder) => hash(shared, revision, responder),
         Job::CommitSnapshot(commit) => commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied))),
         Job::Defragment(responders) => return defragment(shared, responders),
@@ -136,14 +133,15 @@ fn defragment(shared: &Shared, responders: Vec<Responder<()>>) {
 }
 
 /// Prunes the key index for the last compaction, in short steps.
-fn prune(shared: &Shared) {
+fn prune(shared: &Shared) -> Result<(), Fault> {
     if !shared.state.store.needs_pruning() {
-        return;
+        return Ok(());
     }
     let started = Instant::now();
-    while shared.state.store.prune_step() {
+    while shared.state.store.try_prune_step()? {
         // Readers and the event loop wait for the same lock.
         thread::yield_now();
     }
     metrics::COMPACTION_TOTAL.observe(started.elapsed());
+    Ok(())
 }

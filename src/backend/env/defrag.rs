@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
@@ -13,6 +14,7 @@ use heed::CompactionOption;
 use super::Backend;
 use super::error::is_resource_denied;
 use super::files::{remove_if_exists, sync_parent, unique_sibling};
+use crate::backend::ledger::Ledger;
 use crate::backend::{sigbus, throttle};
 use crate::error::{Fault, is_no_space};
 use crate::host::free_bytes;
@@ -40,13 +42,17 @@ impl Backend {
         let _inflight = metrics::DEFRAGS_INFLIGHT.hold();
         let started = Instant::now();
         let copy = unique_sibling(&self.path, "compact");
-        if let failed @ (Ok(Err(_)) | Err(_)) = self.copy_to(&copy, has_other_writers) {
+        let copied = self.verified_copy(&copy, has_other_writers);
+        if !matches!(copied, Ok(Ok(_))) {
             // Free the partial file's space. Best effort: the next startup also removes it.
             let _ = fs::remove_file(&copy);
-            return failed;
         }
+        let ledger = match copied? {
+            Ok(ledger) => ledger,
+            Err(error) => return Ok(Err(error)),
+        };
         let old = fs::OpenOptions::new().write(true).open(&self.path);
-        self.swap_in(&copy)?;
+        self.swap_in(&copy, Arc::new(ledger))?;
         // Keep the old file open across the rename. Otherwise the rename would free all its blocks
         // at once and stall other I/O.
         if let Err(error) = old.and_then(|old| throttle::truncate_gradually(&old, has_other_writers)) {
@@ -54,6 +60,36 @@ impl Backend {
         }
         metrics::DEFRAG.observe(started.elapsed());
         Ok(Ok(()))
+    }
+
+    /// Replaces a file that [`Backend::scrub`] found corrupt on the device, from the pages in the page
+    /// cache. The new file is verified on the device before it replaces the old one.
+    ///
+    /// # Errors
+    /// As [`Backend::defragment`]. After a corruption fault, the file is unchanged.
+    #[allow(dead_code)]
+    pub(crate) fn rewrite(&self, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
+        self.defragment(has_other_writers)
+    }
+
+    /// Writes a compacted copy, verifies that the device holds the same entries in it, and returns its
+    /// ledger.
+    fn verified_copy(&self, copy: &Path, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<Ledger>, Fault> {
+        let old = self.ledger()?;
+        old.verified_digest()?;
+        // LMDB's copy trusts every page. These reads also fill the page cache for it.
+        old.compare_pages(old.file(), &mut throttle::pace(has_other_writers))?;
+        if let Err(error) = self.copy_to(copy, has_other_writers)? {
+            return Ok(Err(error));
+        }
+        let verified = match fs::File::open(copy) {
+            Ok(file) => old.verify_copy(file),
+            Err(error) => return Ok(Err(error)),
+        };
+        let verified = verified.and_then(|new| new.compare_device(copy, &mut throttle::pace(has_other_writers)).map(|()| new));
+        let describe =
+            |fault: Fault| Fault::corrupt(format!("the copy {} fails verification: {}", copy.display(), fault.cause()));
+        verified.map(Ok).map_err(describe)
     }
 
     /// Writes and syncs a compacted copy. Checks the free space first, because filling the disk
@@ -65,13 +101,14 @@ impl Backend {
             return Ok(Err(io::Error::new(io::ErrorKind::StorageFull, why)));
         }
         let generation = self.generation()?;
-        let env = generation.borrow_owner();
+        let env = generation.env();
         let copied = thread::scope(|scope| {
             remove_if_exists(copy)?;
             let mut file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(copy)?;
             // LMDB copies as fast as it can. The pipe applies backpressure.
             let (pages, sink) = io::pipe()?;
-            let into = move || env.copy_to_file(&mut fs::File::from(OwnedFd::from(sink)), CompactionOption::Enabled);
+            let into =
+                move || sigbus::in_lmdb(|| env.copy_to_file(&mut fs::File::from(OwnedFd::from(sink)), CompactionOption::Enabled));
             let copier = thread::Builder::new().name("copy".into()).spawn_scoped(scope, into)?;
             // Report a write error from this side: LMDB would only see a broken pipe.
             throttle::write(pages, &mut file, has_other_writers)?;
@@ -90,16 +127,16 @@ impl Backend {
 
     /// Replaces the file with `copy`, blocking readers while it reopens. On failure, the path holds
     /// one of the two files, with the same rows.
-    pub(super) fn swap_in(&self, copy: &Path) -> Result<(), Fault> {
+    pub(super) fn swap_in(&self, copy: &Path, ledger: Arc<Ledger>) -> Result<(), Fault> {
         let path = &self.path;
         // LMDB would create an empty file if `copy` were missing.
-        self.reopen(copy, || fs::metadata(copy).map(drop).map_err(|e| Fault::io("open", copy, &e)))?;
+        self.reopen(copy, ledger, || fs::metadata(copy).map(drop).map_err(|e| Fault::io("open", copy, &e)))?;
         // The file is opened under its unique name and renamed afterwards. heed refuses to open one
         // path twice, and a reader may still hold the file that was at the final path before a
         // snapshot replaced it.
         fs::rename(copy, path).map_err(|e| Fault::io("rename onto", path, &e))?;
         sync_parent(path)?;
         sigbus::register(path);
-        Ok(())
+        self.save_head()
     }
 }

@@ -8,9 +8,10 @@ use heed::{CommitOrAbort, EnvFlags, EnvOpenOptions};
 use super::error::fault;
 use super::files::remove_temporary_files;
 use super::open::has_content;
-use super::{Backend, Generation, MAP_UNIT, Options, WriteError};
-use crate::backend::check::check_structure;
-use crate::backend::{Table, sigbus};
+use super::{Backend, Generation, Lmdb, MAP_UNIT, Options, WriteError};
+use crate::backend::head::Head;
+use crate::backend::ledger::Ledger;
+use crate::backend::sigbus;
 use crate::error::Fault;
 
 impl Backend {
@@ -21,7 +22,7 @@ impl Backend {
         if !has_content(path)? {
             return Ok(None);
         }
-        check_structure(path, &[Table::Row as u8])?;
+        let ledger = Arc::new(Ledger::open(path, path, Head::read(path).as_ref())?);
         let mut builder = EnvOpenOptions::new().read_txn_without_tls();
         // LMDB raises the map size to that of the committed pages.
         builder.map_size(MAP_UNIT as usize);
@@ -30,23 +31,30 @@ impl Backend {
         unsafe { builder.flags(EnvFlags::NO_SUB_DIR | EnvFlags::READ_ONLY | EnvFlags::NO_LOCK) };
         // SAFETY: the same lock keeps the file unchanged while it is mapped.
         let env = unsafe { builder.open(path) }.map_err(|error| fault(path, "open", &error))?;
-        let generation = Generation::try_new(env, |env| {
+        let lmdb = Lmdb::try_new(env, |env| {
             let tree = env.open_databases_and_commit(env.read_txn()?, |opener, txn| {
                 let tree = opener.open_database(txn, None)?.expect("the unnamed database always exists");
                 Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(tree))
             })?;
             Ok(tree.unwrap_commit())
         });
-        let generation = generation.map_err(|error: heed::Error| fault(path, "open", &error))?;
+        let lmdb = lmdb.map_err(|error: heed::Error| fault(path, "open", &error))?;
         sigbus::register(path);
         Ok(Some(Backend {
             path: path.to_owned(),
             staging_path: Mutex::new(None),
             options: Options { map_bytes: MAP_UNIT, no_fsync: false },
-            current: RwLock::new(Some(Arc::new(generation))),
+            current: RwLock::new(Some(Arc::new(Generation { lmdb, ledger }))),
             writer: Mutex::new(()),
             dir_synced: true.into(),
+            keeps_head: false,
         }))
+    }
+
+    /// The applied index of a later commit that the file has lost entirely, if there is a record of one.
+    pub(crate) fn lost_index(&self) -> Result<Option<u64>, Fault> {
+        let Some(head) = Head::read(&self.path) else { return Ok(None) };
+        Ok(self.ledger()?.is_behind(&head)?.then_some(head.seal.applied))
     }
 
     /// Like [`Backend::create_staged`], but first removes the files of an interrupted attempt,

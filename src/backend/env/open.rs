@@ -11,10 +11,11 @@ use heed::{CommitOrAbort, Env, EnvFlags, EnvOpenOptions, WithoutTls};
 
 use super::error::{fault, is_broken};
 use super::files::{initial_temp_path, lock_path, make_durable, remove_if_exists, remove_temporary_files, unique_sibling};
-use super::{Backend, Generation, MAP_UNIT, Options};
-use crate::backend::check::check_structure;
+use super::{Backend, Generation, Lmdb, MAP_UNIT, Options};
+use crate::backend::head::Head;
+use crate::backend::ledger::Ledger;
 use crate::backend::meta::extend_to_mapped_length;
-use crate::backend::{Table, sigbus};
+use crate::backend::sigbus;
 use crate::error::Fault;
 
 /// Size of LMDB's reader table. A thread holds a reader for one short pass and never across an
@@ -39,9 +40,9 @@ impl Backend {
         if !options.no_fsync {
             make_durable(path)?;
         }
-        check_structure(path, &[Table::Row as u8])?;
+        let ledger = Arc::new(Ledger::open(path, path, Head::read(path).as_ref())?);
         extend_to_mapped_length(path)?;
-        let generation = Generation::open(path, options)?;
+        let generation = Generation { lmdb: Lmdb::open(path, options)?, ledger };
         sigbus::register(path);
         let backend = Backend {
             path: path.to_owned(),
@@ -50,11 +51,12 @@ impl Backend {
             current: RwLock::new(Some(Arc::new(generation))),
             writer: Mutex::new(()),
             dir_synced: AtomicBool::new(options.no_fsync),
+            keeps_head: !options.no_fsync,
         };
         // A process that died during a read leaves its slot in an on-disk lock file, where it would
         // pin old pages.
-        let env = backend.generation()?;
-        env.borrow_owner().clear_stale_readers().map_err(|e| backend.fault("check the readers of", &e))?;
+        let generation = backend.generation()?;
+        generation.env().clear_stale_readers().map_err(|e| backend.fault("check the readers of", &e))?;
         Ok(backend)
     }
 
@@ -67,16 +69,17 @@ impl Backend {
     pub(super) fn reopen_after_full(&self) -> Result<(), Fault> {
         let needs_reopen = {
             let generation = self.generation()?;
-            let env = generation.borrow_owner();
+            let env = generation.env();
             is_broken(&env.read_txn()) || (env.info().map_size as u64) < map_bytes(self.options.map_bytes)
         };
         if !needs_reopen {
             return Ok(());
         }
+        let ledger = self.ledger()?;
         // Use a unique name, as in `swap_in`. Without hard links, fall back to the file's own path.
         let (current_path, name) = (self.current_path(), unique_sibling(&self.path, "compact"));
         let linked = fs::hard_link(&current_path, &name).is_ok();
-        let opened = self.reopen(if linked { &name } else { &current_path }, || Ok(()));
+        let opened = self.reopen(if linked { &name } else { &current_path }, ledger, || Ok(()));
         // Best effort: the next startup also removes it.
         let _ = fs::remove_file(&name);
         if opened.is_ok() && current_path == self.path {
@@ -85,28 +88,35 @@ impl Backend {
         opened
     }
 
-    /// Closes the file, runs `between`, and opens the file at `next`. Readers wait meanwhile.
-    pub(super) fn reopen(&self, next: &Path, between: impl FnOnce() -> Result<(), Fault>) -> Result<(), Fault> {
+    /// Closes the file, runs `between`, and opens the file at `next`, which `ledger` describes.
+    /// Readers wait meanwhile.
+    pub(super) fn reopen(
+        &self,
+        next: &Path,
+        ledger: Arc<Ledger>,
+        between: impl FnOnce() -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         let mut current = self.current.write().expect("a reader panicked");
         // The lock prevents new references, and LMDB closes the file when the last existing one is
         // dropped.
         let Some(old) = current.take() else { return Err(self.not_open()) };
-        let closing = old.borrow_owner().clone().prepare_for_closing();
+        let closing = old.env().clone().prepare_for_closing();
         drop(old);
         if self.current_path() == self.path {
             sigbus::unregister();
         }
         closing.wait();
         between()?;
-        *current = Some(Arc::new(Generation::open(next, self.options)?));
+        ledger.check_meta()?;
+        *current = Some(Arc::new(Generation { lmdb: Lmdb::open(next, self.options)?, ledger }));
         Ok(())
     }
 }
 
-impl Generation {
-    pub(super) fn open(path: &Path, options: Options) -> Result<Generation, Fault> {
+impl Lmdb {
+    pub(super) fn open(path: &Path, options: Options) -> Result<Lmdb, Fault> {
         let env = open_env(path, options)?;
-        Generation::try_new(env, |env| {
+        Lmdb::try_new(env, |env| {
             let txn = env.write_txn()?;
             let tree = env.create_databases_and_commit(txn, |opener, txn| {
                 opener.create_database(txn, None).map(CommitOrAbort::<_, ()>::Commit)
@@ -122,8 +132,8 @@ impl Generation {
 fn create_empty(path: &Path) -> Result<(), Fault> {
     let temporary = initial_temp_path(path);
     let closing = {
-        let generation = Generation::open(&temporary, Options { map_bytes: 16 * MAP_UNIT, no_fsync: true })?;
-        generation.borrow_owner().clone().prepare_for_closing()
+        let lmdb = Lmdb::open(&temporary, Options { map_bytes: 16 * MAP_UNIT, no_fsync: true })?;
+        lmdb.borrow_owner().clone().prepare_for_closing()
     };
     closing.wait();
     fs::File::open(&temporary).and_then(|file| file.sync_all()).map_err(|e| Fault::io("sync", &temporary, &e))?;

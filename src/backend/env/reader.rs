@@ -2,8 +2,7 @@
 
 use std::fs;
 use std::num::NonZeroU64;
-use std::ops::Bound;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
@@ -11,9 +10,11 @@ use heed::{RoTxn, WithoutTls};
 
 use super::error::{fault, is_broken};
 use super::{Backend, Generation, Tree};
-use crate::backend::check::check_all;
+use crate::backend::digest::SEAL_KEY;
+use crate::backend::ledger::{CheckedTree, Version};
 use crate::backend::parts::{self, Joiner, Missing, may_be_split};
-use crate::backend::table::{CRC_BYTES, Table, tree_key, verify_checksum};
+use crate::backend::sigbus::in_lmdb;
+use crate::backend::table::{CRC_BYTES, Table, checksum_fault, hex, tree_key, verify_checksum};
 use crate::error::Fault;
 use crate::metrics;
 
@@ -31,21 +32,31 @@ impl Backend {
     /// pages that it can see.
     ///
     /// # Errors
-    /// Fails if LMDB cannot start a read transaction.
+    /// Fails if LMDB cannot start a read transaction, or if the meta page has lost that batch.
     pub fn reader(&self) -> Result<Reader, Fault> {
+        loop {
+            let (generation, txn) = self.read_txn()?;
+            // `None` means that another batch was committed since the transaction began.
+            let Some(version) = generation.ledger.version(txn.id() as u64)? else { continue };
+            let stat = generation.tree().stat(&txn).map_err(|e| self.fault("read", &e))?;
+            generation.ledger.check_size(&version, stat.entries as u64, stat.leaf_pages as u64)?;
+            let _open = metrics::READ_TRANSACTIONS.hold();
+            return Ok(Reader { txn, generation, version, key: Vec::new(), rows: Joiner::default(), was_split: false, _open });
+        }
+    }
+
+    fn read_txn(&self) -> Result<(Arc<Generation>, RoTxn<'static, WithoutTls>), Fault> {
         let mut generation = self.generation()?;
-        let mut started = generation.borrow_owner().clone().static_read_txn();
+        let mut started = generation.env().clone().static_read_txn();
         if is_broken(&started) {
             // A failed commit broke the environment. The writer reopens it before unlocking, but
             // only once this reference is dropped.
             drop(generation);
             drop(self.writer.lock().expect("a writer panicked"));
             generation = self.generation()?;
-            started = generation.borrow_owner().clone().static_read_txn();
+            started = generation.env().clone().static_read_txn();
         }
-        let txn = started.map_err(|e| self.fault("read", &e))?;
-        let (key, rows, path) = (Vec::new(), Joiner::default(), self.path.clone());
-        Ok(Reader { txn, generation, path, key, rows, was_split: false, _open: metrics::READ_TRANSACTIONS.hold() })
+        Ok((generation, started.map_err(|e| self.fault("read", &e))?))
     }
 
     /// Verifies every page of the file, and calls `each(key, value)` for the rows of `table` in key
@@ -56,14 +67,15 @@ impl Backend {
     pub fn load(&self, table: Table, mut each: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>) -> Result<(), Fault> {
         let _write_lock = self.writer.lock().expect("a writer panicked");
         let mut rows = Joiner::default();
-        check_all(&self.current_path(), &mut |key, stored| {
-            let value = verify_checksum(key, stored).ok_or_else(|| checksum_fault(&self.path, key))?;
-            match rows.take(key, value).map_err(|missing| incomplete_row_fault(&self.path, key, missing))? {
-                Some((key, value)) if key[0] == table as u8 => each(&key[1..], value),
-                _ => Ok(()),
-            }
+        self.ledger()?.verify(&mut |key, value| match rows
+            .take(key, value)
+            .map_err(|missing| incomplete_row_fault(&self.path, key, missing))?
+        {
+            Some((key, value)) if key[0] == table as u8 => each(&key[1..], value),
+            _ => Ok(()),
         })?;
-        rows.end().map_err(|missing| incomplete_row_fault(&self.path, &[Table::Row as u8], missing))
+        rows.end().map_err(|missing| incomplete_row_fault(&self.path, &[Table::Row as u8], missing))?;
+        self.save_head()
     }
 
     /// Asks the kernel to read the whole file sequentially, until the returned value is dropped.
@@ -95,7 +107,7 @@ impl Backend {
 pub struct Reader {
     txn: RoTxn<'static, WithoutTls>,
     generation: Arc<Generation>,
-    path: PathBuf,
+    version: Version,
     key: Vec<u8>,
     rows: Joiner,
     /// The last row that was read is stored in parts, so the next one probably is too.
@@ -110,27 +122,15 @@ impl Reader {
     /// Fails if the row is corrupt.
     pub fn get(&mut self, table: Table, key: &[u8]) -> Result<Option<&[u8]>, Fault> {
         tree_key(table, key, &mut self.key);
-        let Reader { txn, generation, path, key, rows, was_split, .. } = self;
-        let tree = generation.borrow_dependent();
-        if !(*was_split && may_be_split(key)) {
-            let value = entry(tree, txn, path, key)?;
-            if value.is_some() || !may_be_split(key) {
-                return Ok(value);
-            }
+        let Reader { txn, generation, version, key, rows, was_split, .. } = self;
+        let path = generation.ledger.path();
+        let found = in_lmdb(|| find(generation.tree(), txn, path, key, rows, was_split))?;
+        // A row never changes, so one with a valid checksum is right even on a stale page. Any other
+        // result depends on the pages that led to it.
+        if found.is_none() || table != Table::Row {
+            CheckedTree::of(&generation.ledger, version)?.check_path(key)?;
         }
-        // A cursor finds the whole row or all of its parts in one descent, but it allocates.
-        for found in tree.prefix_iter(txn, key).map_err(|e| fault(path, "read", &e))? {
-            let (found_key, stored) = found.map_err(|e| fault(path, "read", &e))?;
-            let value = verify_checksum(found_key, stored).ok_or_else(|| checksum_fault(path, found_key))?;
-            *was_split = found_key.len() > key.len();
-            if !*was_split {
-                return Ok(Some(value));
-            }
-            if rows.add(found_key, value).map_err(|missing| incomplete_row_fault(path, found_key, missing))? {
-                return Ok(Some(rows.row()));
-            }
-        }
-        rows.end().map(|()| None).map_err(|missing| incomplete_row_fault(path, key, missing))
+        Ok(found)
     }
 
     /// Returns the length in bytes of the value at `key`, without reading all of it.
@@ -139,8 +139,13 @@ impl Reader {
     /// Fails if LMDB reports an error, or if the first part of a split row is corrupt.
     pub fn value_len(&mut self, table: Table, key: &[u8]) -> Result<Option<usize>, Fault> {
         tree_key(table, key, &mut self.key);
-        let Reader { txn, generation, path, key, was_split, .. } = self;
-        let tree = generation.borrow_dependent();
+        in_lmdb(|| self.find_len())
+    }
+
+    fn find_len(&mut self) -> Result<Option<usize>, Fault> {
+        let Reader { txn, generation, key, was_split, .. } = self;
+        let path = generation.ledger.path();
+        let tree = generation.tree();
         if !(*was_split && may_be_split(key)) {
             let stored = tree.get(txn, key).map_err(|e| fault(path, "read", &e))?;
             if stored.is_some() || !may_be_split(key) {
@@ -168,22 +173,50 @@ impl Reader {
         from: &[u8],
         mut each: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
-        let (mut low, high) = (Vec::new(), [table as u8 + 1]);
+        let mut low = Vec::new();
         tree_key(table, from, &mut low);
-        let range = (Bound::Included(&low[..]), Bound::Excluded(&high[..]));
-        let entries = self.generation.borrow_dependent().range(&self.txn, &range).map_err(|e| fault(&self.path, "read", &e))?;
+        let path = self.generation.ledger.path();
         let mut rows = Joiner::default();
-        for entry in entries {
-            let (key, stored) = entry.map_err(|e| fault(&self.path, "read", &e))?;
-            let value = verify_checksum(key, stored).ok_or_else(|| checksum_fault(&self.path, key))?;
-            if let Some((key, value)) = rows.take(key, value).map_err(|missing| incomplete_row_fault(&self.path, key, missing))?
-                && !each(&key[1..], value)?
-            {
-                return Ok(());
+        // LMDB's cursor would skip the rows that a stale page lacks.
+        CheckedTree::of(&self.generation.ledger, &self.version)?.scan(&low, &[table as u8 + 1], &mut |key, stored| {
+            let value = verify_checksum(key, stored).ok_or_else(|| checksum_fault(path, key))?;
+            match rows.take(key, value).map_err(|missing| incomplete_row_fault(path, key, missing))? {
+                Some((key, value)) if key != SEAL_KEY => each(&key[1..], value),
+                _ => Ok(true),
             }
-        }
-        rows.end().map_err(|missing| incomplete_row_fault(&self.path, &high, missing))
+        })?;
+        rows.end().map_err(|missing| incomplete_row_fault(path, &[table as u8 + 1], missing))
     }
+}
+
+/// Looks `key` up through LMDB, and joins its parts in `rows` if it has any.
+fn find<'t>(
+    tree: &Tree<'_>,
+    txn: &'t RoTxn<'_, WithoutTls>,
+    path: &Path,
+    key: &[u8],
+    rows: &'t mut Joiner,
+    was_split: &mut bool,
+) -> Result<Option<&'t [u8]>, Fault> {
+    if !(*was_split && may_be_split(key)) {
+        let value = entry(tree, txn, path, key)?;
+        if value.is_some() || !may_be_split(key) {
+            return Ok(value);
+        }
+    }
+    // A cursor finds the whole row or all of its parts in one descent, but it allocates.
+    for found in tree.prefix_iter(txn, key).map_err(|e| fault(path, "read", &e))? {
+        let (found_key, stored) = found.map_err(|e| fault(path, "read", &e))?;
+        let value = verify_checksum(found_key, stored).ok_or_else(|| checksum_fault(path, found_key))?;
+        *was_split = found_key.len() > key.len();
+        if !*was_split {
+            return Ok(Some(value));
+        }
+        if rows.add(found_key, value).map_err(|missing| incomplete_row_fault(path, found_key, missing))? {
+            return Ok(Some(rows.row()));
+        }
+    }
+    rows.end().map(|()| None).map_err(|missing| incomplete_row_fault(path, key, missing))
 }
 
 /// Reads one LMDB entry and verifies its checksum.
@@ -195,14 +228,6 @@ fn entry<'t>(tree: &Tree<'_>, txn: &'t RoTxn<'_, WithoutTls>, path: &Path, key: 
     }
 }
 
-fn checksum_fault(path: &Path, key: &[u8]) -> Fault {
-    Fault::corrupt(format!("{} is corrupt: the row {} has a wrong checksum", path.display(), hex(key)))
-}
-
 fn incomplete_row_fault(path: &Path, key: &[u8], _: Missing) -> Fault {
     Fault::corrupt(format!("{} is corrupt: the row before or at {} is incomplete", path.display(), hex(key)))
-}
-
-fn hex(key: &[u8]) -> String {
-    key.iter().map(|b| format!("{b:02x}")).collect()
 }

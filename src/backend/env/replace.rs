@@ -7,7 +7,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, RwLock};
 
 use super::files::{lock_path, remove_if_exists, sync_parent, unique_sibling};
-use super::{Backend, Generation, Options, WriteError};
+use super::{Backend, Generation, Lmdb, Options, WriteError};
+use crate::backend::head::Head;
+use crate::backend::ledger::Ledger;
 use crate::backend::sigbus;
 use crate::error::Fault;
 
@@ -19,14 +21,16 @@ impl Backend {
     /// Returns a fault if the file cannot be created.
     pub fn create_staged(path: &Path, options: Options) -> Result<Backend, WriteError> {
         let staging_path = unique_sibling(path, "new");
-        let generation = Generation::open(&staging_path, Options { no_fsync: true, ..options }).map_err(WriteError::Fault)?;
+        let lmdb = Lmdb::open(&staging_path, Options { no_fsync: true, ..options }).map_err(WriteError::Fault)?;
+        let ledger = Arc::new(Ledger::open(&staging_path, path, None).map_err(WriteError::Fault)?);
         Ok(Backend {
             path: path.to_owned(),
             staging_path: Mutex::new(Some(staging_path)),
             options,
-            current: RwLock::new(Some(Arc::new(generation))),
+            current: RwLock::new(Some(Arc::new(Generation { lmdb, ledger }))),
             writer: Mutex::new(()),
             dir_synced: AtomicBool::new(true),
+            keeps_head: !options.no_fsync,
         })
     }
 
@@ -36,7 +40,8 @@ impl Backend {
     /// Fails on an I/O error.
     pub fn sync(&self) -> Result<(), Fault> {
         let current_path = self.current_path();
-        self.reopen(&current_path, || {
+        let ledger = self.ledger()?;
+        self.reopen(&current_path, ledger, || {
             if self.options.no_fsync {
                 return Ok(());
             }
@@ -51,12 +56,14 @@ impl Backend {
     /// Fails on an I/O error. The path then holds one of the two files, intact.
     pub fn install(&self) -> Result<(), Fault> {
         let Some(staging_path) = self.staging_path.lock().expect("a writer panicked").take() else { return Ok(()) };
+        let _write_lock = self.writer.lock().expect("a writer panicked");
         fs::rename(&staging_path, &self.path).map_err(|e| Fault::io("rename onto", &self.path, &e))?;
         if !self.options.no_fsync {
             sync_parent(&self.path)?;
         }
         sigbus::register(&self.path);
-        Ok(())
+        // In a new data directory, the first start writes the copy.
+        if Head::path(&self.path).exists() { self.save_head() } else { Ok(()) }
     }
 }
 

@@ -141,7 +141,7 @@ fn resource_limit_is_not_corruption() {
 fn failed_swap_keeps_rows() {
     let (dir, backend) = open();
     backend.write(|w| w.put(Table::Row, b"k", b"v")).unwrap();
-    assert!(backend.swap_in(&dir.path().join("not there")).is_err());
+    assert!(backend.swap_in(&dir.path().join("not there"), backend.ledger().unwrap()).is_err());
     assert!(backend.reader().is_err());
     assert!(matches!(backend.write(|_| Ok(())), Err(WriteError::Fault(_))));
     assert!(backend.defragment(&|| false).is_err());

@@ -1,6 +1,5 @@
 //! Write transactions on the checkpoint.
 
-use std::ops::Bound;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -8,8 +7,11 @@ use heed::{MdbError, PutFlags, RwTxn};
 
 use super::files::sync_parent;
 use super::{Backend, Tree, WriteError};
+use crate::backend::digest::{APPLIED_KEY, Digest, SEAL_KEY, Seal, applied_index};
+use crate::backend::ledger::WriteGuard;
 use crate::backend::parts::{self, LastLeaf, may_be_split};
-use crate::backend::table::{Table, add_checksum, add_checksum_to_part, tree_key};
+use crate::backend::sigbus::in_lmdb;
+use crate::backend::table::{CRC_BYTES, Table, add_checksum, add_checksum_to_part, tree_key};
 use crate::metrics;
 
 impl Backend {
@@ -23,7 +25,9 @@ impl Backend {
         if matches!(written, Err(WriteError::Full(_))) {
             self.reopen_after_full().map_err(WriteError::Fault)?;
         }
-        written?;
+        if written? {
+            self.save_head().map_err(WriteError::Fault)?;
+        }
         // The caller releases WAL segments once this returns, so the file's directory entry must be
         // durable too. A killed process may have left it unsynced, so each process syncs it once.
         if !self.dir_synced.load(Ordering::Relaxed) {
@@ -33,18 +37,28 @@ impl Backend {
         Ok(())
     }
 
-    fn commit(&self, fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>) -> Result<(), WriteError> {
+    /// Returns whether the batch changed anything.
+    fn commit(&self, fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>) -> Result<bool, WriteError> {
         let generation = self.generation().map_err(WriteError::Fault)?;
-        let txn = generation.borrow_owner().write_txn().map_err(|e| self.write_error("start writing", e))?;
-        let tree = generation.borrow_dependent();
+        let digest = generation.ledger.verified_digest().map_err(WriteError::Fault)?;
+        let txn = generation.env().write_txn().map_err(|e| self.write_error("start writing", e))?;
+        // LMDB has now read the meta page, so a later loss of that page cannot affect this batch.
+        let guard = WriteGuard::new(&generation.ledger).map_err(WriteError::Fault)?;
+        let tree = generation.tree();
         let stat = tree.stat(&txn).map_err(|e| self.write_error("start writing", e))?;
         let last_leaf = LastLeaf::new(stat.page_size as usize, stat.leaf_pages);
-        let mut writer = Writer { txn, tree, last_leaf, backend: self, key: Vec::new(), value: Vec::new() };
+        let mut writer =
+            Writer { txn, tree, guard, digest, has_changes: false, last_leaf, backend: self, key: Vec::new(), value: Vec::new() };
         fill(&mut writer)?;
+        if !writer.has_changes {
+            return Ok(false);
+        }
+        let seal = writer.seal()?;
         let started = Instant::now();
-        writer.txn.commit().map_err(|e| self.write_error("write", e))?;
+        in_lmdb(|| writer.txn.commit()).map_err(|e| self.write_error("write", e))?;
         metrics::BACKEND_COMMIT.observe(started.elapsed());
-        Ok(())
+        generation.ledger.record_commit(seal).map_err(WriteError::Fault)?;
+        Ok(true)
     }
 }
 
@@ -52,6 +66,10 @@ impl Backend {
 pub struct Writer<'b> {
     txn: RwTxn<'b>,
     tree: &'b Tree<'b>,
+    guard: WriteGuard<'b>,
+    /// The digest of the tree with this batch's changes so far.
+    digest: Digest,
+    has_changes: bool,
     last_leaf: LastLeaf,
     backend: &'b Backend,
     key: Vec<u8>,
@@ -69,7 +87,34 @@ impl Writer<'_> {
             self.delete(table, key)?;
         }
         add_checksum(&self.key, value, &mut self.value);
-        self.tree.put(&mut self.txn, &self.key, &self.value).map_err(|e| self.backend.write_error("write", e))
+        self.put_entry()
+    }
+
+    fn put_entry(&mut self) -> Result<(), WriteError> {
+        self.guard.before_put(&self.key).map_err(WriteError::Fault)?;
+        let old = self.stored_checksum()?;
+        in_lmdb(|| self.tree.put(&mut self.txn, &self.key, &self.value)).map_err(|e| self.backend.write_error("write", e))?;
+        old.inspect(|old| self.digest.remove(&self.key, old));
+        self.digest.add(&self.key, &self.value);
+        self.has_changes = true;
+        Ok(())
+    }
+
+    /// The checksum of the entry at the current key, if there is one.
+    fn stored_checksum(&self) -> Result<Option<[u8; CRC_BYTES]>, WriteError> {
+        let stored = in_lmdb(|| self.tree.get(&self.txn, &self.key).map(|stored| stored?.first_chunk().copied()));
+        stored.map_err(|e| self.backend.write_error("read", e))
+    }
+
+    /// Writes the batch's last entry, which records its digest.
+    fn seal(&mut self) -> Result<Seal, WriteError> {
+        self.guard.before_put(APPLIED_KEY).map_err(WriteError::Fault)?;
+        let applied = self.tree.get(&self.txn, APPLIED_KEY).map_err(|e| self.backend.write_error("read", e))?;
+        let applied = applied.and_then(|stored| applied_index(stored.get(CRC_BYTES..)?)).unwrap_or(0);
+        let seal = Seal { digest: self.digest, txn: self.txn.id() as u64, applied };
+        SEAL_KEY.clone_into(&mut self.key);
+        add_checksum(&self.key, &seal.encode(), &mut self.value);
+        self.put_entry().map(|()| seal)
     }
 
     /// Like [`Writer::put`], optimized for a key above all others in the tree. It fills pages
@@ -79,6 +124,7 @@ impl Writer<'_> {
     /// Returns `Full` if the map or the disk is full.
     pub fn append(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         tree_key(table, key, &mut self.key);
+        self.guard.before_append().map_err(WriteError::Fault)?;
         let appended = if may_be_split(&self.key) && !self.last_leaf.keeps_whole(value.len()) && self.is_highest_key()? {
             self.append_parts(value)
         } else {
@@ -93,7 +139,7 @@ impl Writer<'_> {
     }
 
     fn is_highest_key(&self) -> Result<bool, WriteError> {
-        let last = self.tree.last(&self.txn).map_err(|e| self.backend.write_error("read", e))?;
+        let last = in_lmdb(|| self.tree.last(&self.txn)).map_err(|e| self.backend.write_error("read", e))?;
         Ok(last.is_none_or(|(last, _)| last < &self.key[..]))
     }
 
@@ -113,7 +159,9 @@ impl Writer<'_> {
     }
 
     fn append_entry(&mut self) -> heed::Result<()> {
-        self.tree.put_with_flags(&mut self.txn, PutFlags::APPEND, &self.key, &self.value)?;
+        in_lmdb(|| self.tree.put_with_flags(&mut self.txn, PutFlags::APPEND, &self.key, &self.value))?;
+        self.digest.add(&self.key, &self.value);
+        self.has_changes = true;
         self.last_leaf.appended(self.key.len(), self.value.len(), self.tree.stat(&self.txn)?.leaf_pages);
         Ok(())
     }
@@ -139,7 +187,12 @@ impl Writer<'_> {
     }
 
     fn delete_entry(&mut self) -> Result<bool, WriteError> {
-        self.tree.delete(&mut self.txn, &self.key).map_err(|e| self.backend.write_error("write", e))
+        self.guard.before_delete(&self.key).map_err(WriteError::Fault)?;
+        let Some(old) = self.stored_checksum()? else { return Ok(false) };
+        in_lmdb(|| self.tree.delete(&mut self.txn, &self.key)).map_err(|e| self.backend.write_error("write", e))?;
+        self.digest.remove(&self.key, &old);
+        self.has_changes = true;
+        Ok(true)
     }
 
     /// Removes every row of a table.
@@ -147,8 +200,17 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Writer::delete`].
     pub fn clear(&mut self, table: Table) -> Result<(), WriteError> {
-        let (low, high) = ([table as u8], [table as u8 + 1]);
-        let range = (Bound::Included(&low[..]), Bound::Excluded(&high[..]));
-        self.tree.delete_range(&mut self.txn, &range).map(|_| ()).map_err(|e| self.backend.write_error("write", e))
+        let prefix = [table as u8];
+        self.guard.before_scan(&prefix, &[table as u8 + 1]).map_err(WriteError::Fault)?;
+        loop {
+            let first = in_lmdb(|| self.tree.get_greater_than_or_equal_to(&self.txn, &prefix));
+            match first.map_err(|e| self.backend.write_error("read", e))? {
+                Some((key, _)) if key.starts_with(&prefix) => key.clone_into(&mut self.key),
+                _ => return Ok(()),
+            }
+            if !self.delete_entry()? {
+                return Err(self.backend.write_error("write", MdbError::Corrupted.into()));
+            }
+        }
     }
 }

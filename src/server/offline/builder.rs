@@ -83,7 +83,12 @@ pub(crate) struct CheckpointBuilder {
 impl CheckpointBuilder {
     /// Starts a file that can replace `path`, for about `expected_bytes` of rows.
     pub fn create(path: &Path, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
-        let options = backend::Options { map_bytes: expected_bytes.saturating_mul(2).max(64 << 20), no_fsync: false };
+        CheckpointBuilder::create_with(path, expected_bytes, false)
+    }
+
+    /// Like [`CheckpointBuilder::create`]. With `no_fsync`, the file is never synced.
+    pub(super) fn create_with(path: &Path, expected_bytes: u64, no_fsync: bool) -> Result<CheckpointBuilder, Fault> {
+        let options = backend::Options { map_bytes: expected_bytes.saturating_mul(2).max(64 << 20), no_fsync };
         let backend = Backend::create_replacement(path, options)?;
         Ok(CheckpointBuilder { path: path.to_owned(), backend, rows: Vec::new(), row_bytes: 0 })
     }

@@ -75,17 +75,28 @@ impl StoppedMember {
     /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and replays the WAL in memory.
     pub fn verify(&mut self) -> Result<Verified, Fault> {
         let backend = self.open_checkpoint()?;
+        let lost_index = backend.lost_index()?.map(Index);
         let Stored { identity, applied, log, kept, leases, tables } = Stored::read(&backend)?;
         let mut replay = Replay::new(LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
         let dir = wal_dir(&self.wal, log);
         let mut recovery = wal::read_only(&dir, Checkpointed { identity, kept: kept.index, applied }, Some(&self.member))?;
+        if let Some(lost) = lost_index.filter(|lost| recovery.log.last.index < *lost) {
+            let db = self.db.display();
+            return Err(Fault::corrupt(format!("{db} had reached index {lost}, but it and the WAL have gone back in time")));
+        }
         if recovery.log.last.index < applied.index {
             let (dir, last) = (dir.display(), recovery.log.last);
             return Err(Fault::corrupt(format!("the WAL in {dir} ends at {last}, before the checkpoint at {applied}")));
         }
         replay.apply_recovered(&mut recovery)?;
-        let mut notes = Vec::new();
-        if recovery.is_tail_suspect {
+        let covered = |damage| format!("{damage}. The checkpoint covers those entries, so nothing is lost");
+        let mut notes = Vec::from_iter(recovery.repaired.take().map(covered));
+        if let Some(lost) = lost_index {
+            notes.push(format!("the checkpoint at index {lost} was replaced by an earlier one, which the WAL continues"));
+        }
+        if recovery.has_lost_synced_frames {
+            notes.push("the WAL has lost its last synced frames, and with them possibly acknowledged writes".to_owned());
+        } else if recovery.is_tail_suspect {
             notes.push("a power cut or disk fault may have destroyed the last acknowledged writes".to_owned());
         }
         let log = recovery.log;

@@ -1,8 +1,9 @@
-//! Works on data directories while no server is running: creates them, verifies them and salvages them.
+//! Works on data directories while no server is running: creates them, verifies, repairs and salvages them.
 
 mod builder;
 mod member;
 mod member_builder;
+mod repair;
 mod replay;
 mod salvage;
 
@@ -14,6 +15,8 @@ pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
 pub(crate) use member::{StoppedMember, Verified};
 pub(super) use member_builder::unverified_marker;
 pub(crate) use member_builder::{MemberBuilder, StagedMember};
+#[allow(unused_imports)]
+pub(crate) use repair::repair_checkpoint;
 pub(crate) use salvage::Salvage;
 
 /// Leases are neither granted by clients nor expired offline, so these values have no effect.

@@ -143,6 +143,23 @@ impl Stored {
         }
         Ok(Stored { identity: Some(identity), applied, log, kept, leases, tables })
     }
+
+    /// Reads what a salvaged checkpoint still has. `identity` is set only if the position is complete.
+    pub fn read_partial(backend: &Backend) -> Result<Stored, Fault> {
+        let mut reader = backend.reader()?;
+        let leases = read_leases(&reader).unwrap_or_default();
+        let mut stored = Stored { leases, tables: Tables::read(&mut reader).unwrap_or_default(), ..Stored::default() };
+        let numbers = [META_CLUSTER, META_MEMBER, META_APPLIED_INDEX, META_APPLIED_TERM, META_LOG];
+        if let [Some(cluster_id), Some(member_id), Some(index), Some(term), log] =
+            numbers.map(|name| number(&mut reader, name).ok().flatten())
+        {
+            stored.identity = Some(wal::Identity { cluster_id, member_id });
+            stored.applied = LogId { index: Index(index), term: Term(term) };
+            stored.kept = stored.applied;
+            stored.log = log.unwrap_or(0);
+        }
+        Ok(stored)
+    }
 }
 
 fn number(reader: &mut Reader, name: &[u8]) -> Result<Option<u64>, Fault> {

@@ -1,0 +1,127 @@
+//! The digest of a commit's entries, and the seal that stores it in the commit.
+//!
+//! LMDB reuses a few pages in turn, so a lost write leaves an older page that is well-formed and has
+//! valid checksums. The digest reveals it. It is a sum, so a batch updates it without reading the
+//! entries that it does not change, and a batch that builds on a stale page cannot hide that.
+//!
+//! Releases up to 0.2 ignore the seal, and leave it behind when they write. [`Summary::expected`]
+//! tells such a seal from a stale one.
+
+use super::head::Head;
+use super::meta::Meta;
+use super::table::{CRC_BYTES, Table};
+
+/// The seal's key in the tree. It is the neighbour of [`APPLIED_KEY`], so that they share a leaf.
+pub(super) const SEAL_KEY: &[u8] = b"mapplied_digest";
+/// The key of the applied index, which orders the commits of a member across files and releases.
+pub(super) const APPLIED_KEY: &[u8] = b"mapplied_index";
+/// The first byte of an encoded seal. A seal of another version is ignored.
+const VERSION: u8 = 1;
+/// Length of an encoded seal.
+pub(super) const SEAL_BYTES: usize = 1 + 4 * 8;
+
+/// An order-independent digest of the checksums of all entries but the seal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Digest {
+    /// Covers the tables before the rows, which startup reads and verifies first.
+    pub tables: u64,
+    pub rows: u64,
+}
+
+impl Digest {
+    /// Adds an entry. `stored` starts with its checksum.
+    pub fn add(&mut self, key: &[u8], stored: &[u8]) {
+        self.update(key, term(stored));
+    }
+
+    /// Removes an entry. `stored` starts with its checksum.
+    pub fn remove(&mut self, key: &[u8], stored: &[u8]) {
+        self.update(key, term(stored).wrapping_neg());
+    }
+
+    fn update(&mut self, key: &[u8], term: u64) {
+        if key.first() == Some(&(Table::Row as u8)) {
+            self.rows = self.rows.wrapping_add(term);
+        } else if key != SEAL_KEY {
+            self.tables = self.tables.wrapping_add(term);
+        }
+    }
+}
+
+/// Spreads a checksum over 64 bits. CRCs are linear, so similar changes to two entries could cancel
+/// out in a plain sum.
+fn term(stored: &[u8]) -> u64 {
+    let crc = stored.first_chunk::<CRC_BYTES>().map_or(0, |crc| u32::from_le_bytes(*crc));
+    let product = (u64::from(crc) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (product ^ (product >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// The record that each commit holds of itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Seal {
+    pub digest: Digest,
+    /// LMDB's transaction id.
+    pub txn: u64,
+    /// The applied index, or 0 if the commit has none.
+    pub applied: u64,
+}
+
+impl Seal {
+    pub fn encode(&self) -> Vec<u8> {
+        let numbers = [self.digest.tables, self.digest.rows, self.txn, self.applied];
+        [VERSION].into_iter().chain(numbers.into_iter().flat_map(u64::to_be_bytes)).collect()
+    }
+
+    pub fn decode(value: &[u8]) -> Option<Seal> {
+        let (&[tables, rows, txn, applied], []) = value.strip_prefix(&[VERSION])?.as_chunks::<8>() else { return None };
+        let digest = Digest { tables: u64::from_be_bytes(tables), rows: u64::from_be_bytes(rows) };
+        Some(Seal { digest, txn: u64::from_be_bytes(txn), applied: u64::from_be_bytes(applied) })
+    }
+}
+
+/// Decodes the value at [`APPLIED_KEY`].
+pub(super) fn applied_index(value: &[u8]) -> Option<u64> {
+    value.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// What a pass over a commit's entries has found.
+#[derive(Default)]
+pub(super) struct Summary {
+    pub digest: Digest,
+    pub seal: Option<Seal>,
+    pub applied: u64,
+}
+
+/// The error for a seal that belongs to an earlier commit.
+pub(super) struct StaleSeal;
+
+impl Summary {
+    /// Adds an entry whose checksum is valid.
+    pub fn add(&mut self, key: &[u8], stored: &[u8]) {
+        self.digest.add(key, stored);
+        match key {
+            SEAL_KEY => self.seal = Seal::decode(&stored[CRC_BYTES..]),
+            APPLIED_KEY => self.applied = applied_index(&stored[CRC_BYTES..]).unwrap_or(0),
+            _ => {}
+        }
+    }
+
+    /// The digest that the commit of `meta` must have, or `None` if an older release wrote it.
+    pub fn expected(&self, meta: Meta, head: Option<&Head>) -> Result<Option<Digest>, StaleSeal> {
+        // An older release can arrive at the same meta page by defragmenting, but at a later index.
+        if let Some(head) = head.filter(|head| head.meta == meta && self.applied <= head.seal.applied) {
+            return Ok(Some(head.seal.digest));
+        }
+        // A stale leaf takes the applied index back together with the seal.
+        let Some(seal) = self.seal.filter(|seal| seal.applied >= self.applied) else { return Ok(None) };
+        if seal.txn == meta.txn {
+            return Ok(Some(seal.digest));
+        }
+        // If the seal is the last that this release wrote, an older one has since removed compacted rows.
+        if head.is_some_and(|head| head.seal.digest == seal.digest) {
+            return Ok(None);
+        }
+        // Defragmentation copies the seal, and restarts the transaction ids at 1.
+        if meta.txn == 1 { Ok(Some(seal.digest)) } else { Err(StaleSeal) }
+    }
+}

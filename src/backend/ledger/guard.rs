@@ -1,0 +1,86 @@
+//! Compares the pages that a batch will copy with the ledger, before LMDB follows them.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{CheckedTree, Ledger};
+use crate::backend::page::{Kind, Page, Value};
+use crate::error::Fault;
+
+/// Checks the last commit's pages on demand, for one batch.
+pub(in crate::backend) struct WriteGuard<'a> {
+    tree: CheckedTree<'a>,
+    /// The pages that have been checked.
+    checked: BTreeSet<u64>,
+    /// The contents of the branch pages on the paths so far.
+    branches: BTreeMap<u64, Vec<u8>>,
+    /// The number and contents of the leaf on the last path. A batch changes its keys mostly in order.
+    leaf: (u64, Vec<u8>),
+    is_end_checked: bool,
+}
+
+impl<'a> WriteGuard<'a> {
+    /// Checks the meta pages and the free list, on which every commit builds.
+    pub fn new(ledger: &'a Ledger) -> Result<WriteGuard<'a>, Fault> {
+        let tree = CheckedTree { ledger, meta: ledger.check_meta()? };
+        let free_list_pages = ledger.last().free_list_pages.clone();
+        free_list_pages.into_iter().try_for_each(|page| tree.read_any(page).map(drop))?;
+        Ok(WriteGuard { tree, checked: BTreeSet::new(), branches: BTreeMap::new(), leaf: (0, Vec::new()), is_end_checked: false })
+    }
+
+    /// Checks the path to `key`.
+    pub fn before_put(&mut self, key: &[u8]) -> Result<(), Fault> {
+        self.check_path(key, false)
+    }
+
+    /// Checks the path to the last leaf.
+    pub fn before_append(&mut self) -> Result<(), Fault> {
+        if std::mem::replace(&mut self.is_end_checked, true) { Ok(()) } else { self.check_path(&[u8::MAX], false) }
+    }
+
+    /// Checks the path to `key`, and the neighbours with which LMDB may rebalance its pages. Repeated
+    /// merges can reach further, which [`Ledger::record_commit`] checks afterwards.
+    pub fn before_delete(&mut self, key: &[u8]) -> Result<(), Fault> {
+        self.check_path(key, true)
+    }
+
+    /// Checks the pages of the keys from `low` up to `high`.
+    pub fn before_scan(&self, low: &[u8], high: &[u8]) -> Result<(), Fault> {
+        self.tree.scan(low, high, &mut |_, _| Ok(true))
+    }
+
+    fn check_path(&mut self, key: &[u8], with_neighbours: bool) -> Result<(), Fault> {
+        let Some(height) = self.tree.meta.main.depth.checked_sub(1) else { return Ok(()) };
+        let mut number = self.tree.meta.main.root;
+        for _ in 0..height {
+            number = self.check_branch(number, key, with_neighbours)?;
+        }
+        if self.leaf.0 != number {
+            self.leaf = (number, self.tree.read_page(number, Kind::Leaf)?);
+            self.checked.insert(number);
+        }
+        let leaf = Page::checked(&self.leaf.1, Kind::Leaf);
+        let at = leaf.find(key);
+        match leaf.value(at) {
+            // LMDB frees as many pages as the first one says.
+            Value::Overflow { page, bytes } if leaf.key(at) == key => self.tree.read_overflow(page, bytes, false).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a branch page, and returns its child that covers `key`.
+    fn check_branch(&mut self, number: u64, key: &[u8], with_neighbours: bool) -> Result<u64, Fault> {
+        let bytes = match self.branches.entry(number) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(self.tree.read_page(number, Kind::Branch)?),
+        };
+        let page = Page::checked(bytes, Kind::Branch);
+        let at = page.find(key);
+        for neighbour in [at.wrapping_sub(1), at + 1] {
+            if with_neighbours && neighbour < page.len() && self.checked.insert(page.child(neighbour)) {
+                self.tree.read_any(page.child(neighbour))?;
+            }
+        }
+        Ok(page.child(at))
+    }
+}
