@@ -1,7 +1,9 @@
-//! Fuzzes the checkpoint in two modes:
+//! Fuzzes the checkpoint in three modes:
 //!
 //! - File corruption. A corrupt file is either rejected, or reads as one of the two checkpoints
 //!   that LMDB retains and stays consistent under further writes.
+//! - Repair. The file and the copy of its head are corrupt. The server either reports a fault, or
+//!   starts with all its data.
 //! - Arbitrary rows. The server either starts or reports a fault.
 //!
 //! Input: the mode, then the modifications.
@@ -46,8 +48,9 @@ thread_local! {
 
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    DIR.with_borrow(|dir| match input.byte() % 4 {
-        0 => rows(dir, &mut input),
+    DIR.with_borrow(|dir| match input.byte() % 8 {
+        0 | 4 => rows(dir, &mut input),
+        2 | 7 => repair(dir, &mut input),
         _ => image(dir, &mut input),
     });
 }
@@ -91,6 +94,27 @@ fn image(dir: &DataDir, input: &mut Input<'_>) {
     if let Err(fault) = write_more(&dir.db(), rows) {
         assert_names_file(&fault);
     }
+}
+
+/// Starts a server on a corrupt file, which makes it scan the leaves and read the copy of the head.
+fn repair(dir: &DataDir, input: &mut Input<'_>) {
+    let mut image = FIXTURE.db.clone();
+    for _ in 0..=input.byte() % 4 {
+        corrupt(&mut image, input);
+    }
+    dir.install_checkpoint(&image);
+    if input.bool() {
+        let mut head = FIXTURE.head[..FIXTURE.head.len() - 4].to_vec();
+        for _ in 0..input.byte() % 3 {
+            corrupt(&mut head, input);
+        }
+        head.extend(crc32c::crc32c(&head).to_le_bytes());
+        std::fs::write(dir.head(), head).expect("write the copy of the head");
+    }
+    let Ok(server) = dir.start(&dir.disk()) else { return };
+    assert_eq!(data_dir::contents(&server.handle()), FIXTURE.contents, "a member that starts has all its data");
+    server.stop();
+    server.wait().expect("a member that starts has an intact checkpoint");
 }
 
 /// Reads the checkpoint as a starting server does, and returns its rows.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use bramble::backend::{Backend, Options, Table};
 use bramble::config::Config;
 use bramble::error::Fault;
 use bramble::host::sim::SimDisk;
@@ -29,6 +30,10 @@ pub static FIXTURE: LazyLock<Fixture> = LazyLock::new(Fixture::generate);
 pub struct Fixture {
     /// The contents of the checkpoint's LMDB file.
     pub db: Vec<u8>,
+    /// The copy of that file's head.
+    pub head: Vec<u8>,
+    /// The result of [`contents`].
+    pub contents: (i64, Vec<u8>),
     /// Holds the WAL, in [`WAL`].
     pub disk: SimDisk,
 }
@@ -45,9 +50,14 @@ impl Fixture {
         let disk = SimDisk::new(1);
         let server = dir.start(&disk).expect("an empty directory");
         populate(&server.handle());
+        let contents = contents(&server.handle());
         server.stop();
         server.wait().expect("the server shuts down cleanly");
-        Fixture { db: fs::read(dir.db()).expect("read the checkpoint"), disk: small(&dir.wal(), &disk) }
+        // Only a backend that syncs writes the copy.
+        let backend = Backend::open(&dir.db(), Options { map_bytes: 8 << 20, no_fsync: false }).expect("the fixture is valid");
+        backend.load(Table::Row, |_, _| Ok(())).expect("the fixture is valid");
+        let head = fs::read(dir.head()).expect("read the copy of the head");
+        Fixture { db: fs::read(dir.db()).expect("read the checkpoint"), head, contents, disk: small(&dir.wal(), &disk) }
     }
 }
 
@@ -82,15 +92,22 @@ impl DataDir {
         self.config.data_dir.join("member/snap/db")
     }
 
+    /// The path of the copy of the checkpoint's head.
+    pub fn head(&self) -> PathBuf {
+        self.db().with_extension("head")
+    }
+
     pub fn wal(&self) -> PathBuf {
         self.config.data_dir.join("member/wal")
     }
 
-    /// Installs `db` as the checkpoint file.
+    /// Installs `db` as the checkpoint file, without a copy of its head.
     pub fn install_checkpoint(&self, db: &[u8]) {
         let path = self.db();
         fs::create_dir_all(path.parent().expect("the path has a parent")).expect("create the checkpoint directory");
         fs::write(path, db).expect("write the checkpoint");
+        // Most inputs leave no copy.
+        let _ = fs::remove_file(self.head());
     }
 
     /// Starts a server on this directory, with its WAL on `disk`.
@@ -121,6 +138,19 @@ fn small(dir: &Path, disk: &SimDisk) -> SimDisk {
 
 pub fn host(disk: &SimDisk) -> Host {
     Host { disk: Arc::new(disk.clone()), clock: Arc::new(BootClock::new()), random: Arc::new(OsRandom::new()) }
+}
+
+/// The revision and the encoded rows of all keys.
+pub fn contents(handle: &Handle) -> (i64, Vec<u8>) {
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
+    let mut bytes = Vec::new();
+    let mut response = block_on(handle.range(&all)).expect("a range");
+    let mut add = |row: &[u8]| {
+        bytes.extend_from_slice(row);
+        true
+    };
+    response.rows.take_while(&mut add).expect("the rows are readable");
+    (handle.revision(), bytes)
 }
 
 /// Sends a few requests. Each must return, with or without an error, whatever the directory held.
