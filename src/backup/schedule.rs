@@ -108,10 +108,16 @@ impl Schedule {
     }
 
     /// Runs `read` without counting its time against the backup directory.
-    fn reading_store<T>(&self, read: impl FnOnce() -> T) -> T {
+    fn reading_store<T>(&self, read: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
         *self.last_progress.lock().expect("a panic aborts the process") = None;
         let result = read();
         self.note_progress();
+        // A corrupt store is the member's fault, and not only the backup's.
+        if let Err(fault) = &result
+            && fault.is_corruption()
+        {
+            self.server.fail(Fault::corrupt(fault.cause()));
+        }
         result
     }
 
