@@ -125,3 +125,23 @@ impl Summary {
         if meta.txn == 1 { Ok(Some(seal.digest)) } else { Err(StaleSeal) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stored files depend on these bytes.
+    #[test]
+    fn version_1_is_stable() {
+        let mut digest = Digest::default();
+        digest.add(b"mformat", &[1, 2, 3, 4]);
+        digest.add(b"~row", &[5, 6, 7, 8]);
+        digest.add(SEAL_KEY, &[9; 4]);
+        let seal = Seal { digest, txn: 7, applied: 9 };
+        assert_eq!(
+            crate::backend::table::hex(&seal.encode()),
+            "01bdb53e568fb578c737b3b2407d3d394000000000000000070000000000000009"
+        );
+        assert_eq!(Seal::decode(&seal.encode()), Some(seal));
+    }
+}

@@ -157,6 +157,10 @@ impl Ledger {
         if self.last().digest.is_some_and(|expected| expected != digest) {
             return Err(meta.corrupt(&self.path, WRONG_DIGEST));
         }
+        // The existing checksums also cover the freed pages that open readers see.
+        if self.is_verified() {
+            return Ok(());
+        }
         let (sums, free_list_pages) = recorder.finish();
         *self.sums.write().expect("a writer panicked") = sums;
         let mut last = self.last();

@@ -6,6 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use rustix::buffer::spare_capacity;
+
 use super::REMEDY;
 use super::meta::PAGE_HEADER;
 use super::page::overflow_pages;
@@ -34,6 +36,17 @@ impl Source<'_> {
         let (start, rest) = bytes.split_at_mut(head.len().min(bytes.len()));
         start.copy_from_slice(&head[..start.len()]);
         self.file.read_exact_at(rest, at + start.len() as u64).map_err(|error| self.unreadable(at, &error))
+    }
+
+    /// Like [`Source::read_at`], into a new buffer of `len` bytes that is not zeroed first.
+    pub fn read_new(&self, at: u64, len: usize) -> Result<Vec<u8>, Fault> {
+        let mut bytes = Vec::with_capacity(len);
+        let is_read = self.head.is_empty() && rustix::io::pread(self.file, spare_capacity(&mut bytes), at) == Ok(len);
+        if !is_read {
+            bytes.resize(len, 0);
+            self.read_at(at, &mut bytes)?;
+        }
+        Ok(bytes)
     }
 
     /// Reads the overflow pages that start at page `number` and hold a value of `bytes` bytes: all of

@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use super::meta::Meta;
 use super::{Backend, Options, Table, WriteError};
 use crate::error::Fault;
 
@@ -266,17 +268,20 @@ fn torn_commit_leaves_previous_commit() {
     }
 }
 
-/// Raises SIGBUS or SIGSEGV in a child process.
+/// Raises SIGBUS, SIGSEGV or SIGABRT in a child process.
 #[test]
 #[ignore = "a child process of the signal handler tests"]
 fn faulting_child() {
     let Ok(fault) = std::env::var("GUARD_FAULT") else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("db");
+    let path = Path::new(&std::env::var("GUARD_DIR").unwrap()).join("db");
     let backend = Backend::open(&path, OPTIONS).unwrap();
     backend.write(|writer| writer.put(Table::Row, b"key", b"value")).unwrap();
     backend.defragment(&|| false).unwrap().unwrap();
-    if fault == "map" {
+    if let Ok(seed) = fault.parse() {
+        use_with_corrupt_branch(&backend, &path, Rng(seed));
+    } else if fault == "abort" {
+        super::sigbus::in_lmdb(|| std::process::abort())
+    } else if fault == "map" {
         fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(2 * 4096).unwrap();
         println!("{:?}", backend.reader().unwrap().get(Table::Row, b"key"));
     } else {
@@ -286,10 +291,44 @@ fn faulting_child() {
     }
 }
 
+/// Corrupts the root of an open file. Every use must then return the right data or a fault.
+fn use_with_corrupt_branch(backend: &Backend, path: &Path, mut rng: Rng) {
+    backend.write(|writer| (0..300).try_for_each(|n| writer.put(Table::Row, &key(n), &[n as u8; 500]))).unwrap();
+    let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
+    let meta = Meta::newest(path, &file).unwrap();
+    // The header and the node offsets are at the start of the page, and the nodes at its end.
+    for n in 0..8 {
+        let at = if n % 2 == 0 { 10 + rng.below(100) as u64 } else { meta.page_bytes - 1 - rng.below(900) as u64 };
+        file.write_all_at(&[rng.below(256) as u8], meta.main.root * meta.page_bytes + at).unwrap();
+    }
+    assert!(
+        matches!(backend.write(|writer| writer.delete(Table::Row, &key(7))), Err(WriteError::Fault(fault)) if fault.is_corruption())
+    );
+    assert!(backend.defragment(&|| false).is_err_and(|fault| fault.is_corruption()));
+    for n in 0..300 {
+        match backend.reader().unwrap().get(Table::Row, &key(n)) {
+            Ok(value) => assert_eq!(value, Some(&[n as u8; 500][..])),
+            Err(fault) => assert!(fault.is_corruption()),
+        }
+    }
+}
+
+#[test]
+fn branch_page_corrupted_in_use_raises_no_signal() {
+    for kind in (1..=30).map(|seed| (seed * 7919).to_string()).chain(["abort".to_owned()]) {
+        let output = fault(&kind);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let is_reported = output.status.code() == Some(1) && stderr.contains("was corrupted while in use");
+        assert!(is_reported || output.status.success() && kind != "abort", "{kind}: {}: {stderr}", output.status);
+    }
+}
+
 fn fault(kind: &str) -> std::process::Output {
     let mut child = Command::new(std::env::current_exe().unwrap());
     child.args(["backend::tests::faulting_child", "--exact", "--ignored", "--nocapture"]).env("GUARD_FAULT", kind);
-    child.stdin(Stdio::null()).output().unwrap()
+    // The child may end without cleaning up.
+    let dir = tempfile::tempdir().unwrap();
+    child.env("GUARD_DIR", dir.path()).stdin(Stdio::null()).output().unwrap()
 }
 
 #[test]

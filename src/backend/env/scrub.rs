@@ -25,11 +25,11 @@ impl Backend {
         loop {
             let ledger = self.ledger()?;
             let path = self.current_path();
-            if path.metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-                return Err(Fault::corrupt(format!("{} was deleted while in use", path.display())));
-            }
             let is_current = || self.ledger().is_ok_and(|current| Arc::ptr_eq(&current, &ledger));
             let is_replaced = || ledger.file().metadata().is_ok_and(|file| file.nlink() == 0);
+            if is_replaced() && self.path.metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+                return Err(Fault::corrupt(format!("{} was deleted while in use", self.path.display())));
+            }
             let mut is_stopped = false;
             let compared = ledger.compare_device(&path, &mut |bytes| {
                 is_stopped = !pace(bytes);

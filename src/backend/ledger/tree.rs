@@ -89,8 +89,7 @@ impl<'a> CheckedTree<'a> {
 
     /// Reads a page of any type.
     pub(super) fn read_any(&self, number: u64) -> Result<Vec<u8>, Fault> {
-        let mut bytes = vec![0; self.meta.page_bytes as usize];
-        self.ledger.source().read_at(number * self.meta.page_bytes, &mut bytes)?;
+        let bytes = self.ledger.source().read_new(number * self.meta.page_bytes, self.meta.page_bytes as usize)?;
         self.ledger.check_page(number, &bytes)?;
         Ok(bytes)
     }

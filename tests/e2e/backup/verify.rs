@@ -229,7 +229,7 @@ fn corrupt_row_that_is_compacted_is_no_loss() {
         }
         let revision = client.call(&put("other", "write")).revision();
         client.call(&DefragmentRequest {});
-        client.call(&compact(revision));
+        client.call(&CompactionRequest { revision, physical: false });
         let expected = client.call(&everything()).kvs;
         server.kill();
         corrupt_marker(&server, DB);
