@@ -134,7 +134,7 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         },
         unsafe_no_fsync: raw.unsafe_no_fsync.unwrap_or(false),
         relaxed: relaxed(&raw, notices)?,
-        wal_page_size: wal_page_size(raw.wal_page_size.unwrap_or(0))?,
+        wal_page_size: raw.wal_page_size.map_or(Ok(super::AUTO_WAL_PAGE_SIZE), wal_page_size)?,
         max_learners: size("max-learners", raw.max_learners.map_or(1, |n| u64::try_from(n).unwrap_or(0)))?,
         name,
         log,

@@ -222,6 +222,9 @@ impl Reader {
     }
 }
 
+/// [`Config::wal_page_size`] without the flag. No value of the flag has the default's behaviour.
+pub(crate) const AUTO_WAL_PAGE_SIZE: u32 = u32::MAX;
+
 /// The validated configuration of a server.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -328,7 +331,7 @@ pub struct Config {
     pub max_learners: usize,
     /// Relaxed durability. With `None`, every write is synced before it is acknowledged.
     pub relaxed: Option<Relaxed>,
-    /// `--wal-page-size` in bytes: 0, or a power of two from 4096 to 65536.
+    /// `--wal-page-size` in bytes: 0, or a power of two from 4096 to 65536. `u32::MAX` if the flag is not given.
     pub wal_page_size: u32,
     /// Tokens and password hashing.
     pub auth: Auth,

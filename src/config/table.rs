@@ -314,7 +314,7 @@ flags! {
         "memory-limit" memory_limit: i64 = "0", "memory use in bytes at which writes are rejected. The memory budgets for client requests and responses scale with it. 0 means half of the machine's or container's memory (at most 512 MiB for a 32-bit binary); a negative value disables the limit. The minimum is 201326592 (192 MiB).";
     }
     "Flash storage (not in etcd)" {
-        "wal-page-size" wal_page_size: u64 = "0", "size of the disk's flash page in bytes, usually 16384. If set, no two WAL syncs share a page, so a power cut that destroys the page being written loses no acknowledged write. Increases flash wear. 0 packs syncs into 512-byte sectors.";
+        "wal-page-size" wal_page_size: u64 = "", "size of the disk's flash page in bytes. No two WAL syncs share a page, so a power cut that destroys the page being written loses no acknowledged write. By default, pages have 16384 bytes, and a power cut also skips revisions or terms in case the disk ignored syncs. A given size trusts the disk and skips nothing, but causes more checkpoints. 0 packs syncs into 512-byte sectors.";
     }
     "Corruption (not in etcd)" {
         "on-corruption" on_corruption: OnCorruption = "repair", "use repair to rebuild corrupt data from local files or from the other members whenever that loses nothing, or stop to exit and leave the files as they are.";

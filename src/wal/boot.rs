@@ -27,6 +27,8 @@ pub(super) enum LastExit {
     Harmless,
     /// The machine went down while it ran.
     PowerCut,
+    /// The machine went down while it ran, and it did not trust the disk to honour syncs.
+    UntrustedPowerCut,
     /// It found that the end of the WAL may be lost, and did not finish its recovery.
     Recovering,
 }
@@ -40,6 +42,8 @@ pub(super) enum Phase {
     Running = 2,
     /// The end of the WAL may be lost, and the WAL does not record the consequences yet.
     Recovering = 3,
+    /// Stored in place of `Running` if the disk is not trusted to honour syncs.
+    RunningUntrusted = 4,
 }
 
 /// A member's boot marker.
@@ -47,6 +51,8 @@ pub(crate) struct BootMarker {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     no_fsync: bool,
+    /// Whether the disk is trusted to honour syncs.
+    trusts_syncs: bool,
     /// The last phase that this process recorded.
     recorded: Option<Phase>,
 }
@@ -66,10 +72,12 @@ impl LastExit {
         if file.read_at(&mut bytes, 0).is_err() || u32_at(&bytes, CRC_AT) != crc32c::crc32c(&bytes[..CRC_AT]) {
             return Ok(LastExit::PowerCut);
         }
-        let same_boot = disk.boot_id().is_some_and(|id| bytes == encode(Phase::Running, id));
+        let is_running = |id| [Phase::Running, Phase::RunningUntrusted].into_iter().any(|phase| bytes == encode(phase, id));
+        let same_boot = disk.boot_id().is_some_and(is_running);
         Ok(match bytes {
             _ if same_boot || bytes == encode(Phase::Stopped, 0) => LastExit::Harmless,
             _ if bytes == encode(Phase::Recovering, 0) => LastExit::Recovering,
+            _ if u32_at(&bytes, MAGIC.len()) == Phase::RunningUntrusted as u32 => LastExit::UntrustedPowerCut,
             _ => LastExit::PowerCut,
         })
     }
@@ -78,12 +86,20 @@ impl LastExit {
 impl BootMarker {
     /// The marker in `dir`, which need not exist yet.
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, no_fsync: bool) -> BootMarker {
-        BootMarker { disk, dir: dir.to_path_buf(), no_fsync, recorded: None }
+        BootMarker { disk, dir: dir.to_path_buf(), no_fsync, trusts_syncs: true, recorded: None }
+    }
+
+    /// Without that trust, a power cut makes the end of the WAL suspect in every format.
+    pub(crate) fn trusting_syncs(self, trusts_syncs: bool) -> BootMarker {
+        BootMarker { trusts_syncs, ..self }
     }
 
     /// Reads what the previous process recorded.
     pub(super) fn last_exit(&self) -> Result<LastExit, Fault> {
-        LastExit::read(&*self.disk, &self.dir)
+        Ok(match LastExit::read(&*self.disk, &self.dir)? {
+            LastExit::PowerCut if !self.trusts_syncs => LastExit::UntrustedPowerCut,
+            last_exit => last_exit,
+        })
     }
 
     /// Durably records `phase`. A full disk is not an error, because only a running member can free
@@ -131,6 +147,7 @@ impl BootMarker {
             opened => opened?,
         };
         let boot_id = if phase == Phase::Running { self.disk.boot_id().unwrap_or(0) } else { 0 };
+        let phase = if phase == Phase::Running && !self.trusts_syncs { Phase::RunningUntrusted } else { phase };
         file.write_at(&encode(phase, boot_id), 0)?;
         if self.no_fsync {
             return Ok(());

@@ -19,10 +19,12 @@
 //!   skips it only if that provably loses nothing.
 //! - A failed sync is never retried, because the kernel may have marked the unwritten pages clean.
 //!
-//! `segment.rs`, `frame.rs` and `record.rs` define the format. [`Writer`] runs a [`Wal`] on its own
+//! `segment.rs`, `frame.rs` and `record.rs` define the format, and `fold.rs` that of compressed segments.
+//! [`Writer`] runs a [`Wal`] on its own
 //! thread.
 
 mod boot;
+mod fold;
 mod frame;
 mod open;
 mod page_loss;
@@ -55,7 +57,7 @@ use record::Payload;
 use recover::Listing;
 use relaxed::Run;
 use segment::{Header, Name, SECTOR, Segment};
-use spare::{Closed, Pool};
+use spare::{Closed, Form, Pool};
 
 pub(crate) use boot::BootMarker;
 pub(crate) use open::{Checkpointed, Layout, Recovery, Unopened};
@@ -173,7 +175,11 @@ pub struct Wal {
     options: Options,
     /// [`Layout::page_bytes`]
     page_bytes: u32,
+    /// [`Layout::folds`]
+    folds: bool,
     current: Segment,
+    /// Bytes of the frames that this process has written to the current segment.
+    used_bytes: u64,
     /// The previous segment, until its seal is written.
     unsealed: Option<Segment>,
     /// Older segments, oldest first.
@@ -191,7 +197,7 @@ pub struct Wal {
     /// Whether the next append should rotate because the current segment's format differs from the
     /// options.
     needs_new_format: bool,
-    /// Whether frames may use the page before the trailer. See [`Wal::append_in_recovery`].
+    /// Whether frames may use the pages before the trailer. See [`Wal::append_in_recovery`].
     may_use_reserve: bool,
     /// Whether a write or sync has failed. No further I/O is attempted then.
     failed: bool,
@@ -210,12 +216,12 @@ impl Wal {
     /// The removal is not atomic, so call this only for a WAL that no checkpoint refers to.
     pub fn remove(host: &Host, dir: &Path) -> Result<(), Fault> {
         let listing = Listing::read_if_exists(&*host.disk, dir)?;
-        let segments = listing.segments.iter().map(|number| Name::Segment(*number));
+        let segments = listing.segments.iter().flat_map(|number| [Name::Segment(*number), Name::Folded(*number)]);
         let spares = listing.spares.iter().map(|number| Name::Spare(*number));
         let unfinished = listing.unfinished.iter().map(|number| Name::Unfinished(*number));
         let note = listing.has_note_file.then(|| dir.join(NOTE_FILE));
         for path in segments.chain(spares).chain(unfinished).map(|name| name.path(dir)).chain(note) {
-            host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
+            spare::remove_if_exists(&*host.disk, &path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
         Ok(())
     }
@@ -297,8 +303,7 @@ impl Wal {
     fn append_frame(&mut self, mode: SyncMode, payload: Payload<'_>) -> Result<Appended, AppendError> {
         let payload = Payload { in_run: self.in_run(), ..payload };
         let bytes = frame::total(payload.size(), self.current.header.unit());
-        let fits = bytes <= self.current.remaining_bytes()
-            || self.may_use_reserve && self.current.end + bytes <= self.current.header.trailer_at();
+        let fits = bytes <= self.usable_bytes();
         let needs_new_format = std::mem::take(&mut self.needs_new_format);
         if !fits || needs_new_format {
             match self.rotate(payload) {
@@ -307,7 +312,7 @@ impl Wal {
                 Err(AppendError::Full) if needs_new_format => return self.append_frame(mode, payload),
                 rotated => {
                     let sync = rotated?;
-                    return Ok(Appended { bytes: self.current.end, sync });
+                    return Ok(Appended { bytes: if self.folds { self.used_bytes } else { self.current.end }, sync });
                 }
             }
         }
@@ -318,6 +323,7 @@ impl Wal {
         let took = self.host.clock.now().saturating_sub(started);
         metrics::WAL_WRITE.observe(took);
         self.current.end += bytes;
+        self.used_bytes += bytes;
         self.current.chain = crc;
         self.run.add(payload.entries);
         let sync = match (deferred, durable) {
@@ -329,7 +335,8 @@ impl Wal {
             }
             (false, false) => self.sync()?,
         };
-        Ok(Appended { bytes: self.current.end - begin, sync })
+        // Gaps that will be folded away do not count towards the next checkpoint.
+        Ok(Appended { bytes: if self.folds { bytes } else { self.current.end - begin }, sync })
     }
 
     fn sync_file(&self, segment: &Segment) -> Result<Duration, Fault> {
@@ -355,7 +362,7 @@ impl Wal {
             self.released_to = up_to;
             self.pool.end_hold();
         }
-        while let Some(segment) = self.closed.pop_front_if(|segment| segment.until <= up_to) {
+        while let Some(segment) = self.closed.pop_front_if(|segment| segment.until <= up_to && segment.form != Form::Folding) {
             self.pool.release(segment, self.host.clock.now());
         }
     }
@@ -374,7 +381,8 @@ impl Wal {
     /// A spare is prepared once the current segment is half full.
     pub fn next_file_job(&mut self) -> Option<FileJob> {
         let wanted = self.current.end >= self.current.header.len / 2;
-        self.pool.next_file_job(wanted, self.host.clock.now())
+        let foldable = (self.folds && self.unsealed.is_none()).then_some(&mut self.closed);
+        self.pool.next_file_job(wanted, foldable, self.host.clock.now())
     }
 
     /// Accepts the result of the outstanding file job.
@@ -382,7 +390,13 @@ impl Wal {
     /// # Errors
     /// Fails if recycling or removing a segment failed for a reason other than a full disk.
     pub fn finish_file_job(&mut self, done: FileJobResult) -> Result<(), Fault> {
-        self.pool.finish(done, self.host.clock.now())
+        let was_folding = self.closed.iter().any(|segment| segment.form == Form::Folding);
+        self.pool.finish(done, &mut self.closed, self.host.clock.now())?;
+        if was_folding {
+            // A release stops at a segment that is being folded.
+            self.release(self.released_to);
+        }
+        Ok(())
     }
 
     /// Whether a file job is outstanding.
@@ -395,9 +409,7 @@ impl Wal {
     pub fn awaits_file_job(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
         let payload = Payload { in_run: self.in_run(), ..Payload::new(hard_state, entries) };
         let bytes = frame::total(payload.size(), SECTOR);
-        self.pool.has_outstanding_job()
-            && bytes > self.current.remaining_bytes()
-            && !self.pool.has(segment::len_for(bytes, self.page_bytes))
+        self.pool.has_outstanding_job() && bytes > self.usable_bytes() && !self.pool.has(segment::len_for(bytes, self.page_bytes))
     }
 
     /// Bytes of frames that fit in the current segment and the spares, and so can be appended even

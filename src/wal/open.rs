@@ -8,13 +8,14 @@ use crate::host::Host;
 use crate::raft::{Entry, HardState, Index, LogId};
 
 use super::boot::{BootMarker, Phase};
+use super::fold;
 use super::frame::Buffer;
 use super::record::Payload;
 use super::recover::{self, Listing, Replayed, Wanted};
 use super::relaxed::Run;
 use super::rotation::{Start, first_segment};
-use super::segment::{Header, Name, SECTOR, Segment};
-use super::spare::Pool;
+use super::segment::{FLASH_PAGE, Header, Name, SECTOR, Segment};
+use super::spare::{Closed, Form, Pool};
 use super::{AppendError, Identity, Options, Recovered, Wal};
 
 /// [`Options`], and the page size that the WAL keeps its syncs apart by.
@@ -24,6 +25,8 @@ pub(crate) struct Layout {
     /// The flash page size in bytes, a multiple of 4096. No two runs in a new segment share such a
     /// page (format 3). With 0, runs only start at a new sector.
     pub page_bytes: u32,
+    /// Whether sparse segments are folded (`fold.rs`).
+    pub folds: bool,
 }
 
 /// The identity and log positions in the checkpoint, which the WAL must match.
@@ -95,13 +98,14 @@ impl<'a> Unopened<'a> {
         let Unopened { host, dir, checkpoint, layout, listing, replayed } = self;
         let Replayed {
             recovery,
+            base,
             current,
             last_run,
             wipe_to,
             needs_padding,
             missing_header,
             restart,
-            closed,
+            mut closed,
             stale,
             unsealed,
             clean,
@@ -112,12 +116,20 @@ impl<'a> Unopened<'a> {
         for path in stale {
             host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
+        for segment in closed.iter_mut().filter(|segment| listing.folded.contains(&segment.sequence)) {
+            if let Some(len) = fold::settle(&*host.disk, dir, segment.sequence)? {
+                *segment = Closed { len, form: Form::Folded, ..*segment };
+            }
+        }
+        // Older releases can open the WAL only if it needs no folded segment.
+        let needs_folded = |base: &LogId| closed.iter().any(|segment| segment.form == Form::Folded && segment.until > base.index);
+        let rewrite_after = base.filter(|base| recovery.repaired.is_some() || !layout.folds && needs_folded(base));
         let pool = open_pool(host, dir, &listing, layout.options)?;
         let Recovered { last, hard_state, .. } = recovery.log;
         let mut wal =
             Wal { unsealed, closed: closed.into(), last, hard_state, clean, ..Wal::new(host, dir, layout, pool, current) };
         missing_header.into_iter().try_for_each(|at| wal.restore_header(at))?;
-        let is_rewritten = recovery.repaired.is_some() && wal.rewrite_after(checkpoint.applied, &recovery.log.entries)?;
+        let is_rewritten = rewrite_after.map_or(Ok(false), |base| wal.rewrite_after(base, &recovery.log.entries))?;
         if !(is_rewritten || recovery.is_tail_suspect && wal.leave_suspect_segment(restart)?) {
             wal.make_durable(last_run, wipe_to)?;
             if needs_padding {
@@ -133,7 +145,12 @@ impl<'a> Unopened<'a> {
 impl Layout {
     /// The layout without page isolation.
     pub(super) fn packed(options: Options) -> Layout {
-        Layout { options, page_bytes: 0 }
+        Layout { options, page_bytes: 0, folds: false }
+    }
+
+    /// The layout that isolates pages of the usual size, and folds the segments that this leaves sparse.
+    pub(crate) fn folding(options: Options) -> Layout {
+        Layout { options, page_bytes: FLASH_PAGE as u32, folds: true }
     }
 
     fn normalized(self) -> Layout {
@@ -179,13 +196,15 @@ impl Wal {
     }
 
     /// A WAL that consists of `current`, in the state of that segment's header.
-    fn new(host: &Host, dir: &Path, Layout { options, page_bytes }: Layout, pool: Pool, current: Segment) -> Wal {
+    fn new(host: &Host, dir: &Path, Layout { options, page_bytes, folds }: Layout, pool: Pool, current: Segment) -> Wal {
         let header = current.header;
         Wal {
             host: host.clone(),
             dir: dir.to_path_buf(),
             options,
             page_bytes,
+            folds,
+            used_bytes: 0,
             run: Run::at_end_of(&current),
             current,
             unsealed: None,
@@ -232,7 +251,7 @@ impl Wal {
     }
 
     /// Starts a new chain at `base` with a copy of `entries`, the rest of the log, so that no later
-    /// start reads the corrupt segments. One rename commits it. Returns false if the disk is full.
+    /// start reads the older segments. One rename commits it. Returns false if the disk is full.
     fn rewrite_after(&mut self, base: LogId, entries: &[Entry]) -> Result<bool, Fault> {
         self.sync_file(&self.current)?;
         self.sync_dir()?;

@@ -2,8 +2,8 @@
 //! synced frames that those pages hold.
 //!
 //! Such a loss cannot be seen: a destroyed page may look like one that was never written. Unless
-//! each run has its own pages (format 3), recovery therefore *suspects* the tail after every power
-//! cut. The caller must then skip [`MAX_LOST_ENTRIES`] revisions and [`MAX_LOST_TERMS`] terms.
+//! each run has its own pages (format 3) and the disk is trusted to honour syncs, recovery therefore
+//! *suspects* the tail after every power cut. The caller must then skip [`MAX_LOST_ENTRIES`] revisions and [`MAX_LOST_TERMS`] terms.
 //!
 //! The loss stays within those bounds, however often the power fails:
 //!
@@ -17,7 +17,7 @@ use crate::error::Fault;
 use crate::raft::{Entry, EntryKind, HardState, Term};
 
 use super::record::Payload;
-use super::segment::FLASH_PAGE;
+use super::segment::{FLASH_PAGE, Segment};
 use super::{AppendError, Appended, SyncMode, Wal};
 
 /// More entries than a suspect tail can have lost.
@@ -34,6 +34,9 @@ pub(crate) const MAX_LOST_TERMS: u64 = 1000;
 /// The largest rise of the term that is not followed by padding.
 const MAX_UNPADDED_TERM_STEP: u64 = 16;
 
+/// With the default layout, this fraction of a segment is reserved for recovery: four runs in 4 MiB.
+const PAGED_RESERVE_DIVISOR: u64 = 64;
+
 /// Whether a frame that changes the term like this must be followed by padding.
 pub(super) fn is_term_jump(from: Term, to: Term) -> bool {
     to.0.saturating_sub(from.0) > MAX_UNPADDED_TERM_STEP
@@ -46,11 +49,22 @@ pub(super) fn is_conf_change(entry: &Entry) -> bool {
 }
 
 impl Wal {
-    /// Like [`Wal::append`], but on a full disk it may use the page that separates the frames from the
-    /// trailer. The segment then stays unsealed. A member must start, because only then can it free space.
+    /// Bytes of the current segment that the next frame may take.
+    pub(super) fn usable_bytes(&self) -> u64 {
+        let Segment { header, end, .. } = &self.current;
+        let remaining = self.current.remaining_bytes();
+        match (header.page_bytes, self.may_use_reserve) {
+            (0, true) => header.trailer_at().saturating_sub(*end),
+            (1.., false) if self.folds => remaining.saturating_sub(header.len / PAGED_RESERVE_DIVISOR),
+            _ => remaining,
+        }
+    }
+
+    /// Like [`Wal::append`], but on a full disk it may use a reserve at the segment's end. In formats 1
+    /// and 2, that is the page before the trailer, and the segment then stays unsealed. A member must start, because only then can it free space.
     pub(crate) fn append_in_recovery(&mut self, hard_state: HardState, entries: &[Entry]) -> Result<Appended, AppendError> {
         let mut appended = self.append(Some(hard_state), entries);
-        if matches!(appended, Err(AppendError::Full)) && self.current.header.page_bytes == 0 {
+        if matches!(appended, Err(AppendError::Full)) {
             self.may_use_reserve = true;
             appended = self.append(Some(hard_state), entries);
             self.may_use_reserve = false;

@@ -20,11 +20,12 @@ use crate::host::{Disk, NOTE_FILE};
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId};
 
 use super::boot::LastExit;
+use super::fold;
 use super::frame::Kind;
 use super::page_loss::is_term_jump;
 use super::record::{self, InRun, Record};
 use super::segment::{FLASH_PAGE, Header, Name, SECTOR, Segment};
-use super::spare::{Closed, Spare};
+use super::spare::{Closed, Form, Spare};
 use super::tail::{Frame, Tail, Window};
 use super::{Checkpointed, Identity, MAX_LOST_ENTRIES, Recovered, Recovery};
 use covered::Gap;
@@ -32,8 +33,9 @@ use covered::Gap;
 /// The WAL files in a directory, by number.
 #[derive(Default)]
 pub(super) struct Listing {
-    /// Sequence numbers, ascending.
+    /// Sequence numbers, ascending, including those of folded segments.
     pub segments: Vec<u64>,
+    pub folded: Vec<u64>,
     pub spares: Vec<u64>,
     pub unfinished: Vec<u64>,
     /// Whether the directory has a [`NOTE_FILE`].
@@ -55,12 +57,15 @@ impl Listing {
         for name in disk.list(dir)? {
             match Name::parse(&name) {
                 Some(Name::Segment(number)) => listing.segments.push(number),
+                Some(Name::Folded(number)) => listing.folded.push(number),
                 Some(Name::Spare(number)) => listing.spares.push(number),
                 Some(Name::Unfinished(number)) => listing.unfinished.push(number),
                 None => listing.has_note_file |= name == NOTE_FILE,
             }
         }
+        listing.segments.extend(&listing.folded);
         listing.segments.sort_unstable();
+        listing.segments.dedup();
         Ok(listing)
     }
 
@@ -100,6 +105,8 @@ pub(super) struct Wanted {
 /// The result of reading the WAL.
 pub(super) struct Replayed {
     pub recovery: Recovery,
+    /// The entry before the recovered ones, unless the WAL ends before it.
+    pub base: Option<LogId>,
     /// The newest segment, positioned at the end of its last frame.
     pub current: Segment,
     /// Offset of the last run, if the current segment has frames.
@@ -157,7 +164,7 @@ pub(super) fn replay_intact(disk: &dyn Disk, dir: &Path, listing: &Listing, want
     while let Some(mut segment) = earlier.next() {
         let end = log.read(&mut segment)?;
         log.check_continuity(&segment, earlier.peek().unwrap_or(&current))?;
-        older.closed.push(Closed { sequence: segment.header.sequence, len: segment.header.len, until: log.last.index });
+        older.closed.push(Closed::of(&segment.header, log.last.index));
         older.unsealed = (!end.sealed).then_some(segment);
     }
     let end = log.read(&mut current)?;
@@ -190,7 +197,7 @@ fn finish(
     };
     let needs_padding = pad_after.zip(last_run).is_some_and(|(end, run)| run < end + FLASH_PAGE as u64);
     let clean = log.clean && !torn;
-    let base = log.base.filter(|base| base.index > kept);
+    let base = log.base;
     let log = Recovered {
         identity: current.header.identity,
         hard_state: log.hard_state,
@@ -199,9 +206,23 @@ fn finish(
         torn: torn.then(|| (current.path.clone(), current.end)),
         may_have_lost: if clean { 0 } else { current.header.max_unsynced },
     };
-    let recovery = Recovery { log, base, is_tail_suspect, has_lost_synced_frames, repaired: None };
+    let recovery =
+        Recovery { log, base: base.filter(|base| base.index > kept), is_tail_suspect, has_lost_synced_frames, repaired: None };
     let Older { closed, stale, unsealed } = older;
-    Ok(Replayed { recovery, current, last_run, wipe_to, needs_padding, missing_header, restart, closed, stale, unsealed, clean })
+    Ok(Replayed {
+        recovery,
+        base,
+        current,
+        last_run,
+        wipe_to,
+        needs_padding,
+        missing_header,
+        restart,
+        closed,
+        stale,
+        unsealed,
+        clean,
+    })
 }
 
 /// Whether the way the last process ended may have removed acknowledged frames from the newest
@@ -209,7 +230,7 @@ fn finish(
 fn is_suspect(newest: &Segment, last_exit: LastExit) -> bool {
     let loses_nothing = newest.header.page_bytes > 0 && newest.header.max_unsynced == 0;
     match last_exit {
-        LastExit::Recovering => true,
+        LastExit::Recovering | LastExit::UntrustedPowerCut => true,
         LastExit::PowerCut => !loses_nothing,
         LastExit::Harmless => false,
     }
@@ -286,8 +307,8 @@ fn open_segment(
     expected: Option<Identity>,
     at: HeaderAt,
 ) -> Result<Segment, Fault> {
+    let (path, file) = fold::open_either(disk, path)?;
     let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.clone(), at, what, REMEDY);
-    let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
     let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
     if len < SECTOR as u64 {
         return Err(corrupt(len, "the file ends within its header"));
@@ -331,6 +352,11 @@ impl Older {
     fn before(disk: &dyn Disk, dir: &Path, listing: &Listing, first: &Header) -> Result<Older, Fault> {
         let mut older = Older::default();
         for &sequence in listing.segments.iter().filter(|&&sequence| sequence < first.sequence) {
+            let closed = Closed { sequence, len: 0, until: first.base.index, form: Form::Plain };
+            if listing.folded.contains(&sequence) {
+                older.closed.push(closed);
+                continue;
+            }
             let path = Name::Segment(sequence).path(dir);
             let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
             let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
@@ -338,7 +364,7 @@ impl Older {
             if file.read_at(&mut sector, 0).is_ok() && Header::decode(&sector).is_ok_and(|header| header.sequence != sequence) {
                 older.stale.push(path);
             } else {
-                older.closed.push(Closed { sequence, len, until: first.base.index });
+                older.closed.push(Closed { len, ..closed });
             }
         }
         Ok(older)
@@ -405,7 +431,7 @@ impl Log {
         let (mut last_run, mut pad_after) = (None, None);
         loop {
             let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
-            let Some((offset, Frame { header: frame, crc, payload, end: frame_end })) = next else {
+            let Some((offset, Frame { header: frame, crc, payload, end: frame_end, .. })) = next else {
                 let sealed = window.is_trailer_sealed().map_err(|error| Fault::unreadable(path, &error))?;
                 return Ok(End { last_run, sealed, pad_after });
             };

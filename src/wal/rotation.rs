@@ -8,10 +8,11 @@ use crate::error::Fault;
 use crate::host::Host;
 use crate::raft::{HardState, LogId};
 
+use super::fold;
 use super::frame::{self, Kind};
 use super::record::Payload;
 use super::segment::{self, Header, Name, SECTOR, Segment};
-use super::spare::{self, Closed, Spare};
+use super::spare::{self, Closed, Form, Spare};
 use super::{AppendError, Options, Wal, failed, write_frame};
 
 /// The state of the log that a new segment's header records.
@@ -76,7 +77,9 @@ impl Wal {
         let end = segment.end + frame::total(payload.size(), SECTOR);
         let old = std::mem::replace(&mut self.current, Segment { path: named, end, ..segment });
         self.end_run();
-        self.closed.push_back(Closed { sequence: old.header.sequence, len: old.header.len, until: header.base.index });
+        let closed = Closed::of(&old.header, header.base.index);
+        let used = std::mem::replace(&mut self.used_bytes, frame::total(payload.size(), SECTOR));
+        self.closed.push_back(if fold::is_sparse(used, closed.len) { closed } else { Closed { form: Form::Plain, ..closed } });
         self.unsealed = Some(old);
         self.needs_new_format = false;
         self.clean = false;

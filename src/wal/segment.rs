@@ -261,6 +261,8 @@ pub(super) fn frame_capacity(len: u64) -> u64 {
 pub(super) enum Name {
     /// Part of the log.
     Segment(u64),
+    /// A compressed copy of a segment, which replaces it (`fold.rs`).
+    Folded(u64),
     /// A preallocated, synced file that can become a segment.
     Spare(u64),
     /// A file whose preallocation has not finished.
@@ -277,16 +279,23 @@ impl Name {
         let number = u64::from_str_radix(number, 16).ok().filter(|&number| number <= MAX_FILE_NUMBER)?;
         match kind {
             "wal" => Some(Name::Segment(number)),
+            "fold" => Some(Name::Folded(number)),
             "spare" => Some(Name::Spare(number)),
             "tmp" => Some(Name::Unfinished(number)),
             _ => None,
         }
     }
 
+    /// The path of the folded copy of the segment at `path`.
+    pub(super) fn folded_path(path: &Path) -> PathBuf {
+        path.with_extension("fold")
+    }
+
     /// The file's path in `dir`.
     pub(super) fn path(self, dir: &Path) -> PathBuf {
         dir.join(match self {
             Name::Segment(number) => format!("{number:016x}.wal"),
+            Name::Folded(number) => format!("{number:016x}.fold"),
             Name::Spare(number) => format!("{number:016x}.spare"),
             Name::Unfinished(number) => format!("{number:016x}.tmp"),
         })

@@ -19,7 +19,8 @@ use crate::error::Fault;
 use crate::host::{Disk, File};
 use crate::raft::Index;
 
-use super::segment::{Name, frame_capacity};
+use super::fold;
+use super::segment::{Header, Name, frame_capacity};
 use super::{AppendError, Options, failed};
 
 /// Delay before the next file job after one found the disk full.
@@ -40,9 +41,11 @@ const MIN_FREE_SEGMENTS: u64 = 32;
 /// Free space below which the WAL also reuses the segments of the previous checkpoint, in the same
 /// unit. It is just above the reserve at which the server rejects writes.
 const FULL_DISK_SEGMENTS: u64 = 6;
-/// Number of segments that a start holds for the previous checkpoint, whose position it does not
-/// know. A checkpoint is due after three. Without a limit, runs too short for one would pile them up.
-const HELD_AT_START: usize = 16;
+/// Space that a start holds for the previous checkpoint, whose position it does not know, in the same
+/// unit. A checkpoint is due after three. Without a limit, runs too short for one would pile them up.
+const HELD_AT_START: u64 = 16;
+/// Number of closed sparse segments that stay unfolded, because a checkpoint may soon release them.
+const UNFOLDED_SEGMENTS: usize = 1;
 
 /// A file that is ready to become a segment. Its contents are irrelevant, because the segment gets
 /// a new nonce.
@@ -60,9 +63,29 @@ pub(super) struct Closed {
     /// The log's last index at the segment's end. The segment can be released once a checkpoint
     /// covers this index.
     pub until: Index,
+    pub form: Form,
 }
 
-/// A background job that prepares a spare, or recycles or removes a released segment.
+/// How far a closed segment has got in being folded (`fold.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// It stays as it is.
+    Plain,
+    /// It may be worth folding.
+    Sparse,
+    /// The outstanding file job is folding it.
+    Folding,
+    Folded,
+}
+
+impl Closed {
+    pub(super) fn of(header: &Header, until: Index) -> Closed {
+        let form = if header.page_bytes > 0 { Form::Sparse } else { Form::Plain };
+        Closed { sequence: header.sequence, len: header.len, until, form }
+    }
+}
+
+/// A background job that prepares a spare, folds a segment, or recycles or removes a released one.
 pub struct FileJob {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -75,23 +98,33 @@ enum Task {
     Prepare { number: u64, len: u64 },
     Recycle { segment: Closed, number: u64 },
     Remove { segment: Closed },
+    Fold { segment: Closed, number: u64 },
 }
 
 /// The result of a [`FileJob`].
 pub struct FileJobResult {
     task: Task,
     result: Result<Option<Spare>, AppendError>,
+    /// The length of the folded copy that the job wrote.
+    folded_len: Option<u64>,
 }
 
 impl FileJob {
     /// Runs the job. Blocks on the disk.
     pub fn run(self) -> FileJobResult {
+        let mut folded_len = None;
         let result = match self.task {
             Task::Prepare { number, len } => self.prepare(number, len).map(Some),
             Task::Recycle { segment, number } => self.recycle(segment, number),
             Task::Remove { segment } => self.remove(segment).map(|()| None),
+            Task::Fold { segment, number } => {
+                fold::write(&*self.disk, &self.dir, segment.sequence, self.no_fsync).and_then(|len| {
+                    folded_len = len;
+                    if len.is_some() { self.recycle(segment, number) } else { Ok(None) }
+                })
+            }
         };
-        FileJobResult { task: self.task, result }
+        FileJobResult { task: self.task, result, folded_len }
     }
 
     fn prepare(&self, number: u64, len: u64) -> Result<Spare, AppendError> {
@@ -104,12 +137,7 @@ impl FileJob {
         if written.is_err() {
             // Free the partial file, which holds no data. It may not exist if even its creation
             // failed.
-            match self.disk.remove(&unfinished) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(Fault::io("remove", &unfinished, &error).into());
-                }
-                _ => {}
-            }
+            remove_if_exists(&*self.disk, &unfinished).map_err(|error| Fault::io("remove", &unfinished, &error))?;
         }
         written
     }
@@ -125,12 +153,16 @@ impl FileJob {
     }
 
     fn remove(&self, segment: Closed) -> Result<(), AppendError> {
-        let path = Name::Segment(segment.sequence).path(&self.dir);
-        match self.disk.remove(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path, &error)),
-            _ => Ok(()),
-        }
+        let folded = (segment.form == Form::Folded).then_some(Name::Folded(segment.sequence));
+        [Name::Segment(segment.sequence)].into_iter().chain(folded).try_for_each(|name| {
+            let path = name.path(&self.dir);
+            remove_if_exists(&*self.disk, &path).map_err(|error| failed("remove", &path, &error))
+        })
     }
+}
+
+pub(super) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    disk.remove(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Creates a file of `len` zeros, written and synced. Merely reserving the blocks would make later
@@ -212,7 +244,12 @@ impl Pool {
     /// Turns retention on, also for the segments that are already released.
     pub(super) fn retain_released(&mut self, now: Duration) {
         self.retained.get_or_insert_default();
-        let newest = self.released.split_off(self.released.len().saturating_sub(HELD_AT_START));
+        let mut bytes = 0;
+        let excess = self.released.iter().rposition(|segment| {
+            bytes += segment.len;
+            bytes > HELD_AT_START * self.options.segment_bytes
+        });
+        let newest = self.released.split_off(excess.map_or(0, |last| last + 1));
         newest.into_iter().for_each(|segment| self.release(segment, now));
     }
 
@@ -251,7 +288,13 @@ impl Pool {
     }
 
     /// Returns the next background job, if any. `wanted` means that a spare will be needed soon.
-    pub(super) fn next_file_job(&mut self, wanted: bool, now: Duration) -> Option<FileJob> {
+    /// To get one, the job may fold one of `foldable`.
+    pub(super) fn next_file_job(
+        &mut self,
+        wanted: bool,
+        foldable: Option<&mut VecDeque<Closed>>,
+        now: Duration,
+    ) -> Option<FileJob> {
         if self.job_outstanding || now < self.retry_at {
             return None;
         }
@@ -268,12 +311,16 @@ impl Pool {
         let task = match self.released.pop_front() {
             Some(segment) => self.task_for(segment),
             None if wanted && self.spares.is_empty() => {
-                // The attempt would fail, and would fill the disk for other processes meanwhile.
-                if self.disk.free_bytes(&self.dir).is_ok_and(|free| free < self.options.segment_bytes) {
-                    self.retry_at = now + RETRY_AFTER;
-                    return None;
+                let is_full = self.disk.free_bytes(&self.dir).is_ok_and(|free| free < self.options.segment_bytes);
+                match foldable.and_then(|closed| self.fold(closed, is_full)) {
+                    Some(task) => task,
+                    // The attempt would fail, and would fill the disk for other processes meanwhile.
+                    None if is_full => {
+                        self.retry_at = now + RETRY_AFTER;
+                        return None;
+                    }
+                    None => self.prepare(self.options.segment_bytes),
                 }
-                self.prepare(self.options.segment_bytes)
             }
             None => return None,
         };
@@ -281,12 +328,30 @@ impl Pool {
         Some(self.job(task))
     }
 
-    /// Accepts the result of the outstanding file job.
-    pub(super) fn finish(&mut self, done: FileJobResult, now: Duration) -> Result<(), Fault> {
+    /// Chooses the oldest sparse segment for folding, if there are more than the WAL may keep.
+    fn fold(&mut self, closed: &mut VecDeque<Closed>, is_disk_full: bool) -> Option<Task> {
+        let is_sparse = |segment: &Closed| segment.form == Form::Sparse && segment.len == self.options.segment_bytes;
+        if !is_disk_full && closed.iter().filter(|segment| is_sparse(segment)).count() <= UNFOLDED_SEGMENTS {
+            return None;
+        }
+        let segment = closed.iter_mut().find(|segment| is_sparse(segment))?;
+        segment.form = Form::Folding;
+        Some(Task::Fold { segment: *segment, number: self.number() })
+    }
+
+    /// Accepts the result of the outstanding file job, and records a fold in `closed`.
+    pub(super) fn finish(&mut self, done: FileJobResult, closed: &mut VecDeque<Closed>, now: Duration) -> Result<(), Fault> {
         self.job_outstanding = false;
+        if let Some(segment) = closed.iter_mut().find(|segment| segment.form == Form::Folding) {
+            *segment = match (done.folded_len, &done.result) {
+                (Some(len), _) => Closed { len, form: Form::Folded, ..*segment },
+                (None, Err(AppendError::Full)) => Closed { form: Form::Sparse, ..*segment },
+                (None, _) => Closed { form: Form::Plain, ..*segment },
+            };
+        }
         match done.result {
             Ok(spare) => self.spares.extend(spare),
-            Err(AppendError::Fault(fault)) if matches!(done.task, Task::Prepare { .. }) => {
+            Err(AppendError::Fault(fault)) if matches!(done.task, Task::Prepare { .. } | Task::Fold { .. }) => {
                 // Nothing depends on this spare yet. A rotation that needs one creates it
                 // synchronously, and fails if that does.
                 log::error!(error:% = fault; "cannot preallocate a WAL segment; will retry");
@@ -347,7 +412,8 @@ impl Pool {
     }
 
     fn task_for(&mut self, segment: Closed) -> Task {
-        if segment.len == self.options.segment_bytes && self.spares.len() < self.options.max_spares {
+        let is_reusable = segment.form != Form::Folded && segment.len == self.options.segment_bytes;
+        if is_reusable && self.spares.len() < self.options.max_spares {
             Task::Recycle { segment, number: self.number() }
         } else {
             Task::Remove { segment }

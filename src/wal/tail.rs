@@ -88,6 +88,8 @@ pub(super) fn run_of(offset: u64, frame: &Frame<'_>) -> Option<(u64, u32)> {
 pub(super) struct Frame<'a> {
     pub header: frame::Header,
     pub crc: u32,
+    /// The whole frame, with header and padding.
+    pub bytes: &'a [u8],
     pub payload: &'a [u8],
     /// Offset of the first byte after the frame.
     pub end: u64,
@@ -168,7 +170,7 @@ impl<'a> Window<'a> {
     }
 
     /// The frame at `at`, if it is valid and belongs to this segment. Does not check the CRC chain.
-    fn frame(&mut self, at: u64) -> io::Result<Option<Frame<'_>>> {
+    pub(super) fn frame(&mut self, at: u64) -> io::Result<Option<Frame<'_>>> {
         let Some(header) = self.header(at)? else { return Ok(None) };
         let total = frame::total(header.payload as usize, self.segment.unit());
         if at + total > self.segment.len {
@@ -178,7 +180,7 @@ impl<'a> Window<'a> {
         let bytes = self.get(at, count)?;
         let Some(crc) = frame::check(bytes) else { return Ok(None) };
         let payload = &bytes[frame::HEADER..frame::HEADER + header.payload as usize];
-        Ok(Some(Frame { header, crc, payload, end: at + total }))
+        Ok(Some(Frame { header, crc, bytes, payload, end: at + total }))
     }
 
     /// Returns the offset and contents of the first valid frame of this segment at or after `at`.

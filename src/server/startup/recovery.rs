@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::bootstrap::{FirstStart, Origin};
 use super::data_dir::Dirs;
 use super::tuning::Tuning;
-use crate::config::{Config, OnCorruption};
+use crate::config::{AUTO_WAL_PAGE_SIZE, Config, OnCorruption};
 use crate::error::Fault;
 use crate::host::{Host, MIN_VALID_UNIX_TIME};
 use crate::metrics;
@@ -52,7 +52,10 @@ pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
         max_unsynced: if config.relaxed.is_some() { MAX_UNSYNCED } else { 0 },
         ..wal::Options::default()
     };
-    wal::Layout { options, page_bytes: config.wal_page_size }
+    match config.wal_page_size {
+        AUTO_WAL_PAGE_SIZE => wal::Layout::folding(options),
+        page_bytes => wal::Layout { options, page_bytes, folds: false },
+    }
 }
 
 /// Recovers the WAL, or creates one if the checkpoint is empty.
@@ -68,7 +71,8 @@ pub(super) fn open_wal(
     first: &FirstStart<'_>,
     layout: wal::Layout,
 ) -> Result<RecoveredWal, Fault> {
-    let mut marker = BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync);
+    let trusts_syncs = config.wal_page_size != AUTO_WAL_PAGE_SIZE;
+    let mut marker = BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync).trusting_syncs(trusts_syncs);
     let dir = wal_dir(&dirs.wal, stored.log);
     let mut log = if Wal::exists(host, &dir)? {
         let may_repair = on_corruption == OnCorruption::Repair;
@@ -277,17 +281,21 @@ fn cover_lost_writes(
         return log.skip_revisions(stored, skip);
     }
     metrics::WAL_TAIL_SUSPECT.set(1);
+    let advice = match config.wal_page_size {
+        0 => "--wal-page-size=0 allows this loss at a power cut",
+        _ => "A disk that honours syncs loses no synced write at a power cut",
+    };
     if log.is_sole_voter(stored)? {
         log::warn!(
         skipped_revisions = skip.count;
         "a power cut or disk fault may have destroyed the last acknowledged writes: revision bumped and history compacted; \
-         watchers must re-list. --wal-page-size prevents this loss at a power cut"
+         watchers must re-list. {advice}"
         );
         return log.skip_revisions(stored, skip);
     }
     log::warn!(
         "a power cut or disk fault may have destroyed the end of the WAL: term raised, so that a newly elected leader sends the \
-         missing entries. --wal-page-size prevents this loss at a power cut"
+         missing entries. {advice}"
     );
     // This member has neither voted nor acknowledged anything in the new term, so it can break no
     // promise there. The current leader steps down, and its successor probes this log afresh.

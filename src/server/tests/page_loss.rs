@@ -4,6 +4,7 @@ use super::rig::{Rig, get, put};
 use super::stop;
 use crate::host::sim::{FlashPages, SimRandom};
 use crate::mvcc::watch::{Delivery, NewWatch};
+use crate::pb::etcdserverpb::CompactionRequest;
 use crate::server::handle::Handle;
 use crate::server::startup::Server;
 
@@ -83,6 +84,63 @@ fn power_cut_reuses_no_revision_and_makes_watchers_relist() {
         stop(server);
     }
     assert!(lossy_cuts > 0, "the fault is too weak");
+}
+
+#[test]
+fn default_loses_nothing_in_a_destroyed_page() {
+    for seed in 0..8 {
+        let mut rig = flash(seed, 16384);
+        let random = SimRandom::new(seed);
+        rig.use_default_wal();
+        let mut server = rig.start().unwrap();
+        for _ in 0..8 {
+            let (acknowledged, seen) = write_until_crash(&rig, server, &random);
+            rig.disk.power_cut();
+            server = recover(&rig, &random);
+            assert!(counter(&server.handle()) >= acknowledged && server.handle().revision() > seen, "seed {seed}");
+        }
+        stop(server);
+    }
+}
+
+#[test]
+fn default_reuses_no_revision_if_the_disk_drops_synced_writes() {
+    let mut rig = Rig::new(0, &[]);
+    rig.use_default_wal();
+    let server = rig.start().unwrap();
+    put(&server.handle(), "counter", "1").unwrap();
+    let files = rig.disk.files(&rig.wal_dir());
+    let seen = (2..7).map(|n| put(&server.handle(), "counter", &n.to_string()).unwrap()).max().unwrap();
+    rig.disk.crash_after(0);
+    assert!(put(&server.handle(), "counter", "7").is_err() && server.wait().is_err());
+    rig.disk.power_cut();
+    files.into_iter().for_each(|(path, bytes)| rig.disk.set_bytes(&path, bytes));
+    let server = rig.start().unwrap();
+    let handle = server.handle();
+    assert!(counter(&handle) == 1 && handle.revision() > seen + SKIPPED / 2 && must_relist(&handle, seen + 1));
+    drop(handle);
+    stop(server);
+}
+
+/// An idle Kubernetes syncs about 6000 times an hour, and compacts every five minutes.
+#[test]
+fn default_needs_no_checkpoint_in_an_idle_hour() {
+    let mut rig = Rig::new(1, &[]);
+    rig.use_default_wal();
+    let server = rig.start().unwrap();
+    let handle = server.handle();
+    let checkpoint = std::fs::read(rig.db()).unwrap();
+    for n in 1..=6000 {
+        let revision = put(&handle, "lease", &format!("{n:600}")).unwrap();
+        if n % 500 == 0 {
+            smol::block_on(handle.compact(CompactionRequest { revision, physical: false })).unwrap();
+        }
+    }
+    assert!(std::fs::read(rig.db()).unwrap() == checkpoint);
+    let bytes: usize = rig.disk.files(&rig.wal_dir()).values().map(Vec::len).sum();
+    assert!(bytes < 21 << 20, "the WAL has {bytes} bytes");
+    drop(handle);
+    stop(server);
 }
 
 #[test]

@@ -22,7 +22,8 @@ use crate::server::io::NoPeers;
 use crate::server::startup::{Discovery, Server, Tuning};
 use crate::wal::NoObserver;
 
-const OWN_FLAGS: [&str; 2] = ["--heartbeat-interval=10", "--election-timeout=100"];
+/// The last flag lets tests use tiny segments. [`Rig::use_default_wal`] removes it.
+const OWN_FLAGS: [&str; 3] = ["--heartbeat-interval=10", "--election-timeout=100", "--wal-page-size=0"];
 
 pub struct Rig {
     pub disk: SimDisk,
@@ -69,8 +70,12 @@ impl Rig {
 
     /// Replaces the flags for later starts.
     pub fn set_flags(&mut self, flags: &[&str]) {
-        self.flags.truncate(OWN_FLAGS.len());
-        self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        self.flags = OWN_FLAGS.iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
+    }
+
+    /// Leaves `--wal-page-size` unset for later starts, and drops the flags of [`Rig::set_flags`].
+    pub fn use_default_wal(&mut self) {
+        self.flags.truncate(OWN_FLAGS.len() - 1);
     }
 
     pub fn start(&self) -> Result<Server, Fault> {

@@ -28,7 +28,7 @@ use crate::wal::tail::{Tail, WINDOW, Window};
 pub(crate) fn scrub(disk: &dyn Disk, dir: &Path, kept: Index, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Fault> {
     let listing = Listing::read_if_exists(disk, dir)?;
     let Some(&sequence) = listing.segments.last() else { return Ok(()) };
-    let mut scrub = Scrub { disk, dir, pace, is_cancelled: false, sequence, newest: None };
+    let mut scrub = Scrub { disk, dir, pace, is_cancelled: false, sequence, had_original: false, newest: None };
     match scrub.verify(kept) {
         Err(fault) if !scrub.is_cancelled && scrub.is_still_in_use()? => Err(fault),
         _ => Ok(()),
@@ -42,6 +42,8 @@ struct Scrub<'a> {
     is_cancelled: bool,
     /// The segment that is being verified.
     sequence: u64,
+    /// Whether that segment was not folded yet when it was opened.
+    had_original: bool,
     /// The header of the segment that was the newest at the start.
     newest: Option<Header>,
 }
@@ -49,12 +51,14 @@ struct Scrub<'a> {
 impl Scrub<'_> {
     /// Verifies the segments, newest first.
     fn verify(&mut self, kept: Index) -> Result<(), Fault> {
+        self.had_original = self.has_file(Name::Segment(self.sequence))?;
         let mut newest = self.open(self.sequence)?;
         let mut next = newest.header;
         self.newest = Some(next);
         self.verify_newest(&mut newest)?;
         while next.base.index > kept && next.previous != 0 {
             self.sequence = next.sequence.saturating_sub(1);
+            self.had_original = self.has_file(Name::Segment(self.sequence))?;
             if !self.exists(self.sequence)? {
                 return Err(missing(&Name::Segment(self.sequence).path(self.dir), next.base.index, kept));
             }
@@ -126,12 +130,20 @@ impl Scrub<'_> {
     /// Opens a segment, and reads its header from the device.
     fn open(&self, sequence: u64) -> Result<Segment, Fault> {
         let path = Name::Segment(sequence).path(self.dir);
-        self.disk.open(&path).and_then(|file| file.drop_cache()).map_err(|error| Fault::unreadable(&path, &error))?;
+        for path in [&Name::folded_path(&path), &path] {
+            if let Ok(file) = self.disk.open(path) {
+                file.drop_cache().map_err(|error| Fault::unreadable(path, &error))?;
+            }
+        }
         open_segment(self.disk, path, sequence, self.newest.map(|newest| newest.identity), HeaderAt::Start)
     }
 
     fn exists(&self, sequence: u64) -> Result<bool, Fault> {
-        let path = Name::Segment(sequence).path(self.dir);
+        Ok(self.has_file(Name::Segment(sequence))? || self.has_file(Name::Folded(sequence))?)
+    }
+
+    fn has_file(&self, name: Name) -> Result<bool, Fault> {
+        let path = name.path(self.dir);
         match self.disk.open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             opened => opened.map(|_| true).map_err(|error| Fault::unreadable(&path, &error)),
@@ -140,6 +152,9 @@ impl Scrub<'_> {
 
     /// Whether the segment being verified, or an older one, still belongs to the same WAL.
     fn is_still_in_use(&self) -> Result<bool, Fault> {
+        if self.had_original && !self.has_file(Name::Segment(self.sequence))? {
+            return Ok(false);
+        }
         let oldest = Listing::read_if_exists(self.disk, self.dir)?.segments.first().copied();
         let Some(oldest) = oldest.filter(|oldest| *oldest <= self.sequence) else { return Ok(false) };
         // After two snapshots, the directory holds another WAL with the same names.

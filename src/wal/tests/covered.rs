@@ -8,7 +8,7 @@ use crate::wal::{Checkpointed, Layout, Recovery, Unopened, scrub};
 const LAST: u64 = 90;
 
 fn layout(page_bytes: u32, max_unsynced: u32) -> Layout {
-    Layout { options: Options { segment_bytes: 64 << 10, max_unsynced, ..SMALL }, page_bytes }
+    Layout { options: Options { segment_bytes: 64 << 10, max_unsynced, ..SMALL }, page_bytes, folds: false }
 }
 
 /// Writes entries up to [`LAST`] in several segments, one per frame.

@@ -34,7 +34,7 @@ impl Card {
         let size = if page_bytes > 0 { page_bytes as usize } else { [4096, 16384][random.below(2) as usize] };
         disk.set_flash_pages(Some(FlashPages { size, shift: random.below(size as u64 / 4096) as usize * 4096 }));
         let options = Options { segment_bytes: 128 << 10, buffer_bytes: 8192, max_unsynced, ..SMALL };
-        let layout = Layout { options, page_bytes };
+        let layout = Layout { options, page_bytes, folds: page_bytes > 0 && seed % 4 > 0 };
         let mut wal = Wal::create_with(&next_host(&disk, seed), dir(), IDENTITY, LogId::default(), layout).unwrap();
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
         wal.start_running(BootMarker::new(std::sync::Arc::new(disk.clone()), Path::new(MARKER_DIR), false)).unwrap();
@@ -77,7 +77,7 @@ impl Card {
             let relaxed = self.random.below(4) > 0;
             self.append(&mut wal, term, &sizes, relaxed)?;
             wal.seal()?;
-            if self.random.below(6) == 0 && wal.is_synced() {
+            if self.random.below(if self.layout.folds { 30 } else { 6 }) == 0 && wal.is_synced() {
                 let kept = wal.last().index.0.saturating_sub(self.random.below(8)).max(self.checkpoint.applied.index.0);
                 (self.checkpoint.kept, self.checkpoint.applied) = (Index(kept), wal.last());
                 wal.release(Index(kept));
@@ -170,7 +170,7 @@ fn isolated_pages_lose_nothing_synced() {
 fn isolated_pages_survive_a_failed_sync() {
     for seed in 0..16 {
         let (host, disk) = sim::host(seed);
-        let layout = Layout { options: Options { segment_bytes: 64 << 10, ..SMALL }, page_bytes: 4096 };
+        let layout = Layout { options: Options { segment_bytes: 64 << 10, ..SMALL }, page_bytes: 4096, folds: false };
         let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
         disk.fail_syncs_after(0);

@@ -50,7 +50,7 @@ fn running_writer_causes_no_false_alarm() {
         let random = SimRandom::new(seed);
         let segment_bytes = [4 << 10, 64 << 10, 600 << 10][seed as usize % 3];
         let options = Options { segment_bytes, max_unsynced: [0, 3][random.below(2) as usize], ..SMALL };
-        let layout = Layout { page_bytes: [0, 4096][random.below(2) as usize], ..Layout::packed(options) };
+        let layout = Layout { page_bytes: [0, 16384][random.below(2) as usize], ..Layout::folding(options) };
         let create = || Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
         let mut wal = create();
         let mut write = |bytes: usize| {
@@ -63,7 +63,8 @@ fn running_writer_causes_no_false_alarm() {
                 1..=4 => wal.release(wal.last().index),
                 _ => {}
             }
-            (0..random.below(6)).for_each(|_| append_next(&mut wal, random.below(segment_bytes / 8) as usize));
+            (0..random.below(6))
+                .for_each(|_| append_next(&mut wal, random.below(segment_bytes / [8, 200][seed as usize / 45]) as usize));
             true
         };
         for _ in 0..10 {

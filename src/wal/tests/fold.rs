@@ -1,0 +1,118 @@
+//! Sparse segments are folded without loss.
+
+use super::*;
+use crate::host::Disk;
+use crate::host::sim::FlashPages;
+use crate::wal::{Checkpointed, Layout, Recovery, Unopened, scrub};
+
+/// Each segment holds six runs.
+fn layout() -> Layout {
+    Layout::folding(Options { segment_bytes: 128 << 10, ..SMALL })
+}
+
+fn folded(sequence: u64) -> PathBuf {
+    Name::Folded(sequence).path(dir())
+}
+
+fn entries(last: u64) -> Vec<Entry> {
+    (1..=last).map(|index| entry(1, index, 700)).collect()
+}
+
+/// Appends entries up to `last`, one per run, and runs the file jobs.
+fn append_up_to(wal: &mut Wal, disk: &SimDisk, last: u64) -> Result<(), AppendError> {
+    for entry in &entries(last)[wal.last().index.0 as usize..] {
+        wal.append(Some(state(1, 1, entry.id.index.0 - 1)), std::slice::from_ref(entry))?;
+        wal.seal()?;
+        while let Some(job) = wal.next_file_job().filter(|_| !disk.has_crashed()) {
+            wal.finish_file_job(job.run())?;
+        }
+    }
+    Ok(())
+}
+
+fn sample(seed: u64, last: u64) -> (Wal, SimDisk) {
+    let (host, disk) = sim::host(seed);
+    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout()).unwrap();
+    disk.sync_dir(Path::new("/")).unwrap();
+    append_up_to(&mut wal, &disk, last).unwrap();
+    (wal, disk)
+}
+
+fn recover(disk: &SimDisk, layout: Layout, applied: LogId) -> Result<(Wal, Recovery), Fault> {
+    let host = next_host(disk, 1000 + disk.counts().changes);
+    let checkpoint = Checkpointed { identity: Some(IDENTITY), kept: Index(0), applied };
+    Unopened::read(&host, dir(), checkpoint, layout, None, true)?.open(None)
+}
+
+#[test]
+fn wal_stays_small_without_a_checkpoint() {
+    let (_, disk) = sample(1, 300);
+    let bytes: usize = disk.files(dir()).values().map(Vec::len).sum();
+    assert!(bytes < 4 * (128 << 10), "{bytes} bytes instead of 50 segments");
+    scrub(&disk, dir(), Index(0), &mut |_| true).unwrap();
+    let (mut wal, recovery) = recover(&disk, layout(), LogId::default()).unwrap();
+    assert!(recovery.log.entries == entries(300));
+    wal.release(Index(300));
+    run_file_jobs(&mut wal);
+    assert!(disk.list(dir()).unwrap().iter().all(|name| !name.ends_with(".fold")));
+}
+
+#[test]
+fn crash_at_any_step_of_a_fold_loses_nothing() {
+    for step in 0..240 {
+        let (mut wal, disk) = sample(step, 19);
+        disk.set_flash_pages(Some(FlashPages { size: 16384, shift: step as usize % 4 * 4096 }));
+        disk.crash_after(step / 6);
+        assert!(append_up_to(&mut wal, &disk, 99).is_err());
+        if step % 3 == 0 {
+            disk.kill();
+            drop(recover(&disk, layout(), LogId::default()).unwrap());
+        }
+        disk.power_cut();
+        let (mut recovered, recovery) = recover(&disk, layout(), LogId::default()).unwrap();
+        assert!(recovery.log.last >= wal.last() && recovery.repaired.is_none(), "step {step}");
+        append_up_to(&mut recovered, &disk, 60).unwrap();
+        assert!(recover(&disk, layout(), LogId::default()).unwrap().1.log.entries == entries(60), "step {step}");
+    }
+}
+
+#[test]
+fn corrupt_folded_segment_is_found_and_skipped_only_if_covered() {
+    let (_, disk) = sample(1, 40);
+    for at in (0..disk.bytes(&folded(2)).len()).step_by(41) {
+        let disk = disk.fork();
+        disk.flip(&folded(2), at * 8);
+        assert!(scrub(&disk, dir(), Index(0), &mut |_| true).unwrap_err().is_corruption());
+        assert!(recover(&disk, layout(), id(1, 11)).err().unwrap().is_corruption());
+        assert!(recover(&disk, layout(), id(1, 12)).unwrap().1.log.entries == entries(40)[12..]);
+    }
+}
+
+#[test]
+fn corrupt_segment_is_not_folded() {
+    let (mut wal, disk) = sample(1, 8);
+    disk.flip(&segment(1), (2 * 16384 + 100) * 8);
+    append_up_to(&mut wal, &disk, 40).unwrap();
+    assert!(disk.open(&folded(1)).is_err() && disk.open(&segment(1)).is_ok() && disk.open(&folded(2)).is_ok());
+}
+
+#[test]
+fn explicit_page_size_makes_folded_segments_unnecessary() {
+    let (_, disk) = sample(1, 40);
+    drop(recover(&disk, Layout { folds: false, ..layout() }, id(1, 5)).unwrap());
+    (1..=4).for_each(|sequence| disk.remove(&folded(sequence)).unwrap());
+    assert!(open(&next_host(&disk, 7), 0).unwrap().1.entries == entries(40));
+}
+
+#[test]
+fn nearly_full_disk_is_relieved_by_folding_and_leaves_a_reserve_for_recovery() {
+    let (mut wal, disk) = sample(1, 4);
+    disk.set_capacity(Some(5 * (64 << 10)));
+    append_up_to(&mut wal, &disk, 60).unwrap();
+
+    let (host, disk) = sim::host(1);
+    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), Layout::folding(Options::default())).unwrap();
+    disk.set_capacity(Some(0));
+    assert!(matches!(append_up_to(&mut wal, &disk, 300), Err(AppendError::Full)));
+    (2..6).for_each(|term| assert!(wal.append_in_recovery(state(term, 1, 0), &[]).is_ok()));
+}
