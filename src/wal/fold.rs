@@ -24,6 +24,8 @@ use super::{AppendError, failed};
 
 /// The last byte is the format version.
 const MAGIC: [u8; 8] = *b"BRMBLFD1";
+/// The fastest level that finds the repetitions between frames reliably.
+const COMPRESSION_LEVEL: u32 = 2;
 const CRC_BYTES: usize = 4;
 /// Size of an extent's offset and length.
 const EXTENT_HEADER: usize = 12;
@@ -60,7 +62,7 @@ fn encode(file: &dyn File) -> io::Result<Option<Vec<u8>>> {
     let mut sector = [0; SECTOR];
     file.read_at(&mut sector, 0)?;
     let Ok(header) = Header::decode(&sector) else { return Ok(None) };
-    let mut encoder = DeflateEncoder::new(MAGIC.to_vec(), Compression::fast());
+    let mut encoder = DeflateEncoder::new(MAGIC.to_vec(), Compression::new(COMPRESSION_LEVEL));
     let mut put = |at: u64, bytes: &[u8]| {
         let len = u32::try_from(bytes.len()).expect("a frame is far smaller than 4 GiB");
         [&at.to_le_bytes()[..], &len.to_le_bytes(), bytes].into_iter().try_for_each(|part| encoder.write_all(part))

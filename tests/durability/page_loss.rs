@@ -87,7 +87,7 @@ fn page_destroyed_after_a_kill_is_reported() {
 fn system_page_destroyed_after_a_kill_is_reported_with_any_lazytime_setting() {
     for (first, second) in [("lazytime", "lazytime"), ("nolazytime", "lazytime"), ("lazytime", "nolazytime")] {
         let Some(volume) = Volume::mount_with(64 << 20, first) else { return };
-        let mut server = Server::builder().data_dir(volume.path().join("data")).start();
+        let mut server = Server::builder().flag("--wal-page-size=0").data_dir(volume.path().join("data")).start();
         server.kill();
         remount(&volume, second);
         server.restart();
@@ -96,6 +96,24 @@ fn system_page_destroyed_after_a_kill_is_reported_with_any_lazytime_setting() {
         remount(&volume, first);
         destroy_last_page(server.data_dir(), || 0);
         assert_reports_loss(&mut server);
+    }
+}
+
+#[test]
+fn default_survives_a_destroyed_page_and_notices_dropped_writes() {
+    for dropped in [0, 5] {
+        let mut server = kill_after_puts(Server::builder().start());
+        let mut bytes = fs::read(segment(server.data_dir())).unwrap();
+        let last_frame = bytes.chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap() * 512;
+        // The next sync was being written to the page after the last frame.
+        bytes[last_frame + PAGE - dropped * PAGE..][..(dropped + 1) * PAGE].fill(0xff);
+        fs::write(segment(server.data_dir()), bytes).unwrap();
+        let _ = rustix::fs::removexattr(segment(server.data_dir()), "user.bramble");
+        change_boot_id(server.data_dir());
+        server.restart();
+        let found = server.client().call(&everything());
+        assert_eq!((found.count, found.revision()), (90 - dropped as i64, found.count + 1 + SKIPPED));
+        assert!(server.log_once_ready().contains(WARNING));
     }
 }
 

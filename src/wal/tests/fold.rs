@@ -3,6 +3,9 @@
 use super::*;
 use crate::host::Disk;
 use crate::host::sim::FlashPages;
+use crate::wal::fold::open_either;
+use crate::wal::record::{self, Record};
+use crate::wal::tail::Window;
 use crate::wal::{Checkpointed, Layout, Recovery, Unopened, scrub};
 
 /// Each segment holds six runs.
@@ -55,6 +58,24 @@ fn wal_stays_small_without_a_checkpoint() {
     wal.release(Index(300));
     run_file_jobs(&mut wal);
     assert!(disk.list(dir()).unwrap().iter().all(|name| !name.ends_with(".fold")));
+}
+
+#[test]
+fn format_1_stays_readable() {
+    let disk = SimDisk::new(0);
+    disk.set_bytes(&folded(1), include_bytes!("../../../tests/compat/fixtures/wal-fold1.fold").to_vec());
+    let (_, file) = open_either(&disk, segment(1)).unwrap();
+    let mut sector = [0; SECTOR];
+    file.read_at(&mut sector, 0).unwrap();
+    let header = Header::decode(&sector).unwrap();
+    let mut window = Window::new(&*file, &header);
+    let mut position = (SECTOR as u64, header.chain());
+    for Entry { id, kind, data } in entries(6) {
+        let (_, frame) = window.following(position.0, position.1).unwrap().unwrap();
+        assert_eq!(record::decode(frame.payload).last(), Some(Ok(Record::Entry { id, kind, data: &data })));
+        position = (frame.end, frame.crc);
+    }
+    assert!(window.is_trailer_sealed().unwrap());
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl Card {
         let size = if page_bytes > 0 { page_bytes as usize } else { [4096, 16384][random.below(2) as usize] };
         disk.set_flash_pages(Some(FlashPages { size, shift: random.below(size as u64 / 4096) as usize * 4096 }));
         let options = Options { segment_bytes: 128 << 10, buffer_bytes: 8192, max_unsynced, ..SMALL };
-        let layout = Layout { options, page_bytes, folds: page_bytes > 0 && seed % 4 > 0 };
+        let layout = Layout { options, page_bytes, folds: page_bytes > 0 && !seed.is_multiple_of(4) };
         let mut wal = Wal::create_with(&next_host(&disk, seed), dir(), IDENTITY, LogId::default(), layout).unwrap();
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
         wal.start_running(BootMarker::new(std::sync::Arc::new(disk.clone()), Path::new(MARKER_DIR), false)).unwrap();

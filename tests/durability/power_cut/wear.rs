@@ -77,7 +77,9 @@ fn system_put_costs_one_sync_and_one_frame() {
     // Each frame has a 24-byte header, a 21-byte record, about 30 bytes of request, the key and the
     // value, padded to three sectors.
     assert_eq!(log.syncs, 1000, "{wear}");
-    assert_eq!(log.bytes, 1000 * 3 * 512, "{wear}");
+    // A rotation writes its frame to a spare, and adds three sectors: a header, its copy and a seal.
+    let spares = wear.of(Kind::Spare);
+    assert_eq!(log.bytes + spares.bytes, (1000 + spares.syncs) * 3 * 512, "{wear}");
     assert_eq!(wear.of(Kind::Checkpoint).bytes, 0, "{wear}");
 }
 
