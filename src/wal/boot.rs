@@ -60,6 +60,10 @@ pub(crate) struct BootMarker {
 impl LastExit {
     /// Reads the marker in `dir`. A corrupt marker counts as a power cut, which can destroy it.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<LastExit, Fault> {
+        LastExit::read_or(disk, dir, LastExit::PowerCut)
+    }
+
+    fn read_or(disk: &dyn Disk, dir: &Path, if_corrupt: LastExit) -> Result<LastExit, Fault> {
         let path = dir.join(NAME);
         let file = match disk.open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LastExit::Harmless),
@@ -70,7 +74,7 @@ impl LastExit {
         }
         let mut bytes = [0; LEN];
         if file.read_at(&mut bytes, 0).is_err() || u32_at(&bytes, CRC_AT) != crc32c::crc32c(&bytes[..CRC_AT]) {
-            return Ok(LastExit::PowerCut);
+            return Ok(if_corrupt);
         }
         let is_running = |id| [Phase::Running, Phase::RunningUntrusted].into_iter().any(|phase| bytes == encode(phase, id));
         let same_boot = disk.boot_id().is_some_and(is_running);
@@ -96,10 +100,8 @@ impl BootMarker {
 
     /// Reads what the previous process recorded.
     pub(super) fn last_exit(&self) -> Result<LastExit, Fault> {
-        Ok(match LastExit::read(&*self.disk, &self.dir)? {
-            LastExit::PowerCut if !self.trusts_syncs => LastExit::UntrustedPowerCut,
-            last_exit => last_exit,
-        })
+        let if_corrupt = if self.trusts_syncs { LastExit::PowerCut } else { LastExit::UntrustedPowerCut };
+        LastExit::read_or(&*self.disk, &self.dir, if_corrupt)
     }
 
     /// Durably records `phase`. A full disk is not an error, because only a running member can free
