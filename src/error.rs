@@ -83,13 +83,15 @@ pub struct Fault {
     message: String,
     /// The remedy for the operator. Present only for corrupt data.
     remedy: Option<Box<str>>,
+    /// See [`Fault::diverged`].
+    is_diverged: bool,
 }
 
 impl Fault {
     /// Creates a fault. The message should name the operation, the object, the cause and the
     /// remedy.
     pub fn new(message: impl Into<String>) -> Fault {
-        Fault { message: message.into(), remedy: None }
+        Fault { message: message.into(), remedy: None, is_diverged: false }
     }
 
     /// A fault for an `operation`, such as "sync", that failed on `path`.
@@ -105,12 +107,27 @@ impl Fault {
 
     /// A fault for corruption at byte `offset` of the file at `path`. `what` describes the defect.
     pub fn corrupt_at(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
-        Fault { message: format!("{} is corrupt at byte {offset}: {what}", path.display()), remedy: Some(remedy.into()) }
+        Fault::new(format!("{} is corrupt at byte {offset}: {what}", path.display())).with_remedy(remedy)
     }
 
     /// Corruption in a data directory that has no single file offset.
     pub(crate) fn corrupt(message: impl Into<String>) -> Fault {
-        Fault { message: message.into(), remedy: Some(CORRUPTION_REMEDY.into()) }
+        Fault::new(message).with_remedy(CORRUPTION_REMEDY)
+    }
+
+    /// Corruption that the member's own files do not show: the other members have proved them wrong or incomplete.
+    pub(crate) fn diverged(message: impl Into<String>, remedy: &str) -> Fault {
+        Fault { is_diverged: true, ..Fault::new(message).with_remedy(remedy) }
+    }
+
+    /// The same cause as corruption, with this remedy.
+    pub(crate) fn with_remedy(self, remedy: &str) -> Fault {
+        Fault { remedy: Some(remedy.into()), ..self }
+    }
+
+    /// Whether the fault is from [`Fault::diverged`].
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.is_diverged
     }
 
     /// The message without the remedy for corruption.

@@ -330,10 +330,11 @@ impl Core {
         if commit <= last.index {
             return Ok(());
         }
-        Err(Fault::new(format!(
+        let message = format!(
             "raft: this member has acknowledged entries up to {commit}, but its log ends with {last}: it has lost its disk, or its data \
-             directory was replaced by an older one. Remove it from the cluster, and add it again with an empty data directory"
-        )))
+             directory was replaced by an older one"
+        );
+        Err(Fault::diverged(message, "Remove it from the cluster, and add it again with an empty data directory"))
     }
 
     /// Follows `from` as the leader of the current term and resets the election timer. Returns
