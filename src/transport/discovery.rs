@@ -1,4 +1,4 @@
-//! Queries to the cluster from a member that has not joined yet.
+//! Requests to the cluster from a member that has not joined yet.
 
 use std::sync::Arc;
 
@@ -6,7 +6,6 @@ use bytes::Bytes;
 use futures_lite::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::Identity;
 use super::connection::{CloseReason, FrameHandler, Params, drive};
 use super::dial::Dial;
 use super::frame::Frame;
@@ -14,6 +13,7 @@ use super::handshake::{Hello, Lane, Refusal};
 use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow};
 use super::peer::{OPEN_TIMEOUT, dial_and_handshake};
+use super::{Identity, TransportContext};
 use crate::metrics::PeerCounts;
 use crate::net::timers::{Timers, with_timeout};
 use crate::raft::MemberId;
@@ -46,8 +46,9 @@ pub async fn query_cluster<'a>(
     frame_limit: usize,
     suffices: impl Fn(&Bytes) -> bool,
 ) -> (Vec<Bytes>, DiscoveryFailure) {
+    let hello = Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0));
     let query = |url: &'a String| {
-        let result = query_peer(dial, timers, url, request.clone(), frame_limit);
+        let result = query_peer(dial, timers, url, &hello, request.clone(), frame_limit);
         async move { result.await.map_err(|failure| DiscoveryFailure { why: format!("{url}: {}", failure.why), ..failure }) }
     };
     let mut results: FuturesUnordered<_> = urls.iter().map(query).collect();
@@ -72,15 +73,34 @@ pub async fn query_cluster<'a>(
     (responses, DiscoveryFailure { why: failures.join("; "), ..summary })
 }
 
+/// Sends `request` to member `to` as the member `from`, on a connection of its own. Tries `urls` in turn, so the request may
+/// be handled more than once.
+pub(crate) async fn request_as(
+    context: &TransportContext,
+    from: Identity,
+    to: MemberId,
+    urls: &[String],
+    request: Bytes,
+) -> Result<Bytes, String> {
+    let hello = Hello::new(Lane::Requests, from, to);
+    let mut failures = Vec::new();
+    for url in urls {
+        match query_peer(&context.dial, &*context.timers, url, &hello, request.clone(), context.frame_limit).await {
+            Ok(response) => return Ok(response),
+            Err(failure) => failures.push(format!("{url}: {}", failure.why)),
+        }
+    }
+    Err(failures.join("; "))
+}
+
 async fn query_peer(
     dial: &Arc<dyn Dial>,
     timers: &dyn Timers,
     url: &str,
+    hello: &Hello,
     request: Bytes,
     frame_limit: usize,
 ) -> Result<Bytes, DiscoveryFailure> {
-    let anonymous = Identity { cluster: 0, member: MemberId(0) };
-    let hello = Hello::new(Lane::Discovery, anonymous, MemberId(0));
     let refused = |refusal: Refusal| DiscoveryFailure {
         why: refusal.to_string(),
         may_know: refusal == Refusal::Starting(false),
@@ -88,7 +108,7 @@ async fn query_peer(
     };
     let late = || format!("no response in {OPEN_TIMEOUT:?}");
     let stream =
-        with_timeout(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, &hello)).await.ok_or_else(late)??.map_err(refused)?;
+        with_timeout(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, hello)).await.ok_or_else(late)??.map_err(refused)?;
     let outbox = Outbox::new(usize::MAX, Overflow::Refuse);
     outbox.push(Outbound::Request(0, request));
     let mut response = FirstResponse(None);

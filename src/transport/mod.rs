@@ -57,6 +57,7 @@ use crate::raft::{Body, MemberId, Message};
 
 pub use acceptor::refuse_while_starting;
 pub use dial::{Dial, Network};
+pub(crate) use discovery::request_as;
 pub use discovery::{DiscoveryFailure, query_cluster};
 pub use handshake::PREFACE;
 
