@@ -107,18 +107,12 @@ impl Schedule {
         *self.last_progress.lock().expect("a panic aborts the process") = Some(Instant::now());
     }
 
-    /// Runs `read` without counting its time against the backup directory.
+    /// Runs `read` without counting its time against the backup directory, and reports corruption to the server.
     fn reading_store<T>(&self, read: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
         *self.last_progress.lock().expect("a panic aborts the process") = None;
         let result = read();
         self.note_progress();
-        // A corrupt store is the member's fault, and not only the backup's.
-        if let Err(fault) = &result
-            && fault.is_corruption()
-        {
-            self.server.fail(Fault::corrupt(fault.cause()));
-        }
-        result
+        result.map_err(|fault| self.server.on_read_fault(fault))
     }
 
     /// Returns the delay until the first backup. It continues the previous run's schedule, so that frequent restarts neither

@@ -16,6 +16,10 @@ pub static WAL_WRITE: Histogram = Histogram::new(Scale::seconds(1000, 14));
 pub static WAL_BYTES: Counter = Counter::new();
 /// 1 if startup found that the end of the WAL may have been lost.
 pub static WAL_TAIL_SUSPECT: Gauge = Gauge::new();
+/// Bytes that scrubs have read.
+pub(crate) static SCRUB_BYTES: Counter = Counter::new();
+/// When the last scrub passed, in Unix seconds.
+pub(crate) static SCRUB_LAST_PASSED: Gauge = Gauge::new();
 /// Latency of checkpoint commits to LMDB.
 pub static BACKEND_COMMIT: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Write statistics for the last 24 hours.
@@ -204,6 +208,9 @@ fn disk(text: &mut Text) {
         "1 if a power cut or disk fault before this start may have destroyed the last writes in the WAL, else 0.",
         &WAL_TAIL_SUSPECT,
     );
+    text.counter("bramble_scrub_read_bytes_total", "Bytes that scrubs have read from the device.", &SCRUB_BYTES);
+    let help = "When the last scrub found the files intact, in Unix time; 0 before the first one since startup.";
+    text.gauge("bramble_scrub_last_passed_timestamp_seconds", help, &SCRUB_LAST_PASSED);
     text.histogram("etcd_disk_backend_commit_duration_seconds", "Latency of checkpoint commits to the backend.", &BACKEND_COMMIT);
     text.histogram("etcd_disk_backend_defrag_duration_seconds", "Time taken to defragment the backend.", &DEFRAG);
     text.gauge("etcd_disk_defrag_inflight", "1 while the backend is being defragmented, else 0.", &DEFRAGS_INFLIGHT);

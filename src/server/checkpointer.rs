@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, Scope};
 use std::time::Instant;
 
 use super::io::CheckpointIo;
 use super::message::{Input, Job, Outcome, Responder, respond};
+use super::scrub::{scrub, throttle};
 use super::shared::Shared;
 use super::storage::checkpoint::CheckpointBatch;
 use crate::backend::{Backend, WriteError};
@@ -25,7 +26,7 @@ pub(super) struct Checkpointer {
 impl Checkpointer {
     pub fn start(shared: Arc<Shared>) -> Result<Checkpointer, Fault> {
         let (jobs, todo) = channel();
-        let work = move || todo.into_iter().for_each(|job| run_job(&shared, job));
+        let work = move || thread::scope(|scope| todo.into_iter().for_each(|job| dispatch(scope, &shared, job)));
         let thread = thread::Builder::new().name("checkpoint".into()).spawn(work);
         let thread = thread.map_err(|e| Fault::new(format!("cannot start the checkpoint thread: {e}")))?;
         Ok(Checkpointer { jobs: Some(jobs), thread: Some(thread) })
@@ -48,6 +49,16 @@ impl Drop for Checkpointer {
     }
 }
 
+/// Runs a job, or starts a thread in `scope` for a throttled scrub.
+fn dispatch<'s>(scope: &'s Scope<'s, '_>, shared: &'s Shared, job: Job) {
+    let Job::Scrub(kept) = job else { return run_job(shared, job) };
+    let report = |result| shared.inbox.push(Input::Checkpoint(Outcome::Scrubbed(result)));
+    let work = move || report(scrub(shared, kept, &mut throttle(shared)));
+    if let Err(error) = thread::Builder::new().name("scrub".into()).spawn_scoped(scope, work) {
+        report(Err(Fault::new(format!("cannot start the scrub thread: {error}"))));
+    }
+}
+
 /// Runs one job and reports its outcome.
 pub(super) fn run_job(shared: &Shared, job: Job) {
     let outcome = match job {
@@ -57,6 +68,9 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Job::CommitSnapshot(commit) => commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied))),
         Job::Defragment(responders) => return defragment(shared, responders),
         Job::TrimHeap => return host::trim_heap(),
+        Job::Scrub(kept) => Ok(Some(Outcome::Scrubbed(scrub(shared, kept, &mut |_| true)))),
+        Job::Rewrite => rewrite(shared).map(|is_rewritten| Some(Outcome::Rewritten(is_rewritten))),
+        Job::SaveRepairLog => return shared.repairs.save_or_warn(),
     };
     match outcome {
         Ok(Some(outcome)) => shared.inbox.push(Input::Checkpoint(outcome)),
@@ -130,6 +144,15 @@ fn defragment(shared: &Shared, responders: Vec<Responder<()>>) {
     for responder in responders {
         respond(responder, result.clone());
     }
+}
+
+/// Rewrites the checkpoint from the page cache. Returns false if that has to be tried again later.
+fn rewrite(shared: &Shared) -> Result<bool, Fault> {
+    let rewritten = shared.state.store.backend().rewrite(&|| shared.admission.should_yield_to_writes())?;
+    if let Err(error) = &rewritten {
+        log::error!(path:% = shared.storage.db_path().display(), error:% = error; "cannot rewrite the corrupt checkpoint; will retry");
+    }
+    Ok(rewritten.is_ok())
 }
 
 /// Prunes the key index for the last compaction, in short steps.

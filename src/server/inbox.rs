@@ -130,6 +130,11 @@ impl Inbox {
         !queues.proposals.is_empty() || !queues.inputs.is_empty()
     }
 
+    /// Whether the event loop has exited.
+    pub fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
     /// Rejects all further input and drops what is queued, so that waiting clients get `Stopped`.
     pub fn close(&self) {
         let mut queues = self.lock();

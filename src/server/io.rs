@@ -67,6 +67,8 @@ pub(super) trait WalIo: Send {
     fn unsynced_for(&self) -> Duration;
     /// Allows the entries up to `up_to` to be deleted, because a durable checkpoint covers them.
     fn release(&self, up_to: Index);
+    /// Continues in a new segment after the batches submitted so far.
+    fn rotate(&self);
     /// Bytes written since startup.
     fn written_bytes(&self) -> u64;
     /// Finishes the queued work and returns the last durable index. Blocks on the disk.
@@ -96,6 +98,10 @@ impl WalIo for wal::Writer {
 
     fn release(&self, up_to: Index) {
         wal::Writer::release(self, up_to);
+    }
+
+    fn rotate(&self) {
+        wal::Writer::rotate(self);
     }
 
     fn written_bytes(&self) -> u64 {

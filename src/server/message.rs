@@ -16,7 +16,7 @@ use crate::error::{Error, Fault};
 use crate::lease::LeaseId;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::PeerAnswer;
-use crate::raft::{LogId, MemberId, Message, Term};
+use crate::raft::{Index, LogId, MemberId, Message, Term};
 use crate::wal;
 
 /// Sends the result of a request to its caller. It is canceled if the caller has gone away.
@@ -125,6 +125,25 @@ pub(super) enum Job {
     Hash(i64, Option<Responder<HashKv>>),
     /// Return free heap memory to the kernel, which takes too long for the event loop.
     TrimHeap,
+    /// Verify the checkpoint, and the WAL after this entry. It runs beside the other jobs, because it takes minutes.
+    Scrub(Index),
+    /// Rewrite the checkpoint from the page cache, because the device's copy is corrupt.
+    Rewrite,
+    /// Write the repair log if it has changed.
+    SaveRepairLog,
+}
+
+/// Corruption that a scrub has found.
+pub(super) struct Damage {
+    pub part: Part,
+    pub fault: Fault,
+}
+
+/// A part of a member's files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Wal,
+    Checkpoint,
 }
 
 /// The result of a [`Job`].
@@ -142,4 +161,8 @@ pub(super) enum Outcome {
     Hashed(HashKv),
     /// The snapshot that ends at this entry is now the durable checkpoint.
     SnapshotCommitted(LogId),
+    /// The corruption that a scrub found, or the reason why it could not run.
+    Scrubbed(Result<Option<Damage>, Fault>),
+    /// A rewrite has finished; `false` if it lacked disk space or another resource.
+    Rewritten(bool),
 }

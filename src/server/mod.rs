@@ -19,14 +19,16 @@
 //! | Module | Job |
 //! |---|---|
 //! | `state`, `peer`, `status` | Replicated state machine; peer request encoding; published Raft status |
+//! | `repair_log` | The record of corruption and repairs |
 //! | `credentials` | Token keys, and the threads that hash passwords |
 //! | `storage` | Checkpoint format, Raft snapshots, relaxed durability |
 //! | `message`, `admission`, `offline` | Event loop inputs; resource limits; tools for stopped members |
 //! | `inbox`, `io` | The event loop's input queue and its I/O traits |
 //! | `shared` | The components that the event loop and its callers both use |
+//! | `scrub` | Background verification of the files |
 //! | `checkpointer`, `handle`, `run` | Checkpoint thread; request API; event loop |
 //! | `links` | Adapter to the peer transport |
-//! | `startup` | Bootstrap, recovery and thread start |
+//! | `startup` | Bootstrap, recovery, repair and thread start |
 //! | `stepped` | A member without threads, for the simulator |
 
 mod admission;
@@ -39,7 +41,9 @@ mod links;
 mod message;
 pub(crate) mod offline;
 mod peer;
+mod repair_log;
 mod run;
+mod scrub;
 mod shared;
 mod startup;
 mod state;
@@ -51,6 +55,7 @@ mod tests;
 
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub use peer::NoResponse;
+pub(crate) use repair_log::REPAIR_LOG;
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
 pub use state::alarm::Alarms;

@@ -7,13 +7,14 @@ use std::sync::{Arc, MutexGuard};
 use super::admission::Admission;
 use super::credentials::Credentials;
 use super::inbox::Inbox;
-use super::message::Proposal;
+use super::message::{Input, Proposal};
+use super::repair_log::RepairLog;
 use super::state::ReplicatedState;
 use super::state::command::Command;
 use super::state::request::Request;
 use super::status::{Lifecycle, RaftStatus};
 use super::storage::Storage;
-use crate::error::Error;
+use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::lease::Lessor;
 use crate::mvcc::watch::WatchHub;
@@ -32,6 +33,7 @@ pub(super) struct Shared {
     pub admission: Admission,
     pub request_ids: RequestIds,
     pub credentials: Credentials,
+    pub repairs: RepairLog,
 }
 
 /// Generates the ids that match an applied entry to the request that proposed it.
@@ -86,6 +88,14 @@ impl Shared {
         }
         let is_leader = || self.raft.leader().map_or_else(|| self.is_single_member(), |leader| leader == self.member_id());
         self.admission.check_resources(cost, is_leader)
+    }
+
+    /// Stops the member if `fault`, from a read of its store, is corruption. Returns it for the caller's own error.
+    pub fn on_read_fault(&self, fault: Fault) -> Fault {
+        if fault.is_corruption() {
+            self.inbox.push(Input::Fail(Fault::corrupt(fault.cause())));
+        }
+        fault
     }
 
     /// Proposes the NOSPACE alarm for this member.

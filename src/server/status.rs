@@ -131,9 +131,10 @@ impl LeaderLoss {
     }
 }
 
-/// Whether the member is still starting, has been removed, or is shutting down.
+/// Whether the member is still starting, disagrees with the others, has been removed, or is shutting down.
 pub(super) struct Lifecycle {
     in_initial_check: AtomicBool,
+    hash_mismatch: Mutex<Option<String>>,
     is_removed: AtomicBool,
     stopping: Receiver<Infallible>,
 }
@@ -142,7 +143,10 @@ impl Lifecycle {
     /// Closing or dropping the returned sender signals the start of shutdown.
     pub fn new() -> (Lifecycle, Sender<Infallible>) {
         let (sender, stopping) = channel::bounded(1);
-        (Lifecycle { in_initial_check: false.into(), is_removed: false.into(), stopping }, sender)
+        (
+            Lifecycle { in_initial_check: false.into(), hash_mismatch: Mutex::default(), is_removed: false.into(), stopping },
+            sender,
+        )
     }
 
     /// Whether the initial corruption check is running. The member does not serve until it passes.
@@ -152,6 +156,15 @@ impl Lifecycle {
 
     pub fn set_in_initial_check(&self, running: bool) {
         self.in_initial_check.store(running, Ordering::Relaxed);
+    }
+
+    /// Describes the mismatch that the last comparison of hashes found, if any.
+    pub fn hash_mismatch(&self) -> Option<String> {
+        self.hash_mismatch.lock().expect("a panic aborts the process").clone()
+    }
+
+    pub fn set_hash_mismatch(&self, mismatch: Option<String>) {
+        *self.hash_mismatch.lock().expect("a panic aborts the process") = mismatch;
     }
 
     /// Whether the member has been removed from the cluster and is about to exit.

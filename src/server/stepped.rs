@@ -17,11 +17,12 @@ use super::io::{CheckpointIo, Io, PeerIo, WalIo};
 use super::message::{Input, Job};
 use super::run::{EventLoop, Next, Parts};
 use super::shared::Shared;
-use super::startup::{Opened, Tuning, open};
-use super::state::membership::Membership;
+use super::startup::{ClusterAccess, Opened, ReplacementIo, Tuning, open};
+use super::state::membership::{Member, Membership};
 use crate::config::{Config, ExtraConfig};
 use crate::error::Fault;
 use crate::host::Host;
+use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::{Core, Index, MemberId, Message, Unsynced};
 use crate::wal::{self, NoObserver};
 
@@ -91,8 +92,41 @@ impl Stepped {
         discovery: Discovery<'_>,
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
+        Stepped::start_with(config, &ExtraConfig::of(config), host, tuning, discovery.into(), observe)
+    }
+
+    /// Like [`Stepped::start_observed`], for a member that scrubs every `scrub_interval` and can be repaired from its peers.
+    ///
+    /// Such a repair takes several starts. Each asks `discovery` for the cluster's state, and may pass a request to `send`,
+    /// with the id to send it as, before it fails. The request needs no response.
+    ///
+    /// # Errors
+    /// As for [`Stepped::start`].
+    #[doc(hidden)]
+    pub fn start_repairing<T>(
+        config: &Config,
+        host: &Host,
+        tuning: Tuning,
+        scrub_interval: Duration,
+        discovery: Discovery<'_>,
+        send: &dyn Fn(MemberId, PeerRequest),
+        observe: impl FnOnce(&Handle) -> T,
+    ) -> Result<(Stepped, T), Fault> {
+        let extra = ExtraConfig { scrub_interval, ..ExtraConfig::of(config) };
+        let cluster = ClusterAccess { discovery, replacement: Some(&OneAttempt { discovery, send }) };
+        Stepped::start_with(config, &extra, host, tuning, cluster, observe)
+    }
+
+    fn start_with<T>(
+        config: &Config,
+        extra: &ExtraConfig,
+        host: &Host,
+        tuning: Tuning,
+        cluster: ClusterAccess<'_>,
+        observe: impl FnOnce(&Handle) -> T,
+    ) -> Result<(Stepped, T), Fault> {
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } =
-            open(config, &ExtraConfig::of(config), host, tuning, discovery)?;
+            open(config, extra, host, tuning, cluster)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
         let (writer, log) = wal::Writer::stepped(wal, Arc::new(NoObserver), report);
@@ -121,7 +155,7 @@ impl Stepped {
             ready: Box::new(|| {}),
         });
         let observer = observe(&Handle::new(shared.clone()));
-        run.start()?;
+        run.start().map_err(|fault| run.on_fault(fault))?;
         Ok((Stepped { run: Some(run), queues: Queues::default(), shared, pending, _stopping: stopping }, observer))
     }
 
@@ -137,7 +171,7 @@ impl Stepped {
     pub fn turn(&mut self) -> Result<bool, Fault> {
         self.shared.inbox.take(Duration::ZERO, &mut self.queues);
         let Some(run) = &mut self.run else { return Ok(false) };
-        if run.turn(&mut self.queues)? == Next::Wait {
+        if run.turn(&mut self.queues).map_err(|fault| run.on_fault(fault))? == Next::Wait {
             return Ok(true);
         }
         self.pending.is_clean_shutdown.store(true, Ordering::Relaxed);
@@ -248,6 +282,27 @@ impl PendingIo {
     }
 }
 
+/// Lets a start take one step of a replacement, without waiting for the network.
+struct OneAttempt<'a> {
+    discovery: Discovery<'a>,
+    send: &'a dyn Fn(MemberId, PeerRequest),
+}
+
+impl ReplacementIo for OneAttempt<'_> {
+    fn view(&self, urls: &[String]) -> Result<ClusterState, String> {
+        (self.discovery.ask)(urls).ok_or_else(|| "no member responds".into())
+    }
+
+    fn request(&self, from: wal::Identity, to: &Member, body: Bytes) -> Result<Bytes, String> {
+        (self.send)(MemberId(from.member_id), PeerRequest { to: to.id, number: 0, question: body });
+        Err("the request is on its way".into())
+    }
+
+    fn pause(&self) -> bool {
+        false
+    }
+}
+
 struct SteppedWal {
     writer: wal::Writer,
     pending: Arc<PendingIo>,
@@ -276,6 +331,10 @@ impl WalIo for SteppedWal {
 
     fn release(&self, up_to: Index) {
         self.writer.release(up_to);
+    }
+
+    fn rotate(&self) {
+        self.writer.rotate();
     }
 
     fn written_bytes(&self) -> u64 {

@@ -63,7 +63,6 @@ pub(crate) use boot::BootMarker;
 pub(crate) use open::{Checkpointed, Layout, Recovery, Unopened};
 pub(crate) use page_loss::{MAX_LOST_ENTRIES, MAX_LOST_TERMS};
 pub(crate) use recover::inspect::{read_only, readable_prefix};
-#[allow(unused_imports)] // until the scrub thread uses it
 pub(crate) use recover::scrub::scrub;
 pub use spare::{FileJob, FileJobResult};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};

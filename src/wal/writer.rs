@@ -160,7 +160,6 @@ impl Writer {
 
     /// Continues in a new segment, unless the disk is full. No batch that is submitted after this call
     /// goes to the current segment, so a checkpoint of the entries submitted so far makes it unnecessary.
-    #[allow(dead_code)] // until the repair uses it
     pub(crate) fn rotate(&self) {
         self.shared.lock().rotate = true;
         self.shared.wake.notify_all();

@@ -107,6 +107,7 @@ pub fn state_metrics(server: &Handle, text: &mut Text) {
     store(server, text);
     watches(server, text);
     alarms(server, text);
+    integrity(server, text);
     text.value("etcd_debugging_auth_revision", "The revision of the users and roles.", server.auth_revision() as f64);
 }
 
@@ -167,6 +168,16 @@ fn watches(server: &Handle, text: &mut Text) {
     text.value("etcd_debugging_mvcc_pending_events_total", "Events that wait to be sent.", counters.pending_events() as f64);
     let sent = [(&[][..], counters.events() as f64)];
     text.counters("etcd_debugging_mvcc_events_total", "Events sent by this member.", sent);
+}
+
+fn integrity(server: &Handle, text: &mut Text) {
+    let integrity = server.integrity();
+    let help = "Times that this member has found corrupt data, also before it last started.";
+    text.counters("bramble_corruptions_total", help, [(&[][..], integrity.incidents as f64)]);
+    let help = "When this member last found corrupt data, in Unix time; 0 if never.";
+    text.value("bramble_corruption_last_found_timestamp_seconds", help, integrity.last_found as f64);
+    let help = "1 if this member has corrupt data that is not repaired yet, or the members' data differs, else 0.";
+    text.value("bramble_corruption_unrepaired", help, f64::from(!integrity.errors.is_empty()));
 }
 
 fn alarms(server: &Handle, text: &mut Text) {

@@ -42,7 +42,7 @@ pub async fn download(
     // A lagging member must not use permissions that have been revoked.
     api.authorize(ctx, Permission::Root).await?;
     let mut export = SnapshotStream::start(api.server.state_view().await?, permit).map_err(failed)?;
-    while let Some(mut chunk) = export.next().await.map_err(failed)? {
+    while let Some(mut chunk) = export.next().await.map_err(|fault| failed(api.server.on_read_fault(fault)))? {
         let send = async {
             while !chunk.bytes.is_empty() {
                 let blob = chunk.bytes.split_to(chunk.bytes.len().min(BLOB_BYTES));

@@ -67,7 +67,6 @@ impl Backend {
     ///
     /// # Errors
     /// As [`Backend::defragment`]. After a corruption fault, the file is unchanged.
-    #[allow(dead_code)]
     pub(crate) fn rewrite(&self, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
         self.defragment(has_other_writers)
     }

@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
 use crate::migrate::space::{self, Footprint};
+use crate::server::REPAIR_LOG;
 
 /// The number of the new WAL. It is in a subdirectory, apart from etcd's files.
 const WAL_NUMBER: u64 = 1;
@@ -54,7 +55,9 @@ fn belongs_to_etcd(db: &Path, wal_dir: &Path) -> bool {
         _ => {}
     }
     let has_checkpoint_magic = [12, 16].iter().any(|at| head.get(*at..).is_some_and(|rest| rest.starts_with(CHECKPOINT_MAGIC)));
-    let is_checkpoint = has_checkpoint_magic || !head.is_empty() && db.with_extension("etcd").exists();
+    // After a conversion, etcd's WAL stays behind. A member that has run since may have lost its checkpoint, or set it aside.
+    let has_run = parent(parent(db)).join(REPAIR_LOG).exists();
+    let is_checkpoint = has_checkpoint_magic || (has_run || !head.is_empty()) && db.with_extension("etcd").exists();
     bbolt::has_magic(&head) || !is_checkpoint && list_files(wal_dir).is_ok_and(|files| !files.is_empty())
 }
 

@@ -15,7 +15,6 @@ pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
 pub(crate) use member::{StoppedMember, Verified};
 pub(super) use member_builder::unverified_marker;
 pub(crate) use member_builder::{MemberBuilder, StagedMember};
-#[allow(unused_imports)]
 pub(crate) use repair::repair_checkpoint;
 pub(crate) use salvage::Salvage;
 

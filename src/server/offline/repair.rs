@@ -49,7 +49,6 @@ impl Reached {
 ///
 /// # Errors
 /// A fault other than corruption, such as a missing permission.
-#[allow(dead_code)]
 pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_fsync: bool) -> Result<Option<String>, Fault> {
     let db = member.join("snap/db");
     let Some(file) = unless_corrupt(DamagedFile::open(&db))?.flatten() else { return Ok(None) };

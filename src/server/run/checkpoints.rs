@@ -139,7 +139,6 @@ impl Checkpoints {
     }
 
     /// The index after which the checkpoint on disk needs the WAL, if this process wrote it.
-    #[allow(dead_code)] // until the scrub uses it
     pub fn written_kept(&self) -> Option<Index> {
         self.written_kept
     }

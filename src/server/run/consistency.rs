@@ -1,7 +1,10 @@
-//! Corruption checks: members that have applied the same log must hold the same data. Depending on
-//! the flags, the leader periodically compares the members' hashes, and a starting member compares
-//! its hash with the others' before it serves. A member that was converted from etcd always does, and
-//! does not serve until a majority agrees with it.
+//! Corruption checks: members that have applied the same log must hold the same data. Each member
+//! periodically compares its hash with the others', and exits to be repaired if a majority of the voters
+//! agrees on another. No member acts on another's mismatch, so a faulty one cannot harm the rest. With
+//! `--on-corruption=stop`, only the leader compares, and raises the CORRUPT alarm, as in etcd.
+//!
+//! Depending on the flags, a starting member also compares before it serves. A member that was converted
+//! from etcd always does, and does not serve until a majority agrees with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,6 +14,7 @@ use std::time::Duration;
 
 use super::forwarding::{Forwarding, PeerHash};
 use super::settings::{Checks, Settings};
+use crate::config::OnCorruption;
 use crate::error::Fault;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -94,7 +98,7 @@ impl ConsistencyCheck {
             Stage::Idle => {
                 let is_due = |interval: Duration| !interval.is_zero() && now >= self.last + interval;
                 let due = is_due(self.checks.interval) || self.has_compacted && is_due(self.checks.after_compaction);
-                if due && core.is_leader() {
+                if due && (core.is_leader() || self.checks.on_corruption == OnCorruption::Repair) {
                     (self.last, self.has_compacted) = (now, false);
                     if others(core).next().is_some() {
                         self.start(io);
@@ -157,7 +161,7 @@ impl ConsistencyCheck {
         }
     }
 
-    /// On a mismatch, fails the startup of a corrupt member, or raises the CORRUPT alarm as the leader.
+    /// On a mismatch, stops this member if it is the corrupt one, and otherwise reports it.
     fn conclude(&mut self, core: &Core) -> Result<(), Fault> {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         let is_initial = self.shared.lifecycle.in_initial_check();
@@ -167,30 +171,48 @@ impl ConsistencyCheck {
             return self.conclude_conversion(core, &own, &hashes);
         }
         if is_initial && !(unreached.is_empty() && waiting.is_empty()) {
-            let silent: Vec<String> = unreached.iter().chain(&waiting).map(ToString::to_string).collect();
-            log::warn!(members:% = silent.join(","); "initial corruption check skips members that did not respond");
+            log::warn!(members:% = list(unreached.iter().chain(&waiting)); "initial corruption check skips members that did not respond");
         }
         let (id, revision) = (core.id(), own.revision);
         hashes.insert(id, own);
         let corrupt = outliers(&own, &hashes);
+        let majority = majority_hash(core.conf(), &own, &hashes);
+        let repairs = self.checks.on_corruption == OnCorruption::Repair;
+        let cause = format!("{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs");
+        let remedy = "Remove this member, delete its data directory and add it again";
+        if repairs && majority.is_some_and(|hash| hash != own.hash) {
+            return Err(Fault::diverged(cause, remedy));
+        }
         if is_initial && corrupt.iter().any(|member| *member == id || member.0 == 0) {
-            return Err(Fault::new(format!(
-                "{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs. Remove this \
-                 member, delete its data directory and add it again"
-            )));
+            return Err(Fault::new(format!("{cause}. {remedy}")));
         }
         self.shared.lifecycle.set_in_initial_check(false);
         if corrupt.is_empty() {
             let level = if is_initial { log::Level::Info } else { log::Level::Debug };
             log::log!(level, members = hashes.len(), revision = revision; "corruption check passed");
-        } else if core.is_leader() {
-            for member in corrupt {
-                log::error!(member:% = member, revision = revision; "hash mismatch between members: raising the CORRUPT alarm");
-                let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Corrupt as i32);
-                self.shared.propose_internal(Command::Alarm(AlarmRequest { action, member_id: member.0, alarm }));
-            }
+            self.shared.lifecycle.set_hash_mismatch(None);
+        } else if repairs && majority.is_some() {
+            // They find the mismatch in their own next check, and report it themselves.
+            log::error!(members:% = list(&corrupt), revision = revision; "other members disagree with the majority's hash");
+        } else {
+            self.report_mismatch(&corrupt, revision, core);
         }
         Ok(())
+    }
+
+    /// Reports a mismatch that no member will repair.
+    fn report_mismatch(&self, corrupt: &[MemberId], revision: i64, core: &Core) {
+        let mismatch = format!(
+            "the members' data differs at revision {revision}: compare it with `bramble endpoint hashkv --cluster`, and replace \
+             the member that is wrong"
+        );
+        log::error!("{mismatch}");
+        self.shared.lifecycle.set_hash_mismatch(Some(mismatch));
+        for member in corrupt.iter().filter(|_| self.checks.may_raise_alarm && core.is_leader()) {
+            log::error!(member:% = member, revision = revision; "hash mismatch between members: raising the CORRUPT alarm");
+            let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Corrupt as i32);
+            self.shared.propose_internal(Command::Alarm(AlarmRequest { action, member_id: member.0, alarm }));
+        }
     }
 
     /// Lets a converted member serve, fails its startup, or repeats the comparison.
@@ -231,6 +253,16 @@ fn majority_agrees(conf: &ConfState, own: &HashKv, hashes: &BTreeMap<MemberId, H
     let (equal, different): (Vec<&HashKv>, Vec<_>) = comparable.partition(|hash| hash.hash == own.hash);
     let voters = conf.voters.len();
     if 2 * equal.len() > voters { Some(true) } else { (2 * different.len() >= voters).then_some(false) }
+}
+
+/// The hash that a majority of all voters has, if there is one among those that are comparable to `own`.
+fn majority_hash(conf: &ConfState, own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Option<u32> {
+    let mut comparable = hashes.values().filter(|hash| is_comparable(hash, own));
+    comparable.find(|hash| majority_agrees(conf, hash, hashes) == Some(true)).map(|hash| hash.hash)
+}
+
+fn list<'a>(members: impl IntoIterator<Item = &'a MemberId>) -> String {
+    members.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// Only hashes of the same revision, under the same compaction, are comparable.
@@ -274,6 +306,20 @@ mod tests {
         assert_eq!(wrong(&[hash(2, 3), hash(1, 3), hash(1, 3)]), [1], "the checking member can be the outlier");
         assert_eq!(wrong(&[hash(1, 3), hash(2, 3)]), [0], "there is no majority");
         assert_eq!(wrong(&[hash(1, 3), hash(2, 4)]), [0_u64; 0], "the compacted revisions differ");
+    }
+
+    #[test]
+    fn only_a_majority_of_all_voters_can_overrule_a_member() {
+        let hash = |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
+        let majority = |voters: u64, hashes: &[HashKv]| {
+            let conf = ConfState { voters: (1..=voters).map(MemberId).collect(), learners: vec![MemberId(voters + 1)] };
+            majority_hash(&conf, &hashes[0], &(1..).map(MemberId).zip(hashes.iter().copied()).collect())
+        };
+        assert_eq!(majority(3, &[hash(1, 3), hash(2, 3), hash(2, 3)]), Some(2));
+        assert_eq!(majority(3, &[hash(1, 3), hash(1, 3), hash(2, 3)]), Some(1));
+        assert_eq!(majority(5, &[hash(1, 3), hash(2, 3), hash(2, 3)]), None, "two voters did not respond");
+        assert_eq!(majority(2, &[hash(1, 3), hash(2, 3), hash(2, 3)]), None, "a learner does not count");
+        assert_eq!(majority(3, &[hash(1, 3), hash(2, 4), hash(2, 4)]), None, "the compacted revisions differ");
     }
 
     #[test]

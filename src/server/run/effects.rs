@@ -202,6 +202,7 @@ impl EventLoop {
         let is_removed = members.is_removed(self.core.id());
         self.io.peers.set_members(&members);
         drop(members);
+        self.presence.record_peers(&self.io);
         if is_removed {
             // The others may not know yet if this member is the leader, or was the leader before a
             // restart and has found its removal in the log.
@@ -215,7 +216,9 @@ impl EventLoop {
         self.outgoing.on_started(to, self.applied.index);
         let body = Body::Snapshot { last: self.applied, conf: self.core.conf().clone() };
         let message = Message { from: self.core.id(), to, term: self.core.term(), body };
-        self.io.peers.send_snapshot(message, Box::new(SnapshotReader::new(self.shared.state.view())));
+        let shared = self.shared.clone();
+        let reader = SnapshotReader::new(self.shared.state.view(), Box::new(move |fault| shared.on_read_fault(fault)));
+        self.io.peers.send_snapshot(message, Box::new(reader));
     }
 
     /// Offers a received snapshot to Raft, which either installs or ignores it.

@@ -25,6 +25,7 @@ mod presence;
 mod proposals;
 mod reads;
 mod reconfig;
+mod scrubs;
 mod settings;
 mod snapshots;
 mod tick;
@@ -40,6 +41,7 @@ use super::message::{Input, Job, Outcome, Responder, respond};
 use super::shared::Shared;
 use super::state::apply::{Applied, Applier};
 use super::state::membership::Change;
+use crate::config::OnCorruption;
 use crate::error::{Error, Fault};
 use crate::raft::{Body, Core, Event, Index, LogId, MemberId, Message, ProposeError};
 use crate::wal;
@@ -58,6 +60,7 @@ use presence::Presence;
 use proposals::{Proposals, rejection};
 use reads::Reads;
 use reconfig::Reconfig;
+use scrubs::Scrubs;
 pub(super) use settings::{Checks, Settings, Thresholds};
 use snapshots::{IncomingSnapshot, OutgoingSnapshots};
 use tick::Ticker;
@@ -98,6 +101,7 @@ pub(super) struct EventLoop {
     ticker: Ticker,
     compactor: Compactor,
     heap_trim: HeapTrim,
+    scrubs: Scrubs,
 }
 
 /// The inputs of [`EventLoop::new`].
@@ -149,6 +153,7 @@ impl EventLoop {
             ticker: Ticker::new(now),
             compactor,
             heap_trim: HeapTrim::default(),
+            scrubs: Scrubs::new(shared.clone(), &settings, core.base().index, now),
             shared,
             settings,
             core,
@@ -158,9 +163,27 @@ impl EventLoop {
 
     /// Runs on the calling thread until it is asked to stop or a fault occurs, then shuts down.
     pub fn run(mut self) -> Result<(), Fault> {
-        let result = self.serve();
+        let result = self.serve().map_err(|fault| self.on_fault(fault));
         self.shut_down(result.is_ok());
         result
+    }
+
+    /// Stops taking requests after a fault. If it is corruption, records it for the next start, which repairs it. Blocks on
+    /// the disk.
+    pub fn on_fault(&self, fault: Fault) -> Fault {
+        if !fault.is_corruption() {
+            return fault;
+        }
+        self.shared.inbox.close();
+        let mut record = self.shared.repairs.record();
+        record.on_detected(fault.cause(), self.shared.host.clock.unix_time());
+        record.is_diverged |= fault.is_diverged();
+        drop(record);
+        self.shared.repairs.save_or_warn();
+        match self.settings.checks.on_corruption {
+            OnCorruption::Repair => Fault::new(format!("{}. Start the member again to repair it", fault.cause())),
+            OnCorruption::Stop => fault,
+        }
     }
 
     fn serve(&mut self) -> Result<(), Fault> {
@@ -211,7 +234,7 @@ impl EventLoop {
         if self.reads.retry_lost(&mut self.core)? {
             self.process_effects()?;
         }
-        self.presence.publish(now, &self.core, &self.leader, &self.settings);
+        self.presence.publish(now, &self.core, &self.leader, &self.settings, &self.io);
         if self.forward() {
             self.process_effects()?;
         }
@@ -359,6 +382,11 @@ impl EventLoop {
             Outcome::Pruned => self.checkpoints.on_pruned(&self.io),
             Outcome::Defragmented => self.checkpoints.remeasure(),
             Outcome::Hashed(own) => self.consistency.on_own_hash(own, &self.core, &mut self.forwarding, &mut self.io),
+            Outcome::Scrubbed(result) => return self.scrubs.on_scrubbed(result, &self.core, &self.io),
+            Outcome::Rewritten(is_rewritten) => {
+                self.checkpoints.remeasure();
+                self.scrubs.on_rewritten(is_rewritten);
+            }
             Outcome::SnapshotCommitted(applied) => {
                 self.checkpoints.on_snapshot_committed();
                 let wal_seq = self.incoming.on_committed(applied);

@@ -1,5 +1,5 @@
-//! This member's own standing in the cluster: publishing its attributes, becoming ready, guarding
-//! against a lost disk, and exiting after its removal.
+//! This member's own standing in the cluster: publishing its attributes, becoming ready, recording its peers,
+//! guarding against a lost disk, and exiting after its removal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +10,8 @@ use super::settings::Settings;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::{ClusterVersionSetRequest, MemberAttrSetRequest, MemberAttributes};
 use crate::raft::{Body, Core, MemberId, Message, Term};
+use crate::server::io::Io;
+use crate::server::message::Job;
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
 
@@ -117,7 +119,7 @@ impl Presence {
 
     /// Proposes this member's name and client URLs, and a new cluster's version, until they are
     /// applied. Then reports the member as ready.
-    pub fn publish(&mut self, now: Duration, core: &Core, leader: &LeaderState, settings: &Settings) {
+    pub fn publish(&mut self, now: Duration, core: &Core, leader: &LeaderState, settings: &Settings, io: &Io) {
         if self.on_ready.is_none() || core.leader().is_none() {
             return;
         }
@@ -130,6 +132,7 @@ impl Presence {
             // A leader can serve only after it has applied its first entry.
             let can_serve = !core.is_leader() || leader.is_established(core);
             if can_serve && !self.shared.lifecycle.in_initial_check() {
+                self.finish_replacement(io);
                 self.on_ready.take().into_iter().for_each(|on_ready| on_ready());
             }
             return;
@@ -145,6 +148,31 @@ impl Presence {
         }
         if !has_version && core.is_leader() {
             self.shared.propose_internal(Command::ClusterVersion(ClusterVersionSetRequest { ver: CLUSTER_VERSION.to_owned() }));
+        }
+    }
+
+    /// Records the other members' peer URLs in the repair log, where they survive the loss of the checkpoint. A member that
+    /// is still replaying the entries from before its own addition keeps the record as it is.
+    pub fn record_peers(&self, io: &Io) {
+        let identity = self.shared.storage.identity();
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.shared.state.members().list().into_iter().partition(|member| member.id.0 == identity.member_id);
+        if own.is_empty() {
+            return;
+        }
+        let mut record = self.shared.repairs.record();
+        record.cluster_id = identity.cluster_id;
+        record.member_id = identity.member_id;
+        record.peer_urls = others.into_iter().flat_map(|member| member.peer_urls).collect();
+        io.checkpointer.submit(Job::SaveRepairLog);
+    }
+
+    /// Ends a repair from the peers. A ready member has applied an entry that it proposed, and so everything before it.
+    fn finish_replacement(&self, io: &Io) {
+        let mut record = self.shared.repairs.record();
+        if record.replacement.take().is_some() {
+            record.on_repaired("rebuilt the member from its peers");
+            io.checkpointer.submit(Job::SaveRepairLog);
         }
     }
 

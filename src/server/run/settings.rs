@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::config::OnCorruption;
 use crate::server::storage::relaxed::RelaxedPolicy;
 
 /// The event loop's settings, fixed at startup.
@@ -49,13 +50,20 @@ pub(crate) struct Thresholds {
     pub interval: Duration,
 }
 
-/// When members compare their hashes to detect corruption.
+/// When a member looks for corruption, and how it responds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Checks {
-    /// Before this member starts to serve.
+    /// Whether to compare hashes before this member starts to serve.
     pub at_start: bool,
-    /// Periodically. Zero disables it.
+    /// Time between comparisons of hashes. Zero disables them.
     pub interval: Duration,
-    /// After a compaction, but at least this long after the previous check. Zero disables it.
+    /// Hashes are also compared after a compaction, but at least this long after the previous check. Zero disables it.
     pub after_compaction: Duration,
+    /// Whether the operator has asked for the comparisons. Only then may one raise the CORRUPT alarm, which stops all members.
+    pub may_raise_alarm: bool,
+    /// Time between scrubs. Zero disables them.
+    pub scrub_interval: Duration,
+    /// Whether the first scrub starts at once.
+    pub scrub_at_start: bool,
+    pub on_corruption: OnCorruption,
 }

@@ -50,6 +50,7 @@ impl EventLoop {
         self.retry_membership_changes(now)?;
         self.leader.poll_transfer(now, &self.core);
         self.consistency.tick(now, &self.core, &mut self.forwarding, &mut self.io)?;
+        self.scrubs.tick(now, &mut self.core, &mut self.checkpoints, &self.io)?;
         self.outgoing.report_finished(now, &mut self.core)?;
         self.offer_snapshot()?;
         self.check_disk_space(now)?;

@@ -105,6 +105,11 @@ impl FirstStart<'_> {
         FirstStart { config, discovery, origin: OnceCell::new() }
     }
 
+    /// The first start of a member whose origin is already known.
+    pub fn with_origin(config: &Config, origin: Origin) -> FirstStart<'_> {
+        FirstStart { config, discovery: Discovery::EMPTY, origin: origin.into() }
+    }
+
     /// Derives the origin from the flags and the other members' responses.
     ///
     /// # Errors
@@ -164,16 +169,8 @@ impl FirstStart<'_> {
                  --initial-cluster-state=existing, --initial-cluster must name a running member",
             )
         })?;
-        let known_as = |member: &Member| {
-            let mut known = member.peer_urls.clone();
-            known.sort_unstable();
-            known
-        };
         let members: Vec<Member> = cluster.members.iter().cloned().map(Member::from).collect();
-        // The member may have been added with an IP address where the flags have a host name.
-        let resolves_to_own = |member: &Member| same_urls(&urls, &known_as(member), self.discovery.resolve).is_ok();
-        let own = members.iter().find(|member| known_as(member) == urls);
-        let Some(own) = own.or_else(|| members.iter().find(|member| resolves_to_own(member))) else {
+        let Some(own) = find_by_urls(&members, &urls, self.discovery) else {
             let known: Vec<String> = members.iter().map(|member| member.peer_urls.join(",")).collect();
             return Err(Fault::new(format!(
                 "the cluster has no member at {} (its members are at {}): add this member first (etcdctl member add), with \
@@ -186,6 +183,19 @@ impl FirstStart<'_> {
         let identity = Identity { cluster_id: cluster.cluster_id, member_id: own.id.0 };
         Ok(Origin { identity, members: Vec::new(), may_have_voted: may_have_voted(&cluster) })
     }
+}
+
+/// The member whose peer URLs are `urls`, in any order.
+pub(super) fn find_by_urls<'m>(members: &'m [Member], urls: &[String], discovery: Discovery<'_>) -> Option<&'m Member> {
+    let sorted = |urls: &[String]| {
+        let mut sorted = urls.to_vec();
+        sorted.sort_unstable();
+        sorted
+    };
+    let urls = sorted(urls);
+    // The member may have been added with an IP address where the flags have a host name.
+    let resolves_to_own = |member: &&Member| same_urls(&urls, &sorted(&member.peer_urls), discovery.resolve).is_ok();
+    members.iter().find(|member| sorted(&member.peer_urls) == urls).or_else(|| members.iter().find(resolves_to_own))
 }
 
 fn check_is_new(id: MemberId, cluster: &ClusterState) -> Result<(), Fault> {

@@ -20,7 +20,7 @@ use super::bootstrap::{FirstStart, Origin};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk, Host, OsDisk, WritePath, disable_copy_on_write};
-use crate::server::storage::{WAL_NUMBERS, wal_dir};
+use crate::server::storage::{Paths, WAL_NUMBERS, wal_dir};
 use crate::wal::Wal;
 
 /// How long startup waits for an exiting process to release the data directory.
@@ -43,6 +43,10 @@ impl Dirs {
         let snap = member.join("snap");
         let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         Dirs { db: snap.join("db"), restored: data.join("restored"), data, member, snap, wal }
+    }
+
+    pub fn paths(&self) -> Paths {
+        Paths { data_dir: self.data.clone(), db: self.db.clone(), wal: self.wal.clone() }
     }
 
     /// Fails if a separate `--wal-dir` has outlived its data directory. Its entries would otherwise be

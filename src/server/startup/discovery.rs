@@ -1,5 +1,6 @@
-//! Asks the other members about the cluster before this member has any state.
+//! Talks to the other members before this member has any state, or any that it can use.
 
+use std::cell::OnceCell;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,15 +9,23 @@ use futures_util::future::join_all;
 use smol::block_on;
 
 use super::bootstrap::{describe_other_cluster, merge_cluster_views, new_cluster_id};
+use super::replace::ReplacementIo;
 use crate::config::{Config, Url};
 use crate::net::reach::resolve;
 use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
+use crate::raft::MemberId;
 use crate::server::peer::{encode_request, read_cluster};
+use crate::server::state::membership::Member;
 use crate::transport::{self, DiscoveryFailure, LogThrottle, TransportContext};
+use crate::wal::Identity;
 
 /// Initial delay between two attempts. It doubles up to the maximum.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Delay between two attempts to replace a corrupt member.
+const REPLACEMENT_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long a corrupt member waits for a healthy majority. It then exits, and the service manager tries again.
+const MAJORITY_WAIT: Duration = Duration::from_secs(30);
 /// How often the same reason for waiting is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -32,15 +41,11 @@ pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], conf
     let is_own = |cluster: &ClusterState| new_id.is_none_or(|id| id == cluster.cluster_id);
     context.is_new.store(true, Ordering::Relaxed);
     wait_for_lookups(urls);
-    let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
     let mut pause = RETRY_DELAY;
     let complaints = LogThrottle::default();
     loop {
-        let is_certain = |response: &Bytes| read_cluster(response.clone()).is_some_and(|view| view.is_certain && is_own(&view));
-        let pending =
-            transport::query_cluster(&context.dial, &*context.timers, urls, request.clone(), context.frame_limit, is_certain);
-        let (responses, mut silence) = block_on(pending);
-        let (views, foreign): (Vec<_>, Vec<_>) = responses.into_iter().filter_map(read_cluster).partition(is_own);
+        let (views, mut silence) = query_views(context, urls, |view| view.is_certain && is_own(view));
+        let (views, foreign): (Vec<_>, Vec<_>) = views.into_iter().partition(is_own);
         match merge_cluster_views(views) {
             Ok(Some(cluster)) if cluster.is_certain || !silence.may_know => return Some(cluster),
             Ok(_) => {}
@@ -59,6 +64,54 @@ pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], conf
         }
         block_on(context.timers.sleep(pause));
         pause = (pause * 2).min(RETRY_DELAY_MAX);
+    }
+}
+
+/// Collects the views of the members at `urls`, up to the first for which `suffices` is true.
+fn query_views(
+    context: &TransportContext,
+    urls: &[String],
+    suffices: impl Fn(&ClusterState) -> bool,
+) -> (Vec<ClusterState>, DiscoveryFailure) {
+    let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
+    let suffices = |response: &Bytes| read_cluster(response.clone()).is_some_and(|view| suffices(&view));
+    let pending = transport::query_cluster(&context.dial, &*context.timers, urls, request, context.frame_limit, suffices);
+    let (responses, failure) = block_on(pending);
+    (responses.into_iter().filter_map(read_cluster).collect(), failure)
+}
+
+/// Implements [`ReplacementIo`] over the real transport.
+pub(super) struct ReplacementLinks<'a> {
+    context: &'a TransportContext,
+    /// When to stop waiting, once the wait has begun.
+    deadline: OnceCell<Duration>,
+}
+
+impl ReplacementLinks<'_> {
+    pub fn new(context: &TransportContext) -> ReplacementLinks<'_> {
+        ReplacementLinks { context, deadline: OnceCell::new() }
+    }
+}
+
+impl ReplacementIo for ReplacementLinks<'_> {
+    fn view(&self, urls: &[String]) -> Result<ClusterState, String> {
+        wait_for_lookups(urls);
+        let (views, failure) = query_views(self.context, urls, |view| view.is_certain);
+        views.into_iter().max_by_key(|view| (view.is_certain, view.applied)).ok_or(failure.why)
+    }
+
+    fn request(&self, from: Identity, to: &Member, body: Bytes) -> Result<Bytes, String> {
+        let from = transport::Identity { cluster: from.cluster_id, member: MemberId(from.member_id) };
+        block_on(transport::request_as(self.context, from, to.id, &to.peer_urls, body))
+    }
+
+    fn pause(&self) -> bool {
+        let timers = &self.context.timers;
+        let is_in_time = timers.now() < *self.deadline.get_or_init(|| timers.now() + MAJORITY_WAIT);
+        if is_in_time {
+            block_on(timers.sleep(REPLACEMENT_RETRY_DELAY));
+        }
+        is_in_time
     }
 }
 

@@ -5,6 +5,8 @@ mod data_dir;
 mod discovery;
 mod open;
 mod recovery;
+mod repair;
+mod replace;
 mod tuning;
 
 use std::convert::Infallible;
@@ -26,10 +28,12 @@ use crate::host::Host;
 use crate::net::reach::addresses;
 use crate::transport::{Links, TransportContext};
 use crate::wal;
-use discovery::discover_cluster;
+use discovery::{ReplacementLinks, discover_cluster};
 
 pub use bootstrap::{Discovery, merge_cluster_views};
 pub(super) use open::{Opened, open};
+pub(super) use repair::ClusterAccess;
+pub(super) use replace::ReplacementIo;
 pub use tuning::Tuning;
 
 /// A running member. Dropping it without [`Server::stop`] leaves it running.
@@ -76,7 +80,8 @@ impl Server {
         };
         let ask = |urls: &[String]| discover_cluster(context, urls, config);
         let discovery = Discovery { ask: &ask, resolve: &addresses };
-        Server::start_tuned(config, extra, host, observer, Tuning::default(), discovery, connect)
+        let cluster = ClusterAccess { discovery, replacement: Some(&ReplacementLinks::new(context)) };
+        Server::start_tuned(config, extra, host, observer, Tuning::default(), cluster, connect)
     }
 
     /// Starts a member without a peer transport.
@@ -89,19 +94,19 @@ impl Server {
         Server::start_tuned(config, &ExtraConfig::of(config), host, observer, tuning, Discovery::EMPTY, |_| Ok(Box::new(NoPeers)))
     }
 
-    /// Starts a member. `discovery` is queried if it has no state yet, and `connect` creates its
+    /// Starts a member. `cluster` is queried if it has no usable state, and `connect` creates its
     /// transport.
-    pub(super) fn start_tuned(
+    pub(super) fn start_tuned<'a>(
         config: &Config,
         extra: &ExtraConfig,
         host: Host,
         observer: Arc<dyn wal::Observer>,
         tuning: Tuning,
-        discovery: Discovery<'_>,
+        cluster: impl Into<ClusterAccess<'a>>,
         connect: impl FnOnce(&Handle) -> Result<Box<dyn PeerIo>, Fault>,
     ) -> Result<Server, Fault> {
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } =
-            open(config, extra, &host, tuning, discovery)?;
+            open(config, extra, &host, tuning, cluster.into())?;
         let handle = Handle::new(shared.clone());
         let reports = shared.clone();
         let wal = wal::Writer::start(wal, observer, Box::new(move |report| reports.inbox.push(Input::Wal(report))))?;
@@ -132,11 +137,12 @@ impl Server {
             })
             .map_err(|e| Fault::new(format!("cannot start the event loop thread: {e}")))?;
         // Keep waiting for a single member, which becomes the leader as soon as its disk allows, unless it
-        // finds other members in its log. Also wait for the initial corruption check: unchecked data must
-        // not be served.
+        // finds other members in its log. Also wait for the initial corruption check and for the end of a
+        // repair: unchecked or incomplete data must not be served.
         let waited = loop {
             match is_ready.recv_timeout(tuning.ready_wait) {
                 Err(RecvTimeoutError::Timeout) if shared.is_single_member() || shared.lifecycle.in_initial_check() => {}
+                Err(RecvTimeoutError::Timeout) if shared.repairs.is_catching_up() => {}
                 waited => break waited,
             }
         };

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::bootstrap::{Discovery, FirstStart};
+use super::bootstrap::FirstStart;
 use super::data_dir::Dirs;
 use super::recovery::{RecoveredWal, open_wal, wal_layout};
+use super::repair::{ClusterAccess, Repair};
 use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
 use crate::backend::{self, Backend};
@@ -23,13 +24,14 @@ use crate::raft::{self, Core, LogId, MemberId, Restored};
 use crate::server::admission::{Admission, Limits};
 use crate::server::credentials::Credentials;
 use crate::server::inbox::Inbox;
+use crate::server::repair_log::RepairLog;
 use crate::server::run::{Checks, Compactor, Settings, Thresholds};
 use crate::server::shared::{RequestIds, Shared, removal_message};
 use crate::server::state::{LoadedState, ReplicatedState};
 use crate::server::status::{Lifecycle, RaftStatus};
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::relaxed::RelaxedPolicy;
-use crate::server::storage::{Paths, Storage, WAL_NUMBERS, wal_dir};
+use crate::server::storage::{Storage, WAL_NUMBERS, wal_dir};
 use crate::wal::{self, Wal};
 
 /// A lease with a longer TTL than this has its remaining TTL logged this often (etcd's interval).
@@ -63,11 +65,11 @@ pub(crate) fn open(
     extra: &ExtraConfig,
     host: &Host,
     tuning: Tuning,
-    discovery: Discovery<'_>,
+    cluster: ClusterAccess<'_>,
 ) -> Result<Opened, Fault> {
     let credentials = Credentials::load(&config.auth)?;
     let dirs = Dirs::of(config);
-    let first = FirstStart::new(config, discovery);
+    let first = FirstStart::new(config, cluster.discovery);
     if !dirs.member.exists() {
         // Validate before creating anything, so that a rejected start leaves no files behind.
         if config.wal_dir.is_some() {
@@ -82,10 +84,20 @@ pub(crate) fn open(
         dirs.sync_restored()?;
     }
     let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
-    let backend = Arc::new(open_backend(host, &dirs, options)?);
-    let stored = Stored::read(&backend)?;
     let wal_layout = wal_layout(config, tuning);
-    let mut log = open_wal(config, extra.on_corruption, host, &dirs, &stored, &first, wal_layout)?;
+    let load = |first: &FirstStart<'_>| {
+        // The checkpoint is verified first, because the recovery of the WAL changes files.
+        let backend = Arc::new(open_backend(host, &dirs, options)?);
+        let mut stored = Stored::read(&backend)?;
+        let leases = std::mem::take(&mut stored.leases);
+        let loaded = LoadedState::load(backend.clone(), leases, stored.tables.clone(), lease_config(config))?.check_leases()?;
+        let log = open_wal(config, extra.on_corruption, host, &dirs, &stored, first, wal_layout)?;
+        Ok((backend, stored, loaded, log))
+    };
+    let repairs = RepairLog::load(&dirs.member, config.unsafe_no_fsync);
+    let repair = Repair { config, on_corruption: extra.on_corruption, host, dirs: &dirs, log: &repairs, cluster };
+    let (backend, stored, mut loaded, mut log) = repair.load(&first, load)?;
+    let scrub_at_start = repair.finish(log.repaired.as_deref());
     dirs.log_write_path(stored.log);
     log.wal.retain_released();
     dirs.clear_restored_marker(&*host.disk)?;
@@ -96,14 +108,12 @@ pub(crate) fn open(
     log::info!("starting member {own} of cluster {:x}", log.identity.cluster_id);
 
     let conf = stored.tables.membership.conf_state();
-    let mut loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, lease_config(config))?.check_leases()?;
     loaded.store.set_response_budget(config.scaled_budget(mvcc::DEFAULT_RESPONSE_BUDGET));
     let state = ReplicatedState::new(loaded);
     state.auth.set_tokens(SimpleTokens::new(config.auth.token_ttl));
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
-    let paths = Paths { data_dir: config.data_dir.clone(), db: dirs.db.clone(), wal: dirs.wal.clone() };
-    let storage = Arc::new(Storage::new(host.clone(), log.identity, paths, options, wal_layout, stored.log));
+    let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.paths(), options, wal_layout, stored.log));
     let limits = Limits { quota_bytes, memory_bytes: config.memory_limit, request_bytes: config.max_request_bytes };
     let (lifecycle, stopping) = Lifecycle::new();
     let applied = stored.applied.index;
@@ -121,6 +131,7 @@ pub(crate) fn open(
         raft: RaftStatus::new(log.hard_state.term, log.hard_state.commit.max(applied), applied),
         lifecycle,
         credentials,
+        repairs,
         request_ids: RequestIds::new(host.random.next_u64()),
     });
     let mut core = Core::new(
@@ -131,7 +142,10 @@ pub(crate) fn open(
     Ok(Opened {
         wal: log.wal,
         core,
-        settings: Settings { may_have_voted: first.may_have_voted(), ..settings(config, tuning) },
+        settings: Settings {
+            may_have_voted: first.may_have_voted(),
+            ..settings(config, tuning, checks(config, extra, scrub_at_start))
+        },
         compactor: Compactor::new(config.auto_compaction, host.clock.now()),
         applied: stored.applied,
         locks,
@@ -203,7 +217,7 @@ fn raft_config(config: &Config, log: &RecoveredWal, host: &Host) -> raft::Config
     }
 }
 
-fn settings(config: &Config, tuning: Tuning) -> Settings {
+fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
     Settings {
         tick: config.heartbeat_interval,
         // As in etcd: five seconds for a disk stall, plus two election timeouts.
@@ -226,10 +240,18 @@ fn settings(config: &Config, tuning: Tuning) -> Settings {
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners,
         may_have_voted: false,
-        checks: Checks {
-            at_start: config.initial_corrupt_check,
-            interval: config.corrupt_check_time,
-            after_compaction: config.compact_hash_check_time,
-        },
+        checks,
+    }
+}
+
+fn checks(config: &Config, extra: &ExtraConfig, scrub_at_start: bool) -> Checks {
+    Checks {
+        at_start: config.initial_corrupt_check,
+        interval: extra.hash_check_interval,
+        after_compaction: config.compact_hash_check_time,
+        may_raise_alarm: !(config.corrupt_check_time.is_zero() && config.compact_hash_check_time.is_zero()),
+        scrub_interval: extra.scrub_interval,
+        scrub_at_start,
+        on_corruption: extra.on_corruption,
     }
 }

@@ -40,7 +40,6 @@ pub(super) struct RecoveredWal {
     /// The entries after `base`. The checkpoint may already cover the first of them.
     pub entries: Vec<Entry>,
     /// The corruption that was skipped without loss, as one sentence.
-    #[allow(dead_code)] // until the repair records it
     pub repaired: Option<String>,
 }
 

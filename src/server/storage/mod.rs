@@ -1,6 +1,7 @@
-//! A member's files: the checkpoint, Raft snapshots, and the policy for relaxed WAL writes.
+//! A member's files: the checkpoint, Raft snapshots, damaged files, and the policy for relaxed WAL writes.
 
 pub(super) mod checkpoint;
+pub(super) mod damaged;
 pub(super) mod relaxed;
 pub(super) mod snapshot;
 

@@ -50,7 +50,7 @@ fn start(dir: &Path, more: &[&str]) -> Server {
 /// Opens a member that has the default flags and no peers.
 fn open_alone(dir: &Path, host: &Host) -> Result<Opened, Fault> {
     let config = config(dir, &[]);
-    open(&config, &ExtraConfig::of(&config), host, Tuning::default(), Discovery::EMPTY)
+    open(&config, &ExtraConfig::of(&config), host, Tuning::default(), Discovery::EMPTY.into())
 }
 
 fn stop(server: Server) {

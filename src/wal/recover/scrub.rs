@@ -24,7 +24,6 @@ use crate::wal::tail::{Tail, WINDOW, Window};
 ///
 /// # Errors
 /// A corruption fault for a defect or an unreadable sector. Any other fault says nothing about the WAL.
-#[allow(dead_code)] // until the scrub thread uses it
 pub(crate) fn scrub(disk: &dyn Disk, dir: &Path, kept: Index, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Fault> {
     let listing = Listing::read_if_exists(disk, dir)?;
     let Some(&sequence) = listing.segments.last() else { return Ok(()) };

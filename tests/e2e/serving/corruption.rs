@@ -1,5 +1,5 @@
-//! Startup on a corrupt data directory: the server names the file, the problem and the remedy, and
-//! exits with 1 rather than crashing. Once the file is repaired, it starts with all its data.
+//! Startup on a corrupt data directory with `--on-corruption=stop`: the server names the file, the problem
+//! and the remedy, and exits with 1 rather than crashing. Once the file is repaired, it starts with all its data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -53,6 +53,7 @@ impl Sample {
             format!("--data-dir={}", self.data().display()),
             format!("--listen-client-urls={url}"),
             format!("--advertise-client-urls={url}"),
+            "--on-corruption=stop".to_owned(),
             "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
         ];
         let (code, log) = failed_startup(self.0.path(), &args);

@@ -81,6 +81,7 @@ impl MemberStatus {
     pub fn of(server: &Handle) -> MemberStatus {
         let header = server.header(0);
         let stats = server.store_stats();
+        let integrity = server.integrity();
         let status = MemberStatus {
             member: header.member_id,
             cluster: header.cluster_id,
@@ -99,7 +100,7 @@ impl MemberStatus {
             revision: stats.current,
             keys: stats.keys as u64,
             wal_bytes: server.wal_bytes(),
-            warnings: expiry_warnings(),
+            warnings: integrity.warning.into_iter().chain(expiry_warnings()).collect(),
             written: server.written(),
             device: server.device_wear(),
             syncs: bucket_counts(&metrics::WAL_FSYNC.values()),
@@ -111,6 +112,7 @@ impl MemberStatus {
         // Not in the Status RPC, whose clients treat any error as an unhealthy member.
         let backup_error = status.backups.as_ref().and_then(|backups| backups.error.as_ref());
         current.errors.extend(backup_error.map(|error| format!("scheduled backup failed: {error}")));
+        current.errors.extend(integrity.errors);
         MemberStatus {
             db_bytes: current.db_bytes,
             db_in_use_bytes: current.db_in_use_bytes,

@@ -12,6 +12,8 @@ use crate::server::Server;
 use crate::wal::Metered;
 
 const COUNTERS: &[&str] = &[
+    "bramble_corruptions_total",
+    "bramble_scrub_read_bytes_total",
     "bramble_evicted_connections_total",
     "bramble_rejected_requests_total",
     "etcd_debugging_lease_granted_total",
@@ -48,6 +50,9 @@ const COUNTERS: &[&str] = &[
 ];
 
 const GAUGES: &[&str] = &[
+    "bramble_corruption_last_found_timestamp_seconds",
+    "bramble_corruption_unrepaired",
+    "bramble_scrub_last_passed_timestamp_seconds",
     "bramble_wal_tail_suspect",
     "etcd_cluster_version",
     "etcd_debugging_auth_revision",

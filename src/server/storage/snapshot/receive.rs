@@ -13,6 +13,7 @@ use crate::raft::{ConfState, LogId};
 use crate::server::state::LoadedState;
 use crate::server::state::tables::write_auth_format;
 use crate::server::storage::checkpoint::{Position, Stored};
+use crate::server::storage::damaged::DamagedFiles;
 use crate::server::storage::{ReceivePermit, Storage, next_wal_number, wal_dir};
 use crate::wal::Wal;
 
@@ -144,6 +145,9 @@ impl SnapshotReceiver {
                 _ => writer.put(*table, key, value),
             })
         };
+        if self.storage.space_for_snapshot() < BATCH_BYTES as u64 {
+            DamagedFiles::of(&self.storage.host, &self.storage.paths).discard_for_space()?;
+        }
         let available = self.storage.space_for_snapshot();
         if available < BATCH_BYTES as u64 {
             let written = self.backend.size().map_or(0, |size| size.file);

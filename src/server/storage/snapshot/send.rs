@@ -20,7 +20,11 @@ pub struct SnapshotReader {
     read: usize,
     crc: u32,
     stage: Stage,
+    on_fault: OnFault,
 }
+
+/// Receives a fault of the store, which [`Read`] can only pass on as text, and returns it.
+type OnFault = Box<dyn Fn(Fault) -> Fault + Send + Sync>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -30,7 +34,7 @@ enum Stage {
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(view: StateView) -> SnapshotReader {
+    pub(crate) fn new(view: StateView, on_fault: OnFault) -> SnapshotReader {
         let StateView { keyspace, leases, tables } = view;
         let mut page = if tables.auth.is_used() { MAGIC_WITH_AUTH } else { MAGIC }.to_vec();
         let mut put = |table: Table, key: &[u8], value: &[u8]| {
@@ -39,7 +43,7 @@ impl SnapshotReader {
         };
         let written = leases.iter().try_for_each(|lease| write_lease(lease, &mut put));
         written.and_then(|()| tables.write(&mut put)).expect("writing to memory cannot fail");
-        SnapshotReader { store: keyspace, page, read: 0, crc: 0, stage: Stage::Rows }
+        SnapshotReader { store: keyspace, page, read: 0, crc: 0, stage: Stage::Rows, on_fault }
     }
 
     /// Encodes the next page. An empty page marks the end of the stream.
@@ -83,7 +87,7 @@ fn add_row(page: &mut Vec<u8>, table: Table, key: &[u8], value: &[u8]) {
 impl Read for SnapshotReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.read == self.page.len() {
-            self.next_page().map_err(|fault| io::Error::other(fault.to_string()))?;
+            self.next_page().map_err(|fault| io::Error::other((self.on_fault)(fault).to_string()))?;
         }
         let now = into.len().min(self.page.len() - self.read);
         into[..now].copy_from_slice(&self.page[self.read..self.read + now]);

@@ -1,0 +1,48 @@
+//! Reports corruption and repairs, for the status page and the metrics.
+
+use super::Handle;
+use crate::error::Fault;
+use crate::server::repair_log::{RECENT_DAYS, is_recent};
+
+/// The corruption that a member has found.
+#[derive(Debug, Default)]
+pub(crate) struct Integrity {
+    /// Incidents since the data directory was created.
+    pub incidents: u64,
+    /// When the latest was found, in Unix seconds; 0 without one.
+    pub last_found: u64,
+    /// One sentence for each problem that persists.
+    pub errors: Vec<String>,
+    /// One sentence about the recent repairs, if there were any.
+    pub warning: Option<String>,
+}
+
+impl Handle {
+    /// Stops the member if `fault`, from a read of a [`StateView`](crate::server::StateView), is corruption. Returns it for the
+    /// caller's own error.
+    pub(crate) fn on_read_fault(&self, fault: Fault) -> Fault {
+        self.shared.on_read_fault(fault)
+    }
+
+    /// Summarises the repair log and the last comparison of hashes.
+    pub(crate) fn integrity(&self) -> Integrity {
+        let now = self.shared.host.clock.unix_time();
+        let record = self.shared.repairs.record().clone();
+        let unrepaired = record.unrepaired().map(|incident| format!("corrupt data is not repaired yet: {}", incident.cause));
+        let recent = record.incidents.iter().filter(|incident| is_recent(incident.time, now));
+        let repaired: Vec<_> = recent.filter_map(|incident| Some((&incident.cause, incident.repair.as_ref()?))).collect();
+        let warning = repaired.last().map(|(cause, repair)| {
+            let advice = match repaired.len() {
+                1 => "If it happens again, replace the disk".to_owned(),
+                count => format!("It happened {count} times within {RECENT_DAYS} days: replace the disk"),
+            };
+            format!("corrupt data was repaired ({cause}; {repair}). {advice}")
+        });
+        Integrity {
+            incidents: record.incident_count,
+            last_found: record.incidents.last().map_or(0, |incident| incident.time),
+            errors: unrepaired.into_iter().chain(self.shared.lifecycle.hash_mismatch()).collect(),
+            warning,
+        }
+    }
+}
