@@ -181,7 +181,17 @@ pub const REQUIRED: &[&str] = &[
 
 /// Situations that a thousand runs of whole servers must reach: each fault, and each outcome of a
 /// request.
-pub const REQUIRED_OF_SERVERS: [&str; 60] = [
+pub const REQUIRED_OF_SERVERS: [&str; 70] = [
+    "a leader is corrupted",
+    "a member is corrupted during its repair",
+    "a running member's row is corrupted",
+    "a running member's WAL is corrupted",
+    "a checkpoint and its WAL are lost",
+    "a meta page is destroyed",
+    "a corrupt member waits for a majority",
+    "repair: rebuilt the member from its peers",
+    "repair: skipped WAL entries that the checkpoint covers",
+    "repair: wrote a checkpoint that replaces the corrupt part of the WAL",
     "an auth change completes",
     "a user's write completes",
     "denied: OldRevision",

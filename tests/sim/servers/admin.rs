@@ -44,10 +44,15 @@ impl World {
         // Delayed messages can make a wiped member look alive, and removing another one would then
         // lose the quorum.
         let may_remove = members.len() > 1 && !members.iter().any(|(id, _)| self.machines[id].wiped);
+        // A victim of corruption needs two intact voters to be repaired.
+        let victims = self.victims();
+        let intact = self.lasting_voters(leader).into_iter().filter(|id| !victims.contains(id)).count();
+        let may_remove = may_remove && (victims.is_empty() || intact > 2);
+        let removable: Vec<_> = members.iter().copied().filter(|(id, _)| !victims.contains(id)).collect();
         match self.rng.below(10) {
             0..4 => self.add(&members),
             4..6 => learner.map(|member| Operation::Promote { member }),
-            6..8 if may_remove => self.rng.pick(&members).map(|(machine, member)| Operation::Remove { machine, member }),
+            6..8 if may_remove => self.rng.pick(&removable).map(|(machine, member)| Operation::Remove { machine, member }),
             _ => Some(Operation::Transfer),
         }
     }

@@ -9,7 +9,7 @@ use super::world::{ADMIN, MILLI, SECOND, SimEvent, World};
 impl World {
     /// A new cluster without faults or clients that has a leader. Its members that started after the first
     /// still withhold some votes.
-    fn calm(seed: u64, members: u64, mix: &'static [Timing]) -> World {
+    pub fn calm(seed: u64, members: u64, mix: &'static [Timing]) -> World {
         let mut world = World::idle(seed, members, mix);
         world.wait_until(30 * SECOND, |world| !world.leaders().is_empty());
         world.pass(2 * SECOND);
@@ -24,14 +24,14 @@ impl World {
         world
     }
 
-    fn pass(&mut self, time: u64) {
+    pub fn pass(&mut self, time: u64) {
         let until = self.now + time;
         self.run_until(until).unwrap_or_else(|why| panic!("seed {}: {why}", self.seed));
         self.now = until;
     }
 
     /// Runs until `is_done`, and returns how long that took.
-    fn wait_until(&mut self, limit: u64, is_done: impl Fn(&World) -> bool) -> u64 {
+    pub fn wait_until(&mut self, limit: u64, is_done: impl Fn(&World) -> bool) -> u64 {
         let started = self.now;
         while !is_done(self) {
             assert!(self.now < started + limit, "seed {}: still waiting after {limit} µs", self.seed);
@@ -47,18 +47,18 @@ impl World {
     }
 
     /// Writes through member `id`, and returns how long that took.
-    fn put(&mut self, id: u64) -> u64 {
+    pub fn put(&mut self, id: u64) -> u64 {
         let before = self.facts.history.current();
         let took = self.call(id, Operation::Put { key: "k0".into(), lease: 0 });
         assert_eq!(self.facts.history.current(), before + 1, "seed {}: the put must be applied once", self.seed);
         took
     }
 
-    fn leader(&self) -> u64 {
+    pub fn leader(&self) -> u64 {
         self.leaders()[0]
     }
 
-    fn followers(&self) -> Vec<u64> {
+    pub fn followers(&self) -> Vec<u64> {
         self.running().into_iter().filter(|id| *id != self.leader()).collect()
     }
 

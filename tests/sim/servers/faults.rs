@@ -19,6 +19,8 @@ pub struct FaultPlan {
     pub sync_time: u64,
     /// Whether the membership changes.
     pub changes: bool,
+    /// Whether files are corrupted. No disk is lost in such a run.
+    pub corrupts: bool,
     /// Bit mask of the enabled fault kinds.
     kinds: u64,
     /// Maximum time between two faults.
@@ -37,6 +39,7 @@ impl FaultPlan {
             changes: rng.permille(500),
             kinds: rng.next() | rng.next(),
             pause: rng.between(ELECTION / 4, 4 * ELECTION),
+            corrupts: rng.permille(500),
         }
     }
 }
@@ -130,7 +133,7 @@ impl World {
                 self.turn_soon(id);
                 "a member shuts down cleanly"
             }
-            16 if self.plan.changes && self.may_wipe(id) => {
+            16 if self.plan.changes && !self.plan.corrupts && self.may_wipe(id) => {
                 self.end(id, true);
                 let seed = self.rng.next();
                 let machine = self.machines.get_mut(&id).expect("the machine exists");

@@ -1,5 +1,6 @@
 //! A simulated machine: a disk, a clock, and a member that may be running.
 
+use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use bramble::host::{Disk, Host};
 use bramble::pb::etcdserverpb::ClusterState;
 use bramble::raft::MemberId;
 use bramble::server::Tuning;
-use bramble::server::stepped::{Discovery, Stepped};
+use bramble::server::stepped::{Discovery, PeerRequest, Stepped};
 
 use super::auth::Version;
 use super::clients::Request;
@@ -22,6 +23,7 @@ use super::world::{ELECTION, MILLI, NEVER};
 /// The range of clock rates, in thousandths of the true rate.
 pub const FASTEST: u64 = 1100;
 pub const SLOWEST: u64 = 900;
+const SCRUB_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The WAL is on the simulated disk. LMDB's file is on a real in-memory file system, and a crash
 /// leaves its last commit.
@@ -39,6 +41,14 @@ pub struct Machine {
     pub wiped: bool,
     /// The disk holds a member's state, so a start does not query the peers.
     pub has_state: bool,
+    /// How often its files have been corrupted.
+    pub corruptions: u64,
+    /// The peer URLs that its last start wanted to query for a repair.
+    pub repair_urls: Vec<String>,
+    /// The requests of that start, which have yet to be sent.
+    pub repair_requests: Vec<PeerRequest>,
+    /// The ids that its member had before it was replaced.
+    pub former_ids: Vec<MemberId>,
     /// The bootstrap query in progress.
     pub bootstrap_query: Option<BootstrapQuery>,
     pub slow: u64,
@@ -143,6 +153,10 @@ impl Machine {
             gone: false,
             wiped: false,
             has_state: false,
+            corruptions: 0,
+            repair_urls: Vec::new(),
+            repair_requests: Vec::new(),
+            former_ids: Vec::new(),
             bootstrap_query: None,
             joined: (members.to_vec(), joins),
             slow: 1,
@@ -186,7 +200,7 @@ impl Machine {
         self.clock.advance(Duration::from_nanos(passed * self.clock_rate));
     }
 
-    /// Starts the member. Without state, it bootstraps from `reported`. Its watch of all keys resumes
+    /// Starts the member. Without usable state, it learns of its cluster from `reported`. Its watch of all keys resumes
     /// at revision `next`.
     pub fn start(&mut self, next: i64, reported: Option<ClusterState>) -> Result<(), String> {
         let tuning = Tuning {
@@ -196,14 +210,24 @@ impl Machine {
             wal_segment_bytes: if self.config.wal_page_size > 0 { 48 << 10 } else { 8 << 10 },
             ..Tuning::default()
         };
-        let discovery = Discovery { ask: &|_| reported.clone(), ..Discovery::EMPTY };
+        let asked = RefCell::new(Vec::new());
+        let ask = |urls: &[String]| {
+            asked.replace(urls.to_vec());
+            reported.clone()
+        };
+        let requests = RefCell::new(Vec::new());
+        let send = |_, request| requests.borrow_mut().push(request);
+        let discovery = Discovery { ask: &ask, ..Discovery::EMPTY };
         // A write that was synced but not applied at a power cut is compacted right after its replay.
-        let started =
-            Stepped::start_observed(&self.config, &self.host, tuning, discovery, |handle| Watcher::new(handle, "", next));
+        let watch = |handle: &_| Watcher::new(handle, "", next);
+        let started = Stepped::start_repairing(&self.config, &self.host, tuning, SCRUB_INTERVAL, discovery, &send, watch);
+        self.repair_urls = if self.has_state && started.is_err() { asked.take() } else { Vec::new() };
+        self.repair_requests = requests.take();
         let (server, full_watch) = started.map_err(|fault| fault.to_string())?;
         // The WAL's creation is synced, so a restart does not query the peers.
         self.has_state = true;
-        self.member = Some(server.handle().member_id());
+        let member = server.handle().member_id();
+        self.former_ids.extend(self.member.replace(member).filter(|former| *former != member));
         self.running = Some(Running {
             server,
             full_watch,

@@ -8,13 +8,14 @@
 //! | `machine.rs`, `network.rs` | A member with its disk and clock; the traffic between members |
 //! | `clients.rs`, `watchers.rs`, `admin.rs` | The workload |
 //! | `auth.rs` | Users and roles: their changes and their checks |
-//! | `faults.rs` | The injected faults |
+//! | `faults.rs`, `corruption.rs` | The injected faults |
 //! | `timing.rs`, `failover.rs` | The members' timeouts; scripted runs that check them |
 //! | `history.rs`, `leases.rs` | The checks |
 
 mod admin;
 mod auth;
 mod clients;
+mod corruption;
 mod failover;
 mod faults;
 mod history;

@@ -103,12 +103,15 @@ impl World {
     }
 
     pub fn deliver(&mut self, message: Message) -> CheckResult {
-        let (from, to) = (self.number_of(message.from), self.number_of(message.to));
+        // The messages of a replaced id may still be in flight.
+        let former = self.machines.iter().find(|(_, machine)| machine.former_ids.contains(&message.from)).map(|(id, _)| *id);
+        let from = self.number_of(message.from).or(former);
+        let to = self.number_of(message.to);
         let (Some(handle), Some(to)) = (self.reach(from, to), to) else { return Ok(()) };
         if self.machines[&to].running.as_ref().is_some_and(|running| running.server.rejects_as_removed(message.from)) {
             self.facts.coverage.hit("a removed member is refused");
             let from = from.expect("it was reached from there");
-            if let Some(refused) = &self.machines[&from].running {
+            if let Some(refused) = self.machines[&from].running.as_ref().filter(|_| former.is_none()) {
                 refused.server.on_removed();
                 self.schedule_work(from);
             }
@@ -136,7 +139,7 @@ impl World {
         Some(self.machines[&to].running.as_ref()?.server.handle())
     }
 
-    fn send_peer_request(&mut self, by: Instance, PeerRequest { to, number, question }: PeerRequest) {
+    pub fn send_peer_request(&mut self, by: Instance, PeerRequest { to, number, question }: PeerRequest) {
         let delay = self.latency();
         match self.number_of(to) {
             Some(to) => self.after(delay, SimEvent::PeerRequest { by, to, number, question }),
@@ -202,7 +205,12 @@ impl World {
         let Some(mut transfer) = self.transfers[number].take() else { return Ok(()) };
         let mut chunk = vec![0; 1 + self.rng.below(20_000) as usize];
         let read = match self.reach(Some(transfer.from.id), Some(transfer.to.id)) {
-            Some(_) => transfer.source.read(&mut chunk).map_err(|error| format!("cannot read a snapshot: {error}"))?,
+            Some(_) => match transfer.source.read(&mut chunk) {
+                Ok(read) => read,
+                // The sender stops on its next turn.
+                Err(error) if self.is_corruption(transfer.from.id, &error.to_string()) => return Ok(()),
+                Err(error) => return Err(format!("cannot read a snapshot: {error}")),
+            },
             None => {
                 self.after(MILLI, SimEvent::SnapshotDone(transfer.from, transfer.announced.to, false));
                 return Ok(());
@@ -262,11 +270,12 @@ impl World {
         }
     }
 
-    /// Polls the bootstrap query of a member without state. Resolves to `None` if no reachable peer
+    /// Polls the query of a member without usable state. Resolves to `None` if no reachable peer
     /// knows the cluster.
     pub fn query_cluster(&mut self, id: u64) -> Poll<Option<ClusterState>> {
         if self.machines[&id].bootstrap_query.is_none() {
-            let urls = self.machines[&id].others(id);
+            let machine = &self.machines[&id];
+            let urls = if machine.has_state { machine.repair_urls.clone() } else { machine.others(id) };
             let is_reached = |other: &u64| urls.contains(&url(*other)) && !self.cuts.contains(&(*other, id));
             let others: Vec<u64> = self.machines.keys().copied().filter(is_reached).collect();
             let peer_requests =

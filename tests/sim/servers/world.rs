@@ -77,6 +77,7 @@ pub enum SimEvent {
     /// A watcher moves to another member.
     Move(usize),
     Fault,
+    Corrupt,
     Settle,
 }
 
@@ -138,6 +139,9 @@ impl World {
         (0..world.roamers.len()).for_each(|roamer| world.at(ELECTION, SimEvent::Move(roamer)));
         world.at(3 * ELECTION, SimEvent::Fault);
         world.at(4 * ELECTION, SimEvent::Admin);
+        if world.plan.corrupts {
+            world.at(rng.between(3 * ELECTION, 12 * ELECTION), SimEvent::Corrupt);
+        }
         world.at(FAULTS_END, SimEvent::Settle);
         world
     }
@@ -274,6 +278,7 @@ impl World {
             SimEvent::Admin => self.admin(),
             SimEvent::Move(roamer) => self.relocate(roamer),
             SimEvent::Fault => self.fault(),
+            SimEvent::Corrupt => self.corrupt(),
             SimEvent::Settle => {
                 self.heal_all();
                 Ok(())
@@ -343,10 +348,16 @@ impl World {
         }
     }
 
-    /// Handles a member that stopped with a fault. Only an injected disk fault may cause that.
+    /// Handles a member that stopped with a fault. Only an injected disk fault or corruption may cause that.
     fn faulted(&mut self, id: u64, why: &str) -> CheckResult {
         let machine = &self.machines[&id];
         let why = machine.redact(why);
+        if self.is_corruption(id, &why) && !machine.disk.has_crashed() {
+            self.note(|| format!("member {id} stopped: {why}"));
+            self.end(id, false);
+            self.after(ELECTION / 4, SimEvent::Start(id));
+            return Ok(());
+        }
         let expected = machine.disk_fault_armed || machine.disk.has_crashed();
         if !expected {
             return Err(format!("member {id} stopped: {why}"));
@@ -394,7 +405,8 @@ impl World {
         if machine.running.is_some() || machine.gone {
             return Ok(());
         }
-        let reported = match if machine.has_state { Poll::Ready(None) } else { self.query_cluster(id) } {
+        let needs_peers = !machine.has_state || !machine.repair_urls.is_empty();
+        let reported = match if !needs_peers { Poll::Ready(None) } else { self.query_cluster(id) } {
             // With too few peers reachable, none can be sure that the member ran before. The
             // operator must then keep it from starting.
             Poll::Ready(reported) if is_wiped && !self.machines[&id].is_conclusive(reported.as_ref()) => {
@@ -415,6 +427,8 @@ impl World {
         machine.advance_clock(self.now);
         self.timings.entry(id).or_insert(Timing::pick(self.mix, self.seed, id)).apply(&mut machine.config);
         if let Err(why) = machine.start(next, reported) {
+            let by = Instance { id, incarnation: machine.incarnation };
+            std::mem::take(&mut machine.repair_requests).into_iter().for_each(|request| self.send_peer_request(by, request));
             return self.not_started(id, &why);
         }
         if is_wiped {
@@ -446,11 +460,16 @@ impl World {
         } else if machine.wiped && PERMANENT_REFUSALS.iter().any(|reason| why.contains(reason)) {
             machine.gone = true;
             self.facts.coverage.hit("a member that has lost its disk is refused");
-        } else if why.contains("during recovery: the disk is full") {
+        } else if machine.corruptions > 0 && why.contains("without a healthy majority") {
+            self.facts.coverage.hit("a corrupt member waits for a majority");
+            self.after(ELECTION / 4, SimEvent::Start(id));
+        } else if machine.corruptions > 0 && why.contains("no space") || why.contains("during recovery: the disk is full") {
             // These segments are too short to have the reserve that recovery uses on a full disk.
             self.after(ELECTION, SimEvent::Start(id));
         } else if machine.member.is_none() && RETRIED_START_ERRORS.iter().any(|reason| why.contains(reason)) {
             self.after(ELECTION, SimEvent::Start(id));
+        } else if machine.corruptions > 0 && !machine.disk_fault_armed && !machine.disk.has_crashed() {
+            return Err(format!("member {id} is not repaired: {why}"));
         } else {
             return self.faulted(id, why);
         }
@@ -460,6 +479,19 @@ impl World {
 
     /// Collects and checks a member's output after it has run.
     pub fn poll_member(&mut self, id: u64) -> CheckResult {
+        let checked = self.check_member(id);
+        self.stop_if_corrupt(id, checked)
+    }
+
+    /// Stops a member whose watch has read a corrupt row, as the API does.
+    fn stop_if_corrupt(&mut self, id: u64, checked: CheckResult) -> CheckResult {
+        match checked {
+            Err(why) if why.starts_with("at member") && self.is_corruption(id, &why) => self.faulted(id, &why),
+            checked => checked,
+        }
+    }
+
+    fn check_member(&mut self, id: u64) -> CheckResult {
         let (now, settled) = (self.now, self.settled());
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         if machine.running.is_some() && machine.disk.has_crashed() {
@@ -595,7 +627,7 @@ impl World {
             }
         }
         let Some(id) = self.rng.pick(&members) else { return Ok(()) };
-        if self.machines[&id].paused_until > self.now {
+        if self.machines[&id].paused_until > self.now || self.is_being_replaced(id) {
             return Ok(());
         }
         let op = Operation::pick(&mut self.rng, self.next_operation, &self.facts);
@@ -661,7 +693,8 @@ impl World {
         roamer.leave();
         roamer.at = Some((id, Watcher::new(&handle, roamer.prefix, roamer.next)));
         self.facts.coverage.hit("a watcher connects");
-        roamer.poll(self.now, &mut self.facts).map_err(|why| format!("at member {id}: {why}"))
+        let checked = roamer.poll(self.now, &mut self.facts).map_err(|why| format!("at member {id}: {why}"));
+        self.stop_if_corrupt(id, checked)
     }
 
     pub fn running(&self) -> Vec<u64> {
@@ -689,6 +722,9 @@ impl World {
         let members = self.machines[&leader].running.as_ref().expect("the leader is running").server.handle().members();
         for (id, machine) in &self.machines {
             if !members.iter().any(|member| Some(member.id) == machine.member) {
+                if machine.corruptions > 0 {
+                    return Err(format!("member {id} was not added again after its corruption"));
+                }
                 continue;
             }
             let Some(running) = &machine.running else { return Err(format!("member {id} does not run in the end")) };
@@ -722,7 +758,7 @@ impl World {
         self.facts.coverage.add("revisions", self.facts.history.count());
         self.facts.coverage.hit(&format!("a run of {} members", self.machines.len()));
         self.facts.raft.count(&mut self.facts.coverage);
-        Ok(())
+        self.check_repairs()
     }
 }
 

@@ -1,0 +1,242 @@
+//! Corrupts checkpoints and WALs, and carries the requests with which a member has itself replaced.
+//!
+//! A run's victims are a minority of its first members, so the cluster must repair them without help. Any member can also
+//! lose the start of its checkpoint at a power cut, which it must repair alone.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use bramble::host::Disk;
+
+use super::timing::Timing;
+use super::world::{ELECTION, FAULTS_END, MILLI, SECOND, SimEvent, World};
+use crate::checker::CheckResult;
+
+/// Corruption is injected until this time, so that scrubs find it before the faults end.
+const CORRUPTION_END: u64 = FAULTS_END - 6 * SECOND;
+/// Most corruptions of one machine. A member refuses to be replaced more often.
+const MAX_CORRUPTIONS: u64 = 3;
+const PAGE: usize = 4096;
+/// Parts of the messages of faults that report corruption.
+const SYMPTOMS: [&str; 5] = ["corrupt", "to repair it", "is missing", "holds no WAL", "cannot read"];
+
+impl World {
+    /// Corrupts the files of one machine, and schedules the next corruption.
+    pub fn corrupt(&mut self) -> CheckResult {
+        if self.now >= CORRUPTION_END {
+            return Ok(());
+        }
+        // A short pause often falls within the previous repair.
+        let longest = if self.rng.permille(500) { ELECTION } else { 8 * ELECTION };
+        let pause = self.rng.between(MILLI, longest);
+        self.after(pause, SimEvent::Corrupt);
+        let what = match self.pick_victim() {
+            Some(id) if self.rng.permille(850) => Some((id, self.corrupt_victim(id))),
+            _ => self.rng.pick(&self.running()).and_then(|id| Some((id, self.destroy_meta_pages(id)?))),
+        };
+        if let Some((id, what)) = what {
+            self.note(|| format!("{what}: {id}"));
+            self.facts.coverage.hit(what);
+        }
+        Ok(())
+    }
+
+    /// Picks a victim that may be corrupted once more. The first is often the leader.
+    fn pick_victim(&mut self) -> Option<u64> {
+        let leader = self.leaders().first().copied();
+        let voters = leader.map(|leader| self.lasting_voters(leader)).unwrap_or_default();
+        let victims = self.victims();
+        // Without membership changes, a cluster of five also survives two.
+        let most = if voters.len() >= 5 && !self.plan.changes { 2 } else { usize::from(voters.len() >= 3) };
+        let id = match leader.filter(|leader| voters.contains(leader) && self.rng.permille(400)) {
+            _ if victims.len() >= most => self.rng.pick(&victims)?,
+            Some(leader) => leader,
+            None => self.rng.pick(&voters)?,
+        };
+        let machine = &self.machines[&id];
+        (machine.has_state && machine.corruptions < MAX_CORRUPTIONS).then_some(id)
+    }
+
+    /// The machines whose files have been corrupted beyond what they can always repair alone.
+    pub fn victims(&self) -> Vec<u64> {
+        self.machines.iter().filter(|(_, machine)| machine.corruptions > 0).map(|(id, _)| *id).collect()
+    }
+
+    /// The voters that `leader` knows and whose removal has not been requested.
+    pub fn lasting_voters(&self, leader: u64) -> Vec<u64> {
+        let members = self.machines[&leader].running.as_ref().expect("the leader is running").server.handle().members();
+        let voters = members.iter().filter(|member| !member.learner).filter_map(|member| self.number_of(member.id));
+        voters.filter(|id| !self.facts.removed.contains(id)).collect()
+    }
+
+    fn corrupt_victim(&mut self, id: u64) -> &'static str {
+        if self.leaders().contains(&id) {
+            self.facts.coverage.hit("a leader is corrupted");
+        }
+        if self.is_being_replaced(id) {
+            self.facts.coverage.hit("a member is corrupted during its repair");
+        }
+        self.machines.get_mut(&id).expect("the machine exists").corruptions += 1;
+        let kind = self.rng.below(8);
+        if kind >= 3 && self.machines[&id].running.is_some() {
+            let power = self.rng.permille(500);
+            self.end(id, power);
+            let delay = self.rng.between(MILLI, 2 * ELECTION);
+            self.after(delay, SimEvent::Start(id));
+        }
+        match kind {
+            0 | 3 => self.corrupt_row(id),
+            1 | 2 | 4 => self.corrupt_frame(id),
+            5 => self.corrupt_pages(id),
+            6 => self.delete_wal(id),
+            _ => self.ruin(id),
+        }
+    }
+
+    /// Changes one byte in every copy of some value. LMDB's own structures stay intact, so the member may be running.
+    fn corrupt_row(&mut self, id: u64) -> &'static str {
+        let path = self.db_path(id);
+        let bytes = fs::read(&path).unwrap_or_default();
+        let places: Vec<usize> = (0..bytes.len().saturating_sub(16)).filter(|at| is_value_start(&bytes[*at..])).collect();
+        if let Some(picked) = self.rng.pick(&places) {
+            let file = fs::File::options().write(true).open(&path).expect("the checkpoint exists");
+            for at in places.into_iter().filter(|at| bytes[*at..][..16] == bytes[picked..][..16]) {
+                file.write_all_at(b",", at as u64 + 12).expect("the checkpoint is writable");
+            }
+        }
+        if self.machines[&id].running.is_some() { "a running member's row is corrupted" } else { "a row is corrupted" }
+    }
+
+    /// Overwrites or truncates pages of a stopped member's checkpoint, or deletes it.
+    fn corrupt_pages(&mut self, id: u64) -> &'static str {
+        let path = self.db_path(id);
+        let Ok(mut bytes) = fs::read(&path) else { return "checkpoint pages are corrupted" };
+        let at = self.rng.below((bytes.len() / PAGE).max(1) as u64) as usize * PAGE;
+        match self.rng.below(4) {
+            0 => bytes.truncate(at),
+            1 => bytes[at..].fill(0xff),
+            _ => bytes.iter_mut().skip(at).take(4 * PAGE).for_each(|byte| *byte = 0),
+        }
+        fs::write(&path, bytes).expect("the checkpoint is writable");
+        "checkpoint pages are corrupted"
+    }
+
+    /// Flips a bit in the header or in a frame of a segment. The last frames are spared, because after a power cut their
+    /// corruption cannot be told from a torn write.
+    fn corrupt_frame(&mut self, id: u64) -> &'static str {
+        let segments = self.segments(id);
+        if let Some(at) = self.rng.pick(&(0..segments.len()).collect::<Vec<_>>()) {
+            let bytes = self.machines[&id].disk.bytes(&segments[at]);
+            let is_frame = |at: &usize| bytes[*at..].starts_with(b"FRAM") && bytes[at + 8..][..8] == bytes[48..56];
+            let mut places: Vec<usize> = (512..bytes.len() - 512).step_by(512).filter(is_frame).map(|at| at + 24).collect();
+            places.truncate(places.len().saturating_sub(3));
+            places.push(60);
+            let byte = self.rng.pick(&places).expect("the header is a place");
+            self.machines[&id].disk.flip(&segments[at], 8 * byte);
+        }
+        if self.machines[&id].running.is_some() { "a running member's WAL is corrupted" } else { "a WAL is corrupted" }
+    }
+
+    fn delete_wal(&mut self, id: u64) -> &'static str {
+        let disk = &self.machines[&id].disk;
+        for segment in self.segments(id) {
+            disk.remove(&segment).and_then(|()| disk.sync_dir(segment.parent().expect("a directory"))).expect("the disk works");
+        }
+        "a WAL is lost"
+    }
+
+    /// Leaves a stopped member with neither a checkpoint nor a WAL.
+    pub fn ruin(&mut self, id: u64) -> &'static str {
+        self.delete_wal(id);
+        // The file is missing if the member is between two steps of a repair.
+        let _ = fs::remove_file(self.db_path(id));
+        "a checkpoint and its WAL are lost"
+    }
+
+    /// Cuts the power while a checkpoint rewrites the first flash page of its file, or one meta page in it.
+    fn destroy_meta_pages(&mut self, id: u64) -> Option<&'static str> {
+        if self.machines[&id].corruptions > 0 || self.machines[&id].wiped {
+            return None;
+        }
+        self.end(id, true);
+        let (first, pages) = [(0, 1), (1, 1), (0, 4)][self.rng.below(3) as usize];
+        let file = fs::File::options().write(true).open(self.db_path(id)).expect("the member has run");
+        let len = file.metadata().expect("the checkpoint exists").len() as usize;
+        file.write_all_at(&vec![0xff; (pages * PAGE).min(len)], first * PAGE as u64).expect("the checkpoint is writable");
+        Some("a meta page is destroyed")
+    }
+
+    fn db_path(&self, id: u64) -> PathBuf {
+        self.machines[&id].config.data_dir.join("member/snap/db")
+    }
+
+    fn segments(&self, id: u64) -> Vec<PathBuf> {
+        let machine = &self.machines[&id];
+        let root = machine.config.data_dir.join("member/wal");
+        let files = ["", "1", "2"].into_iter().flat_map(|dir| machine.disk.files(&root.join(dir)).into_keys());
+        files.filter(|path| path.extension().is_some_and(|kind| kind == "wal")).collect()
+    }
+
+    /// Whether the machine's repair log names a replacement in progress. A real server accepts no client meanwhile.
+    pub fn is_being_replaced(&self, id: u64) -> bool {
+        let machine = &self.machines[&id];
+        let log = || fs::read_to_string(machine.config.data_dir.join("member/repair.json"));
+        machine.corruptions > 0 && log().is_ok_and(|log| log.contains("\"stage\""))
+    }
+
+    /// Whether a victim's corruption explains why its member stopped or did not start.
+    pub fn is_corruption(&self, id: u64, why: &str) -> bool {
+        self.machines[&id].corruptions > 0 && SYMPTOMS.iter().any(|symptom| why.contains(symptom))
+    }
+
+    /// Counts the repairs that the machines' logs report, and checks that none is outstanding.
+    pub fn check_repairs(&mut self) -> CheckResult {
+        for (id, machine) in self.machines.iter().filter(|(id, _)| !self.facts.removed.contains(id)) {
+            let Ok(log) = fs::read(machine.config.data_dir.join("member/repair.json")) else { continue };
+            let log: serde_json::Value = serde_json::from_slice(&log).map_err(|error| error.to_string())?;
+            for incident in log["incidents"].as_array().into_iter().flatten() {
+                let unrepaired = || machine.redact(&format!("member {id} has not repaired {}", incident["cause"]));
+                let repair = incident["repair"].as_str().ok_or_else(unrepaired)?;
+                let kind: String = machine.redact(repair).chars().filter(|c| !c.is_ascii_digit()).take(70).collect();
+                self.facts.coverage.hit(&format!("repair: {kind}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether these bytes are the last digits of an operation's number and the start of its padding.
+fn is_value_start(bytes: &[u8]) -> bool {
+    bytes[2].is_ascii_digit() && bytes[3..16].iter().all(|byte| *byte == b'.')
+}
+
+/// Only the leader and the victim hold the latest writes. The victim loses its files, and the leader is cut off. The third
+/// member must not be elected with the victim's vote, or those writes would be lost.
+#[test]
+fn ruined_member_does_not_vote() {
+    for seed in 1..=5 {
+        let mut world = World::calm(seed, 3, &[Timing::Short]);
+        let leader = world.leader();
+        let [lagging, victim] = world.followers()[..] else { panic!("seed {seed}: there are two followers") };
+        world.cut_off(lagging);
+        (0..3).for_each(|_| _ = world.put(leader));
+        let acknowledged = world.facts.history.current();
+
+        world.end(victim, true);
+        world.machines.get_mut(&victim).unwrap().corruptions += 1;
+        world.ruin(victim);
+        world.cuts.clear();
+        world.cut_off(leader);
+        world.after(0, SimEvent::Start(victim));
+        world.pass(15 * SECOND);
+        assert_eq!(world.leaders(), [0_u64; 0], "seed {seed}: a leader was elected that lacks acknowledged writes");
+
+        world.cuts.clear();
+        let has_all = |world: &World| {
+            let revision = |id| world.machines[&id].running.as_ref().map(|running| running.server.handle().revision());
+            [victim, lagging].map(revision) == [Some(acknowledged); 2]
+        };
+        world.wait_until(30 * SECOND, has_all);
+    }
+}
