@@ -7,6 +7,7 @@
 pub mod certs;
 pub mod cluster;
 pub mod command;
+pub mod corruption;
 pub mod dataset;
 pub mod etcdctl;
 pub mod fixtures;
@@ -60,7 +61,7 @@ pub fn under_test() -> PathBuf {
     std::env::var_os("BRAMBLE_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_bramble")), PathBuf::from)
 }
 
-/// The binary of the first release, which `RELEASED_BIN` names.
+/// The binary of a release, which `RELEASED_BIN` names.
 pub fn released() -> PathBuf {
     std::env::var_os("RELEASED_BIN").expect("set RELEASED_BIN to the path of the released binary").into()
 }

@@ -93,6 +93,11 @@ impl Volume {
         }
     }
 
+    /// The file behind the device of [`Volume::mount`]. A change to it bypasses the volume's page cache.
+    pub fn image(&self) -> PathBuf {
+        self.dir.path().join("image")
+    }
+
     /// The device's current counters.
     pub fn written(&self) -> Written {
         let device = std::fs::metadata(&self.mount).unwrap().dev();

@@ -14,6 +14,7 @@ mod faults;
 mod hashes;
 mod load;
 mod membership;
+mod repair;
 mod scenarios;
 mod setup;
 mod upgrade;

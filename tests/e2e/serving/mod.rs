@@ -8,6 +8,7 @@ mod flag_limits;
 mod lifecycle;
 mod listeners;
 mod log_rotation;
+mod repair;
 mod startup;
 mod systemd;
 mod tls;

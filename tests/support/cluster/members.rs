@@ -263,7 +263,8 @@ impl Cluster {
         }
     }
 
-    fn learn_ids(&mut self) {
+    /// Reads the members' ids from the cluster. A repair changes them.
+    pub fn learn_ids(&mut self) {
         let first = self.running()[0];
         let members = self.call_with_retry(first, &MemberListRequest { linearizable: true }).members;
         for slot in &mut self.members {
