@@ -24,6 +24,7 @@ mod migrate;
 mod one_member;
 mod page;
 mod profile;
+mod repair;
 mod report;
 mod restart;
 mod results;
@@ -68,6 +69,7 @@ const BENCHMARKS: &[Benchmark] = &[
     ("slow-disk", slow_disk::run, "Latency while each flush takes 20 to 500 ms; needs root (LENGTH)"),
     ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
     ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
+    ("repair", repair::run, "Repair of a member with 100 MB from its peers; put latency during a scrub"),
     ("migrate", migrate::run, "Migration of 50 and 500 MB from etcd's directory and from SQLite; needs kine (MEGABYTES)"),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),
     ("costs", costs::run, "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)"),

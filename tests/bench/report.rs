@@ -38,7 +38,8 @@ impl Report {
         let Pair { ours, etcd } = figures;
         let ratio = if etcd > 0.0 { format!("{:.3}", ours / etcd) } else { "-".to_owned() };
         let mark = if is_missed { " MISSED" } else { "" };
-        self.line(&format!("| {title:<58} | {ours:>10.decimals$} | {etcd:>10.decimals$} | {ratio:>6} | {target:>8} |{mark}"));
+        let theirs = if etcd.is_nan() { "-".to_owned() } else { format!("{etcd:.decimals$}") };
+        self.line(&format!("| {title:<58} | {ours:>10.decimals$} | {theirs:>10} | {ratio:>6} | {target:>8} |{mark}"));
         self.rows += 1;
         if is_missed {
             self.missed.push(format!("{}: {ours:.3} (etcd {etcd:.3}), target {target}", title.trim()));
@@ -49,6 +50,11 @@ impl Report {
     pub fn row(&mut self, title: &str, figures: Pair<f64>, max: Option<f64>) {
         let is_missed = max.is_some_and(|max| figures.ours > max);
         self.add_row(title, figures, 2, &max.map_or(String::new(), |max| format!("<= {max}")), is_missed);
+    }
+
+    /// Adds a cost that etcd has no counterpart of. The target, if there is one, is that it is at most `max`.
+    pub fn own_row(&mut self, title: &str, ours: f64, max: Option<f64>) {
+        self.row(title, Pair { ours, etcd: f64::NAN }, max);
     }
 
     /// Adds a row of rates. The target is that Bramble's is at least `factor` times etcd's.
