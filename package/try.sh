@@ -174,6 +174,23 @@ inside dpkg -P bramble >/dev/null
 ! inside test -e /usr/bin/bramble || fail "purged, it should leave no program"
 echo "ok: purged, it leaves nothing"
 
+# The service and two plain processes form a cluster. The service's files are overwritten while it runs.
+inside sh -ec 'cluster=pi1=http://127.0.0.1:2380,pi2=http://127.0.0.2:2380,pi3=http://127.0.0.3:2380
+    for n in 2 3; do
+        systemd-run --quiet --unit=pi$n bramble --name=pi$n --data-dir=/root/pi$n --initial-cluster=$cluster \
+            --listen-client-urls=http://127.0.0.$n:12379 --advertise-client-urls=http://127.0.0.$n:12379 \
+            --listen-peer-urls=http://127.0.0.$n:2380 --initial-advertise-peer-urls=http://127.0.0.$n:2380
+    done
+    mkdir -p /run/systemd/system/bramble.service.d
+    printf "[Service]\nEnvironment=%s %s %s\n" ETCD_NAME=pi1 "ETCD_INITIAL_CLUSTER=$cluster ETCD_SCRUB_INTERVAL=2s" \
+        ETCD_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380 >/run/systemd/system/bramble.service.d/soon.conf
+    dpkg -i /bramble.deb' >/dev/null
+until_true "the cluster of three accepts a write" inside etcdctl put greeting hello
+inside sh -ec 'etcdctl defrag >/dev/null; cd /var/lib/bramble/member; shred --exact --iterations=1 snap/db* wal/*.wal'
+until_true "corrupted, it is rebuilt from its peers" inside sh -c 'bramble status | grep "rebuilt the member from its peers"'
+serves || fail "rebuilt, it should have its data"
+inside sh -c 'systemctl stop pi2 pi3; rm -r /run/systemd/system/bramble.service.d; dpkg -P bramble' >/dev/null
+
 # Somebody's etcd, that is to be left: its port is taken.
 inside perl -MIO::Socket::INET -e '$held = IO::Socket::INET->new(Listen => 1, ReuseAddr => 1, LocalAddr => "127.0.0.1:2379") or die; $SIG{TERM} = sub { exit }; sleep' &
 until_true "another server has the port" inside grep -q ':094B .* 0A ' /proc/net/tcp
