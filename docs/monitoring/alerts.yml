@@ -59,6 +59,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} closes client connections to free memory: {{ $labels.reason }}"
           description: "The log names the cause and the remedy."
+      - alert: BrambleCorruptionFound
+        expr: bramble_corruptions_total{job=~"bramble.*"} > 0 and time() - bramble_corruption_last_found_timestamp_seconds < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found corrupt data, {{ $value }} times so far"
+          description: "bramble status names the cause and the repair. If it happens again, replace the card."
+      - alert: BrambleCorruptionUnrepaired
+        expr: bramble_corruption_unrepaired{job=~"bramble.*"} == 1
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has corrupt data that it cannot repair"
+          description: "bramble status names the cause. See docs/corruption.md."
       - alert: BrambleBackupFailing
         expr: bramble_backup_failing{job=~"bramble.*"} == 1
         for: 15m

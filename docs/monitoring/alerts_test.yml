@@ -137,3 +137,32 @@ tests:
             exp_annotations:
               summary: "pi1 closes client connections to free memory: stalled"
               description: "The log names the cause and the remedy."
+  - interval: 1m
+    input_series:
+      - {series: 'bramble_corruptions_total{job="bramble-etcd", instance="pi1"}', values: "2x1500"}
+      - {series: 'bramble_corruption_last_found_timestamp_seconds{job="bramble-etcd", instance="pi1"}', values: "60x1500"}
+      - {series: 'bramble_corruption_unrepaired{job="bramble-etcd", instance="pi1"}', values: "1x40 0x10"}
+      - {series: 'bramble_corruptions_total{job="bramble-etcd", instance="pi2"}', values: "0x1500"}
+      - {series: 'bramble_corruption_last_found_timestamp_seconds{job="bramble-etcd", instance="pi2"}', values: "0x1500"}
+      - {series: 'bramble_corruption_unrepaired{job="bramble-etcd", instance="pi2"}', values: "0x50"}
+    alert_rule_test:
+      - alertname: BrambleCorruptionFound
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1}
+            exp_annotations:
+              summary: "pi1 has found corrupt data, 2 times so far"
+              description: "bramble status names the cause and the repair. If it happens again, replace the card."
+      - alertname: BrambleCorruptionFound
+        eval_time: 1450m
+        exp_alerts: []
+      - alertname: BrambleCorruptionUnrepaired
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: bramble-etcd, instance: pi1}
+            exp_annotations:
+              summary: "pi1 has corrupt data that it cannot repair"
+              description: "bramble status names the cause. See docs/corruption.md."
+      - alertname: BrambleCorruptionUnrepaired
+        eval_time: 45m
+        exp_alerts: []
