@@ -388,7 +388,8 @@ pub struct Tls {
     pub client_key_file: Option<PathBuf>,
     /// The CAs that must have signed the remote side's certificate, PEM.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Whether clients must present a certificate. As in etcd, `trusted_ca_file` implies it.
+    /// Whether the common name of a client's certificate identifies a user. As in etcd, `trusted_ca_file` alone
+    /// already makes the certificate mandatory.
     pub client_cert_auth: bool,
     /// The revocation list for client certificates, PEM or DER.
     pub crl_file: Option<PathBuf>,

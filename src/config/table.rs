@@ -241,7 +241,7 @@ flags! {
     "Security" {
         "cert-file" cert_file: String = "", "server certificate chain (PEM) for https client URLs. TLS files are reloaded when they change.";
         "key-file" key_file: String = "", "private key (PEM) of --cert-file.";
-        "client-cert-auth" client_cert_auth: bool = "false", "require clients to present a certificate signed by a CA in --trusted-ca-file.";
+        "client-cert-auth" client_cert_auth: bool = "false", "treat the common name of a client's certificate as its user. Needs --trusted-ca-file, which makes certificates mandatory.";
         "client-cert-file" client_cert_file: String = "", "certificate (PEM) to present when acting as a client. Defaults to --cert-file.";
         "client-key-file" client_key_file: String = "", "private key (PEM) of --client-cert-file.";
         "client-crl-file" client_crl_file: String = "", "certificate revocation list (PEM or DER) for client certificates. Requires --trusted-ca-file.";

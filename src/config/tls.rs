@@ -134,8 +134,8 @@ pub fn both(raw: &RawArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec
     Ok((apply_implied_settings(client, "client", notices), apply_implied_settings(peer, "peer", notices)))
 }
 
-/// Applies etcd's implicit rules: certificate files override auto TLS, and a trusted CA file makes
-/// client certificates mandatory. `side` is "client" or "peer".
+/// Applies etcd's implicit rules: certificate files override auto TLS, and the flags that restrict
+/// clients need a trusted CA file. `side` is "client" or "peer".
 fn apply_implied_settings(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -> Tls {
     if tls.auto_tls && has_files(&tls) {
         notices.push(Notice::warn(&format!("ignoring {side} auto TLS since certs given")));
@@ -156,7 +156,6 @@ fn apply_implied_settings(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -
         let text = format!("--{prefix}-{flag} has no effect: client certificates are not requested without {ca_flag}");
         notices.push(Notice::warn(&text));
     }
-    tls.client_cert_auth |= tls.trusted_ca_file.is_some();
     tls
 }
 

@@ -168,8 +168,8 @@ fn tls_flags_are_validated() {
         other => panic!("{other:?}"),
     };
     let files = ["--cert-file=/c", "--key-file=/k"];
-    // A trusted CA file alone makes client certificates mandatory, as in etcd.
-    assert!(config(&[&files[..], &["--trusted-ca-file=/ca"]].concat()).client_tls.client_cert_auth);
+    // A trusted CA file alone does not make a certificate's name a user.
+    assert!(!config(&[&files[..], &["--trusted-ca-file=/ca"]].concat()).client_tls.client_cert_auth);
     assert!(!config(&files).client_tls.client_cert_auth);
     assert!(config(&["--auto-tls"]).client_tls.auto_tls);
     let both = config(&[&files[..], &["--auto-tls"]].concat());

@@ -108,7 +108,7 @@ pub struct Negotiated {
     pub tls: bool,
     /// The protocol negotiated by ALPN.
     pub protocol: Protocol,
-    /// The client's verified common name.
+    /// The client's verified common name, if `--client-cert-auth` makes it an identity.
     pub common_name: Option<String>,
 }
 
@@ -161,7 +161,7 @@ impl TlsAcceptor {
         if let (true, Some(from), Some(certificate)) = (self.checks_address, from, certificate) {
             address::check(certificate, from).await.map_err(io::Error::other)?;
         }
-        let common_name = certificate.and_then(x509::common_name);
+        let common_name = certificate.filter(|_| self.files.tls.client_cert_auth).and_then(x509::common_name);
         Ok(Negotiated { stream: Stream::new(stream), tls: true, protocol, common_name })
     }
 }

@@ -83,6 +83,15 @@ fn password_change_and_deletion_revoke_simple_tokens() {
 }
 
 #[test]
+fn common_name_is_no_user_without_client_cert_auth() {
+    let server = builder().security(Security::Mutual).flag("--client-cert-auth=false").start();
+    set_up(&server);
+    // The client's certificate is named root.
+    assert_protected(&server);
+    assert_eq!(server.client().fail(&user_add("intruder", "password")).message, USER_EMPTY);
+}
+
+#[test]
 fn common_name_identifies_a_caller_without_a_token() {
     let server = builder().security(Security::Mutual).start();
     let root = set_up(&server);
