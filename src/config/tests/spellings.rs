@@ -13,6 +13,7 @@ fn sample(flag: &Flag) -> &'static str {
         ("discovery-fallback", _) => "proxy",
         ("v2-deprecation", _) => "gone",
         ("proxy", _) => "off",
+        ("on-corruption", _) => "stop",
         ("feature-gates", _) => "InitialCorruptCheck=true",
         ("cors", _) => "http://a:1,http://b:2",
         (name, Form::Text) if name.ends_with("-urls") => "http://127.0.0.1:1,http://127.0.0.1:2",

@@ -260,6 +260,8 @@ fn without_last_commit(mut file: Vec<u8>) -> Option<Vec<u8>> {
 fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
     let db = rig.db();
     let right = fs::read(&db).ok();
+    // The copy of the meta pages is written only after a commit.
+    let _ = fs::remove_file(db.with_extension("head"));
     match file {
         Some(file) => fs::write(&db, file).unwrap(),
         None => drop(fs::remove_file(&db)),

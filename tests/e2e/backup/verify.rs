@@ -240,7 +240,10 @@ fn corrupt_row_that_is_compacted_is_no_loss() {
 
 #[test]
 fn salvage_reports_losses_that_do_not_prevent_a_start() {
-    let mut server = long_running();
+    // Without isolated pages, the log stays in its first segment.
+    let mut server = Server::builder().flag("--wal-page-size=0").prepare();
+    Snapshot::of(&populated(under_test())).restore_with(&under_test(), &server, &[]).success();
+    server.restart();
     let report = |server: &Server| offline(server, &["verify", "--salvage", &Snapshot::unwritten().path]).success();
     server.client().call(&put("key", "MARKER"));
     server.kill();

@@ -20,7 +20,7 @@ struct Sample(tempfile::TempDir);
 impl Sample {
     fn new() -> Sample {
         let dir = tempfile::tempdir().unwrap();
-        let mut server = Server::builder().data_dir(dir.path().join("data")).start();
+        let mut server = Server::builder().data_dir(dir.path().join("data")).flag("--wal-page-size=0").start();
         let client = server.client();
         for n in 0..200 {
             client.call(&put(format!("key{n}"), "v".repeat(700)));

@@ -117,7 +117,7 @@ impl Machine {
     /// existing one.
     pub fn new(id: u64, members: &[u64], joins: bool, seed: u64) -> Machine {
         let disk = SimDisk::new(seed);
-        // Without `--wal-page-size`, a destroyed page may lose a committed write, which no checker allows.
+        // With `--wal-page-size=0`, a destroyed page may lose a committed write, which no checker allows.
         let page_size = if seed % 8 < 2 { 4096 } else { 0 };
         disk.set_flash_pages((page_size > 0).then_some(FlashPages { size: page_size, shift: 0 }));
         let clock = Arc::new(SimClock::default());
@@ -125,7 +125,7 @@ impl Machine {
         let host = Host { disk: Arc::new(disk.clone()), clock: clock.clone(), random };
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory for LMDB");
         let cluster: Vec<String> = members.iter().map(|&member| format!("m{member}={}", url(member))).collect();
-        let flags = [
+        let mut flags = vec![
             format!("--name=m{id}"),
             format!("--data-dir={}", dir.path().display()),
             format!("--initial-advertise-peer-urls={}", url(id)),
@@ -134,12 +134,13 @@ impl Machine {
             "--heartbeat-interval=200".to_owned(),
             format!("--election-timeout={}", ELECTION / MILLI),
             "--snapshot-catchup-entries=50".to_owned(),
-            format!("--wal-page-size={page_size}"),
             // Corruption checks must not raise false alarms.
             "--corrupt-check-time=3s".to_owned(),
             "--compact-hash-check-time=2s".to_owned(),
             "--feature-gates=CompactHashCheck=true".to_owned(),
         ];
+        // The other seeds use the default, which also folds segments.
+        flags.extend((seed % 8 != 1).then(|| format!("--wal-page-size={page_size}")));
         let config = match read(Program::Bramble, &flags, &[]) {
             Ok(Command::Serve(config)) => *config,
             other => panic!("{other:?}"),
