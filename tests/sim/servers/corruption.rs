@@ -156,7 +156,9 @@ impl World {
 
     /// Cuts the power while a checkpoint rewrites the first flash page of its file, or one meta page in it.
     fn destroy_meta_pages(&mut self, id: u64) -> Option<&'static str> {
-        if self.machines[&id].corruptions > 0 || self.machines[&id].wiped {
+        // Before its first checkpoint, a member may be unable to prove that the file was empty, and needs its peers.
+        let has_checkpoint = self.db_path(id).with_extension("head").exists();
+        if self.machines[&id].corruptions > 0 || self.machines[&id].wiped || !has_checkpoint {
             return None;
         }
         self.end(id, true);
