@@ -22,7 +22,7 @@ use crate::raft::Index;
 use crate::server::state::LoadedState;
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
-use crate::wal::{Checkpointed, Wal};
+use crate::wal::{Checkpointed, Identity, Wal};
 
 /// How far the member is known to have come, from the traces in its checkpoint file.
 #[derive(Clone, Copy, Default)]
@@ -58,10 +58,13 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
         return Ok(None);
     }
     let commits = file.commits();
+    // A WAL that belongs to another member must not replace this file, even if it goes back to the first entry.
+    let mut owner = None;
     // The last attempt starts from an empty store.
     for commit in commits.iter().map(Some).chain([None]) {
         let Some(backend) = repair.copy(commit)? else { continue };
-        let Some((applied, last)) = unless_corrupt(repair.check(&backend))?.flatten() else { continue };
+        owner = owner.or(unless_corrupt(Stored::read(&backend))?.and_then(|stored| stored.identity));
+        let Some((applied, last)) = unless_corrupt(repair.check(&backend, owner))?.flatten() else { continue };
         // An intact checkpoint was not the cause of the failure, unless a later one has been lost.
         if intact.is_some_and(|index| applied <= index) {
             continue;
@@ -123,9 +126,9 @@ impl Repair<'_> {
         builder.into_backend()
     }
 
-    /// Loads `backend` as startup would, and replays the WAL on it. Returns its applied index and the
+    /// Loads `backend` as startup would, and replays the WAL of `owner` on it. Returns its applied index and the
     /// WAL's last index, unless the result is behind what the member had reached.
-    fn check(&self, backend: &Arc<Backend>) -> Result<Option<(Index, Index)>, Fault> {
+    fn check(&self, backend: &Arc<Backend>, owner: Option<Identity>) -> Result<Option<(Index, Index)>, Fault> {
         let Stored { identity, applied, log, kept, leases, tables } = Stored::read(backend)?;
         // Without a checkpoint to name the WAL, another one may be the successor of this one.
         for other in WAL_NUMBERS.into_iter().filter(|number| identity.is_none() && *number != log) {
@@ -133,7 +136,7 @@ impl Repair<'_> {
                 return Ok(None);
             }
         }
-        let checkpoint = Checkpointed { identity, kept: kept.index, applied };
+        let checkpoint = Checkpointed { identity: owner, kept: kept.index, applied };
         let recovery = Wal::inspect(&*self.host.disk, &wal_dir(self.wal_root, log), checkpoint, Some(self.member))?;
         let last = recovery.log.last.index;
         let mut replay = Replay::new(LoadedState::load(backend.clone(), leases, tables, LEASE_CONFIG)?.check_leases()?, applied);

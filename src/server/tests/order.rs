@@ -118,6 +118,8 @@ fn invalid_checkpoint_is_rejected() {
         copy(dir.path(), copied.path());
         let backend = Backend::open(&db(copied.path()), Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
         backend.write(change).unwrap();
+        // Otherwise startup would rebuild the checkpoint from the previous commit and the WAL.
+        std::fs::remove_dir_all(copied.path().join("member/wal")).unwrap();
         drop(backend);
         let fault = start_error(copied.path(), &[]);
         assert!(fault.contains(expected), "{fault}");
