@@ -79,6 +79,10 @@ fn installed_snapshots(cluster: &Cluster, member: Id) -> usize {
 fn upgrade_one_at_a_time(commit: &str) {
     let mut cluster = Cluster::of(released(commit), 3, &[SHORT_LOG]);
     let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| {
+        if commit == RELEASE_0_2 {
+            // The member that rolls back must hold no folded segment.
+            cluster.add_flag(1, "--wal-page-size=16384");
+        }
         for step in Step::all(commit) {
             cluster.move_leader(step.leader);
             step.run(cluster, |cluster| {
@@ -164,7 +168,7 @@ fn released_member_cannot_join_a_cluster_with_auth() {
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn rollback_works_only_until_auth_is_used() {
-    let mut server = Server::start();
+    let mut server = Server::builder().env("ETCD_WAL_PAGE_SIZE", "0").start();
     let client = server.client();
     client.call(&put("k", "v"));
     client.call(&AuthStatusRequest {});
