@@ -155,7 +155,6 @@ impl Replacer<'_> {
         }
         self.damaged.discard()?;
         let new = Replacement { new_id: self.host.random.next_u64().max(1), is_learner: own.learner, stage: Stage::Requested };
-        log::warn!(old_id:% = own.id, new_id:% = MemberId(new.new_id); "rebuilding this member from its peers under a new id");
         let mut record = self.log.record();
         record.cluster_id = view.cluster_id;
         record.member_id = own.id.0;
@@ -164,6 +163,7 @@ impl Replacer<'_> {
         record.replaced_at.push(now.as_secs());
         drop(record);
         self.log.save()?;
+        log::warn!(old_id:% = own.id, new_id:% = MemberId(new.new_id); "rebuilding this member from its peers under a new id");
         Ok(new)
     }
 

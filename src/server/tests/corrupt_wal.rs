@@ -208,6 +208,10 @@ fn files_of_another_cluster_are_rejected() {
         ours.refused(&wal, "one segment of theirs");
     }
     let their_checkpoint = Sample { db: theirs.db.clone(), ..ours };
+    // Beside our copy of the meta pages it looks corrupt, and our WAL goes back to the first entry.
+    assert!(their_checkpoint.start(&their_checkpoint.wal).is_err());
+    assert!(fs::read(their_checkpoint.rig.db()).unwrap() == theirs.db, "a repair replaced their checkpoint");
+    fs::remove_file(their_checkpoint.rig.db().with_extension("head")).unwrap();
     assert!(their_checkpoint.refused(&their_checkpoint.wal, "their checkpoint").contains("it comes from another data directory"));
 }
 

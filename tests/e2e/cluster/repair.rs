@@ -146,7 +146,7 @@ fn repair_resumes_after_a_kill_at_each_step() {
         cluster.kill(2);
     }
     assert_is_replaced(&mut cluster, 2);
-    assert_eq!(cluster.server(2).log().matches("rebuilding this member").count(), 1);
+    assert!(cluster.server(2).log().matches("rebuilding this member").count() <= 1, "a kill restarted the repair");
     cluster.wait_converged();
 }
 

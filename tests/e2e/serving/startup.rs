@@ -111,7 +111,9 @@ fn changed_wal_dir_is_rejected() {
     server.terminate();
     let data = format!("--data-dir={}", server.data_dir().display());
     for flags in [vec![], vec![wal("elsewhere")]] {
-        let error = only_error(dir.path(), &[listen_flags("http"), vec![data.clone()], flags].concat());
+        let (code, log) = failed_startup(dir.path(), &[listen_flags("http"), vec![data.clone()], flags].concat());
+        assert_eq!(code, Some(1), "{log:#?}");
+        let error = log.last().unwrap();
         assert!(error.contains("holds no WAL") && error.contains("is --wal-dir right?"), "{error}");
     }
     server.restart();
