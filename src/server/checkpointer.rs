@@ -148,7 +148,7 @@ fn defragment(shared: &Shared, responders: Vec<Responder<()>>) {
 
 /// Rewrites the checkpoint from the page cache. Returns false if that has to be tried again later.
 fn rewrite(shared: &Shared) -> Result<bool, Fault> {
-    let rewritten = shared.state.store.backend().rewrite(&|| shared.admission.should_yield_to_writes())?;
+    let rewritten = shared.state.store.backend().defragment(&|| shared.admission.should_yield_to_writes())?;
     if let Err(error) = &rewritten {
         log::error!(path:% = shared.storage.db_path().display(), error:% = error; "cannot rewrite the corrupt checkpoint; will retry");
     }

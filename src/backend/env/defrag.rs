@@ -27,6 +27,9 @@ impl Backend {
     /// Rewrites the file without its free pages. Writes wait throughout; reads wait only while the
     /// files are swapped.
     ///
+    /// It reads through the page cache and verifies the new file on the device, so it also repairs a
+    /// file that only the device holds corrupt.
+    ///
     /// While `has_other_writers` returns true, the rewrite uses at most half of the disk's time.
     ///
     /// # Errors
@@ -60,15 +63,6 @@ impl Backend {
         }
         metrics::DEFRAG.observe(started.elapsed());
         Ok(Ok(()))
-    }
-
-    /// Replaces a file that [`Backend::scrub`] found corrupt on the device, from the pages in the page
-    /// cache. The new file is verified on the device before it replaces the old one.
-    ///
-    /// # Errors
-    /// As [`Backend::defragment`]. After a corruption fault, the file is unchanged.
-    pub(crate) fn rewrite(&self, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
-        self.defragment(has_other_writers)
     }
 
     /// Writes a compacted copy, verifies that the device holds the same entries in it, and returns its

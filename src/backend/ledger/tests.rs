@@ -179,7 +179,7 @@ fn lost_write_fails_the_scrub_and_is_not_rewritten() {
     for_each_lost_write(|sample, page| {
         let before = fs::read(&sample.path).unwrap();
         assert_corrupt(sample.backend().scrub(&mut |_| true), page);
-        assert_corrupt(sample.backend().rewrite(&|| false), page);
+        assert_corrupt(sample.backend().defragment(&|| false), page);
         assert!(fs::read(&sample.path).unwrap() == before);
         assert_eq!(fs::read_dir(sample.path.parent().unwrap()).unwrap().count(), 2, "a temporary file remains");
     });
@@ -201,7 +201,7 @@ fn scrub_runs_beside_commits_and_defragmentation() {
         for n in 0..60 {
             backend.write(|writer| writer.put(Table::Row, &key(n % 7), &vec![n as u8; 100_000])).unwrap();
             if n % 20 == 10 {
-                backend.rewrite(&|| false).unwrap().unwrap();
+                backend.defragment(&|| false).unwrap().unwrap();
             }
         }
         is_done.store(true, Ordering::Relaxed);
