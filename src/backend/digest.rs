@@ -84,7 +84,7 @@ pub(super) fn applied_index(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// What a pass over a commit's entries has found.
+/// The digest, seal and applied index from a scan of a commit's entries.
 #[derive(Default)]
 pub(super) struct Summary {
     pub digest: Digest,

@@ -57,7 +57,7 @@ pub(crate) enum Salvaged<'a> {
     Gap,
 }
 
-/// What is known about the rows of a scan, from least to most.
+/// The completeness guarantee of a scan, from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Proof {
     /// A branch page is corrupt, so a gap may hide intact leaves.

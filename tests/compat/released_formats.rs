@@ -1,5 +1,5 @@
-//! Data in released formats must keep opening with all its contents. This file covers release 31b32ef, and the submodules
-//! what f171c9a added.
+//! Data in released formats must keep opening with all its contents. This file tests the formats of 31b32ef; the
+//! submodules test those added in f171c9a.
 
 mod backup;
 mod cluster_init;

@@ -20,7 +20,7 @@ use crate::wal::record::Record;
 use crate::wal::segment::{Header, Name, SECTOR, Segment, u64_at};
 use crate::wal::tail::{Tail, Window, run_of};
 
-/// What the skipped frames may have held, and no later record has superseded yet.
+/// Tracks the records that may be lost in skipped frames, until later records supersede them.
 #[derive(Clone, Copy)]
 pub(super) struct Gap {
     /// The checkpoint's last entry.

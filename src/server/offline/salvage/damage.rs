@@ -38,7 +38,7 @@ struct Gap {
     row: Option<CorruptRow>,
 }
 
-/// What a row with a wrong checksum says of itself.
+/// The unverified fields of a row with a wrong checksum.
 struct CorruptRow {
     revision: Revision,
     key: Vec<u8>,
