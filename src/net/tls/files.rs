@@ -168,6 +168,7 @@ fn versions(tls: &Tls) -> Result<Vec<&'static SupportedProtocolVersion>, String>
 /// A crypto provider with the named TLS 1.2 suites (all, if none is named) and all TLS 1.3 suites,
 /// the fastest for this CPU first.
 fn provider(names: &[String]) -> Result<CryptoProvider, String> {
+    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but the alternative needs a large C library")]
     let mut provider = ring::default_provider();
     provider.kx_groups.push(&Secp521r1);
     if !names.is_empty() {

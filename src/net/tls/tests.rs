@@ -131,6 +131,7 @@ impl Default for Client<'_> {
 
 impl Client<'_> {
     pub fn config(&self) -> ClientConfig {
+        #[allow(deprecated, reason = "the product uses ring too")]
         let mut provider = ring::default_provider();
         if let Some(suites) = &self.suites {
             provider.cipher_suites.retain(|suite| suites.contains(&suite.suite()));
@@ -410,6 +411,7 @@ fn versions_and_suites_are_enforced() {
 
 #[test]
 fn chacha20_is_moved_first() {
+    #[allow(deprecated, reason = "the product uses ring too")]
     let mut suites = ring::default_provider().cipher_suites;
     files::put_chacha20_first(&mut suites);
     let first: Vec<CipherSuite> = suites.iter().map(|suite| suite.suite()).take(4).collect();

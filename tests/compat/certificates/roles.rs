@@ -166,6 +166,7 @@ fn url(listener: &TcpListener) -> String {
 /// Serves handshakes until one completes or ends with an alert. A client that times out gives no
 /// verdict, and connects again.
 fn is_accepted_as_server(listener: &TcpListener, chain: &Issued) -> bool {
+    #[allow(deprecated, reason = "the product uses ring too")]
     let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_protocol_versions(&[chain.version]).unwrap().with_no_client_auth();
     let mut config = builder.with_cert_resolver(chain.identity.clone());

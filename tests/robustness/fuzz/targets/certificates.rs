@@ -12,7 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use bramble::config::{Tls, TlsVersion};
 use bramble::net::tls::client_config;
 use ring::signature::Ed25519KeyPair;
-use rustls::crypto::ring::{default_provider, sign};
+use rustls::crypto::ring::sign;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ConnectionCommon, ServerConfig, ServerConnection};
 use tempfile::TempDir;
@@ -66,7 +66,9 @@ fn trusting(root: &[u8]) -> Option<Arc<ClientConfig>> {
 fn handshake(client: Arc<ClientConfig>, chain: &[Vec<u8>]) -> Result<(), rustls::Error> {
     let key = sign::any_eddsa_type(&[&PKCS8_PREFIX[..], &SEED].concat().into()).expect("the key is valid");
     let identity = CertifiedKey::new(chain.iter().cloned().map(Into::into).collect(), key);
-    let server = ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions()?;
+    #[allow(deprecated, reason = "the product uses ring too")]
+    let provider = rustls::crypto::ring::default_provider();
+    let server = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
     let server = server.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
     let mut server = ServerConnection::new(Arc::new(server))?;
     let mut client = ClientConnection::new(client, "pi.home.test".try_into().expect("the name is valid"))?;
