@@ -219,7 +219,7 @@ fn lock(mut file: fs::File, path: &Path, kind: &str) -> Result<fs::File, Fault> 
     Ok(file)
 }
 
-/// Whether a file name is that of the checkpoint, a WAL segment or a spare segment.
+/// Whether a file name is that of the checkpoint, the copy of its head, a WAL segment or a spare segment.
 fn is_store_file(name: &str) -> bool {
-    name == "db" || name.ends_with(".wal") || name.ends_with(".spare")
+    matches!(name, "db" | "db.head") || name.ends_with(".wal") || name.ends_with(".spare")
 }
