@@ -21,6 +21,8 @@ pub const ROSTER: &str = "boards.txt";
 
 /// The installed copy of a board's folder. The service's dynamic user can read all of it but the keys.
 pub const INSTALLED: &str = "/etc/bramble-cluster";
+/// The installed copy of [`drop_in`].
+pub const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/cluster.conf";
 /// Settings for the one start that founds the cluster. A reboot removes the file.
 pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
 
@@ -129,11 +131,13 @@ pub fn create_dir(path: &Path, mode: u32) -> Result<(), Exit> {
     Ok(sync_dir(parent(path))?)
 }
 
-/// Locks a directory against a second `cluster` command, until the result is dropped.
+/// Locks a directory against a second command, until the result is dropped.
 pub fn lock(dir: &Path) -> Result<File, Exit> {
     let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
     match file.try_lock() {
-        Err(fs::TryLockError::WouldBlock) => Err(Exit::error("another `bramble cluster` command is running: wait for it")),
+        Err(fs::TryLockError::WouldBlock) => {
+            Err(Exit::error("another `bramble cluster`, `restore` or `backup` command is running: wait for it"))
+        }
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),
     }

@@ -11,10 +11,10 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::certificates;
-use super::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY};
-use super::membership::{self, CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, Others, Quorum, RETRY_DELAY};
+use super::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY};
+use super::membership::{self, Others, Quorum};
 use super::roster::{Board, PEER_PORT, Roster};
-use super::service::{SEE_LOG, Service, systemctl};
+use super::service::{self, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG, Service, systemctl};
 use super::store::{Contents, Store};
 use crate::backup::parent;
 use crate::config::Tls;
@@ -23,8 +23,6 @@ use crate::error::Fault;
 use crate::host::{OsRandom, Random as _};
 use crate::pb::etcdserverpb::{Member, ResponseHeader};
 
-const UNIT_DIR: &str = "/etc/systemd/system";
-const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/cluster.conf";
 /// Settings of an earlier setup that would bypass TLS or reject the new certificates. The operator may add them later.
 const LEFTOVER_VARIABLES: &[&str] = &[
     "ETCD_LISTEN_CLIENT_HTTP_URLS",
@@ -52,11 +50,7 @@ pub fn install(dir: &Path) -> Result<(), Exit> {
     };
     certificates::check(dir)?;
     check_is_this_board(&board)?;
-    if !rustix::process::geteuid().is_root() {
-        return Err(Exit::error("install changes the service: run it with sudo"));
-    }
-    let service = Service::query()?;
-    let _lock = folder::lock(Path::new(UNIT_DIR))?;
+    let (service, _lock) = Service::lock("install")?;
     check_settings(&service)?;
     let installer = Installer { dir, roster, board, tls: certificates::tls(dir, CLIENT_CERT, CLIENT_KEY) };
     let identity = installer.start(&service)?;
@@ -66,9 +60,6 @@ pub fn install(dir: &Path) -> Result<(), Exit> {
 
 /// Fails if the service has settings that would defeat those of the folder.
 fn check_settings(service: &Service) -> Result<(), Exit> {
-    if service.has_flags() {
-        return Err(Exit::error("bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble"));
-    }
     let leftovers = if Path::new(DROP_IN).exists() { &[] } else { LEFTOVER_VARIABLES };
     for name in ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"].iter().chain(leftovers) {
         if service.variable(name)?.is_some() {
@@ -135,9 +126,8 @@ impl Installer<'_> {
             }
         })?;
         self.write_files()?;
-        systemctl("start --no-block bramble")?;
-        println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");
-        self.wait_until_running().map_err(|Exit { text, .. }| Exit::error(format!("{text}{how_to_discard}")))
+        let started = service::start(&|| membership::local_identity(&self.tls));
+        started.map_err(|Exit { text, .. }| Exit::error(format!("{text}{how_to_discard}")))
     }
 
     /// Whether the installed copy of a file equals the folder's.
@@ -171,8 +161,8 @@ impl Installer<'_> {
         // The folder may predate the other boards, or they may be stopped. Only an interrupted founding may continue.
         if founds && is_installed && !Path::new(FOUNDING_SETTINGS).exists() {
             return Err(Exit::error(format!(
-                "this board has lost its store, and no other board in this folder runs the cluster. Mount its disk, restore a \
-                 backup, or run `bramble cluster replace {}`. To start an empty cluster, remove {DROP_IN} and install again",
+                "this board has lost its store, and no other board in this folder runs the cluster. Mount its disk, run `sudo \
+                 bramble restore`, or run `bramble cluster replace {}`. To start an empty cluster, remove {DROP_IN} and install again",
                 self.board.name
             )));
         }
@@ -207,29 +197,6 @@ impl Installer<'_> {
         folder::write(drop_in, &folder::drop_in())?;
         systemctl("daemon-reload")?;
         systemctl("enable bramble").map(drop)
-    }
-
-    fn wait_until_running(&self) -> Result<ResponseHeader, Exit> {
-        let start = Instant::now();
-        loop {
-            sleep(RETRY_DELAY);
-            let service = Service::query()?;
-            let why = if service.is_running() {
-                match membership::local_identity(&self.tls) {
-                    Ok(identity) => return Ok(identity),
-                    Err(why) => why,
-                }
-            } else if service.is_restarting() {
-                "it has exited".into()
-            } else {
-                "it has not started".into()
-            };
-            // A start can wait for the network or a mount, during which the service counts as stopped.
-            let is_starting = !service.is_running() && !service.is_stopped();
-            if service.is_restarting() || start.elapsed() > if is_starting { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT } {
-                return Err(Exit::error(format!("bramble.service does not serve: {why}. For the cause, {SEE_LOG}")));
-            }
-        }
     }
 
     /// Makes the running member a voter, and prints the next step.

@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
-use super::service::SEE_LOG;
+use super::service::{CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::client::{Client, Endpoint, Failure, Options};
 use crate::config::{Tls, Url};
 use crate::ctl::Exit;
@@ -20,14 +20,9 @@ use crate::pb::etcdserverpb::{
     StatusRequest,
 };
 
-/// The delay between two attempts.
-pub const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long a member may take to open its store, and a learner to catch up.
-pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long an election or a refused change is waited for. A member counts as healthy five seconds after it connects.
-pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-const REQUEST_TIMEOUT: Option<Duration> = Some(Duration::from_secs(5));
+/// The time limit of one request.
+pub const REQUEST_TIMEOUT: Option<Duration> = Some(Duration::from_secs(5));
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// A connection to a cluster that had a quorum at the last request.
@@ -56,9 +51,10 @@ enum Step {
     Promote(u64),
 }
 
-fn client(authority: &str, tls: &Tls) -> Client {
+/// A client for one endpoint.
+pub fn client(endpoint: &str, tls: &Tls) -> Client {
     Client::new(Options {
-        endpoints: vec![Endpoint::parse(authority)],
+        endpoints: vec![Endpoint::parse(endpoint)],
         tls: tls.clone(),
         dial_timeout: DIAL_TIMEOUT,
         keepalive_timeout: DIAL_TIMEOUT,
@@ -78,7 +74,8 @@ pub fn local_identity(tls: &Tls) -> Result<ResponseHeader, String> {
     Ok(local_client(tls).call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)?.header.unwrap_or_default())
 }
 
-fn describe(failure: Failure) -> String {
+/// The cause of a failed request, as a phrase.
+pub fn describe(failure: Failure) -> String {
     match failure {
         Failure::TimedOut { because: Some(why) } => why,
         Failure::TimedOut { because: None } => "the request timed out, so there may be no quorum".into(),
@@ -92,7 +89,7 @@ pub fn resolve(authority: &str) -> Result<Vec<SocketAddr>, String> {
 }
 
 /// Whether a server listens at `host:port`. It is false only if the host itself refuses the connection.
-fn is_listening(authority: &str) -> Result<bool, String> {
+pub fn is_listening(authority: &str) -> Result<bool, String> {
     let mut outcome = Err(format!("cannot resolve {authority}"));
     for address in resolve(authority)? {
         match TcpStream::connect_timeout(&address, DIAL_TIMEOUT) {
@@ -170,11 +167,11 @@ impl Quorum {
             let Err(why) = outcome.map_err(describe) else { continue };
             let (timeout, remedy) = match &current {
                 Some(Step::Promote(_)) if why.contains("in sync") => (CATCH_UP_TIMEOUT, SEE_LOG),
-                _ if why.contains("too many learner") => (CHANGE_TIMEOUT, "finish installing the other learner, or remove it"),
+                _ if why.contains("too many learner") => (CHANGE_TIMEOUT, "let the other learner finish, or remove it"),
                 _ => (CHANGE_TIMEOUT, "start or replace the members that are down"),
             };
             if since.elapsed() > timeout {
-                return Err(Exit::error(format!("cannot change the members: {why}. To continue, {remedy}, and install again")));
+                return Err(Exit::error(format!("cannot change the members: {why}. To continue, {remedy}, and run this again")));
             }
             sleep(RETRY_DELAY);
         }

@@ -7,8 +7,11 @@
 //! prepare.rs       `init`, `add`, `replace` and `renew`, which write the folders
 //! install.rs       `install`, which makes a board match its folder
 //! service.rs       the systemd service
+//! installed.rs     its settings and the other boards, for the commands that change its store
+//! aside.rs         moves a used store aside
 //! store.rs         inspects a stopped member's store, and moves an unused one aside
 //! membership.rs    finds the running cluster, and changes its members
+//! probe.rs         asks members that may have no quorum
 //! ```
 //!
 //! The commands in `prepare.rs` need the CA's key and no network. `install` needs the network and no CA key.
@@ -17,13 +20,16 @@
 //! No command records its progress. Each derives the next step from the files, the service and the member list, so it
 //! can be run again after an interruption at any point.
 
+mod aside;
 mod certificates;
-mod folder;
+pub(super) mod folder;
 mod install;
+mod installed;
 mod membership;
-mod prepare;
+pub(super) mod prepare;
+mod probe;
 pub mod roster;
-mod service;
+pub(super) mod service;
 mod store;
 
 use argh::{ArgsInfo, FromArgs};
@@ -36,6 +42,7 @@ use crate::config::lossless;
 use prepare::Workspace;
 
 pub use folder::use_installed_certificates;
+pub(crate) use installed::{Installed, confirm};
 
 /// The default of `--out`.
 const DEFAULT_DIR: &str = "bramble-cluster";

@@ -1,13 +1,26 @@
 //! Queries and controls `bramble.service` through `systemctl`.
 
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use super::folder;
 use crate::ctl::Exit;
 
 /// The hint that ends a message about the service.
 pub const SEE_LOG: &str = "see `journalctl -u bramble`";
+
+/// The delay between two attempts.
+pub const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long a member may take to open its store, and a learner to catch up.
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long an election or a refused change is waited for. A member counts as healthy five seconds after it connects.
+pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The directory whose lock excludes a second command.
+const UNIT_DIR: &str = "/etc/systemd/system";
 
 /// The properties of the service at one moment, as `NAME=VALUE` lines.
 pub struct Service(String);
@@ -22,7 +35,48 @@ pub fn systemctl(args: &str) -> Result<String, Exit> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server exits.
+pub fn start<T>(ask: &dyn Fn() -> Result<T, String>) -> Result<T, Exit> {
+    systemctl("start --no-block bramble")?;
+    println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");
+    let start = Instant::now();
+    loop {
+        sleep(RETRY_DELAY);
+        let service = Service::query()?;
+        let why = if service.is_running() {
+            match ask() {
+                Ok(answer) => return Ok(answer),
+                Err(why) => why,
+            }
+        } else if service.is_restarting() {
+            "it has exited".into()
+        } else {
+            "it has not started".into()
+        };
+        // A start can wait for the network or a mount, during which the service counts as stopped.
+        let is_starting = !service.is_running() && !service.is_stopped();
+        if service.is_restarting() || start.elapsed() > if is_starting { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT } {
+            return Err(Exit::error(format!("bramble.service does not serve: {why}. For the cause, {SEE_LOG}")));
+        }
+    }
+}
+
 impl Service {
+    /// Reads the service for `command`, which is going to change it. The returned lock excludes a second command.
+    pub fn lock(command: &str) -> Result<(Service, File), Exit> {
+        if !rustix::process::geteuid().is_root() {
+            return Err(Exit::error(format!("{command} changes the service: run it with sudo")));
+        }
+        let service = Service::query()?;
+        let lock = folder::lock(Path::new(UNIT_DIR))?;
+        if service.has_flags() {
+            return Err(Exit::error(
+                "bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble",
+            ));
+        }
+        Ok((service, lock))
+    }
+
     /// Reads the service's current state and settings.
     pub fn query() -> Result<Service, Exit> {
         let service = Service(systemctl("show bramble --property=LoadState,SubState,ExecStart,Environment,EnvironmentFiles")?);
@@ -48,13 +102,18 @@ impl Service {
     }
 
     /// Whether the service's command line has flags, which [`Service::variable`] does not see.
-    pub fn has_flags(&self) -> bool {
+    fn has_flags(&self) -> bool {
         self.property("ExecStart").split(" ; ").any(|field| field.starts_with("argv[]=") && field.contains(" -"))
     }
 
-    /// The non-empty value of a variable in the service's environment. As in systemd, later assignments override earlier
-    /// ones, and files override `Environment=`.
+    /// The non-empty value of a variable in the service's environment.
     pub fn variable(&self, name: &str) -> Result<Option<String>, Exit> {
+        Ok(self.environment()?.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
+    }
+
+    /// The non-empty variables of the service. As in systemd, later assignments override earlier ones, and files override
+    /// `Environment=`.
+    pub fn environment(&self) -> Result<Vec<(String, String)>, Exit> {
         let mut is_quoted = false;
         let words = self.property("Environment").split(|c| {
             is_quoted ^= c == '"';
@@ -66,8 +125,11 @@ impl Service {
             assignments.push('\n');
             assignments += &folder::read_if_exists(Path::new(path))?.unwrap_or_default();
         }
-        let value = values(&assignments, name).pop().unwrap_or_default().trim_matches(['"', '\'']);
-        Ok((!value.is_empty()).then(|| value.to_owned()))
+        let pairs = assignments.lines().filter_map(|line| line.split_once('='));
+        let last: BTreeMap<&str, &str> =
+            pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\'']))).collect();
+        let set = last.into_iter().filter(|(name, value)| !name.starts_with(['#', ';']) && !value.is_empty());
+        Ok(set.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
     fn property(&self, name: &str) -> &str {

@@ -16,7 +16,7 @@ mod load;
 mod membership;
 mod repair;
 mod scenarios;
-mod setup;
+pub mod setup;
 mod upgrade;
 
 use bramble::pb::etcdserverpb::{MemberListRequest, RangeRequest};

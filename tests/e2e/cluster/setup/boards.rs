@@ -39,7 +39,7 @@ mount -t tmpfs none /run
 mkdir /run/bin
 for name in bramble etcdctl sudo systemctl; do touch /run/bin/$name; mount --bind "$1/$name" /run/bin/$name; done
 for dir in /etc /root /var/lib; do mount -t tmpfs none $dir; done
-mkdir -p /etc/systemd/system
+mkdir -p /etc/systemd/system /etc/default
 echo 'hosts: files' >/etc/nsswitch.conf
 for n in 1 2 3 4; do echo "10.79.0.$n pi$n"; done >/etc/hosts
 echo '127.0.0.1 localhost' >>/etc/hosts

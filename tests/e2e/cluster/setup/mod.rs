@@ -1,6 +1,6 @@
 //! `bramble cluster`. This file tests the commands that write folders; `install` needs root and namespaces.
 
-mod boards;
+pub mod boards;
 mod install;
 mod page;
 

@@ -49,7 +49,7 @@ show)
     printf 'Environment=ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board\nLoadState=loaded\nSubState=%s\n' "$(sub_state)"
     directive EnvironmentFile | sed 's/.*/EnvironmentFiles=& (ignore_errors=yes)/'
     ;;
-daemon-reload) cat /etc/systemd/system/bramble.service.d/*.conf >$state/unit 2>/dev/null || true ;;
+daemon-reload) echo EnvironmentFile=-/etc/default/bramble | cat - /etc/systemd/system/bramble.service.d/*.conf >$state/unit 2>/dev/null || true ;;
 enable) ;;
 supervise)
     echo $$ >$state/group

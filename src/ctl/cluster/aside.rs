@@ -1,0 +1,117 @@
+//! Moves a used store out of the service's way, and deletes none of it.
+//!
+//! | Directory | Goes to | If it is a mount point, which a rename cannot leave |
+//! |---|---|---|
+//! | `DATA/member` | `DATA.old-N/member` | `DATA/member.old-N/member` |
+//! | The files in a separate `WAL` | `WAL.old-N` | `WAL/member.old-N` |
+//!
+//! `member` goes first, in one rename. The server refuses to start on the WAL that an interruption then leaves behind.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::backup::{parent, sync_dir};
+use crate::error::Fault;
+
+/// Moves the store, or what an interrupted call has left of it. Returns the data directory that now holds `member`.
+pub fn move_store(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, Fault> {
+    let moved = if data_dir.join("member").exists() { Some(move_member(data_dir)?) } else { None };
+    if let Some(target) = &moved {
+        println_escaped!("Moved the old store to {}.", target.display());
+    }
+    if let Some(target) = wal_dir.filter(|dir| dir.exists()).map(move_wal).transpose()?.flatten() {
+        println_escaped!("Moved its WAL to {}.", target.display());
+    }
+    // This marker described the old store, and would keep an empty member from starting.
+    let marker = data_dir.join("restored");
+    if marker.exists() {
+        fs::remove_file(&marker).map_err(|error| Fault::io("remove", &marker, &error))?;
+        sync_dir(data_dir)?;
+    }
+    Ok(moved)
+}
+
+fn move_member(data_dir: &Path) -> Result<PathBuf, Fault> {
+    beside_or_inside(data_dir, &|dir, prefix| {
+        let target = first_unused(prefix);
+        move_into(&[dir.join("member")], &target).map(|()| target)
+    })
+}
+
+/// Returns `None` if there was nothing to move.
+fn move_wal(wal_dir: &Path) -> Result<Option<PathBuf>, Fault> {
+    let is_kept = |name: &str| name == "lost+found" || name.starts_with("member.old-");
+    let list = |dir: &Path| -> io::Result<Vec<PathBuf>> {
+        let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+        Ok(entries.iter().filter(|entry| !is_kept(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect())
+    };
+    if list(wal_dir).map_err(|error| Fault::io("list", wal_dir, &error))?.is_empty() {
+        return Ok(None);
+    }
+    let moved = beside_or_inside(wal_dir, &|dir, prefix| {
+        // The fixed name keeps the files together if this is interrupted and repeated.
+        let partial = prefix.with_added_extension("old-partial");
+        move_into(&list(dir)?, &partial)?;
+        let target = first_unused(prefix);
+        fs::rename(&partial, &target).map(|()| target)
+    });
+    moved.map(Some)
+}
+
+/// Calls `move_to` with the resolved `dir` and a prefix for the target: one beside `dir`, and if that fails, one inside it.
+fn beside_or_inside(dir: &Path, move_to: &dyn Fn(&Path, &Path) -> io::Result<PathBuf>) -> Result<PathBuf, Fault> {
+    let dir = fs::canonicalize(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
+    let target = move_to(&dir, &dir).or_else(|_| move_to(&dir, &dir.join("member")));
+    let target = target.map_err(|error| Fault::io("move the store out of", &dir, &error))?;
+    [&target, parent(&target), &dir].into_iter().try_for_each(sync_dir)?;
+    Ok(target)
+}
+
+/// The first `PREFIX.old-N` that is missing or empty.
+fn first_unused(prefix: &Path) -> PathBuf {
+    let is_unused = |path: &PathBuf| !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    let mut names = (1_u32..).map(|number| prefix.with_added_extension(format!("old-{number}")));
+    names.find(is_unused).expect("a directory has fewer entries")
+}
+
+/// Renames `paths` into the directory `target`, which it creates.
+fn move_into(paths: &[PathBuf], target: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(target)?;
+    // The service's user may own the parent, and root must not follow a link that this user has put there.
+    if !fs::symlink_metadata(target)?.is_dir() {
+        return Err(io::ErrorKind::NotADirectory.into());
+    }
+    // A power cut must not keep the renames and lose their target.
+    fs::File::open(parent(target))?.sync_all()?;
+    let moved = paths.iter().try_for_each(|path| fs::rename(path, target.join(path.file_name().expect("a directory entry"))));
+    // This removes only an empty directory.
+    moved.inspect_err(|_| _ = fs::remove_dir(target))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_store_is_overwritten_and_an_interrupted_move_continues() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().canonicalize().unwrap().join(name);
+        let write = |name: &str| {
+            fs::create_dir_all(parent(&path(name))).unwrap();
+            fs::write(path(name), name).unwrap();
+        };
+        let move_store = || move_store(&path("data"), Some(&path("wal"))).unwrap();
+        for number in 1..=2 {
+            ["data/member/db", "data/restored", "wal/a.wal"].into_iter().for_each(write);
+            assert_eq!(move_store(), Some(path(&format!("data.old-{number}"))));
+        }
+        ["wal.old-partial/a.wal", "wal/b.wal"].into_iter().for_each(write);
+        assert_eq!([move_store(), move_store()], [None, None]);
+        for name in ["data.old-1/member/db", "data.old-2/member/db", "wal.old-2/a.wal", "wal.old-3/a.wal", "wal.old-3/b.wal"] {
+            assert!(path(name).exists(), "{name}");
+        }
+        assert!(["data", "wal"].iter().all(|dir| fs::read_dir(path(dir)).unwrap().next().is_none()));
+    }
+}

@@ -1,0 +1,171 @@
+//! The installed service, for the commands that stop it and change its store.
+
+use std::fs::File;
+use std::io::{IsTerminal as _, stdin};
+use std::path::{Path, PathBuf};
+
+use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
+use super::probe::{self, Probe, Target};
+use super::roster::{Board, CLIENT_PORT, Roster};
+use super::service::{self, Service, systemctl};
+use super::{aside, certificates};
+use crate::config::{self, Command, Config, ConfigErrorKind, Program, Tls};
+use crate::ctl::Exit;
+use crate::host::{OsRandom, Random as _};
+use crate::pb::etcdserverpb::StatusResponse;
+
+/// The settings of `bramble.service`. No second command can change the service while this value exists.
+pub struct Installed {
+    /// The configuration that the server derives from `environment`.
+    pub config: Box<Config>,
+    /// The service's variables, each with its last value.
+    pub environment: Vec<(String, String)>,
+    /// The cluster's boards and this one, if `cluster install` has run here.
+    pub(super) boards: Option<(Roster, Board)>,
+    /// The board's client certificate, if it has one.
+    pub(super) tls: Tls,
+    _lock: File,
+}
+
+impl Installed {
+    /// Reads the settings on behalf of `command`, which needs root.
+    pub fn open(command: &str) -> Result<Installed, Exit> {
+        let (service, lock) = Service::lock(command)?;
+        let environment = service.environment()?;
+        let config = read_config(&environment)?;
+        if !config.data_dir.is_absolute() || config.wal_dir.as_ref().is_some_and(|dir| !dir.is_absolute()) {
+            return Err(Exit::error("bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path"));
+        }
+        let dir = Path::new(INSTALLED);
+        let mut installed = Installed { config, environment, boards: None, tls: Tls::default(), _lock: lock };
+        // An interrupted `cluster install` may have copied the folder without configuring the service.
+        if dir.join(ROSTER).exists() && Path::new(folder::DROP_IN).exists() {
+            let (roster, this) = Roster::read(dir)?;
+            installed.boards = this.map(|this| (roster, this));
+            installed.tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
+        }
+        Ok(installed)
+    }
+
+    /// Whether the service is stopped now. It is not while it starts, or exits and restarts.
+    pub fn is_stopped(&self) -> Result<bool, Exit> {
+        Ok(Service::query()?.is_stopped())
+    }
+
+    /// Stops the service, and returns when the server has exited.
+    pub fn stop(&self) -> Result<(), Exit> {
+        systemctl("stop bramble").map(drop)
+    }
+
+    /// Starts the service, and returns when it is ready. Fails if the server exits.
+    pub fn start(&self) -> Result<(), Exit> {
+        service::start(&|| Ok(()))
+    }
+
+    /// The status of the running member.
+    pub fn local_status(&self) -> Result<StatusResponse, String> {
+        probe::status(&self.local_target(), &self.tls)
+    }
+
+    /// Moves the stopped service's store aside. Returns the data directory that now holds it, if there was one.
+    pub fn move_store_aside(&self) -> Result<Option<PathBuf>, Exit> {
+        Ok(aside::move_store(&self.config.data_dir, self.config.wal_dir.as_deref())?)
+    }
+
+    /// The configuration with which to restore a backup: a new cluster of this member alone. The random token gives it ids
+    /// that no member of an earlier cluster accepts.
+    pub fn restore_config(&self) -> Config {
+        Config {
+            initial_cluster: vec![(self.config.name.clone(), self.config.initial_advertise_peer_urls.clone())],
+            initial_cluster_token: format!("{:x}", OsRandom::new().next_u64()),
+            join_existing: false,
+            ..Config::clone(&self.config)
+        }
+    }
+
+    /// Fails while other boards run a cluster that has a quorum, or is about to.
+    pub fn check_others_are_down(&self) -> Result<(), Exit> {
+        let others = self.probe_others();
+        if !others.iter().any(|other| other.has_quorum || probe::is_majority(other, &others)) {
+            return Ok(());
+        }
+        Err(Exit::error(format!(
+            "the cluster still runs with a quorum on {}. Nothing was changed. To give this board that cluster's data, run \
+             `sudo bramble cluster rejoin`. To take the whole cluster back in time, first run `sudo systemctl stop bramble` \
+             on the other boards",
+            probe::names(&others)
+        )))
+    }
+
+    /// The highest revision among the running members of the other boards.
+    pub fn highest_peer_revision(&self) -> Option<i64> {
+        self.probe_others().iter().map(|other| other.revision).max()
+    }
+
+    /// Tells the operator how the other boards, if there are any, join this one's new cluster.
+    pub fn print_rejoin_step(&self) {
+        let names: Vec<String> = self.other_boards().into_iter().map(|board| board.name).collect();
+        if !names.is_empty() {
+            println_lossy!("Next, on {}: sudo bramble cluster rejoin", names.join(" and "));
+        }
+    }
+
+    /// Fails if the service would force a new cluster at every start.
+    pub(super) fn check_is_not_forced(&self) -> Result<(), Exit> {
+        match self.config.force_new_cluster {
+            true => Err(Exit::error("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start: remove it")),
+            false => Ok(()),
+        }
+    }
+
+    /// The member on this board.
+    pub(super) fn local_target(&self) -> Target {
+        let url = match &self.boards {
+            Some(_) => format!("https://127.0.0.1:{CLIENT_PORT}"),
+            None => self.config.advertise_client_urls.first().cloned().unwrap_or_default(),
+        };
+        Target { name: self.config.name.clone(), url }
+    }
+
+    /// The other boards of the installed folder.
+    pub(super) fn other_boards(&self) -> Vec<Target> {
+        let Some((roster, this)) = &self.boards else { return Vec::new() };
+        let others = roster.boards.iter().filter(|board| board.name != this.name);
+        others.map(|board| Target { name: board.name.clone(), url: board.url(CLIENT_PORT) }).collect()
+    }
+
+    /// The members that respond on the other boards.
+    pub(super) fn probe_others(&self) -> Vec<Probe> {
+        probe::all(&self.other_boards(), &self.tls).into_iter().flatten().collect()
+    }
+}
+
+fn read_config(environment: &config::Env) -> Result<Box<Config>, Exit> {
+    match config::read(Program::Bramble, &[], environment) {
+        Ok(Command::Serve(config)) => Ok(config),
+        Ok(Command::Help | Command::Version) => unreachable!("no flag was passed"),
+        Err(error) => {
+            let (ConfigErrorKind::Usage(why) | ConfigErrorKind::Flags(why) | ConfigErrorKind::Conflict(why)) = error.cause;
+            Err(Exit::error(format!("the settings of bramble.service are invalid: {why}. Correct /etc/default/bramble")))
+        }
+    }
+}
+
+/// Asks `question` on the terminal, unless `yes` has answered it. Fails unless the answer is yes.
+pub fn confirm(question: &str, yes: bool) -> Result<(), Exit> {
+    if yes {
+        return Ok(());
+    }
+    if !stdin().is_terminal() {
+        return Err(Exit::error("there is no terminal on which to confirm this. Nothing was changed. To go ahead, add --yes"));
+    }
+    let prompt = format!("{question} [y/N] ");
+    // Without the prompt, the answer still decides.
+    _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
+    let mut answer = String::new();
+    stdin().read_line(&mut answer).map_err(|error| Exit::error(format!("cannot read the answer: {error}")))?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Exit::error("not confirmed. Nothing was changed")),
+    }
+}

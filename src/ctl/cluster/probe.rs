@@ -1,0 +1,87 @@
+//! Asks running members for their state. Unlike the requests in `membership.rs`, these need no quorum.
+
+use std::thread;
+
+use super::membership::{REQUEST_TIMEOUT, client, describe, is_listening};
+use crate::client::Client;
+use crate::config::{Tls, Url};
+use crate::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+
+/// A member to ask.
+#[derive(Clone)]
+pub struct Target {
+    /// The name of the board or member.
+    pub name: String,
+    /// Its client URL.
+    pub url: String,
+}
+
+/// One member's view of itself and its cluster.
+pub struct Probe {
+    pub target: Target,
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub revision: i64,
+    /// Empty for a learner, which does not list them.
+    pub members: Vec<Member>,
+    /// Whether the member has served a linearizable request.
+    pub has_quorum: bool,
+}
+
+/// Fails at once if nothing listens, where the client would retry until its deadline.
+fn connect(target: &Target, tls: &Tls) -> Result<Client, String> {
+    let url = Url::parse(&target.url)?;
+    match url.scheme.unix() || is_listening(&url.host)? {
+        true => Ok(client(&target.url, tls)),
+        false => Err("its member is not running".into()),
+    }
+}
+
+/// The status of one member.
+pub fn status(target: &Target, tls: &Tls) -> Result<StatusResponse, String> {
+    connect(target, tls)?.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)
+}
+
+/// Asks one member.
+pub fn one(target: &Target, tls: &Tls) -> Result<Probe, String> {
+    let mut client = connect(target, tls)?;
+    let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)?;
+    let mut list = |linearizable| client.call_blocking(&MemberListRequest { linearizable }, REQUEST_TIMEOUT);
+    let confirmed = if status.is_learner || status.leader == 0 { None } else { list(true).ok() };
+    let has_quorum = confirmed.is_some();
+    let members = match confirmed {
+        Some(response) => response.members,
+        None if status.is_learner => Vec::new(),
+        None => list(false).map_err(describe)?.members,
+    };
+    let header = status.header.unwrap_or_default();
+    Ok(Probe {
+        target: target.clone(),
+        cluster_id: header.cluster_id,
+        member_id: header.member_id,
+        revision: header.revision,
+        members,
+        has_quorum,
+    })
+}
+
+/// Asks all `targets` at the same time, so that boards without power cost one timeout in all. An error names its target.
+pub fn all(targets: &[Target], tls: &Tls) -> Vec<Result<Probe, String>> {
+    thread::scope(|scope| {
+        let ask = |target: &Target| one(target, tls).map_err(|why| format!("{}: {why}", target.name));
+        let threads: Vec<_> = targets.iter().map(|target| scope.spawn(move || ask(target))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a panic aborts the process")).collect()
+    })
+}
+
+/// Whether `running` includes a majority of the voters that `view` lists.
+pub fn is_majority<'a>(view: &Probe, running: impl IntoIterator<Item = &'a Probe>) -> bool {
+    let ids: Vec<u64> = running.into_iter().filter(|one| one.cluster_id == view.cluster_id).map(|one| one.member_id).collect();
+    let voters = || view.members.iter().filter(|member| !member.is_learner);
+    2 * voters().filter(|voter| ids.contains(&voter.id)).count() > voters().count()
+}
+
+/// The names of the members, as a phrase.
+pub fn names<'a>(probes: impl IntoIterator<Item = &'a Probe>) -> String {
+    probes.into_iter().map(|probe| probe.target.name.as_str()).collect::<Vec<_>>().join(" and ")
+}
