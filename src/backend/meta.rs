@@ -133,7 +133,8 @@ impl Meta {
         let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.to_owned(), at, what, REMEDY);
         if bytes[BBOLT_MAGIC_AT..].starts_with(&BBOLT_MAGIC) {
             return Err(Fault::new(format!(
-                "{} is a database of etcd, not a Bramble checkpoint. `bramble snapshot status` can read it",
+                "{} is a database of etcd, not a Bramble checkpoint. `bramble snapshot status` can read it, and \
+                 `bramble migrate` converts its directory",
                 path.display()
             )));
         }

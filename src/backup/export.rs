@@ -1,14 +1,12 @@
 //! Writes the replicated state as a snapshot. The output depends only on the state, so equal checksums mean equal states.
 
-use std::io::Write;
-
 use prost::Message;
 use ring::digest::{Context, SHA256};
 
 use super::Progress;
 use super::checksum::Checksum;
-use super::output::PendingFile;
 use super::schema::{self, RevisionKey};
+use super::target::SnapshotWriter;
 use crate::bbolt::{Builder, Layout};
 use crate::error::Fault;
 use crate::mvcc::{RowFields, StoreSnapshot};
@@ -52,19 +50,28 @@ impl<'a> Export<'a> {
     }
 }
 
-/// Writes `view` to `file` and commits the file.
-pub fn save(view: StateView, mut file: PendingFile, progress: Progress<'_>) -> Result<(), Fault> {
+/// Writes `view` to `writer` and commits it.
+pub fn save(view: StateView, mut writer: SnapshotWriter, progress: Progress<'_>) -> Result<(), Fault> {
+    write_snapshot(view, &mut |bytes| writer.write(bytes), progress)?;
+    writer.commit()
+}
+
+/// Passes the snapshot of `view`, with its checksum, to `sink`.
+pub fn write_snapshot(
+    view: StateView,
+    sink: &mut dyn FnMut(&[u8]) -> Result<(), Fault>,
+    progress: Progress<'_>,
+) -> Result<(), Fault> {
     let mut no_pause = || Ok(());
     let export = Export::new(view, &mut no_pause)?;
-    let (total, mut done) = (export.database_bytes(), 0);
-    let mut write = |bytes: &[u8]| {
+    let total = export.database_bytes();
+    let mut done = 0;
+    let checksum = export.write(&mut |bytes| {
         progress("Saving", done, total);
         done += bytes.len() as u64;
-        file.write_all(bytes).map_err(|error| Fault::io("write", file.path(), &error))
-    };
-    let checksum = export.write(&mut write)?;
-    write(&checksum)?;
-    file.commit()
+        sink(bytes)
+    })?;
+    sink(&checksum)
 }
 
 fn write_buckets(

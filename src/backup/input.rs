@@ -1,19 +1,18 @@
-//! Opens a snapshot file: plain, gzipped, or a zip archive of one file as k3s writes it. The format
-//! is detected from the contents, not from the file name.
+//! Opens anything that can stand for a snapshot: a backup file, a stream, a stopped member's directory or a copy of its checkpoint.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Seek, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::path::Path;
 
-use flate2::read::MultiGzDecoder;
-
-use super::{Progress, checksum, schema};
-use crate::bbolt::{self, Database, Meta};
+use super::attachments::Attachments;
+use super::encryption::Identities;
+use super::target::STANDARD_STREAM;
+use super::unpack::{self, Unpacked, Unpacker};
+use super::{Progress, checksum, export, schema};
+use crate::bbolt::Database;
 use crate::error::Fault;
-use crate::host::free_bytes;
-
-/// How far a file may extend past its database. etcd grows its own `db` file 16 MiB ahead.
-const MAX_SLACK_BYTES: u64 = 64 << 20;
+use crate::server::StateView;
+use crate::server::offline::{StoppedMember, check_stopped, member_of_checkpoint, read_checkpoint};
 
 /// The policy for verifying the SHA-256 trailer.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,101 +25,164 @@ pub enum HashCheck {
     Skip,
 }
 
-/// Opens the snapshot at `path`. bbolt needs random access, so a compressed one is unpacked to an unnamed file in `scratch`.
-pub fn open(path: &Path, scratch: &Path, check: HashCheck, progress: Progress<'_>) -> Result<Database, Fault> {
-    let unreadable = |error: io::Error| Fault::new(error.to_string());
-    // Checked first, because opening a FIFO would block.
-    if !fs::metadata(path).map_err(unreadable)?.is_file() {
-        return Err(Fault::new("it is not a regular file"));
-    }
-    let mut file = File::open(path).map_err(unreadable)?;
-    let mut head = Vec::new();
-    read_chunk(&mut file, &mut head).and_then(|()| file.rewind()).map_err(unreadable)?;
-    let mut file = match head[..] {
-        [0x1f, 0x8b, ..] => unpack(&mut MultiGzDecoder::new(file), scratch, progress)?,
-        [b'P', b'K', 3, 4, ..] => unzip(file, scratch, progress)?,
-        _ => identify(&head).map(|_| file)?,
-    };
-    let database = Database::open(file.try_clone().map_err(unreadable)?)?;
-    schema::check_buckets(&database)?;
-    let length = file.metadata().map_err(unreadable)?.len();
-    check_length(length, database.size())?;
-    if check != HashCheck::Skip && checksum::has_trailer(length) {
-        file.rewind().map_err(unreadable)?;
-        checksum::verify(file, &|done| progress("Verifying", done, length))?;
-    } else if check == HashCheck::Required {
-        return Err(Fault::new(
-            "snapshot missing hash but --skip-hash-check=false. The file is truncated, or it was copied from a data directory \
-             of etcd and needs that flag",
-        ));
-    }
-    Ok(database)
+/// Options of [`Backup::open`].
+#[derive(Clone, Copy)]
+pub struct ReadOptions<'a> {
+    pub identities: &'a Identities,
+    /// An existing directory for unnamed temporary files.
+    pub scratch: &'a Path,
+    pub check: HashCheck,
 }
 
-/// Reads the bbolt header, or names the kind of file that was given by mistake.
-fn identify(head: &[u8]) -> Result<Meta, Fault> {
-    const CHECKPOINT: &str = "a Bramble checkpoint. `bramble snapshot save --data-dir` makes a snapshot of a data directory";
-    const SIGNATURES: [(usize, &[u8], &str); 7] = [
-        (0, b"SQLite format 3", "an SQLite database"),
-        (0, b"\xfd7zXZ", "compressed with xz. Decompress it first"),
-        (0, b"\x28\xb5\x2f\xfd", "compressed with zstd. Decompress it first"),
-        (0, b"BZh", "compressed with bzip2. Decompress it first"),
-        (257, b"ustar", "a tar archive. Extract it first"),
-        // LMDB's magic number, with 32-bit and 64-bit words.
-        (12, b"\xde\xc0\xef\xbe", CHECKPOINT),
-        (16, b"\xde\xc0\xef\xbe", CHECKPOINT),
-    ];
-    if head.is_empty() {
-        return Err(Fault::new("the file is empty"));
-    }
-    match SIGNATURES.iter().find(|(offset, magic, _)| head.get(*offset..).is_some_and(|rest| rest.starts_with(magic))) {
-        Some((_, _, kind)) => Err(Fault::new(format!("the file is not an etcd snapshot: it is {kind}"))),
-        None => Meta::newest(head),
+/// The reason why a backup could not be opened. The message does not name the backup.
+#[derive(Debug)]
+pub enum OpenError {
+    /// The backup is encrypted, and none of the identities fits. It may well be intact.
+    NeedsIdentity(Fault),
+    /// The cause is outside the backup, such as a denied permission, a broken download or a full scratch disk.
+    Unavailable(Fault),
+    /// The backup is truncated, corrupt or of another format.
+    Unusable(Fault),
+}
+
+impl From<Fault> for OpenError {
+    fn from(fault: Fault) -> OpenError {
+        OpenError::Unusable(fault)
     }
 }
 
-fn check_length(file_bytes: u64, database_bytes: u64) -> Result<(), Fault> {
-    if file_bytes > database_bytes + MAX_SLACK_BYTES {
-        return Err(schema::corrupt("more than 64 MiB follow the end of the database"));
+impl OpenError {
+    pub fn into_fault(self) -> Fault {
+        let (OpenError::NeedsIdentity(fault) | OpenError::Unavailable(fault) | OpenError::Unusable(fault)) = self;
+        fault
     }
-    Ok(())
 }
 
-fn unzip(file: File, scratch: &Path, progress: Progress<'_>) -> Result<File, Fault> {
-    let invalid = |error| Fault::new(format!("the zip archive is truncated, corrupt or unsupported: {error}"));
-    let mut archive = zip::ZipArchive::new(BufReader::new(file)).map_err(invalid)?;
-    if archive.len() != 1 {
-        return Err(Fault::new(format!(
-            "the zip archive has {} entries instead of one. Extract the snapshot first",
-            archive.len()
-        )));
-    }
-    unpack(&mut archive.by_index(0).map_err(invalid)?, scratch, progress)
+/// An open snapshot. It holds only a descriptor, so its source may be renamed.
+pub struct Backup {
+    pub(crate) database: Database,
+    pub attachments: Attachments,
+    /// One sentence for each way in which the backup may be incomplete.
+    pub warnings: Vec<String>,
 }
 
-/// The header is checked before anything is written, and the size it declares bounds the output.
-fn unpack(source: &mut dyn Read, scratch: &Path, progress: Progress<'_>) -> Result<File, Fault> {
-    let invalid = |error| Fault::new(format!("the compressed file is truncated or corrupt: {error}"));
-    let unwritable = |error| Fault::io("decompress into", scratch, &error);
-    let mut chunk = Vec::new();
-    read_chunk(source, &mut chunk).map_err(invalid)?;
-    let total = identify(&chunk)?.database_bytes();
-    if let Some(free) = free_bytes(scratch).ok().filter(|free| *free < total) {
-        return Err(Fault::new(format!("decompressing needs {total} bytes in {}, but {free} are free", scratch.display())));
+impl Backup {
+    /// Opens the source at `path`, where `-` is standard input.
+    pub fn open(path: &Path, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+        let unavailable = |error: io::Error| OpenError::Unavailable(Fault::new(error.to_string()));
+        if path == Path::new(STANDARD_STREAM) {
+            return Backup::from_pipe(io::stdin().lock(), options, progress);
+        }
+        let mut file = File::open(path).map_err(unavailable)?;
+        let metadata = file.metadata().map_err(unavailable)?;
+        if metadata.is_dir() {
+            return Backup::of_member(path, options.scratch, progress);
+        }
+        if !metadata.is_file() {
+            return Backup::from_pipe(file, options, progress);
+        }
+        if let Some(member) = member_of_checkpoint(path) {
+            check_stopped(&member).map_err(OpenError::Unavailable)?;
+        }
+        let head = unpack::read_head(&mut file).map_err(unreadable)?;
+        if unpack::is_checkpoint(&head) {
+            return Backup::of_checkpoint(path, options, progress);
+        }
+        Ok(Backup::check(Unpacker::new(options, progress).file(file, &head)?, options.check, progress)?)
     }
-    let mut file = tempfile::tempfile_in(scratch).map_err(unwritable)?;
-    let mut done = 0;
-    while !chunk.is_empty() {
-        done += chunk.len() as u64;
-        check_length(done, total)?;
-        file.write_all(&chunk).map_err(unwritable)?;
-        progress("Decompressing", done, total);
-        read_chunk(source, &mut chunk).map_err(invalid)?;
+
+    /// Reads a backup file from `reader`. An error of the reader itself is [`OpenError::Unavailable`].
+    pub fn from_reader(reader: &mut dyn Read, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+        let mut watched = WatchedReader { reader, failure: None };
+        let unpacked = Unpacker::new(options, progress).stream(&mut watched);
+        if let Some(fault) = watched.failure {
+            return Err(OpenError::Unavailable(fault));
+        }
+        Ok(Backup::check(unpacked?, options.check, progress)?)
     }
-    Ok(file)
+
+    fn from_pipe(
+        mut pipe: impl Read + IsTerminal,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Backup, OpenError> {
+        if pipe.is_terminal() {
+            return Err(OpenError::Unavailable(Fault::new("it is a terminal. Name a file, or redirect the input")));
+        }
+        Backup::from_reader(&mut pipe, options, progress)
+    }
+
+    /// Exports `view` to an unnamed file in `scratch`.
+    pub(super) fn of_view(view: StateView, scratch: &Path, progress: Progress<'_>) -> Result<Backup, Fault> {
+        let unwritable = |error| Fault::io("write a temporary file in", scratch, &error);
+        let mut file = unpack::scratch_file(scratch).map_err(unwritable)?;
+        export::write_snapshot(view, &mut |bytes| file.write_all(bytes).map_err(unwritable), progress)?;
+        Backup::check(file.into(), HashCheck::Required, progress)
+    }
+
+    fn of_member(dir: &Path, scratch: &Path, progress: Progress<'_>) -> Result<Backup, OpenError> {
+        let mut member = StoppedMember::open(dir, None, scratch).map_err(OpenError::Unavailable)?;
+        let verified = member.verify().map_err(|fault| match fault.is_corruption() {
+            true => Fault::new(format!(
+                "{}. To save what is readable, run `bramble verify` with --data-dir and --salvage FILE, and any --wal-dir",
+                fault.cause()
+            )),
+            false => fault,
+        })?;
+        verified.check_has_data()?;
+        let backup = Backup::of_view(verified.view, scratch, progress).map_err(OpenError::Unavailable)?;
+        Ok(Backup { warnings: verified.notes, ..backup })
+    }
+
+    fn of_checkpoint(path: &Path, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+        if options.check == HashCheck::Required {
+            return Err(OpenError::Unusable(Fault::new(
+                "it is a Bramble checkpoint (member/snap/db), which lacks a SHA-256 and the writes in the WAL. Name the `member` \
+                 directory if you have it; otherwise run `bramble snapshot restore` with --skip-hash-check",
+            )));
+        }
+        let view = read_checkpoint(path).map_err(|fault| Fault::new(fault.cause()))?;
+        let backup = Backup::of_view(view, options.scratch, progress).map_err(OpenError::Unavailable)?;
+        let warning = "this is a member's checkpoint without its WAL. Unless the member had been stopped cleanly, it lacks up to \
+                       the last hour of writes. If you have the whole `member` directory, name that instead";
+        Ok(Backup { warnings: vec![warning.to_owned()], ..backup })
+    }
+
+    fn check(Unpacked { mut file, attachments }: Unpacked, check: HashCheck, progress: Progress<'_>) -> Result<Backup, Fault> {
+        let database = Database::open(file.try_clone().map_err(unreadable)?)?;
+        schema::check_buckets(&database)?;
+        let length = file.metadata().map_err(unreadable)?.len();
+        unpack::check_length(length, database.size())?;
+        if check != HashCheck::Skip && checksum::has_trailer(length) {
+            file.rewind().map_err(unreadable)?;
+            checksum::verify(file, &|done| progress("Verifying", done, length))?;
+        } else if check == HashCheck::Required {
+            return Err(Fault::new(
+                "snapshot missing hash but --skip-hash-check=false. The file is truncated, or it was copied from a data \
+                 directory of etcd and needs that flag",
+            ));
+        }
+        let warnings = attachments.as_ref().err().map(Fault::to_string).into_iter().collect();
+        Ok(Backup { database, attachments: attachments.unwrap_or_default(), warnings })
+    }
 }
 
-fn read_chunk(source: &mut dyn Read, chunk: &mut Vec<u8>) -> io::Result<()> {
-    chunk.clear();
-    source.take(bbolt::HEAD_BYTES as u64).read_to_end(chunk).map(drop)
+fn unreadable(error: io::Error) -> Fault {
+    Fault::new(error.to_string())
+}
+
+/// Records a reader's error, which the decoders above it would report as corruption.
+struct WatchedReader<'a> {
+    reader: &'a mut dyn Read,
+    failure: Option<Fault>,
+}
+
+impl Read for WatchedReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.reader.read(buffer).inspect_err(|error| {
+            if error.kind() != io::ErrorKind::Interrupted {
+                self.failure = Some(Fault::new(error.to_string()));
+            }
+        })
+    }
 }

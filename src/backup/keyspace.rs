@@ -3,13 +3,15 @@
 //! A snapshot stores its rows in revision order, so each query is a scan. Callers remember the [`Location`] of a value instead
 //! of the value, which keeps their memory use independent of the size of the values.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::input::{self, HashCheck};
+use super::encryption::Identities;
+use super::input::Backup;
 use super::schema::{self, corrupt};
-use super::{Progress, import, scratch_dir};
+use super::{Progress, import};
 use crate::bbolt::Database;
 use crate::error::Fault;
 use crate::mvcc::RowFields;
@@ -23,6 +25,8 @@ pub struct Keyspace {
     pub revision: i64,
     /// The oldest revision that can be read; -1 if the store was never compacted.
     pub compacted: i64,
+    /// See [`Backup::warnings`].
+    pub warnings: Vec<String>,
 }
 
 /// The position of a row in the file.
@@ -32,29 +36,57 @@ pub struct Location {
     length: usize,
 }
 
+/// The state that a restore of a backup yields, before any revision bump.
+#[derive(Clone, Copy, Debug)]
+pub struct Contents {
+    pub revision: i64,
+    /// Number of live keys.
+    pub keys: usize,
+}
+
+impl Backup {
+    /// Checks every row, and counts the keys.
+    pub fn contents(&self, progress: Progress<'_>) -> Result<Contents, Fault> {
+        let mut live: BTreeSet<Box<[u8]>> = BTreeSet::new();
+        let revision = check_rows(&self.database, progress, &mut |row| {
+            _ = if row.is_tombstone() { live.remove(row.key) } else { live.insert(row.key.into()) };
+        })?;
+        Ok(Contents { revision, keys: live.len() })
+    }
+}
+
+/// Checks and visits every row, and returns the store's revision.
+fn check_rows(database: &Database, progress: Progress<'_>, visit: &mut dyn FnMut(&RowFields<'_>)) -> Result<i64, Fault> {
+    import::check_supported(database)?;
+    let mut revision = schema::compacted(database)?.max(1);
+    let mut done = 0;
+    database.scan(schema::KEY, &mut |key, value| {
+        done += (key.len() + value.len()) as u64;
+        progress("Reading", done, database.size());
+        let (key, row) = schema::decode_row(key, value)?;
+        let main = key.revision.main;
+        revision = revision.max(main);
+        // An empty row only carries the store's revision.
+        if value.is_empty() {
+            return Ok(());
+        }
+        if !row.is_valid(main) || row.is_tombstone() != key.is_tombstone {
+            return Err(corrupt(&format!("the key-value at revision {main} is inconsistent")));
+        }
+        visit(&row);
+        Ok(())
+    })?;
+    Ok(revision)
+}
+
 impl Keyspace {
-    /// Opens any file that a restore accepts, and checks its rows, and its checksum if it has one.
-    pub fn open(path: &Path, progress: Progress<'_>) -> Result<Keyspace, Fault> {
-        let open = || {
-            let database = input::open(path, &scratch_dir(path), HashCheck::IfPresent, progress)?;
-            import::check_supported(&database)?;
+    /// Opens any source that a restore accepts, and checks its rows, and its checksum if it has one.
+    pub fn open(path: &Path, identities: &Identities, progress: Progress<'_>) -> Result<Keyspace, Fault> {
+        Backup::inspect(path, identities, progress, |Backup { database, warnings, .. }| {
+            let revision = check_rows(&database, progress, &mut |_| {})?;
             let compacted = schema::compacted(&database)?;
-            let (mut revision, mut done) = (compacted.max(1), 0);
-            database.scan(schema::KEY, &mut |key, value| {
-                done += (key.len() + value.len()) as u64;
-                progress("Reading", done, database.size());
-                let (key, row) = schema::decode_row(key, value)?;
-                let main = key.revision.main;
-                revision = revision.max(main);
-                // An empty row only carries the store's revision.
-                if value.is_empty() || row.is_valid(main) && row.is_tombstone() == key.is_tombstone {
-                    return Ok(());
-                }
-                Err(corrupt(&format!("the key-value at revision {main} is inconsistent")))
-            })?;
-            Ok(Keyspace { database, path: path.to_owned(), revision, compacted })
-        };
-        open().map_err(|fault| unreadable(path, &fault))
+            Ok(Keyspace { database, path: path.to_owned(), revision, compacted, warnings })
+        })
     }
 
     /// Visits the rows of the keys in `start..end`, in revision order, until `visit` returns false. As in a watch event, a

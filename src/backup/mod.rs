@@ -5,7 +5,10 @@
 //! | [`schema`] | etcd's buckets and their encodings |
 //! | [`export`], [`stream`] | Turn the replicated state into a snapshot; do so on a thread while the member serves |
 //! | [`throttle`] | Slow that thread down while clients write |
-//! | [`input`], [`output`], [`checksum`] | Open, create and check snapshot files |
+//! | [`input`], [`unpack`], [`checksum`] | Open a backup, remove its layers, and check it |
+//! | [`encoder`], [`target`], [`output`] | Add the layers; write to a file or a stream; create a file atomically |
+//! | [`encryption`], [`gzip`], [`attachments`] | The layers: age, and gzip with the attached files in its headers |
+//! | [`member_state`] | The newest consistent state of a stopped member |
 //! | [`status`] | The figures of `snapshot status` |
 //! | [`keyspace`] | Read a snapshot's keys and their history without restoring it |
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
@@ -14,13 +17,18 @@
 //! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
 //! complete result or the previous state.
 
+mod attachments;
 mod auth;
 mod checksum;
 mod directory;
+mod encoder;
+mod encryption;
 mod export;
+mod gzip;
 mod import;
-pub(crate) mod input;
+mod input;
 mod keyspace;
+mod member_state;
 mod output;
 mod restore;
 mod schedule;
@@ -28,22 +36,32 @@ pub(crate) mod schema;
 mod staging;
 mod status;
 mod stream;
+mod target;
 mod throttle;
+mod unpack;
 
+pub(crate) use attachments::{Attachment, Attachments};
 pub(crate) use checksum::Verifier;
+pub(crate) use encoder::{Compression, Encoder, Encoding};
+pub(crate) use encryption::{Identities, Recipient, check_recipients};
 pub(crate) use export::save;
+pub(crate) use gzip::verify_gzip;
 pub(crate) use import::{Imported, import, import_member};
+pub(crate) use input::{Backup, HashCheck, OpenError, ReadOptions};
 pub(crate) use keyspace::{Keyspace, Location};
+pub(crate) use member_state::MemberState;
 pub(crate) use output::{PendingFile, parent, sync_dir};
 pub(crate) use restore::new_cluster;
+pub(crate) use restore::restore_with;
 pub use restore::{RestoreOptions, Restored, restore};
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
 pub(crate) use staging::{STAGING_DIR, Staging};
 pub use status::SnapshotStatus;
 pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
+pub(crate) use target::{STANDARD_STREAM, SnapshotWriter, Target};
 
-pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified};
+pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);

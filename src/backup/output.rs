@@ -25,8 +25,16 @@ impl PendingFile {
     /// Starts the file that will replace `destination`.
     pub fn create(destination: &Path) -> Result<PendingFile, Fault> {
         // The rename would replace a device, or a link such as /dev/stdout.
-        if fs::symlink_metadata(destination).is_ok_and(|metadata| !metadata.is_file()) || destination.file_name().is_none() {
-            return Err(Fault::new(format!("cannot write a snapshot to {destination:?}: it is not a regular file")));
+        if fs::symlink_metadata(destination).is_ok_and(|metadata| !metadata.is_file()) {
+            return Err(not_a_file(destination));
+        }
+        PendingFile::replace(destination)
+    }
+
+    /// Like [`PendingFile::create`], but `destination` may be anything except a directory. A link is replaced, not followed.
+    pub(super) fn replace(destination: &Path) -> Result<PendingFile, Fault> {
+        if fs::symlink_metadata(destination).is_ok_and(|metadata| metadata.is_dir()) || destination.file_name().is_none() {
+            return Err(not_a_file(destination));
         }
         let mut path = destination.to_owned();
         path.as_mut_os_string().push(PARTIAL_SUFFIX);
@@ -82,6 +90,10 @@ impl Drop for PendingFile {
             let _ = fs::remove_file(&self.path);
         }
     }
+}
+
+fn not_a_file(destination: &Path) -> Fault {
+    Fault::new(format!("cannot write a snapshot to {destination:?}: it is not a regular file"))
 }
 
 /// Locks `file` exclusively until it is closed. A file system without locks, such as some network mounts, is accepted.

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::Progress;
+use super::encryption::Identities;
 use super::import::{Imported, import};
-use super::input::{self, HashCheck};
+use super::input::{Backup, HashCheck, OpenError, ReadOptions};
 use super::staging::Staging;
 use crate::config::Config;
 use crate::error::Fault;
@@ -42,27 +43,69 @@ pub struct Restored {
 /// # Errors
 /// If the snapshot is unusable, a directory holds data, or the disk fails. Existing data is never changed.
 pub fn restore(snapshot: &Path, config: &Config, options: RestoreOptions, progress: Progress<'_>) -> Result<Restored, Fault> {
-    let (identity, members) = new_cluster(config)?;
+    restore_with(snapshot, &Identities::default(), config, options, progress)
+}
+
+/// Like [`restore`], for a snapshot that may be encrypted.
+pub fn restore_with(
+    snapshot: &Path,
+    identities: &Identities,
+    config: &Config,
+    options: RestoreOptions,
+    progress: Progress<'_>,
+) -> Result<Restored, Fault> {
+    let cluster = new_cluster(config)?;
     let staging = Staging::create(&config.data_dir, config.wal_dir.as_deref())?;
-    let build = || {
-        let check = if options.skip_hash_check { HashCheck::Skip } else { HashCheck::Required };
-        let database = input::open(snapshot, &staging.member, check, progress)?;
-        let mut checkpoint = CheckpointBuilder::create(&staging.member.join("snap/db"), database.size())?;
-        let Imported { mut state, warnings } = import(&database, members, &mut checkpoint, progress)?;
-        drop(database);
-        if options.bump_revision > 0 {
+    let check = if options.skip_hash_check { HashCheck::Skip } else { HashCheck::Required };
+    let build = || -> Result<Restored, Fault> {
+        let backup = Backup::open(snapshot, ReadOptions { identities, scratch: &staging.member, check }, progress)
+            .map_err(OpenError::into_fault)?;
+        let mut restored = backup.build(&staging, cluster, options.bump_revision, progress)?;
+        restored.warnings.extend(backup.describe_attachments());
+        Ok(restored)
+    };
+    let restored = build().map_err(|fault| Fault::new(format!("cannot restore {snapshot:?}: {}", fault.cause())))?;
+    staging.commit()?;
+    Ok(restored)
+}
+
+impl Backup {
+    /// Like [`restore`], for a backup that is open and checked. The result repeats the backup's warnings.
+    pub fn restore(&self, config: &Config, options: RestoreOptions, progress: Progress<'_>) -> Result<Restored, Fault> {
+        let cluster = new_cluster(config)?;
+        let staging = Staging::create(&config.data_dir, config.wal_dir.as_deref())?;
+        let restored =
+            self.build(&staging, cluster, options.bump_revision, progress).map_err(|fault| Fault::new(fault.cause()))?;
+        staging.commit()?;
+        Ok(restored)
+    }
+
+    /// A sentence for a command that leaves the attachments in the backup, if there are any.
+    pub fn describe_attachments(&self) -> Option<String> {
+        let first = self.attachments.first()?.path();
+        let count = self.attachments.len();
+        Some(format!("the backup also carries {count} files, such as {first:?}. `bramble snapshot files` extracts them"))
+    }
+
+    fn build(
+        &self,
+        staging: &Staging,
+        (identity, members): (Identity, Vec<Member>),
+        bump_revision: u64,
+        progress: Progress<'_>,
+    ) -> Result<Restored, Fault> {
+        let mut checkpoint = CheckpointBuilder::create(&staging.member.join("snap/db"), self.database.size())?;
+        let Imported { mut state, warnings } = import(&self.database, members, &mut checkpoint, progress)?;
+        if bump_revision > 0 {
             // Half of the range stays free for the writes to come.
-            let bumped = state.revision.checked_add_unsigned(options.bump_revision).filter(|sum| *sum <= Revision::MAIN_MAX / 2);
+            let bumped = state.revision.checked_add_unsigned(bump_revision).filter(|sum| *sum <= Revision::MAIN_MAX / 2);
             state.revision =
                 bumped.ok_or_else(|| Fault::new("--bump-revision is too large: the revision must stay below 2^61"))?;
             state.compacted = state.revision;
         }
         let stats = checkpoint.install(state, identity, &staging.wal)?;
-        Ok(Restored { identity, revision: stats.current, keys: stats.keys, warnings })
-    };
-    let restored = build().map_err(|fault: Fault| Fault::new(format!("cannot restore {snapshot:?}: {}", fault.cause())))?;
-    staging.commit()?;
-    Ok(restored)
+        Ok(Restored { identity, revision: stats.current, keys: stats.keys, warnings: [self.warnings.clone(), warnings].concat() })
+    }
 }
 
 /// Derives the ids from the flags as etcd does, so that every member arrives at the same cluster.

@@ -9,12 +9,15 @@ use std::path::{Path, PathBuf};
 use super::output::{lock, parent, sync_dir};
 use crate::error::Fault;
 use crate::host::{Disk, Host, OsDisk};
+use crate::server::offline::{check_stopped, check_wal_dir_stopped};
 use crate::wal::Wal;
 
 /// The name of `member` while it is built. It is inside the data directory, which may be a mount point.
 pub const STAGING_DIR: &str = "member.restoring";
 /// Entries that hold no member's state. `fixtures` has the certificates of `--auto-tls`.
-const IGNORED_ENTRIES: [&str; 3] = ["lost+found", "fixtures", STAGING_DIR];
+const IGNORED_ENTRIES: [&str; 2] = ["lost+found", "fixtures"];
+/// The start of [`STAGING_DIR`], and of the name of a store that was moved aside, such as `member.old`. No server reads those.
+const IGNORED_PREFIX: &str = "member.";
 /// A file in the staging directory that names a separate WAL directory, so that the next attempt may empty it.
 const WAL_DIR_RECORD: &str = "wal-dir";
 
@@ -37,6 +40,9 @@ pub struct Staging {
 impl Staging {
     /// Fails if the directories hold anything but the remains of an interrupted attempt.
     pub fn check_target(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Fault> {
+        check_stopped(data_dir)?;
+        // A WAL directory that is the data directory is locked by a concurrent restore too.
+        wal_dir.filter(|dir| *dir != data_dir).map_or(Ok(()), check_wal_dir_stopped)?;
         wal_dir.filter(|dir| !is_recorded(data_dir, dir)).map_or(Ok(()), |dir| check_empty("wal-dir", dir))?;
         check_empty("data-dir", data_dir)
     }
@@ -136,10 +142,12 @@ fn check_empty(flag: &str, dir: &Path) -> Result<(), Fault> {
     let cause = match OsDisk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => error.to_string(),
-        Ok(names) => match names.iter().find(|name| !IGNORED_ENTRIES.contains(&name.as_str())) {
-            Some(name) => format!("it contains {name:?}. Move that away, or choose another directory"),
-            None => return Ok(()),
-        },
+        Ok(names) => {
+            match names.iter().find(|name| !IGNORED_ENTRIES.contains(&name.as_str()) && !name.starts_with(IGNORED_PREFIX)) {
+                Some(name) => format!("it contains {name:?}. Move that away, or choose another directory"),
+                None => return Ok(()),
+            }
+        }
     };
     Err(Fault::new(format!("{flag} {dir:?} not empty or could not be read: {cause}")))
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::input::{self, HashCheck};
+use super::encryption::Identities;
+use super::input::{Backup, HashCheck, OpenError, ReadOptions};
 use super::{Progress, schema};
 use crate::bbolt::Database;
 use crate::error::Fault;
@@ -31,9 +32,26 @@ impl SnapshotStatus {
     /// # Errors
     /// If the file is unreadable, truncated, corrupt or of another format.
     pub fn read(path: &Path, progress: Progress<'_>) -> Result<SnapshotStatus, Fault> {
-        input::open(path, &scratch_dir(path), HashCheck::IfPresent, progress)
-            .and_then(|database| summarise(&database, progress))
-            .map_err(|fault| Fault::new(format!("cannot read snapshot {path:?}: {fault}")))
+        Backup::inspect(path, &Identities::default(), progress, |backup| backup.status(progress))
+    }
+}
+
+impl Backup {
+    /// Opens `path` for a command that only reads it, and runs `read`. An error of either step names the path.
+    pub fn inspect<T>(
+        path: &Path,
+        identities: &Identities,
+        progress: Progress<'_>,
+        read: impl FnOnce(Backup) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let options = ReadOptions { identities, scratch: &scratch_dir(path), check: HashCheck::IfPresent };
+        let result = Backup::open(path, options, progress).map_err(OpenError::into_fault).and_then(read);
+        result.map_err(|fault| Fault::new(format!("cannot read snapshot {path:?}: {fault}")))
+    }
+
+    /// Reads every bucket.
+    pub fn status(&self, progress: Progress<'_>) -> Result<SnapshotStatus, Fault> {
+        summarise(&self.database, progress)
     }
 }
 

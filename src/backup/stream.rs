@@ -32,35 +32,47 @@ pub struct Chunk {
 type Item = Result<Option<Chunk>, Fault>;
 
 /// The receiving end of an export. Dropping it cancels the export.
-pub struct SnapshotStream(Receiver<Item>);
+pub struct SnapshotStream {
+    receiver: Receiver<Item>,
+    timeout: Duration,
+}
 
 impl SnapshotStream {
     /// Starts exporting `view`. `permit` is dropped when the export thread ends.
     pub fn start(view: StateView, permit: impl Send + 'static) -> Result<SnapshotStream, Fault> {
+        SnapshotStream::spawn(view, permit, STALL_TIMEOUT)
+    }
+
+    /// Starts exporting `view` for a consumer that may take `timeout` for one [`Chunk`].
+    pub fn with_stall_timeout(view: StateView, timeout: Duration) -> Result<SnapshotStream, Fault> {
+        SnapshotStream::spawn(view, (), timeout)
+    }
+
+    fn spawn(view: StateView, permit: impl Send + 'static, timeout: Duration) -> Result<SnapshotStream, Fault> {
         let (sender, receiver) = channel::bounded(QUEUED_CHUNKS);
         let run = move || {
-            let result = export(view, &sender);
+            let result = export(view, &sender, timeout);
             drop(permit);
             // If this fails, the consumer is gone or will find the channel closed.
-            let _ = send(&sender, result.map(|()| None));
+            let _ = send(&sender, result.map(|()| None), timeout);
         };
         let spawned = thread::Builder::new().name("snapshot".into()).spawn(run);
         spawned.map_err(|error| Fault::new(format!("cannot start the snapshot thread: {error}")))?;
-        Ok(SnapshotStream(receiver))
+        Ok(SnapshotStream { receiver, timeout })
     }
 
     /// Returns the next chunk, or `None` once the snapshot is complete.
     pub async fn next(&mut self) -> Item {
-        self.0.recv().await.unwrap_or_else(|_| Err(abandoned()))
+        self.receiver.recv().await.unwrap_or_else(|_| Err(abandoned(self.timeout)))
     }
 }
 
-fn export(view: StateView, sender: &Sender<Item>) -> Result<(), Fault> {
+fn export(view: StateView, sender: &Sender<Item>, timeout: Duration) -> Result<(), Fault> {
     let started = Instant::now();
     let (store_revision, mut throttle) = (view.keyspace.store_revision(), Throttle::new(view.keyspace.revision()));
     let mut pause = || {
         thread::sleep(throttle.pause(store_revision(), cpu_time()));
-        if sender.is_closed() { Err(abandoned()) } else { Ok(()) }
+        if sender.is_closed() { Err(abandoned(timeout)) } else { Ok(()) }
     };
     let export = Export::new(view, &mut pause)?;
     let mut remaining = export.database_bytes();
@@ -73,24 +85,24 @@ fn export(view: StateView, sender: &Sender<Item>) -> Result<(), Fault> {
             bytes = rest;
             if buffer.len() == CHUNK_BYTES || remaining == 0 {
                 let full = std::mem::replace(&mut buffer, Vec::with_capacity(CHUNK_BYTES));
-                send(sender, Ok(Some(Chunk { bytes: full.into(), remaining })))?;
+                send(sender, Ok(Some(Chunk { bytes: full.into(), remaining })), timeout)?;
             }
         }
         Ok(())
     })?;
     metrics::SNAPSHOT_EXPORT.observe(started.elapsed());
-    send(sender, Ok(Some(Chunk { bytes: Bytes::copy_from_slice(&checksum), remaining: 0 })))
+    send(sender, Ok(Some(Chunk { bytes: Bytes::copy_from_slice(&checksum), remaining: 0 })), timeout)
 }
 
-fn send(sender: &Sender<Item>, item: Item) -> Result<(), Fault> {
-    let timeout = async {
-        smol::Timer::after(STALL_TIMEOUT).await;
+fn send(sender: &Sender<Item>, item: Item, timeout: Duration) -> Result<(), Fault> {
+    let expiry = async {
+        smol::Timer::after(timeout).await;
         sender.close();
-        Err(abandoned())
+        Err(abandoned(timeout))
     };
-    future::block_on(future::or(async { sender.send(item).await.map_err(|_| abandoned()) }, timeout))
+    future::block_on(future::or(async { sender.send(item).await.map_err(|_| abandoned(timeout)) }, expiry))
 }
 
-fn abandoned() -> Fault {
-    Fault::new(format!("the snapshot was abandoned because its destination accepted no data for {STALL_TIMEOUT:?}"))
+fn abandoned(timeout: Duration) -> Fault {
+    Fault::new(format!("the snapshot was abandoned because its destination accepted no data for {timeout:?}"))
 }

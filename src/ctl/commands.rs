@@ -62,8 +62,15 @@ const SNAPSHOT: Command = group(
     &[],
     &[
         command("save", "FILE", "Save a snapshot of a running or stopped member", snapshot::SAVE, snapshot::save),
-        command("status", "FILE", "Check a snapshot and show its hash, revision, key count and size", &[], snapshot::status),
+        command(
+            "status",
+            "FILE",
+            "Check a snapshot and show its hash, revision, key count and size",
+            snapshot::STATUS,
+            snapshot::status,
+        ),
         command("restore", "FILE", "Create a member's data directory from a snapshot", snapshot::RESTORE, snapshot::restore),
+        command("files", "FILE", "List or extract the files that a backup carries", snapshot::FILES, snapshot::files),
     ],
 );
 const VERIFY: Command =

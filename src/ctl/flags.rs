@@ -207,6 +207,11 @@ impl CommandLine {
             .collect()
     }
 
+    /// All values of a text flag that may be repeated. Unlike those of a list, they may contain commas.
+    pub fn texts(&self, name: &str) -> Vec<String> {
+        self.given.iter().filter(|(given, _)| *given == name).map(|(_, value)| value.clone()).collect()
+    }
+
     /// The value of a boolean flag.
     pub fn is_on(&self, name: &str) -> bool {
         bool::parse(self.text(name)).expect("validated when parsed")

@@ -9,10 +9,10 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::progress::with_steps;
-use super::snapshot::server_config;
+use super::snapshot::{read_identities, server_config};
 use crate::config::lossless;
 use crate::config::value::format_bytes;
-use crate::migrate::{Options, Outcome, Report, migrate};
+use crate::migrate::{Options, Outcome, Report, migrate_with};
 
 /// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every revision.
 #[derive(ArgsInfo, FromArgs)]
@@ -24,12 +24,15 @@ use crate::migrate::{Options, Outcome, Report, migrate};
             A data directory of etcd keeps its own members, so --name and the --initial flags do not apply to it."
 )]
 pub struct Migrate {
-    /// etcd's data directory, a snapshot, or k3s's state.db or its directory (required)
+    /// etcd's data or member directory, a snapshot, or k3s's state.db or its directory (required)
     #[argh(option, arg_name = "path", default = "String::new()")]
     from: String,
     /// etcd's WAL directory, if it is outside its data directory
     #[argh(option, arg_name = "dir")]
     from_wal_dir: Option<String>,
+    /// file with the age secret key of an encrypted backup; may be repeated
+    #[argh(option, arg_name = "file")]
+    identity: Vec<String>,
     /// data directory to create, which must be missing or empty (required)
     #[argh(option, arg_name = "dir", default = "String::new()")]
     data_dir: String,
@@ -83,7 +86,8 @@ impl Run for Migrate {
             from_wal_dir: self.from_wal_dir.as_deref().map(lossless::path),
             dry_run: self.dry_run,
         };
-        let report = with_steps(|progress| migrate(&options, &config, progress))?;
+        let identities = read_identities(&self.identity)?;
+        let report = with_steps(|progress| migrate_with(&options, &identities, &config, progress))?;
         print_source(&report);
         print_outcome(&report.outcome, &config.data_dir);
         Ok(())

@@ -9,7 +9,8 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::progress::with_progress;
-use crate::backup::{self, PendingFile, Salvage, StoppedMember, Verified};
+use super::snapshot::encoding_for;
+use crate::backup::{self, Salvage, SnapshotWriter, StoppedMember, Target, Verified};
 use crate::config::lossless;
 use crate::error::Fault;
 
@@ -25,7 +26,7 @@ const CORRUPT: u8 = 3;
     error_code(3, "The data is corrupt.")
 )]
 pub struct Verify {
-    /// data directory of a stopped member (required); it is never changed
+    /// data directory or member directory of a stopped member (required); it is never changed
     #[argh(option, arg_name = "dir", default = "String::new()")]
     data_dir: String,
     /// the member's WAL directory, if it is outside the data directory
@@ -34,6 +35,9 @@ pub struct Verify {
     /// write the newest consistent state to this new snapshot file, and report what was lost
     #[argh(option, arg_name = "file")]
     salvage: Option<String>,
+    /// with --salvage, encrypt the file to this age public key; may be repeated
+    #[argh(option, arg_name = "key")]
+    recipient: Vec<String>,
     /// with --salvage, skip unreadable rows instead of rolling back; keys may be missing or outdated
     #[argh(switch)]
     allow_gaps: bool,
@@ -55,6 +59,9 @@ impl Run for Verify {
         }
         if self.allow_gaps {
             return Err(Exit::bad_args("--allow-gaps requires --salvage"));
+        }
+        if !self.recipient.is_empty() {
+            return Err(Exit::bad_args("--recipient requires --salvage"));
         }
         let mut member = open_member(&self.data_dir, &self.wal_dir, &std::env::temp_dir())?;
         report(&member.verify().map_err(suggest_salvage)?);
@@ -92,8 +99,12 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     if path.exists() {
         return Err(Exit::error(format!("{path:?} exists, and --salvage does not overwrite files")));
     }
+    if path == Path::new(backup::STANDARD_STREAM) {
+        return Err(Exit::bad_args("--salvage needs a file, because the report goes to standard output"));
+    }
+    let encoding = encoding_for(path, &args.recipient, &[])?;
     let mut member = open_member(&args.data_dir, &args.wal_dir, backup::parent(path))?;
-    let file = PendingFile::create(path)?;
+    let file = SnapshotWriter::new(Target::File(backup::PendingFile::create(path)?), path, &encoding)?;
     match member.verify() {
         Ok(verified) => report(&verified),
         Err(fault) if fault.is_corruption() => println_escaped!("Corrupt: {}", fault.cause()),

@@ -23,6 +23,7 @@ mod survey;
 
 #[doc(hidden)] // for the fuzz target
 pub use etcd::prepare_data_dir;
+pub(crate) use run::migrate_with;
 #[doc(hidden)] // for the fuzz target
 pub use run::{Options, Outcome, Report, migrate};
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::source::{Location, Source};
 use super::{Summary, space};
-use crate::backup::{Progress, Staging, StoppedMember, new_cluster, scratch_dir, sync_dir};
+use crate::backup::{Identities, Progress, Staging, StoppedMember, check_stopped, new_cluster, scratch_dir, sync_dir};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::wal::Identity;
@@ -67,11 +67,23 @@ pub enum Outcome {
 /// If the source is in use, corrupt or unknown, if the target holds data or lacks space, or if the disk fails. Neither the
 /// source nor existing data is ever changed.
 pub fn migrate(options: &Options, config: &Config, progress: Progress<'_>) -> Result<Report, Fault> {
-    run(options, config, progress).map_err(|fault| Fault::new(format!("cannot migrate {:?}: {}", options.from, fault.cause())))
+    migrate_with(options, &Identities::default(), config, progress)
 }
 
-fn run(options: &Options, config: &Config, progress: Progress<'_>) -> Result<Report, Fault> {
+/// Like [`migrate`], for a source that may be an encrypted backup.
+pub fn migrate_with(
+    options: &Options,
+    identities: &Identities,
+    config: &Config,
+    progress: Progress<'_>,
+) -> Result<Report, Fault> {
+    run(options, identities, config, progress)
+        .map_err(|fault| Fault::new(format!("cannot migrate {:?}: {}", options.from, fault.cause())))
+}
+
+fn run(options: &Options, identities: &Identities, config: &Config, progress: Progress<'_>) -> Result<Report, Fault> {
     let location = Location::detect(&options.from)?;
+    check_stopped(&config.data_dir)?;
     check_flags(&location, config)?;
     let earlier_origin = fs::read(config.data_dir.join("member").join(ORIGIN_FILE)).ok();
     let staging = match (&earlier_origin, options.dry_run) {
@@ -80,7 +92,7 @@ fn run(options: &Options, config: &Config, progress: Progress<'_>) -> Result<Rep
         (None, false) => Some(Staging::create(&config.data_dir, config.wal_dir.as_deref())?),
     };
     let scratch = staging.as_ref().map_or_else(|| scratch_dir(location.path()), |staging| staging.member.clone());
-    let (source, mut summary) = Source::open(&location, options.from_wal_dir.as_deref(), config, &scratch, progress)?;
+    let (source, mut summary) = Source::open(&location, options.from_wal_dir.as_deref(), config, identities, &scratch, progress)?;
     let origin = describe_origin(location.path(), &source, &summary);
     let outcome = if let Some(earlier_origin) = earlier_origin {
         confirm_earlier_run(&config.data_dir, earlier_origin == origin)?

@@ -6,24 +6,24 @@ use std::path::Path;
 use prost::Message;
 
 use super::survey::Survey;
-use crate::backup::input::{self, HashCheck};
 use crate::backup::schema::{self, RevisionKey};
-use crate::backup::{Imported, Progress, import};
-use crate::bbolt::Database;
+use crate::backup::{Backup, HashCheck, Identities, Imported, OpenError, Progress, ReadOptions, import};
 use crate::error::Fault;
 use crate::server::Member;
 use crate::server::offline::CheckpointBuilder;
 
 /// A snapshot whose SHA-256 is correct.
 pub(super) struct Snapshot {
-    database: Database,
+    backup: Backup,
 }
 
 impl Snapshot {
     /// Opens the file at `path`. A compressed one is unpacked to an unnamed file in `scratch`.
-    pub fn open(path: &Path, scratch: &Path, progress: Progress<'_>) -> Result<Snapshot, Fault> {
-        match input::open(path, scratch, HashCheck::Required, progress) {
-            Ok(database) => Ok(Snapshot { database }),
+    pub fn open(path: &Path, identities: &Identities, scratch: &Path, progress: Progress<'_>) -> Result<Snapshot, Fault> {
+        match Backup::open(path, ReadOptions { identities, scratch, check: HashCheck::Required }, progress)
+            .map_err(OpenError::into_fault)
+        {
+            Ok(backup) => Ok(Snapshot { backup }),
             // The remedy of `snapshot restore`, to skip the check, would lose writes here.
             Err(fault) if fault.cause().starts_with("snapshot missing hash") => Err(Fault::new(
                 "it lacks a snapshot's SHA-256, so it is truncated or is the db file of an etcd data directory. Name the whole \
@@ -33,24 +33,29 @@ impl Snapshot {
         }
     }
 
+    /// One sentence for each part of the backup that is unusable or stays behind.
+    pub fn notes(&self) -> impl Iterator<Item = String> {
+        self.backup.warnings.iter().cloned().chain(self.backup.describe_attachments())
+    }
+
     /// Reads every row.
     pub fn survey(&self, progress: Progress<'_>) -> Result<Survey, Fault> {
         let mut compacted = -1;
         for name in schema::COMPACTIONS {
-            if let Some(value) = self.database.get(schema::META, name)? {
+            if let Some(value) = self.backup.database.get(schema::META, name)? {
                 compacted = compacted.max(RevisionKey::decode(&value)?.revision.main);
             }
         }
         let mut leases = BTreeSet::new();
-        self.database.scan(schema::LEASE, &mut |_, value| {
+        self.backup.database.scan(schema::LEASE, &mut |_, value| {
             leases.insert(schema::Lease::decode(value).map_err(|_| schema::corrupt("a lease is malformed"))?.id);
             Ok(())
         })?;
         let (mut last, mut done) = (0, 0);
         let survey = Survey::take(compacted, leases, |visit| {
-            self.database.scan(schema::KEY, &mut |key, value| {
+            self.backup.database.scan(schema::KEY, &mut |key, value| {
                 done += (key.len() + value.len()) as u64;
-                progress("Reading", done, self.database.size());
+                progress("Reading", done, self.backup.database.size());
                 let (key, row) = schema::decode_row(key, value)?;
                 last = key.revision.main;
                 // An empty row only carries the store's revision.
@@ -67,6 +72,6 @@ impl Snapshot {
         checkpoint: &mut CheckpointBuilder,
         progress: Progress<'_>,
     ) -> Result<Imported, Fault> {
-        import(&self.database, members, checkpoint, &|_, done, total| progress("Converting", done, total))
+        import(&self.backup.database, members, checkpoint, &|_, done, total| progress("Converting", done, total))
     }
 }

@@ -8,11 +8,11 @@ use super::kine::Kine;
 use super::snapshot::Snapshot;
 use super::survey::Survey;
 use super::{Summary, etcd, sqlite};
-use crate::backup::{Imported, Progress, Staging, Verified, new_cluster};
+use crate::backup::{Identities, Imported, Progress, Staging, Verified, check_stopped, new_cluster};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::server::Member;
-use crate::server::offline::CheckpointBuilder;
+use crate::server::offline::{CheckpointBuilder, member_dir};
 
 /// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
 const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
@@ -22,6 +22,7 @@ type Import<'a> = &'a dyn Fn(Vec<Member>, &mut CheckpointBuilder) -> Result<Impo
 
 /// The kind of a source, and its path.
 pub(super) enum Location {
+    /// A data directory, or a `member` directory that was renamed.
     EtcdDirectory(PathBuf),
     Snapshot(PathBuf),
     Sqlite(PathBuf),
@@ -51,6 +52,9 @@ impl Location {
         if let Some(dir) =
             [Some(dir), dir.parent().filter(|_| dir.ends_with("member"))].into_iter().flatten().find(|d| is_etcd(d))
         {
+            return Ok(Location::EtcdDirectory(dir.to_owned()));
+        }
+        if member_dir(dir) == dir {
             return Ok(Location::EtcdDirectory(dir.to_owned()));
         }
         for k3s in K3S_DIRS.map(|below| dir.join(below)) {
@@ -89,23 +93,25 @@ impl Source {
         location: &Location,
         wal_dir: Option<&Path>,
         config: &Config,
+        identities: &Identities,
         scratch: &Path,
         progress: Progress<'_>,
     ) -> Result<(Source, Summary), Fault> {
         match location {
             Location::EtcdDirectory(dir) => {
-                let etcd = etcd::Source::open(dir, wal_dir, config)?;
+                check_stopped(dir)?;
+                let etcd = etcd::Source::open(&member_dir(dir), wal_dir, config)?;
                 etcd.check_peers_stopped(config)?;
                 let summary = etcd.inspect(progress)?;
                 Ok((Source::Etcd(Box::new(etcd)), summary))
             }
             _ if wal_dir.is_some() => Err(Fault::new("--from-wal-dir applies only to a data directory of etcd")),
             Location::Snapshot(path) => {
-                let snapshot = Snapshot::open(path, scratch, progress)?;
+                let snapshot = Snapshot::open(path, identities, scratch, progress)?;
                 let survey = snapshot.survey(progress)?;
                 let note = "a snapshot lacks the writes made after it was taken. If clients have seen any, use \
                             `bramble snapshot restore --bump-revision` instead, or they will miss changes";
-                let summary = survey.summary("etcd snapshot", vec![note.to_owned()]);
+                let summary = survey.summary("etcd snapshot", [note.to_owned()].into_iter().chain(snapshot.notes()).collect());
                 Ok((Source::Snapshot(snapshot, survey), summary))
             }
             Location::Sqlite(path) => {

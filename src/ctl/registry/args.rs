@@ -62,15 +62,19 @@ macro_rules! subcommands {
             /// reveal the contents of Secrets
             #[argh(switch)]
             show_secrets: bool,
-            /// read this backup of Bramble or etcd instead of a server
+            /// read this backup of Bramble or etcd, or this stopped member's directory, instead of a server
             #[argh(option, arg_name = "file")]
             backup: Option<String>,
+            /// file with the age secret key of an encrypted backup; may be repeated
+            #[argh(option, arg_name = "file")]
+            identity: Vec<String>,
         }
 
         impl $name {
             /// The objects that the shared flags select.
             pub(super) fn view(&self) -> View {
-                View::new(&self.etcd_prefix, &self.namespace, self.show_secrets, self.backup.as_deref())
+                let view = View::new(&self.etcd_prefix, &self.namespace, self.show_secrets, self.backup.as_deref());
+                View { identity_files: self.identity.clone(), ..view }
             }
         }
     )*};

@@ -81,7 +81,7 @@ fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Sourc
         Some(Point::Revision(revision)) => (view.backup.as_deref(), (*revision).max(1)),
         None => (view.backup.as_deref(), 0),
     };
-    Ok((Source::open(backup, line)?, revision))
+    Ok((view.open_source(backup, line)?, revision))
 }
 
 fn sum_writes(source: &mut Source, view: &View, from: i64, to: i64, with_values: bool) -> Result<Changes, Exit> {

@@ -27,8 +27,9 @@ mod replay;
 mod schema;
 mod source;
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::flags::CommandLine;
@@ -36,7 +37,9 @@ use super::format::{Listing, Printable};
 use super::native::Run;
 use super::output::{Format, Output, Table};
 use super::{Exit, session};
+use crate::backup::Identities;
 use crate::config::lossless;
+use crate::ctl::snapshot::read_identities;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
@@ -66,22 +69,43 @@ struct View {
     show_secrets: bool,
     /// The file to read instead of a server.
     backup: Option<PathBuf>,
+    /// The values of `--identity`.
+    identity_files: Vec<String>,
+    /// Their keys, once read. A pipe can be read only once, and `diff` opens two backups.
+    identities: OnceCell<Identities>,
 }
 
 impl View {
     fn new(etcd_prefix: &str, namespace: &str, show_secrets: bool, backup: Option<&str>) -> View {
         let prefix = etcd_prefix.trim_end_matches('/').to_owned();
         let (path, backup) = (format!("{prefix}/"), backup.map(lossless::path));
-        View { prefix, path, namespace: namespace.to_owned(), show_secrets, backup }
+        View {
+            prefix,
+            path,
+            namespace: namespace.to_owned(),
+            show_secrets,
+            backup,
+            identity_files: Vec::new(),
+            identities: OnceCell::new(),
+        }
     }
 
     /// Opens the store, and narrows the view to `resource`.
     fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<Source, Exit> {
-        let mut source = Source::open(self.backup.as_deref(), line)?;
+        let mut source = self.open_source(self.backup.as_deref(), line)?;
         if let Some(resource) = resource {
             self.path = lookup::resource_path(&mut source, resource, &self.prefix)?;
         }
         Ok(source)
+    }
+
+    /// Opens `backup`, or else the server that the global flags name.
+    fn open_source(&self, backup: Option<&Path>, line: &CommandLine) -> Result<Source, Exit> {
+        let identities = match self.identities.get() {
+            Some(identities) => identities,
+            None => read_identities(&self.identity_files).map(|read| self.identities.get_or_init(|| read))?,
+        };
+        Source::open(backup, identities, line)
     }
 
     /// Parses a key. Returns `None` if it names no object in the selected namespace.

@@ -6,12 +6,13 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::replay::{Outcome, Until, follow};
-use crate::backup::{Keyspace, Location};
+use crate::backup::{Identities, Keyspace, Location};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::kv::prefix_end;
 use crate::ctl::progress::with_progress;
 use crate::ctl::session::Session;
+use crate::ctl::snapshot::print_warnings;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest};
 use crate::pb::mvccpb::KeyValue;
 
@@ -77,9 +78,13 @@ pub type Visitor<'a> = &'a mut dyn FnMut(Write) -> Result<(), Exit>;
 
 impl Source {
     /// Opens `backup`, or else the server that the global flags name.
-    pub fn open(backup: Option<&Path>, line: &CommandLine) -> Result<Source, Exit> {
+    pub fn open(backup: Option<&Path>, identities: &Identities, line: &CommandLine) -> Result<Source, Exit> {
         Ok(match backup {
-            Some(path) => Source::Backup(with_progress(|progress| Keyspace::open(path, progress))?),
+            Some(path) => {
+                let keyspace = with_progress(|progress| Keyspace::open(path, identities, progress))?;
+                print_warnings(&keyspace.warnings);
+                Source::Backup(keyspace)
+            }
             None => Source::Server(Box::new(Session::open(line)?)),
         })
     }

@@ -58,14 +58,14 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Locks and reads the directory, without changing it. `config` supplies the flags that etcd's entries depend on.
+    /// Locks and reads a `member` directory, without changing it. `config` supplies the flags that etcd's entries depend on.
     ///
     /// # Errors
     /// If the directory is in use, incomplete, corrupt, of an unknown version, or holds keys of the v2 API.
-    pub fn open(data_dir: &Path, wal_dir: Option<&Path>, config: &Config) -> Result<Source, Fault> {
-        let db = data_dir.join("member/snap/db");
+    pub fn open(member: &Path, wal_dir: Option<&Path>, config: &Config) -> Result<Source, Fault> {
+        let db = member.join("snap/db");
         let lock = lock(&db)?;
-        let log = Log::scan(&wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned))?;
+        let log = Log::scan(&wal_dir.map_or_else(|| member.join("wal"), Path::to_owned))?;
         let (path, database, version) = open_current_database(&db, &log)?;
         let min_lease_ttl_secs = i64::try_from(config.min_lease_ttl.as_secs()).unwrap_or(i64::MAX);
         let rules = Rules { version, cluster_id: log.identity.cluster_id, min_lease_ttl_secs };

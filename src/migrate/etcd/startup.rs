@@ -62,7 +62,7 @@ fn belongs_to_etcd(db: &Path, wal_dir: &Path) -> bool {
 }
 
 fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
-    let source = Source::open(&config.data_dir, Some(wal_dir), config)?;
+    let source = Source::open(&config.data_dir.join("member"), Some(wal_dir), config)?;
     if !config.force_new_cluster {
         source.check_peers(&config.peer_tls, OnTlsFailure::Ignore)?;
     }

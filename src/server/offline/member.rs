@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::replay::Replay;
+use super::running::{check_member_stopped, check_stopped, check_wal_dir_stopped, in_use, member_dir};
 use super::{CheckpointBuilder, LEASE_CONFIG};
 use crate::backend::Backend;
 use crate::error::Fault;
@@ -40,12 +41,37 @@ pub(crate) struct Verified {
     pub notes: Vec<String>,
 }
 
+impl Verified {
+    /// Fails for a member that has been added to a cluster and has yet to receive its state.
+    pub fn check_has_data(&self) -> Result<(), Fault> {
+        if self.last_index.0 == 0 {
+            return Err(Fault::new("the member has not received any data from its cluster yet"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks a checkpoint file that no server is writing, and returns its state without that of any WAL.
+pub(crate) fn read_checkpoint(path: &Path) -> Result<StateView, Fault> {
+    let no_keys = || {
+        Fault::new("the checkpoint has never had a key: any writes were still in the member's WAL. Name its `member` directory")
+    };
+    let backend = Arc::new(Backend::open_read_only(path)?.ok_or_else(no_keys)?);
+    let Stored { applied, leases, tables, .. } = Stored::read(&backend)?;
+    let replay = Replay::new(LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
+    if replay.state.store.current() <= 1 { Err(no_keys()) } else { Ok(replay.view()) }
+}
+
 impl StoppedMember {
-    /// Locks the data directory. Temporary files, if any are needed, go below `scratch_parent`.
+    /// Locks `data_dir`, which may also be a `member` directory. Temporary files, if any are needed, go below `scratch_parent`.
     pub fn open(data_dir: &Path, wal_dir: Option<&Path>, scratch_parent: &Path) -> Result<StoppedMember, Fault> {
-        let member = data_dir.join("member");
-        fs::read_dir(&member)
-            .map_err(|error| Fault::new(format!("{data_dir:?} is not a readable data directory: member: {error}")))?;
+        let member = member_dir(data_dir);
+        if let Err(error) = fs::read_dir(&member) {
+            check_stopped(data_dir)?;
+            return Err(Fault::new(format!("{data_dir:?} is not a readable data directory: member: {error}")));
+        }
+        check_member_stopped(&member, data_dir)?;
+        wal_dir.map_or(Ok(()), check_wal_dir_stopped)?;
         let path = member.join("lock");
         let lock = match File::open(&path) {
             // No server has run here yet.
@@ -53,7 +79,7 @@ impl StoppedMember {
             opened => Some(opened.map_err(|error| Fault::io("open", &path, &error))?),
         };
         lock.iter().try_for_each(File::try_lock_shared).map_err(|error| match error {
-            TryLockError::WouldBlock => Fault::new(format!("{data_dir:?} is in use by a running member. Stop it first")),
+            TryLockError::WouldBlock => in_use(data_dir),
             TryLockError::Error(error) => Fault::io("lock", &path, &error),
         })?;
         Ok(StoppedMember {

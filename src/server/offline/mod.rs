@@ -5,6 +5,7 @@ mod member;
 mod member_builder;
 mod repair;
 mod replay;
+mod running;
 mod salvage;
 
 use std::time::Duration;
@@ -12,10 +13,11 @@ use std::time::Duration;
 use crate::lease;
 
 pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
-pub(crate) use member::{StoppedMember, Verified};
+pub(crate) use member::{StoppedMember, Verified, read_checkpoint};
 pub(super) use member_builder::unverified_marker;
 pub(crate) use member_builder::{MemberBuilder, StagedMember};
 pub(crate) use repair::repair_checkpoint;
+pub(crate) use running::{check_stopped, check_wal_dir_stopped, member_dir, member_of_checkpoint};
 pub(crate) use salvage::Salvage;
 
 /// Leases are neither granted by clients nor expired offline, so these values have no effect.

@@ -1,0 +1,100 @@
+//! A gzip file (RFC 1952) whose headers carry a backup's attachments.
+//!
+//! Every gzip reader skips a header's extra field, so it sees only the snapshot. One field holds less than 64 KiB; members with
+//! an empty body supply more. They precede the snapshot, so a file cannot lose them by truncation and still look complete.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+
+use bytes::Buf;
+use flate2::bufread::GzDecoder;
+use flate2::write::GzEncoder;
+use flate2::{Compression, GzBuilder};
+
+use super::attachments::{Attachments, MAX_ENCODED_BYTES};
+use super::checksum::{self, Checksum};
+use crate::error::Fault;
+
+/// The id of the subfield that holds a part of the encoded attachments.
+const SUBFIELD_ID: [u8; 2] = *b"Br";
+/// Bytes of encoded attachments per header.
+const PART_BYTES: usize = 60 << 10;
+
+/// Writes `attachments`, and returns the writer of the snapshot.
+pub fn compress<W: Write>(mut output: W, attachments: &Attachments) -> io::Result<GzEncoder<W>> {
+    let encoded = attachments.encode();
+    let mut parts = encoded.chunks(PART_BYTES);
+    let last = parts.next_back();
+    for part in parts {
+        output = header_with(part).write(output, Compression::fast()).finish()?;
+    }
+    Ok(last.map_or_else(GzBuilder::new, header_with).write(output, Compression::fast()))
+}
+
+fn header_with(part: &[u8]) -> GzBuilder {
+    GzBuilder::new().extra([&SUBFIELD_ID[..], &(part.len() as u16).to_le_bytes(), part].concat())
+}
+
+/// Decompresses all members of a gzip file, and collects the attachments on the way.
+pub struct GzipReader<R> {
+    /// `None` at the end of the file.
+    member: Option<GzDecoder<R>>,
+    encoded: Vec<u8>,
+}
+
+impl<R: BufRead> GzipReader<R> {
+    pub fn new(input: R) -> GzipReader<R> {
+        GzipReader { member: Some(GzDecoder::new(input)), encoded: Vec::new() }
+    }
+
+    /// Decodes the attachments. The file must have been read to its end.
+    pub fn attachments(&self) -> Result<Attachments, Fault> {
+        Attachments::decode(&self.encoded).map_err(|fault| Fault::new(format!("the attached files are unusable: {fault}")))
+    }
+
+    fn next_member(&mut self, finished: GzDecoder<R>) -> io::Result<()> {
+        let part = finished.header().and_then(|header| find_subfield(header.extra()?));
+        // Beyond the limit, the omitted parts make the checksum fail.
+        if let Some(part) = part.filter(|part| self.encoded.len() + part.len() <= MAX_ENCODED_BYTES) {
+            self.encoded.extend_from_slice(part);
+        }
+        let mut input = finished.into_inner();
+        if !input.fill_buf()?.is_empty() {
+            self.member = Some(GzDecoder::new(input));
+        }
+        Ok(())
+    }
+}
+
+impl<R: BufRead> Read for GzipReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.member {
+            let count = member.read(buffer)?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            let finished = self.member.take().expect("matched above");
+            self.next_member(finished)?;
+        }
+        Ok(0)
+    }
+}
+
+/// Other programs, such as bgzip, write subfields too.
+fn find_subfield(mut extra: &[u8]) -> Option<&[u8]> {
+    loop {
+        let id = extra.split_off(..SUBFIELD_ID.len())?;
+        let length = usize::from(extra.try_get_u16_le().ok()?);
+        let data = extra.split_off(..length)?;
+        if id == SUBFIELD_ID {
+            return Some(data);
+        }
+    }
+}
+
+/// Reads a gzipped, unencrypted backup to its end, and checks the snapshot and the attachments. `progress` receives the number
+/// of bytes decompressed so far.
+pub fn verify_gzip(backup: impl Read, progress: &dyn Fn(u64)) -> Result<(Checksum, Attachments), Fault> {
+    let mut reader = GzipReader::new(BufReader::with_capacity(32 << 10, backup));
+    let checksum = checksum::verify(&mut reader, progress)?;
+    Ok((checksum, reader.attachments()?))
+}

@@ -1,0 +1,133 @@
+//! The `snapshot` commands, with the flags and output of etcdctl and etcdutl.
+
+mod save;
+
+use std::path::PathBuf;
+
+use super::Exit;
+use super::flags::{CommandLine, Flag, flag, switch};
+use super::output::{Format, Output};
+use super::progress::with_progress;
+use super::session::show;
+use crate::backup::{self, Backup, Identities, RestoreOptions};
+use crate::config::lossless;
+use crate::config::value::Form;
+use crate::config::{self, Command, Config, ConfigErrorKind, Program};
+use crate::escape;
+
+pub use save::{SAVE, encoding_for, save};
+
+const WAL_DIR: Flag = flag("wal-dir", Form::Text, "", "the member's WAL directory, if it is outside the data directory");
+const IDENTITY: Flag = flag("identity", Form::Text, "", "file with the age secret key of an encrypted backup; may be repeated");
+
+/// Flags of `snapshot status`.
+pub const STATUS: &[Flag] = &[IDENTITY];
+
+/// Flags of `snapshot files`.
+pub const FILES: &[Flag] =
+    &[IDENTITY, flag("extract", Form::Text, "", "write the files below this directory; existing files are never replaced")];
+
+/// Flags of `snapshot restore`.
+pub const RESTORE: &[Flag] = &[
+    flag("data-dir", Form::Text, "", "data directory to create, which must be missing or empty (NAME.etcd)"),
+    WAL_DIR,
+    flag("name", Form::Text, "default", "name of this member"),
+    flag("initial-cluster", Form::Text, "default=http://localhost:2380", "all members of the new cluster, as NAME=PEER_URL,..."),
+    flag("initial-cluster-token", Form::Text, "etcd-cluster", "token from which the new cluster's ids are derived"),
+    flag("initial-advertise-peer-urls", Form::Text, "http://localhost:2380", "peer URLs of this member"),
+    flag("bump-revision", Form::Number, "0", "raise the revision by this much; use 1000000000 for Kubernetes"),
+    switch("mark-compacted", "compact all history, so that watchers re-list; required with --bump-revision"),
+    switch("skip-hash-check", "accept a missing or wrong SHA-256, as in a db file copied from a data directory"),
+    IDENTITY,
+    flag("initial-memory-map-size", Form::Number, "0", "ignored; accepted for compatibility with etcdutl"),
+];
+
+/// `snapshot status FILE`
+pub fn status(line: &CommandLine) -> Result<(), Exit> {
+    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot status requires exactly one argument")) };
+    let format = Format::requested(line)?;
+    let identities = read_identities(&line.texts(IDENTITY.name))?;
+    let (status, warnings) = with_progress(|progress| {
+        Backup::inspect(&lossless::path(path), &identities, progress, |backup| Ok((backup.status(progress)?, backup.warnings)))
+    })?;
+    print_warnings(&warnings);
+    show(&status, format, &mut Output::new(false))
+}
+
+/// `snapshot files FILE`
+pub fn files(line: &CommandLine) -> Result<(), Exit> {
+    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot files requires exactly one argument")) };
+    if Format::requested(line)? != Format::Simple {
+        return Err(Exit::bad_feature("snapshot files supports only --write-out=simple"));
+    }
+    if line.is_given("extract") && line.text("extract").is_empty() {
+        return Err(Exit::bad_args("--extract must name a directory"));
+    }
+    let identities = read_identities(&line.texts(IDENTITY.name))?;
+    let backup = with_progress(|progress| Backup::inspect(&lossless::path(path), &identities, progress, Ok))?;
+    print_warnings(&backup.warnings);
+    if backup.attachments.is_empty() {
+        return Err(Exit::error("the backup carries no usable files. --include and --backup-include add them to new backups"));
+    }
+    if line.is_given("extract") {
+        let paths = backup.attachments.extract(&lossless::path(line.text("extract")))?;
+        paths.iter().for_each(|path| println_escaped!("{}", path.display()));
+        return Ok(());
+    }
+    for file in backup.attachments.iter() {
+        println_escaped!("{:04o} {:>7} {}", file.mode(), file.contents().len(), file.path().display());
+    }
+    Ok(())
+}
+
+/// `snapshot restore FILE`. Like etcdutl, it reports on stderr only.
+pub fn restore(line: &CommandLine) -> Result<(), Exit> {
+    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot restore requires exactly one argument")) };
+    let bump_revision =
+        u64::try_from(line.number("bump-revision")).map_err(|_| Exit::error("--bump-revision cannot be negative"))?;
+    if (bump_revision > 0) != line.is_on("mark-compacted") {
+        return Err(Exit::bad_args("--mark-compacted required if --revision-bump > 0"));
+    }
+    let options = RestoreOptions { skip_hash_check: line.is_on("skip-hash-check"), bump_revision };
+    let config = member_config(line)?;
+    let identities = read_identities(&line.texts(IDENTITY.name))?;
+    let restored =
+        with_progress(|progress| backup::restore_with(&lossless::path(path), &identities, &config, options, progress))?;
+    print_warnings(&restored.warnings);
+    eprintln_lossy!(
+        "Restored {} keys at revision {} into {:?}, as {}",
+        restored.keys,
+        restored.revision,
+        config.data_dir,
+        escape::text(&restored.identity.to_string())
+    );
+    Ok(())
+}
+
+/// Reads the files that the values of `--identity` name.
+pub fn read_identities(files: &[String]) -> Result<Identities, Exit> {
+    let paths: Vec<PathBuf> = files.iter().map(|file| lossless::path(file)).collect();
+    Ok(Identities::read(&paths)?)
+}
+
+/// Prints each warning on a line of stderr.
+pub fn print_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| eprintln_lossy!("Warning: {}", escape::text(warning)));
+}
+
+fn member_config(line: &CommandLine) -> Result<Box<Config>, Exit> {
+    let names = ["name", "data-dir", "wal-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+    server_config(&names.map(|name| format!("--{name}={}", line.text(name))))
+}
+
+/// Validates the flags that a command shares with the server by the server's own rules.
+pub fn server_config(flags: &[String]) -> Result<Box<Config>, Exit> {
+    match config::read(Program::Bramble, flags, &[]) {
+        Ok(Command::Serve(config)) => Ok(config),
+        Ok(Command::Help | Command::Version) => unreachable!("neither flag was passed"),
+        Err(refusal) => {
+            let (ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) | ConfigErrorKind::Conflict(text)) = refusal.cause;
+            Err(Exit::error(text))
+        }
+    }
+}
