@@ -1,50 +1,13 @@
 #!/bin/sh
 # Installs, kills, hangs, upgrades, removes and purges a Debian package under a systemd of its own, in a container. As root, with
 # mmdebstrap and systemd-container installed. Usage: try.sh PACKAGE.deb [ETCDCTL]
+# shellcheck disable=SC2016 # the container expands the quoted commands
 set -eu
 
 package=$(realpath "${1:?usage: try.sh PACKAGE.deb [ETCDCTL]}")
 etcdctl=$(realpath "${2:-$(dirname "$0")/../tests/oracle/bin/etcdctl}")
-box=$(mktemp -d)
-leader=
-nspawn=
-
-cleanup() {
-    [ -z "$leader" ] || kill -9 "$leader" 2>/dev/null || true
-    [ -z "$nspawn" ] || wait "$nspawn" 2>/dev/null || true
-    rm -rf --one-file-system "$box"
-}
-trap cleanup EXIT
-
-fail() {
-    echo "FAILED: $*" >&2
-    inside systemctl --no-pager status bramble >&2 || true
-    inside journalctl --no-pager -u bramble -n 30 >&2 || true
-    exit 1
-}
-
-inside() {
-    nsenter -t "$leader" -a env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root "$@"
-}
-
-# until_true WHAT COMMAND...: a minute of patience.
-until_true() {
-    what=$1
-    shift
-    for _ in $(seq 300); do
-        "$@" >/dev/null 2>&1 && echo "ok: $what" && return
-        sleep 0.2
-    done
-    fail "$what"
-}
-
-property() {
-    inside systemctl show bramble --property="$1" --value
-}
-
-is_up() {
-    [ "$(inside systemctl is-system-running)" != starting ]
-}
+# shellcheck source=package/container.sh
+. "$(dirname "$0")/container.sh"
 
 serves() {
     [ "$(property ActiveState)" = active ] && inside etcdctl get greeting | grep -q hello
@@ -55,16 +18,8 @@ restarted_since() {
     [ "$(property MainPID)" != "$1" ] && serves
 }
 
-echo "making a Debian with systemd"
-mmdebstrap --quiet --variant=minbase --include=systemd-sysv,dbus,init-system-helpers bookworm "$box/root"
-install -m 755 "$etcdctl" "$box/root/usr/bin/etcdctl"
-cp "$package" "$box/root/bramble.deb"
-systemd-nspawn --quiet --register=no --keep-unit --private-network --console=pipe --machine=bramble-try -D "$box/root" --boot \
-    </dev/null >"$box/console" 2>&1 &
-nspawn=$!
-until_true "the container has begun" pgrep -P "$nspawn"
-leader=$(pgrep -P "$nspawn" | head -n 1)
-until_true "systemd runs" is_up
+make_debian
+boot "$package" --private-network --bind-ro="$etcdctl:/usr/bin/etcdctl"
 
 inside dpkg -i /bramble.deb >/dev/null
 [ "$(property ActiveState)" = active ] || fail "installed, it should run"
