@@ -131,8 +131,9 @@ echo "ok: purged, it leaves nothing"
 
 # The service and two plain processes form a cluster. The service's files are overwritten while it runs.
 inside sh -ec 'cluster=pi1=http://127.0.0.1:2380,pi2=http://127.0.0.2:2380,pi3=http://127.0.0.3:2380
+    dpkg -x /bramble.deb /root/unpacked
     for n in 2 3; do
-        systemd-run --quiet --unit=pi$n bramble --name=pi$n --data-dir=/root/pi$n --initial-cluster=$cluster \
+        systemd-run --quiet --unit=pi$n /root/unpacked/usr/bin/bramble --name=pi$n --data-dir=/root/pi$n --initial-cluster=$cluster \
             --listen-client-urls=http://127.0.0.$n:12379 --advertise-client-urls=http://127.0.0.$n:12379 \
             --listen-peer-urls=http://127.0.0.$n:2380 --initial-advertise-peer-urls=http://127.0.0.$n:2380
     done
