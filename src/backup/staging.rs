@@ -47,6 +47,11 @@ impl Staging {
         check_empty("data-dir", data_dir)
     }
 
+    /// Fails if `data_dir` would still not be empty once its store and the `restored` marker have been moved away.
+    pub fn check_replaceable(data_dir: &Path) -> Result<(), Fault> {
+        check_empty_except("data-dir", data_dir, &["member", "restored"])
+    }
+
     /// Locks the data directory, removes the remains of an interrupted attempt, and creates the staging directory.
     pub fn create(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Staging, Fault> {
         let absolute = |dir: &Path| std::path::absolute(dir).map_err(|error| Fault::io("resolve", dir, &error));
@@ -139,15 +144,18 @@ fn remove_contents(dir: &Path) -> io::Result<()> {
 }
 
 fn check_empty(flag: &str, dir: &Path) -> Result<(), Fault> {
+    check_empty_except(flag, dir, &[])
+}
+
+fn check_empty_except(flag: &str, dir: &Path, allowed: &[&str]) -> Result<(), Fault> {
+    let is_ignored = |name: &str| IGNORED_ENTRIES.contains(&name) || allowed.contains(&name) || name.starts_with(IGNORED_PREFIX);
     let cause = match OsDisk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => error.to_string(),
-        Ok(names) => {
-            match names.iter().find(|name| !IGNORED_ENTRIES.contains(&name.as_str()) && !name.starts_with(IGNORED_PREFIX)) {
-                Some(name) => format!("it contains {name:?}. Move that away, or choose another directory"),
-                None => return Ok(()),
-            }
-        }
+        Ok(names) => match names.iter().find(|name| !is_ignored(name)) {
+            Some(name) => format!("it contains {name:?}. Move that away, or choose another directory"),
+            None => return Ok(()),
+        },
     };
     Err(Fault::new(format!("{flag} {dir:?} not empty or could not be read: {cause}")))
 }
