@@ -60,6 +60,7 @@ pub use status::SnapshotStatus;
 pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
 pub(crate) use target::{STANDARD_STREAM, SnapshotWriter, Target};
+pub(crate) use unpack::is_checkpoint;
 
 pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
 

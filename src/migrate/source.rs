@@ -8,7 +8,7 @@ use super::kine::Kine;
 use super::snapshot::Snapshot;
 use super::survey::Survey;
 use super::{Summary, etcd, sqlite};
-use crate::backup::{Identities, Imported, Progress, Staging, Verified, check_stopped, new_cluster};
+use crate::backup::{Identities, Imported, Progress, Staging, Verified, check_stopped, is_checkpoint, new_cluster};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::server::Member;
@@ -80,6 +80,17 @@ impl Location {
     }
 }
 
+/// An unreadable database is left for etcd's reader to report.
+fn check_not_bramble(member: &Path) -> Result<(), Fault> {
+    let mut head = [0; 32];
+    if File::open(member.join("snap/db")).and_then(|mut file| file.read_exact(&mut head)).is_ok() && is_checkpoint(&head) {
+        return Err(Fault::new(
+            "it already is a store of Bramble. Start the server on it, or give it to `bramble snapshot restore`",
+        ));
+    }
+    Ok(())
+}
+
 /// A source that has been read once and found usable.
 pub(super) enum Source {
     Etcd(Box<etcd::Source>),
@@ -100,6 +111,7 @@ impl Source {
         match location {
             Location::EtcdDirectory(dir) => {
                 check_stopped(dir)?;
+                check_not_bramble(&member_dir(dir))?;
                 let etcd = etcd::Source::open(&member_dir(dir), wal_dir, config)?;
                 etcd.check_peers_stopped(config)?;
                 let summary = etcd.inspect(progress)?;

@@ -20,8 +20,6 @@ use crate::server::REPAIR_LOG;
 
 /// The number of the new WAL. It is in a subdirectory, apart from etcd's files.
 const WAL_NUMBER: u64 = 1;
-/// LMDB's magic number, which is at byte 12 or 16 of a checkpoint, depending on the word size.
-const CHECKPOINT_MAGIC: &[u8] = b"\xde\xc0\xef\xbe";
 
 /// Converts the data directory if it is etcd's. Call this before the server opens the directory.
 ///
@@ -54,7 +52,7 @@ fn belongs_to_etcd(db: &Path, wal_dir: &Path) -> bool {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return false,
         _ => {}
     }
-    let has_checkpoint_magic = [12, 16].iter().any(|at| head.get(*at..).is_some_and(|rest| rest.starts_with(CHECKPOINT_MAGIC)));
+    let has_checkpoint_magic = crate::backup::is_checkpoint(&head);
     // After a conversion, etcd's WAL stays behind. A member that has run since may have lost its checkpoint, or set it aside.
     let has_run = parent(parent(db)).join(REPAIR_LOG).exists();
     let is_checkpoint = has_checkpoint_magic || (has_run || !head.is_empty()) && db.with_extension("etcd").exists();
