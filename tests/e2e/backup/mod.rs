@@ -1,9 +1,11 @@
 //! Backup, restore, verification and salvage, through the commands that an operator uses.
 
 mod commands;
+mod encodings;
 mod interchange;
 mod live_copy;
 mod scheduled;
+mod sources;
 mod verify;
 
 use std::collections::BTreeMap;

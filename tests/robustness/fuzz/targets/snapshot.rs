@@ -1,7 +1,7 @@
 //! Snapshot files. A restore either fails cleanly or yields a member that starts.
 
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -21,14 +21,33 @@ static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     bytes
 });
 
+/// An input with this prefix holds encoded attachments, without their checksum.
+const ATTACHMENTS: &[u8] = b"files";
+
 pub fn run(bytes: &[u8]) {
     let (mut input, dir) = (Input::new(bytes), super::memory_dir());
     let args = [format!("--data-dir={}/data", dir.path().display())];
     let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
+    if let Some(encoded) = bytes.strip_prefix(ATTACHMENTS) {
+        assert!(restore_file(&with_attachments(encoded), dir.path(), &config), "attachments never block a restore");
+        return;
+    }
     let file = if input.bool() { patched(&mut input) } else { input.rest().to_vec() };
     if restore_file(&file, dir.path(), &config) {
         Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY).expect("a restored member starts");
     }
+}
+
+/// Spreads `encoded` and its checksum over gzip headers. Its first bytes also appear as an extra field of another program.
+fn with_attachments(encoded: &[u8]) -> Vec<u8> {
+    let member = |extra: &[u8], body: &[u8]| {
+        let mut encoder = flate2::GzBuilder::new().extra(extra).write(Vec::new(), flate2::Compression::none());
+        encoder.write_all(body).unwrap();
+        encoder.finish().unwrap()
+    };
+    let checked = [encoded, &crc32c::crc32c(encoded).to_le_bytes()].concat();
+    let parts = checked.chunks(1000).map(|part| member(&[b"Br", &(part.len() as u16).to_le_bytes(), part].concat(), b""));
+    parts.chain([member(&encoded[..encoded.len().min(16)], &DATABASE)]).collect::<Vec<_>>().concat()
 }
 
 /// Overwrites bytes near the starts of pages, where headers, element tables and the first entries are.
