@@ -116,6 +116,10 @@ impl log::Log for Logger {
     }
 
     fn log(&self, record: &Record<'_>) {
+        // The HTTP client of backups logs requests, whose URLs are signed.
+        if record.target().starts_with("ureq") {
+            return;
+        }
         let now = host::system_time();
         if let Some(console) = &self.console {
             console.log(record, now);
