@@ -1,123 +1,149 @@
-//! The names and the retention of scheduled backups.
-//!
-//! A backup is called `MEMBER-SEQUENCE-TIME-revREVISION.db.gz`. Only the sequence number orders backups: the clock may jump,
-//! and the revision may fall after a restore. Files of other members, and any other files, are never touched.
+//! A directory as the destination of backups.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
+use super::names::BackupFile;
 use super::output::PARTIAL_SUFFIX;
+use crate::config::value::format_bytes;
 use crate::error::Fault;
-use crate::host::{Disk, OsDisk, crc32c};
+use crate::host::{Disk, OsDisk, free_bytes};
 
-const SUFFIX: &str = ".db.gz";
-/// Longest member name in a file name, which has at most 255 bytes.
-const MAX_NAME_CHARS: usize = 100;
+/// Free space that a backup leaves on a file system it shares with the member's data, well above the point where writes stop.
+const RESERVED_BYTES: u64 = 64 << 20;
+/// Backups in the default directory leave a tenth of that file system free, up to this much. With less, the kubelet evicts pods.
+const MAX_DEFAULT_RESERVED_BYTES: u64 = 4 << 30;
 
-/// One member's backups in a directory.
-pub struct BackupDirectory {
-    path: PathBuf,
-    prefix: String,
+/// Lists the backups of all members.
+pub fn backups(dir: &Path) -> Result<Vec<BackupFile>, Fault> {
+    let describe = |name: &String| {
+        let backup = BackupFile::parse(name, 0)?;
+        // A backup that its member has pruned meanwhile is left out.
+        Some(BackupFile { bytes: fs::metadata(dir.join(name)).ok()?.len(), ..backup })
+    };
+    Ok(names(dir)?.iter().filter_map(describe).collect())
 }
 
-/// A finished backup. Older ones sort first.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BackupFile {
-    sequence: u64,
-    pub revision: i64,
-    pub path: PathBuf,
+/// Removes the partial files that interrupted attempts of `member` have left.
+pub fn remove_partial_files(dir: &Path, member: &str) -> Result<(), Fault> {
+    let is_partial = |name: &&String| {
+        name.strip_suffix(PARTIAL_SUFFIX).and_then(|name| BackupFile::parse(name, 0)).is_some_and(|backup| backup.is_of(member))
+    };
+    names(dir)?.iter().filter(is_partial).try_for_each(|name| remove(&dir.join(name)))
 }
 
-impl BackupDirectory {
-    pub fn new(path: &Path, member: &str) -> BackupDirectory {
-        // Only characters that FAT and SMB accept. A checksum keeps altered names distinct.
-        let is_portable = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
-        let name: String = member.chars().filter(is_portable).take(MAX_NAME_CHARS).collect();
-        let prefix =
-            if name == member { format!("{name}-") } else { format!("{name}_{:08x}-", crc32c::crc32c(member.as_bytes())) };
-        BackupDirectory { path: path.to_owned(), prefix }
-    }
-
-    /// Lists the backups, oldest first, and removes partial files left by an interrupted attempt.
-    pub fn scan(&self) -> Result<Vec<BackupFile>, Fault> {
-        // The directory is never created: under a missing mount, backups would land on the disk that they should protect.
-        let names = OsDisk.list(&self.path).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Fault::new(format!("{} does not exist: mount or create it", self.path.display())),
-            _ => Fault::io("list", &self.path, &error),
-        })?;
-        for partial in names.iter().filter(|name| name.strip_suffix(PARTIAL_SUFFIX).and_then(|name| self.parse(name)).is_some()) {
-            remove(&self.path.join(partial))?;
-        }
-        let mut backups: Vec<BackupFile> = names.iter().filter_map(|name| self.parse(name)).collect();
-        backups.sort_unstable();
-        Ok(backups)
-    }
-
-    /// The path of the backup that follows `newest`.
-    pub fn next_path(&self, newest: Option<&BackupFile>, now: SystemTime, revision: i64) -> PathBuf {
-        let sequence = newest.map_or(1, |newest| newest.sequence + 1);
-        let time = crate::logging::timestamp(now, 0).replace(['-', ':', '.'], "");
-        self.path.join(format!("{}{sequence:06}-{time}-rev{revision}{SUFFIX}", self.prefix))
-    }
-
-    /// Removes all but the newest `keep` backups.
-    pub fn prune(&self, keep: usize) -> Result<(), Fault> {
-        self.scan()?.iter().rev().skip(keep).try_for_each(|backup| remove(&backup.path))
-    }
-
-    fn parse(&self, name: &str) -> Option<BackupFile> {
-        let fields: Vec<&str> = name.strip_prefix(&self.prefix)?.strip_suffix(SUFFIX)?.split('-').collect();
-        let [sequence, _time, revision] = fields[..] else { return None };
-        let sequence = sequence.parse().ok().filter(|sequence| *sequence < u64::MAX)?;
-        Some(BackupFile { sequence, revision: revision.strip_prefix("rev")?.parse().ok()?, path: self.path.join(name) })
-    }
+fn names(dir: &Path) -> Result<Vec<String>, Fault> {
+    // The directory is never created: under a missing mount, backups would land on the disk that they should protect.
+    OsDisk.list(dir).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Fault::new(format!("{} does not exist: mount or create it", dir.display())),
+        _ => Fault::io("list", dir, &error),
+    })
 }
 
-fn remove(path: &Path) -> Result<(), Fault> {
+/// Opens a file so that reads come from the medium instead of the page cache, where the file system allows it.
+pub fn open(path: &Path) -> Result<File, Fault> {
+    let file = File::open(path).map_err(|error| Fault::io("open", path, &error))?;
+    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+    Ok(file)
+}
+
+pub fn remove(path: &Path) -> Result<(), Fault> {
     fs::remove_file(path).map_err(|error| Fault::io("remove", path, &error))
+}
+
+/// A directory, and the bytes that backups must leave free in it. The default reserves nothing.
+#[derive(Default)]
+pub struct Reserve(Option<(PathBuf, u64)>);
+
+impl Reserve {
+    /// The reserve of a directory on the store's file system.
+    pub fn new(dir: &Path, is_default_dir: bool) -> Reserve {
+        let size = rustix::fs::statvfs(dir).ok().filter(|_| is_default_dir);
+        let tenth = size.map_or(0, |size| size.f_blocks.saturating_mul(size.f_frsize) / 10);
+        Reserve(Some((dir.to_owned(), tenth.clamp(RESERVED_BYTES, MAX_DEFAULT_RESERVED_BYTES))))
+    }
+
+    /// Fails if writing `bytes` more would take reserved space.
+    pub fn check(&self, bytes: u64) -> Result<(), Fault> {
+        match &self.0 {
+            Some((dir, reserved)) if free_bytes(dir).is_ok_and(|free| free < reserved.saturating_add(bytes)) => {
+                Err(Fault::new(format!(
+                    "cannot write a backup to {}: the last {} of its disk are reserved for the member's data. Free some space, or \
+                 back up to another disk",
+                    dir.display(),
+                    format_bytes(*reserved)
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Where a directory is stored.
+#[derive(Debug)]
+pub struct Placement {
+    /// The device number of the file system.
+    file_system: u64,
+    /// The whole disk in sysfs, if the file system is on a block device.
+    disk: Option<PathBuf>,
+}
+
+impl Placement {
+    pub fn of(dir: &Path) -> Option<Placement> {
+        let file_system = fs::metadata(dir).ok()?.dev();
+        let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(file_system), rustix::fs::minor(file_system));
+        Some(Placement { file_system, disk: whole_disk(Path::new(&link)) })
+    }
+
+    /// Whether both directories draw on the same free space.
+    pub fn shares_file_system(&self, other: &Placement) -> bool {
+        self.file_system == other.file_system
+    }
+
+    /// Whether one failed disk or card loses both directories.
+    pub fn shares_device(&self, other: &Placement) -> bool {
+        self.shares_file_system(other) || (self.disk.is_some() && self.disk == other.disk)
+    }
+}
+
+/// In sysfs, a partition is a subdirectory of its disk.
+fn whole_disk(link: &Path) -> Option<PathBuf> {
+    let mut device = link.canonicalize().ok()?;
+    if device.join("partition").exists() {
+        device.pop();
+    }
+    Some(device)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, UNIX_EPOCH};
-
     use super::*;
 
-    fn add(directory: &BackupDirectory, unix_secs: u64, revision: i64) {
-        let now = UNIX_EPOCH + Duration::from_secs(unix_secs);
-        let path = directory.next_path(directory.scan().unwrap().last(), now, revision);
-        fs::File::create(path).unwrap().set_modified(now).unwrap();
+    #[test]
+    fn only_own_partial_files_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let others = ["pi-000001-T-rev2.db.gz", "pi-2-000002-T-rev3.db.gz.part", "pi-manual.db.gz.part"];
+        for name in others.iter().chain(&["pi-000002-T-rev3.db.gz.part", "pi-000003-T-rev3.db.gz.age.part"]) {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        remove_partial_files(dir.path(), "pi").unwrap();
+        assert_eq!(names(dir.path()).unwrap(), others);
     }
 
     #[test]
-    fn retention_ignores_clock_and_revision() {
-        let dir = tempfile::tempdir().unwrap();
-        let directory = BackupDirectory::new(dir.path(), "pi");
-        for (unix_secs, revision) in [(2_000_000_000, 90), (1_800_000_000, 95), (61, 7)] {
-            add(&directory, unix_secs, revision);
-        }
-        directory.prune(2).unwrap();
-        assert_eq!(
-            OsDisk.list(dir.path()).unwrap(),
-            ["pi-000002-20270115T080000Z-rev95.db.gz", "pi-000003-19700101T000101Z-rev7.db.gz"]
-        );
-    }
-
-    #[test]
-    fn only_own_files_are_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        for other in ["pi-2", "pi2", "../pi", "p/i", "p:i"] {
-            add(&BackupDirectory::new(dir.path(), other), 0, 2);
-        }
-        fs::write(dir.path().join("pi-manual.db.gz"), "").unwrap();
-        let others = OsDisk.list(dir.path()).unwrap();
-        assert_eq!(others.len(), 6);
-        let directory = BackupDirectory::new(dir.path(), "pi");
-        add(&directory, 0, 2);
-        fs::write(dir.path().join("pi-000002-19700101T000000Z-rev3.db.gz.part"), "").unwrap();
-        directory.prune(0).unwrap();
-        assert_eq!(OsDisk.list(dir.path()).unwrap(), others);
+    fn partitions_of_one_card_share_a_device() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let placement = |file_system, device: &str| {
+            fs::create_dir_all(sysfs.path().join(device)).unwrap();
+            fs::write(sysfs.path().join(device).join("partition"), "").unwrap();
+            Placement { file_system, disk: whole_disk(&sysfs.path().join(device)) }
+        };
+        let root = placement(1, "mmcblk0/mmcblk0p2");
+        let boot = placement(2, "mmcblk0/mmcblk0p1");
+        assert!(root.shares_device(&boot) && !root.shares_file_system(&boot));
+        assert!(!root.shares_device(&placement(3, "sda/sda1")));
+        assert!(!Placement { file_system: 4, disk: None }.shares_device(&Placement { file_system: 5, disk: None }));
     }
 }

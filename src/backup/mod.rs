@@ -12,25 +12,36 @@
 //! | [`status`] | The figures of `snapshot status` |
 //! | [`keyspace`] | Read a snapshot's keys and their history without restoring it |
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
-//! | [`schedule`], [`directory`] | Scheduled backups and their retention |
+//! | [`schedule`], [`request`], [`watchdog`] | Decide when to take a scheduled backup; take one on request; detect a hang |
+//! | [`attempt`], [`transfer`], [`includes`] | Take one; write it and read it back; read the files that it carries |
+//! | [`names`], [`ledger`], [`retention`] | Name the backups; record which are this store's; choose those to remove |
+//! | [`destination`], [`directory`], [`s3`] | Where they are stored: a directory or a bucket |
 //!
 //! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
 //! complete result or the previous state.
 
 mod attachments;
+mod attempt;
 mod auth;
 mod checksum;
+mod destination;
 mod directory;
 mod encoder;
 mod encryption;
 mod export;
 mod gzip;
 mod import;
+mod includes;
 mod input;
 mod keyspace;
+mod ledger;
 mod member_state;
+mod names;
 mod output;
+mod request;
 mod restore;
+mod retention;
+mod s3;
 mod schedule;
 pub(crate) mod schema;
 mod staging;
@@ -38,10 +49,13 @@ mod status;
 mod stream;
 mod target;
 mod throttle;
+mod transfer;
 mod unpack;
+mod watchdog;
 
 pub(crate) use attachments::{Attachment, Attachments};
 pub(crate) use checksum::Verifier;
+pub(crate) use destination::Destination;
 pub(crate) use encoder::{Compression, Encoder, Encoding};
 pub(crate) use encryption::{Identities, Recipient, check_recipients};
 pub(crate) use export::save;
@@ -50,7 +64,9 @@ pub(crate) use import::{Imported, import, import_member};
 pub(crate) use input::{Backup, HashCheck, OpenError, ReadOptions};
 pub(crate) use keyspace::{Keyspace, Location};
 pub(crate) use member_state::MemberState;
+pub(crate) use names::{BackupFile, is_far_behind};
 pub(crate) use output::{PendingFile, parent, sync_dir};
+pub(crate) use request::request_backup;
 pub(crate) use restore::new_cluster;
 pub(crate) use restore::restore_with;
 pub use restore::{RestoreOptions, Restored, restore};

@@ -13,7 +13,9 @@ use super::value::{ClusterState, FallbackProxy, Gates, List, Nanos, Set, duratio
 use super::{AutoCompaction, Config, ListenUrl, Log, LogRotation, Notice, Relaxed, bootstrap, lossless, memory, tls};
 
 /// Inputs of the validation besides the flag values.
-pub struct Context {
+pub struct Context<'a> {
+    /// The environment, for the variables that are not flags.
+    pub env: &'a super::Env,
     /// Whether the values come from a file, for which etcd skips some checks.
     pub from_file: bool,
     /// Returns the address of the default route's interface.
@@ -106,7 +108,7 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         memory_limit: memory_limit(raw.memory_limit.unwrap_or(0), context.memory)?,
         auth,
         enable_grpc_gateway: raw.enable_grpc_gateway.unwrap_or(true),
-        backups: super::Backups::from_flags(&raw, notices)?,
+        backups: super::Backups::from_flags(&raw, context.env, notices)?,
         max_txn_ops: size("max-txn-ops", raw.max_txn_ops.unwrap_or(128))?,
         max_request_bytes,
         max_concurrent_streams: raw.max_concurrent_streams.filter(|n| *n > 0).unwrap_or(u32::MAX),

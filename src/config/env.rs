@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::bucket::BucketSettings;
 use super::flags::{Setting, setting};
 use super::table::{Lookup, lookup, variable};
 use super::value::quote;
@@ -85,7 +86,14 @@ fn unrecognized(key: &str, value: &str) -> Notice {
 
 /// Redacts passwords and secrets, which containers often receive in variables.
 fn redact<'a>(key: &str, value: &'a str) -> &'a str {
-    if key.contains("PASSWORD") || key.contains("SECRET") { "***" } else { value }
+    let is_secret = match key.strip_prefix("ETCD_BACKUP_") {
+        // These are refused if they hold a secret, but the notices are logged before the refusal.
+        Some("URL") => !value.is_empty() && BucketSettings::parse(value, &[]).is_err(),
+        Some("RECIPIENT") => value.to_ascii_uppercase().contains("SECRET-KEY"),
+        Some(name) => ["KEY", "TOKEN", "IDENTITY", "S3"].iter().any(|word| name.contains(word)),
+        None => false,
+    };
+    if is_secret || key.contains("PASSWORD") || key.contains("SECRET") { "***" } else { value }
 }
 
 /// The flag name that corresponds to a variable, and its lookup result.

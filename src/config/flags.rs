@@ -10,6 +10,9 @@ use super::table::{FLAGS, Flag, Lookup, RawArgs, lookup};
 use super::value::{Form, quote};
 use super::{Notice, lossless};
 
+/// The lists that grow when their flag is repeated.
+const CUMULATIVE: [&str; 2] = ["backup-recipient", "backup-include"];
+
 /// A flag, and a value that `flag.check` accepts.
 #[derive(Clone, Debug)]
 pub struct Setting {
@@ -107,14 +110,14 @@ pub fn setting(found: Lookup, name: &str, value: &str, notices: &mut Vec<Notice>
     Ok(Some(Setting { flag, value: value.to_owned() }))
 }
 
-/// Collects the settings into typed values. The last of a repeated flag wins.
+/// Collects the settings into typed values. The last of a repeated flag wins, unless it is [`CUMULATIVE`].
 pub fn raw_args(settings: &[Setting]) -> Result<RawArgs, String> {
     let mut args = Vec::with_capacity(2 * settings.len());
-    let long: Vec<(String, &str)> = FLAGS
-        .iter()
-        .filter_map(|flag| settings.iter().rfind(|setting| setting.flag.name == flag.name))
-        .map(|setting| (format!("--{}", setting.flag.name), setting.value.as_str()))
-        .collect();
+    let value = |flag: &Flag| {
+        let given = settings.iter().filter(|setting| setting.flag.name == flag.name).map(|setting| setting.value.clone());
+        given.reduce(|earlier, later| if CUMULATIVE.contains(&flag.name) { format!("{earlier},{later}") } else { later })
+    };
+    let long: Vec<(String, String)> = FLAGS.iter().filter_map(|flag| Some((format!("--{}", flag.name), value(flag)?))).collect();
     for (name, value) in &long {
         args.push(name.as_str());
         args.push(value);

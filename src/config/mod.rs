@@ -14,6 +14,7 @@ use log::{Level, LevelFilter};
 mod auth;
 mod backups;
 mod bootstrap;
+mod bucket;
 mod check;
 mod env;
 mod extra;
@@ -35,7 +36,9 @@ mod tests;
 
 pub use auth::{Auth, JwtOptions, TokenType};
 pub use backups::Backups;
+pub(crate) use backups::{Include, KeptPeriods};
 pub use bootstrap::same_urls;
+pub(crate) use bucket::{AccessKeys, BucketSettings, KeySource};
 pub use env::Env;
 pub(crate) use extra::{ExtraConfig, OnCorruption};
 pub use help::{help, usage};
@@ -210,7 +213,7 @@ impl Reader {
         let raw = raw(&settings)?;
         let log = logs::log(&raw, self.program, &mut notices)
             .map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
-        let context = check::Context { from_file: file.is_some(), default_host: self.default_host, memory: self.memory };
+        let context = check::Context { env, from_file: file.is_some(), default_host: self.default_host, memory: self.memory };
         let extra = ExtraConfig::from_flags(&raw);
         match check::config(raw, log.clone(), &context, &mut notices).and_then(|config| Ok((config, extra?))) {
             Ok((mut config, extra)) => {
@@ -337,7 +340,7 @@ pub struct Config {
     pub auth: Auth,
     /// `--enable-grpc-gateway`
     pub enable_grpc_gateway: bool,
-    /// Scheduled backups; `None` without `--backup-dir`.
+    /// Scheduled backups; `None` without a directory or URL for them.
     pub backups: Option<Backups>,
     /// The log format, level and outputs.
     pub log: Log,

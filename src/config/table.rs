@@ -306,9 +306,16 @@ flags! {
         "max-learners" max_learners: i64 = "1", "maximum number of learners (non-voting members) in the cluster.";
     }
     "Scheduled backups (not in etcd)" {
-        "backup-dir" backup_dir: String = "", "existing directory for compressed snapshots, preferably on another disk. Empty disables scheduled backups.";
+        "backup-dir" backup_dir: String = "", "existing directory for compressed snapshots, preferably on another disk. Without it and --backup-url, no backups are taken.";
+        "backup-url" backup_url: String = "", "bucket for the backups instead of a directory, as s3://BUCKET/PREFIX?OPTION=VALUE&... The options are endpoint, region, path-style, ca-file and credentials-file. The usual AWS_ variables supply the keys and any missing option.";
+        "backup-default-dir" backup_default_dir: String = "", "directory to use if neither --backup-dir nor --backup-url is set. The packaged service sets it.";
         "backup-interval" backup_interval: Nanos = "12h", "time between backups, at least 1s. No backup is written if nothing has changed.";
-        "backup-retention" backup_retention: u64 = "5", "number of backups of this member to keep, at least 1.";
+        "backup-retention" backup_retention: u64 = "5", "number of backups of this member to keep, at least 1. Backups of an earlier store with the same name are never removed.";
+        "backup-keep-hourly" backup_keep_hourly: u64 = "0", "also keep the last backup of this many hours that have one.";
+        "backup-keep-daily" backup_keep_daily: u64 = "0", "also keep the last backup of this many days (UTC) that have one.";
+        "backup-keep-weekly" backup_keep_weekly: u64 = "0", "also keep the last backup of this many weeks that have one.";
+        "backup-recipient" backup_recipient: List = "", "comma-separated public keys of the age tool (age1...) to encrypt the backups to. May be repeated.";
+        "backup-include" backup_include: List = "", "comma-separated files or directories that each backup carries, such as k3s's token. PATH=SOURCE reads PATH from another place, or from the systemd credential called SOURCE. May be repeated.";
     }
     "Memory (not in etcd)" {
         "memory-limit" memory_limit: i64 = "0", "memory use in bytes at which writes are rejected. The memory budgets for client requests and responses scale with it. 0 means half of the machine's or container's memory (at most 512 MiB for a 32-bit binary); a negative value disables the limit. The minimum is 201326592 (192 MiB).";

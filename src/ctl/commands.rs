@@ -69,6 +69,7 @@ const SNAPSHOT: Command = group(
             snapshot::STATUS,
             snapshot::status,
         ),
+        command("list", "DIR|URL", "List the scheduled backups in a directory or S3 bucket", &[], super::snapshot_list::list),
         command("restore", "FILE", "Create a member's data directory from a snapshot", snapshot::RESTORE, snapshot::restore),
         command("files", "FILE", "List or extract the files that a backup carries", snapshot::FILES, snapshot::files),
     ],

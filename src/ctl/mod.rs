@@ -64,6 +64,7 @@ mod registry;
 mod role;
 mod session;
 mod snapshot;
+mod snapshot_list;
 mod status;
 mod tokenize;
 mod txn;

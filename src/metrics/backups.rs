@@ -24,11 +24,17 @@ pub struct BackupStatus {
     pub failures: u64,
     /// The error of the last attempt, if it failed.
     pub error: Option<String>,
+    /// The directory, or the bucket's URL without its options.
+    pub(crate) destination: String,
+    /// Whether the directory is on the disk or card that holds the store.
+    pub(crate) shares_device: bool,
+    /// Problems that do not stop backups.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl BackupMetrics {
-    pub fn enable(&self, interval: Duration) {
-        *self.lock() = Some((BackupStatus { interval, ..BackupStatus::default() }, Instant::now()));
+    pub fn enable(&self, interval: Duration, destination: String) {
+        *self.lock() = Some((BackupStatus { interval, destination, ..BackupStatus::default() }, Instant::now()));
     }
 
     pub fn succeeded(&self, revision: i64, age: Duration) {
@@ -38,9 +44,27 @@ impl BackupMetrics {
     }
 
     pub fn failed(&self, error: String) {
-        if let Some((status, _)) = &mut *self.lock() {
+        self.update(|status| {
             status.failures += 1;
             status.error = Some(error);
+        });
+    }
+
+    pub fn clear_error(&self) {
+        self.update(|status| status.error = None);
+    }
+
+    pub fn set_shares_device(&self, shares_device: bool) {
+        self.update(|status| status.shares_device = shares_device);
+    }
+
+    pub fn set_warnings(&self, warnings: Vec<String>) {
+        self.update(|status| status.warnings = warnings);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut BackupStatus)) {
+        if let Some((status, _)) = &mut *self.lock() {
+            change(status);
         }
     }
 
@@ -54,7 +78,7 @@ impl BackupMetrics {
 }
 
 pub(super) fn families(text: &mut Text) {
-    let Some(BackupStatus { interval, revision, age, failures, error }) = BACKUPS.status() else { return };
+    let Some(BackupStatus { interval, revision, age, failures, error, .. }) = BACKUPS.status() else { return };
     text.value("bramble_backup_interval_seconds", "Configured time between backups.", interval.as_secs_f64());
     text.value("bramble_backup_age_seconds", "Time since the last good backup; without one, since startup.", age.as_secs_f64());
     text.value("bramble_backup_revision", "Revision of the last good backup; 0 without one.", revision.unwrap_or(0) as f64);

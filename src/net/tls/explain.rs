@@ -20,6 +20,8 @@ pub(crate) enum Role {
     PeerDialer,
     /// A client of a server, such as a command.
     Client,
+    /// A client of an S3 server.
+    BucketClient,
 }
 
 /// The words and flags that differ between roles.
@@ -60,6 +62,14 @@ const CLIENT: Terms = Terms {
     remote_cas: "the server's --trusted-ca-file",
     client_pair_flags: "--cert and --key",
 };
+const BUCKET_CLIENT: Terms = Terms {
+    remote: "server",
+    local: "this machine",
+    ca_flag: "the URL's ca-file (or AWS_CA_BUNDLE)",
+    cert_flag: "a client certificate",
+    remote_cas: "the server's CAs",
+    client_pair_flags: "the server to accept clients without one",
+};
 
 /// Explains to an operator why a client's handshake failed.
 pub fn explain_accept_error(error: &io::Error) -> String {
@@ -79,6 +89,7 @@ pub(crate) fn explain(error: &io::Error, role: Role, tls: Option<&Tls>) -> Strin
         Role::ClientListener => &CLIENT_LISTENER,
         Role::PeerListener | Role::PeerDialer => &PEER,
         Role::Client => &CLIENT,
+        Role::BucketClient => &BUCKET_CLIENT,
     };
     match error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) {
         Some(cause) => Explainer { role, terms, tls }.error(cause),

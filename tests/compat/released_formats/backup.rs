@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::{add_user, assert_user_is_confined, describe_auth};
+use crate::support::command::run;
 use crate::support::dataset::{dump, populate};
 use crate::support::requests::{enable_auth, put};
 use crate::support::snapshot::Snapshot;
@@ -21,10 +22,10 @@ fn backups(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Waits for the backup with this sequence number, and for the pruning that follows it.
+/// Waits for the backup with this sequence number, and for the pruning that leaves at most three.
 fn wait_for_backup(dir: &Path, sequence: u32) -> Vec<String> {
     let prefix = format!("m1-{sequence:06}-");
-    let is_done = |names: &Vec<String>| names.len() <= 2 && names.last().is_some_and(|name| name.starts_with(&prefix));
+    let is_done = |names: &Vec<String>| names.len() <= 3 && names.last().is_some_and(|name| name.starts_with(&prefix));
     until("the next backup", || Some(backups(dir)).filter(is_done))
 }
 
@@ -46,16 +47,19 @@ fn scheduled_backup_restores_intact() {
 }
 
 #[test]
-fn schedule_continues_the_sequence_and_retention() {
+fn scheduled_backup_is_listed_and_outlives_another_store() {
     let dir = tempfile::tempdir().unwrap();
     fixtures::unpack(FIXTURE, dir.path());
     let old = backups(dir.path()).remove(0);
     let builder = Server::builder().flag(format!("--backup-dir={}", dir.path().display()));
     let server = builder.flag("--backup-interval=1s").flag("--backup-retention=2").start();
-    server.client().call(&put("a", "1"));
-    assert_eq!(wait_for_backup(dir.path(), 2)[0], old);
-    server.client().call(&put("a", "2"));
-    assert!(!wait_for_backup(dir.path(), 3).contains(&old));
+    for sequence in 10_001..=10_003 {
+        server.client().call(&put("a", "1"));
+        assert_eq!(wait_for_backup(dir.path(), sequence)[0], old);
+    }
+    let listing = run(&under_test(), &["snapshot", "list", dir.path().to_str().unwrap()]).success();
+    let first: Vec<&str> = listing.lines().nth(1).unwrap().split_whitespace().collect();
+    assert_eq!((&first[..2], first.last()), (&["m1", "1"][..], Some(&old.as_str())));
 }
 
 #[test]

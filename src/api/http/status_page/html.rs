@@ -20,7 +20,7 @@ pub fn write(status: &MemberStatus) -> String {
     header(status, &name, &mut page);
     totals(status, &mut page);
     if let Some(summary) = status.backup_summary() {
-        _ = writeln!(page, "<section><h2>Backups</h2><p>{summary}</p></section>");
+        _ = writeln!(page, "<section><h2>Backups</h2><p>{}</p></section>", escaped(&summary));
     }
     flash(status, &mut page);
     syncs(status, &mut page);

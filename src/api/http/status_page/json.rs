@@ -72,6 +72,8 @@ struct Backups<'a> {
     revision: Option<i64>,
     failures: u64,
     error: Option<&'a str>,
+    destination: &'a str,
+    shares_device: bool,
 }
 
 pub fn write(status: &MemberStatus) -> String {
@@ -89,6 +91,8 @@ pub fn write(status: &MemberStatus) -> String {
         revision: backups.revision,
         failures: backups.failures,
         error: backups.error.as_deref(),
+        destination: &backups.destination,
+        shares_device: backups.shares_device,
     });
     let device = status.device.as_ref();
     let device = device.map(|wear| Device { name: &wear.name, written_seconds: wear.time.as_secs(), written_bytes: wear.bytes });

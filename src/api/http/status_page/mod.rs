@@ -82,6 +82,8 @@ impl MemberStatus {
         let header = server.header(0);
         let stats = server.store_stats();
         let integrity = server.integrity();
+        let backups = metrics::BACKUPS.status();
+        let backup_warnings = backups.iter().flat_map(|backups| backups.warnings.clone());
         let status = MemberStatus {
             member: header.member_id,
             cluster: header.cluster_id,
@@ -100,11 +102,11 @@ impl MemberStatus {
             revision: stats.current,
             keys: stats.keys as u64,
             wal_bytes: server.wal_bytes(),
-            warnings: integrity.warning.into_iter().chain(expiry_warnings()).collect(),
+            warnings: integrity.warning.into_iter().chain(expiry_warnings()).chain(backup_warnings).collect(),
             written: server.written(),
             device: server.device_wear(),
             syncs: bucket_counts(&metrics::WAL_FSYNC.values()),
-            backups: metrics::BACKUPS.status(),
+            backups,
             ..MemberStatus::default()
         };
         // A store error is ignored here, because it ends the process.
@@ -175,10 +177,11 @@ impl MemberStatus {
 
     /// One line about scheduled backups.
     fn backup_summary(&self) -> Option<String> {
-        let BackupStatus { interval, revision, age, .. } = *self.backups.as_ref()?;
+        let BackupStatus { interval, revision, age, ref destination, shares_device, .. } = *self.backups.as_ref()?;
         let last =
             revision.map_or("none yet".to_owned(), |revision| format!("last good {} ago at revision {revision}", span(age)));
-        Some(format!("{last}; every {}", span(interval)))
+        let risk = if shares_device { ", which is on the store's own device and would be lost with it" } else { "" };
+        Some(format!("{last}; every {} to {destination}{risk}", span(interval)))
     }
 }
 
@@ -280,6 +283,7 @@ pub mod tests {
                 interval: Duration::from_secs(43_200),
                 revision: Some(1_200_311),
                 age: Duration::from_secs(7_500),
+                destination: "/mnt/<usb>".into(),
                 ..BackupStatus::default()
             }),
             member: 1,
@@ -343,6 +347,7 @@ pub mod tests {
         assert!(text::write(&status).contains("health    healthy\nwarning   the certificate <a> expires\n"));
         assert!(json::write(&status).contains(r#""errors":[],"warnings":["the certificate"#));
         let page = html::write(&status);
+        assert!(page.contains("every 12 h to /mnt/&lt;usb&gt;"), "{page}");
         assert!(page.contains(">healthy<") && page.contains("the certificate &lt;a&gt; expires"), "{page}");
     }
 

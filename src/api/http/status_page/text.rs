@@ -65,7 +65,7 @@ health    healthy
           learner  <pi3> (3) http://<pi3>:2379
 store     789 keys at revision 123456
 disk      4.2 MB database (2.1 MB in use, quota 2.1 GB), 8.4 MB WAL
-backups   last good 2 h ago at revision 1200311; every 12 h
+backups   last good 2 h ago at revision 1200311; every 12 h to /mnt/<usb>
 flash     50 MB written in 2 h by Bramble itself; 219 GB per year at this rate
 device    110 MB written to mmcblk0p2 in 2 h by all programs and the file system; 482 GB per year at this rate
 advice    mount mmcblk0p2 with the lazytime option: ext4's journal writes up to 0.2 GB a day for the WAL's timestamps

@@ -1,0 +1,266 @@
+//! One attempt at a scheduled backup: find this store's backups, write and verify a new one if it is needed, and prune.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+
+use super::destination::Destination;
+use super::directory::{self, Placement, Reserve};
+use super::encoder::{Compression, Encoding};
+use super::encryption::{Recipient, check_recipients};
+use super::export::Export;
+use super::ledger::{Ledger, OpenUpload, Written};
+use super::names::{BackupFile, is_far_behind, next_sequence};
+use super::stream::SnapshotStream;
+use super::transfer::{Transfer, digest_text};
+use super::watchdog::Watchdog;
+use super::{includes, retention, s3};
+use crate::config::{Backups, Config};
+use crate::error::Fault;
+use crate::host;
+use crate::metrics::BACKUPS;
+use crate::pb::etcdserverpb::AlarmType;
+use crate::server::{Handle, StateView};
+
+/// The result of a successful attempt.
+pub struct Report {
+    /// One sentence for the user who asked for the backup.
+    pub summary: String,
+    /// The store has never had a key, so there is no backup.
+    pub is_empty: bool,
+}
+
+/// Takes the backups of one member. Its methods block on the destination.
+pub struct BackupJob {
+    settings: Backups,
+    member: String,
+    transfer: Transfer,
+    recipients: Vec<Recipient>,
+    ledger: Ledger,
+    server: Handle,
+    /// The data directory, and any separate WAL directory.
+    store_dirs: Vec<PathBuf>,
+    /// The member gets its data from a cluster, so it may start far behind its old backups.
+    is_joining: bool,
+    /// Whether the destination has been probed since startup, for want of anything to back up.
+    is_probed: bool,
+    /// The warnings of the last survey.
+    warnings: Vec<String>,
+}
+
+/// What an attempt finds before it writes.
+struct Survey {
+    /// The backups with this member's name, oldest first.
+    all: Vec<BackupFile>,
+    /// Those of them that this store wrote.
+    own: Vec<BackupFile>,
+    encoding: Encoding,
+    reserve: Reserve,
+}
+
+impl BackupJob {
+    /// Fails if a recipient is invalid. It does not touch the destination.
+    pub fn new(config: &Config, settings: &Backups, server: Handle, watchdog: Watchdog) -> Result<BackupJob, Fault> {
+        let recipients = settings.recipients.iter().map(|text| text.parse()).collect::<Result<Vec<Recipient>, _>>();
+        let recipients = recipients.and_then(|recipients| check_recipients(&recipients).map(|()| recipients));
+        let mut destination = Destination::of(settings);
+        if let Destination::Bucket(bucket) = &mut destination {
+            bucket.idle_timeout = watchdog.timeout;
+        }
+        Ok(BackupJob {
+            settings: settings.clone(),
+            member: config.name.clone(),
+            transfer: Transfer { destination, watchdog },
+            recipients: recipients.map_err(|why| Fault::new(format!("invalid --backup-recipient: {why}")))?,
+            ledger: Ledger::load(&config.data_dir.join("member")),
+            server,
+            store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
+            is_joining: config.join_existing,
+            is_probed: false,
+            warnings: Vec::new(),
+        })
+    }
+
+    /// Returns the age of this store's newest backup, or `None` if the clock is behind it. The age is [`Duration::MAX`] if the
+    /// destination has none with the current recipients and files.
+    pub fn resume(&mut self) -> Result<Option<Duration>, Fault> {
+        let survey = self.survey()?;
+        let Some(newest) = survey.own.last() else { return Ok(Some(Duration::MAX)) };
+        let time = self.transfer.destination.local_path(&newest.name).map_or(newest.time, |path| host::modified_time(&path).ok());
+        let age = time.and_then(|time| host::system_time().duration_since(time).ok());
+        if let Some(age) = age {
+            BACKUPS.succeeded(newest.revision, age);
+        }
+        Ok(if self.last_written(&survey).is_some() { age } else { Some(Duration::MAX) })
+    }
+
+    /// Takes one backup if it is needed. If it `is_requested`, the destination is written to in any case.
+    pub fn back_up(&mut self, is_requested: bool) -> Result<Report, Fault> {
+        if self.server.revision() == 1 {
+            if is_requested || !self.is_probed {
+                self.survey()?;
+                self.transfer.probe(&self.member)?;
+                self.is_probed = true;
+            }
+            BACKUPS.clear_error();
+            return Ok(
+                self.report(format!("{} is writable; the store has no keys to back up yet", self.transfer.destination), true)
+            );
+        }
+        let mut survey = self.survey()?;
+        self.abort_open_upload();
+        let outcome = if self.is_current(&survey)? {
+            if is_requested {
+                self.transfer.probe(&self.member)?;
+            }
+            "is intact and up to date"
+        } else {
+            let backup = self.write_backup(&survey)?;
+            survey.own.push(backup);
+            "is saved and verified"
+        };
+        let newest = survey.own.last().expect("a backup was found or written");
+        BACKUPS.succeeded(newest.revision, Duration::ZERO);
+        for expired in retention::expired(&survey.own, self.settings.retention, self.settings.periods) {
+            self.transfer.destination.remove(&expired.name)?;
+            self.ledger.forget(&expired.name);
+            self.transfer.watchdog.note_progress();
+        }
+        Ok(self.report(format!("{} {outcome}", self.transfer.destination.locate(&newest.name)), false))
+    }
+
+    fn report(&self, outcome: String, is_empty: bool) -> Report {
+        Report {
+            summary: self.warnings.iter().fold(outcome, |summary, warning| format!("{summary}. Warning: {warning}")),
+            is_empty,
+        }
+    }
+
+    /// Lists the destination, reads the included files, and publishes what the operator should know about them.
+    fn survey(&mut self) -> Result<Survey, Fault> {
+        let reserve = self.prepare_directory()?;
+        let mut all = self.transfer.destination.backups()?;
+        all.retain(|backup| backup.is_of(&self.member));
+        let revision = self.server.revision();
+        let own = self.ledger.claim(&all, revision);
+        let (attachments, mut warnings) = includes::read(&self.settings.includes);
+        let ahead = all.iter().max_by_key(|backup| backup.revision).filter(|backup| is_far_behind(revision, backup.revision));
+        warnings.extend(ahead.filter(|_| !self.is_joining || revision > 1).map(|backup| {
+            format!(
+                "the store is far behind its backup {}, which is kept. If the store has lost its data, run `bramble restore`; \
+                 otherwise move that history's backups away",
+                self.transfer.destination.locate(&backup.name)
+            )
+        }));
+        for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+            log::warn!(warning:% = warning, revision; "the backups need attention");
+        }
+        BACKUPS.set_warnings(warnings.clone());
+        self.warnings = warnings;
+        let encoding = Encoding { compression: Compression::Gzip, recipients: self.recipients.clone(), attachments };
+        Ok(Survey { all, own, encoding, reserve })
+    }
+
+    /// Cleans a destination directory up, and compares its place with the store's.
+    fn prepare_directory(&self) -> Result<Reserve, Fault> {
+        let Destination::Directory(dir) = &self.transfer.destination else { return Ok(Reserve::default()) };
+        directory::remove_partial_files(dir, &self.member)?;
+        let Some(placement) = Placement::of(dir) else { return Ok(Reserve::default()) };
+        let store: Vec<Placement> = self.store_dirs.iter().filter_map(|dir| Placement::of(dir)).collect();
+        BACKUPS.set_shares_device(store.iter().any(|store| store.shares_device(&placement)));
+        let is_shared = store.iter().any(|store| store.shares_file_system(&placement));
+        Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::default() })
+    }
+
+    /// Discards the parts that a crash or an unreachable server has left behind.
+    fn abort_open_upload(&mut self) {
+        let (Destination::Bucket(bucket), Some(upload)) = (&self.transfer.destination, &self.ledger.upload) else { return };
+        match bucket.abort(&upload.name, &upload.id) {
+            Ok(()) => self.ledger.upload = None,
+            Err(fault) => log::warn!(error:% = fault; "the parts of an unfinished backup still take space"),
+        }
+    }
+
+    /// The record of the newest backup, if that has the current recipients and files.
+    fn last_written(&self, survey: &Survey) -> Option<&Written> {
+        let newest = survey.own.last()?;
+        self.ledger.last.as_ref().filter(|last| last.name == newest.name && last.encoding == fingerprint(&survey.encoding))
+    }
+
+    /// Whether the newest backup is intact and equals the state. Leases and compactions change the state but not the revision.
+    fn is_current(&self, survey: &Survey) -> Result<bool, Fault> {
+        let has_revision = survey.own.last().is_some_and(|newest| newest.revision == self.server.revision());
+        let Some(last) = self.last_written(survey).filter(|_| has_revision) else { return Ok(false) };
+        let snapshot = self.transfer.watchdog.suspended(|| Export::new(self.view()?, &mut || Ok(()))?.write(&mut |_| Ok(())));
+        let snapshot = snapshot.map_err(|fault| self.server.on_read_fault(fault))?;
+        if digest_text(&snapshot) != last.snapshot {
+            return Ok(false);
+        }
+        let verified = self.transfer.check(&last.name, &last.file);
+        let path = self.transfer.destination.locate(&last.name);
+        match &verified {
+            Ok(()) => log::info!(path:%; "no backup is needed: the newest one is intact and up to date"),
+            Err(fault) => log::warn!(error:% = fault; "the newest backup is unusable"),
+        }
+        Ok(verified.is_ok())
+    }
+
+    fn view(&self) -> Result<StateView, Fault> {
+        let view = block_on(self.server.state_view()).map_err(|_| Fault::new("the member is stopping or has no data yet"))?;
+        let own = self.server.header(0).member_id;
+        if view.tables.alarms.list().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == own) {
+            return Err(Fault::new("this member has a CORRUPT alarm, so its data must not replace the existing backups"));
+        }
+        Ok(view)
+    }
+
+    /// Writes, verifies and commits a backup.
+    fn write_backup(&mut self, survey: &Survey) -> Result<BackupFile, Fault> {
+        let previous = survey.own.last();
+        // An attempt that is bound to run out of space would only wear the card.
+        survey.reserve.check(previous.map_or(0, |previous| previous.bytes))?;
+        let view = self.transfer.watchdog.suspended(|| self.view())?;
+        let revision = view.keyspace.revision();
+        let sequence = next_sequence(previous, &survey.all);
+        let backup = BackupFile::new(&self.member, sequence, host::system_time(), revision, !self.recipients.is_empty());
+        let mut stream = match self.transfer.destination {
+            Destination::Directory(_) => SnapshotStream::start(view, ())?,
+            Destination::Bucket(_) => SnapshotStream::with_stall_timeout(view, s3::REQUEST_TIMEOUT)?,
+        };
+        let mut next_chunk = || {
+            survey.reserve.check(0)?;
+            let chunk = self.transfer.watchdog.suspended(|| block_on(stream.next()));
+            Ok(chunk.map_err(|fault| self.server.on_read_fault(fault))?.map(|chunk| chunk.bytes))
+        };
+        let mut record_upload = |id: &str| {
+            self.ledger.upload = Some(OpenUpload { name: backup.name.clone(), id: id.to_owned() });
+            self.ledger.save();
+        };
+        let encoded = self.transfer.encode(&backup.name, &survey.encoding, &mut next_chunk, &mut record_upload)?;
+        let written = Written {
+            name: backup.name.clone(),
+            file: encoded.file_digest.clone(),
+            snapshot: encoded.snapshot_digest.clone(),
+            encoding: fingerprint(&survey.encoding),
+        };
+        self.ledger.add(written, &survey.own);
+        self.ledger.save();
+        self.transfer.commit(&backup.name, encoded)?;
+        if self.ledger.upload.take_if(|upload| upload.name == backup.name).is_some() {
+            self.ledger.save();
+        }
+        log::info!(path:% = self.transfer.destination.locate(&backup.name), revision; "saved a backup");
+        if previous.is_none() && !survey.all.is_empty() {
+            log::info!(count = survey.all.len(); "the backups of this member's earlier histories are kept until you remove them");
+        }
+        Ok(backup)
+    }
+}
+
+/// A digest of the recipients and the attached files. A change to them calls for a new backup.
+fn fingerprint(encoding: &Encoding) -> String {
+    let recipients: Vec<String> = encoding.recipients.iter().map(Recipient::to_string).collect();
+    let bytes = [recipients.join(",").into_bytes(), encoding.attachments.encode()].join(&0);
+    digest_text(ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref())
+}

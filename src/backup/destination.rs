@@ -1,0 +1,164 @@
+//! The place where scheduled backups are stored: a directory or a prefix in an S3 bucket.
+
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+
+use super::directory;
+use super::names::BackupFile;
+use super::output::PendingFile;
+use super::s3::{Bucket, Upload};
+use crate::config::{Backups, BucketSettings, Env, lossless};
+use crate::error::Fault;
+
+/// A flat set of named files. Every operation blocks. `Display` gives the path, or the URL without its options.
+#[derive(Clone, Debug)]
+pub enum Destination {
+    Directory(PathBuf),
+    Bucket(Bucket),
+}
+
+impl Destination {
+    /// Whether `text` starts with a scheme, such as `s3://`.
+    pub fn is_url(text: &str) -> bool {
+        text.split_once("://").is_some_and(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    }
+
+    /// Parses a path or a URL, without any I/O. `env` has the `AWS_*` variables.
+    pub fn parse(text: &str, env: &Env) -> Result<Destination, Fault> {
+        if !Destination::is_url(text) {
+            return Ok(Destination::Directory(lossless::path(text)));
+        }
+        let settings = BucketSettings::parse(text, env).map_err(|why| Fault::new(format!("invalid bucket URL: {why}")))?;
+        Ok(Destination::Bucket(Bucket::new(settings)))
+    }
+
+    /// The destination of a server's backups.
+    pub fn of(settings: &Backups) -> Destination {
+        match &settings.bucket {
+            Some(bucket) => Destination::Bucket(Bucket::new(bucket.clone())),
+            None => Destination::Directory(settings.dir.clone()),
+        }
+    }
+
+    /// Lists the scheduled backups of all members, by member and then oldest first.
+    pub fn backups(&self) -> Result<Vec<BackupFile>, Fault> {
+        let mut backups = match self {
+            Destination::Directory(dir) => directory::backups(dir)?,
+            Destination::Bucket(bucket) => bucket.list(BackupFile::parse)?,
+        };
+        backups.sort_unstable();
+        Ok(backups)
+    }
+
+    /// The path or URL of the file called `name`, for messages.
+    pub fn locate(&self, name: &str) -> String {
+        self.local_path(name).map_or_else(|| format!("{self}/{name}"), |path| path.display().to_string())
+    }
+
+    /// The path of the file called `name`, unless it has to be downloaded.
+    pub fn local_path(&self, name: &str) -> Option<PathBuf> {
+        match self {
+            Destination::Directory(dir) => Some(dir.join(name)),
+            Destination::Bucket(_) => None,
+        }
+    }
+
+    /// Streams the file called `name`.
+    pub fn open(&self, name: &str) -> Result<Box<dyn Read>, Fault> {
+        Ok(match self {
+            Destination::Directory(dir) => Box::new(directory::open(&dir.join(name))?),
+            Destination::Bucket(bucket) => Box::new(bucket.open(name)?),
+        })
+    }
+
+    /// If this is a URL that ends like the name of a snapshot file, returns the prefix that has the file, and its name.
+    pub fn split_file(&self) -> Option<(Destination, String)> {
+        let Destination::Bucket(bucket) = self else { return None };
+        let (parent, name) = bucket.split_last()?;
+        let is_file = [".db", ".gz", ".zip", ".age"].iter().any(|suffix| name.ends_with(suffix));
+        is_file.then_some((Destination::Bucket(parent), name))
+    }
+
+    /// The environment variables that make a server use this destination. For a bucket, they include its secret keys.
+    pub fn variables(&self) -> Result<Vec<(&'static str, String)>, Fault> {
+        match self {
+            Destination::Directory(_) => Ok(vec![("ETCD_BACKUP_DIR", self.to_string()), ("ETCD_BACKUP_URL", String::new())]),
+            Destination::Bucket(bucket) => bucket.variables(),
+        }
+    }
+
+    /// Starts the file called `name`.
+    pub(super) fn create(&self, name: &str) -> Result<NewFile, Fault> {
+        Ok(match self {
+            Destination::Directory(dir) => NewFile::Local(PendingFile::create(&dir.join(name))?),
+            Destination::Bucket(bucket) => NewFile::Remote(Box::new(bucket.create(name)?)),
+        })
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), Fault> {
+        match self {
+            Destination::Directory(dir) => directory::remove(&dir.join(name)),
+            Destination::Bucket(bucket) => bucket.remove(name),
+        }
+    }
+
+    /// Finishes `file`, which is called `name`, if `verify` accepts what is read back. Otherwise it leaves no file.
+    pub(super) fn commit(
+        &self,
+        name: &str,
+        file: NewFile,
+        verify: &dyn Fn(&mut dyn Read) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        match file {
+            NewFile::Local(file) => {
+                file.sync()?;
+                verify(&mut directory::open(file.path())?)?;
+                file.commit()
+            }
+            NewFile::Remote(upload) => {
+                // An object cannot be read before it is complete, nor renamed afterwards.
+                upload.finish()?;
+                self.open(name).and_then(|mut object| verify(&mut object)).inspect_err(|_| _ = self.remove(name))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Destination::Directory(dir) => dir.display().fmt(f),
+            Destination::Bucket(bucket) => bucket.fmt(f),
+        }
+    }
+}
+
+/// A file that no listing shows before [`Destination::commit`]. Dropping it discards it.
+pub enum NewFile {
+    Local(PendingFile),
+    Remote(Box<Upload>),
+}
+
+impl NewFile {
+    /// The id of its multipart upload, once that has begun.
+    pub fn upload_id(&self) -> Option<&str> {
+        match self {
+            NewFile::Local(_) => None,
+            NewFile::Remote(upload) => upload.id(),
+        }
+    }
+}
+
+impl Write for NewFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            NewFile::Local(file) => file.write(bytes),
+            NewFile::Remote(upload) => upload.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

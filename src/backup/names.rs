@@ -1,0 +1,143 @@
+//! The file names of scheduled backups: `MEMBER-SEQUENCE-TIME-revREVISION.db.gz`, and `.age` after that if encrypted.
+//!
+//! Only the sequence number orders a member's backups: the clock may jump, and the revision may fall after a restore. Each
+//! history of a member, that is, each store that has had its name, numbers its backups in a block of its own.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use time::{Date, Month};
+
+use crate::host::crc32c;
+
+const SUFFIX: &str = ".db.gz";
+const ENCRYPTED_SUFFIX: &str = ".db.gz.age";
+/// Longest member name in a file name, which has at most 255 bytes.
+const MAX_NAME_CHARS: usize = 100;
+/// Sequence numbers per history. Six digits, which sort as text, then suffice for 100 histories.
+const HISTORY_BLOCK: u64 = 10_000;
+/// A store that lacks more revisions of a backup than this is not just a follower that is catching up.
+const FAR_BEHIND: i64 = 1000;
+
+/// A finished backup, as its name and size describe it. The backups of one member sort oldest first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BackupFile {
+    /// The member's name as the file name has it.
+    pub member: String,
+    pub sequence: u64,
+    /// The file name.
+    pub name: String,
+    /// The member's clock when it began the backup.
+    pub time: Option<SystemTime>,
+    pub revision: i64,
+    pub bytes: u64,
+    pub is_encrypted: bool,
+}
+
+impl BackupFile {
+    /// Describes a backup that is about to be written.
+    pub(super) fn new(member: &str, sequence: u64, now: SystemTime, revision: i64, is_encrypted: bool) -> BackupFile {
+        let time = crate::logging::timestamp(now, 0).replace(['-', ':', '.'], "");
+        let suffix = if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX };
+        let member = portable(member);
+        let name = format!("{member}-{sequence:06}-{time}-rev{revision}{suffix}");
+        BackupFile { member, sequence, name, time: parse_time(&time), revision, bytes: 0, is_encrypted }
+    }
+
+    /// Returns `None` if `name` is not that of a scheduled backup.
+    pub fn parse(name: &str, bytes: u64) -> Option<BackupFile> {
+        let is_encrypted = name.ends_with(ENCRYPTED_SUFFIX);
+        let stem = name.strip_suffix(if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX })?;
+        let fields: Vec<&str> = stem.rsplitn(4, '-').collect();
+        let [revision, time, sequence, member] = fields[..] else { return None };
+        Some(BackupFile {
+            member: member.chars().all(is_portable).then(|| member.to_owned())?,
+            sequence: sequence.parse().ok().filter(|sequence| *sequence < u64::MAX / 2)?,
+            name: time.chars().all(is_portable).then(|| name.to_owned())?,
+            time: parse_time(time),
+            revision: revision.strip_prefix("rev")?.parse().ok()?,
+            bytes,
+            is_encrypted,
+        })
+    }
+
+    /// Which of the member's histories the backup belongs to, from 1.
+    pub fn history(&self) -> u64 {
+        self.sequence / HISTORY_BLOCK + 1
+    }
+
+    /// Whether a member with this `--name` wrote the backup.
+    pub fn is_of(&self, member: &str) -> bool {
+        self.member == portable(member)
+    }
+}
+
+/// The sequence number that follows `previous`, or that starts a new history. `all` are the member's backups, oldest first.
+pub fn next_sequence(previous: Option<&BackupFile>, all: &[BackupFile]) -> u64 {
+    let next = previous.map(|previous| previous.sequence + 1).filter(|next| !next.is_multiple_of(HISTORY_BLOCK));
+    next.unwrap_or_else(|| all.last().map_or(0, BackupFile::history) * HISTORY_BLOCK + 1)
+}
+
+/// Whether a store at `revision` lacks so much of a backup that it has probably lost its data.
+pub fn is_far_behind(revision: i64, backup_revision: i64) -> bool {
+    backup_revision.saturating_sub(revision) > revision.min(FAR_BEHIND)
+}
+
+/// Keeps only the characters that FAT and SMB accept. A checksum keeps altered names distinct.
+pub fn portable(member: &str) -> String {
+    let name: String = member.chars().filter(|c| is_portable(*c)).take(MAX_NAME_CHARS).collect();
+    if name == member { name } else { format!("{name}_{:08x}", crc32c::crc32c(member.as_bytes())) }
+}
+
+fn is_portable(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_.".contains(c)
+}
+
+/// Parses `20261225T120000Z`.
+fn parse_time(text: &str) -> Option<SystemTime> {
+    let two_digits = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
+    let month = Month::try_from(two_digits(4)?).ok()?;
+    let date = Date::from_calendar_date(text.get(..4)?.parse().ok()?, month, two_digits(6)?).ok()?;
+    let time = date.with_hms(two_digits(9)?, two_digits(11)?, two_digits(13)?).ok()?;
+    Some(UNIX_EPOCH + Duration::from_secs(time.assume_utc().unix_timestamp().try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn numbered(sequence: u64) -> BackupFile {
+        BackupFile::new("pi", sequence, UNIX_EPOCH, 2, false)
+    }
+
+    #[test]
+    fn names_round_trip_and_keep_members_apart() {
+        let now = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
+        assert_eq!(BackupFile::new("pi", 2, now, 95, true).name, "pi-000002-20270115T080000Z-rev95.db.gz.age");
+        let members = ["pi", "pi-2", "pi2", "../pi", "p/i", "p:i", "é"];
+        for member in members {
+            let file = BackupFile::new(member, 7, now, 95, false);
+            assert_eq!((BackupFile::parse(&file.name, 0).as_ref(), file.time), (Some(&file), Some(now)));
+            assert_eq!(members.iter().filter(|other| file.is_of(other)).count(), 1, "{member}");
+        }
+        for other in ["pi-manual.db.gz", "pi-1-T-rev2.db.gz.part", "../pi-1-T-rev2.db.gz", "pi-1-/-rev2.db.gz", "pi-1-T-2.db.gz"]
+        {
+            assert_eq!(BackupFile::parse(other, 0), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn each_history_has_its_own_block() {
+        let all = [numbered(41), numbered(9_999), numbered(10_003)];
+        assert_eq!(all.each_ref().map(BackupFile::history), [1, 1, 2]);
+        assert_eq!(next_sequence(None, &[]), 1);
+        assert_eq!(next_sequence(Some(&all[0]), &all), 42);
+        assert_eq!(next_sequence(None, &all), 20_001);
+        assert_eq!(next_sequence(Some(&all[1]), &all), 20_001, "a full block must not run into that of another store");
+    }
+
+    #[test]
+    fn small_lag_is_not_far_behind() {
+        assert!(is_far_behind(1, 3) && is_far_behind(8, 22) && is_far_behind(1_000_000_000, 1_000_002_000));
+        assert!(!is_far_behind(20, 22) && !is_far_behind(90_000, 90_500) && !is_far_behind(1_000_000_000, 22));
+    }
+}

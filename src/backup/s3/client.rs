@@ -1,0 +1,140 @@
+//! Signs and sends one S3 request. Errors are causes, to which the caller adds the operation and the object.
+
+use std::io::ErrorKind;
+use std::thread;
+use std::time::Duration;
+
+use rusty_s3::{Credentials, Method, S3Action, UrlStyle};
+use ureq::http::{Request, Response};
+use ureq::{Agent, Body, Error};
+
+use super::refusal::Refusal;
+use super::{agent, keys};
+use crate::config::{BucketSettings, Tls, TlsVersion};
+use crate::host;
+use crate::net::tls::{Role, client_config, explain};
+
+/// Longest time for a request with its response. One part of an upload thus needs 9 kB/s.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a signature is valid. It equals the clock skew that AWS tolerates.
+const SIGNATURE_TTL: Duration = Duration::from_secs(900);
+/// The delays before a request is repeated after a transient failure. The schedule repeats the whole backup later.
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
+/// Longest response that is read into memory. A page of a listing has about 400 kB.
+const MAX_TEXT_BYTES: u64 = 4 << 20;
+/// A larger body waits for `100 Continue`. A server that refuses it would otherwise reset the connection, and hide the reason.
+const MAX_UNANNOUNCED_BYTES: usize = 64 << 10;
+
+/// The connections and the keys for one operation.
+pub struct Client {
+    pub bucket: rusty_s3::Bucket,
+    pub keys: Credentials,
+    agent: Agent,
+    endpoint: String,
+    tls: Tls,
+}
+
+impl Client {
+    pub fn new(settings: &BucketSettings, idle_timeout: Duration) -> Result<Client, String> {
+        let keys = keys::load(&settings.keys)?;
+        let keys = match keys.session_token {
+            Some(token) => Credentials::new_with_token(keys.id, keys.secret, token),
+            None => Credentials::new(keys.id, keys.secret),
+        };
+        let endpoint = settings.endpoint.clone();
+        let style = if settings.is_path_style { UrlStyle::Path } else { UrlStyle::VirtualHost };
+        let url = endpoint.parse().map_err(|error| format!("the endpoint {endpoint} is invalid: {error}"))?;
+        let bucket = rusty_s3::Bucket::new(url, style, settings.name.clone(), settings.region.clone());
+        let bucket =
+            bucket.map_err(|error| format!("the bucket has no host name below {endpoint} ({error}): use path-style=true"))?;
+        let tls = Tls { trusted_ca_file: settings.ca_file.clone(), min_version: TlsVersion::Tls12, ..Tls::default() };
+        let tls_config = endpoint.starts_with("https:").then(|| client_config(&tls)).transpose()?;
+        Ok(Client { bucket, keys, agent: agent::new(tls_config, idle_timeout), endpoint, tls })
+    }
+
+    /// Sends a request and returns the text of its response.
+    pub fn text<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> Result<String, String> {
+        let mut response = self.send(action, body, Some(REQUEST_TIMEOUT))?;
+        let text = read_text(&mut response).map_err(|error| self.explain(error))?;
+        // A server may fail after it has sent the status 200, in particular while it completes an upload.
+        if text.contains("<Error>") || text.contains("<Error ") {
+            return Err(Refusal::new(&response, &text).explain(&self.endpoint, host::unix_time()));
+        }
+        Ok(text)
+    }
+
+    /// Sends a request and returns its successful response. `timeout` includes reading the response's body.
+    pub fn send<'a, A: S3Action<'a>>(
+        &self,
+        action: &A,
+        body: &[u8],
+        timeout: Option<Duration>,
+    ) -> Result<Response<Body>, String> {
+        let sign = || {
+            let now = host::system_time().try_into().map_err(|_| "this machine's clock is out of range: set it")?;
+            Ok(action.sign_with_time(SIGNATURE_TTL, &now).into())
+        };
+        self.send_with_retries(A::METHOD, &sign, body, timeout)
+    }
+
+    fn send_with_retries(
+        &self,
+        method: Method,
+        sign: &dyn Fn() -> Result<String, String>,
+        body: &[u8],
+        timeout: Option<Duration>,
+    ) -> Result<Response<Body>, String> {
+        let mut delays = RETRY_DELAYS.into_iter();
+        loop {
+            let (is_transient, cause) = match self.send_once(method, &sign()?, body, timeout) {
+                Ok(response) if response.status().is_success() => return Ok(response),
+                Ok(mut response) => {
+                    let text = read_text(&mut response).unwrap_or_default();
+                    let refusal = Refusal::new(&response, &text);
+                    (refusal.is_transient(), refusal.explain(&self.endpoint, host::unix_time()))
+                }
+                Err(error) => (is_disconnect(&error), self.explain(error)),
+            };
+            thread::sleep(delays.next().filter(|_| is_transient).ok_or(cause)?);
+        }
+    }
+
+    fn send_once(&self, method: Method, url: &str, body: &[u8], timeout: Option<Duration>) -> Result<Response<Body>, Error> {
+        let mut request = Request::builder().method(method.to_str()).uri(url);
+        if body.len() > MAX_UNANNOUNCED_BYTES {
+            request = request.header("expect", "100-continue");
+        }
+        if matches!(method, Method::Put | Method::Post) {
+            self.agent.run(self.agent.configure_request(request.body(body)?).timeout_global(timeout).build())
+        } else {
+            let request = self.agent.configure_request(request.body(())?).timeout_recv_response(Some(REQUEST_TIMEOUT));
+            self.agent.run(request.timeout_global(timeout).build())
+        }
+    }
+
+    /// Explains why there was no complete response.
+    pub fn explain(&self, error: Error) -> String {
+        let endpoint = &self.endpoint;
+        match error {
+            Error::Timeout(_) => format!("{endpoint} did not respond in time: check the server and the network"),
+            error if is_disconnect(&error) => format!("{endpoint} closed the connection: check the server and the network"),
+            Error::Io(error) => format!("cannot reach {endpoint}: {}", explain(&error, Role::BucketClient, Some(&self.tls))),
+            // The texts of the other errors may contain the signed URL.
+            _ => self.not_s3(),
+        }
+    }
+
+    /// The cause for a response that cannot be parsed.
+    pub fn not_s3(&self) -> String {
+        format!("{} did not respond like an S3 server: check the endpoint's scheme and port", self.endpoint)
+    }
+}
+
+fn read_text(response: &mut Response<Body>) -> Result<String, Error> {
+    response.body_mut().with_config().limit(MAX_TEXT_BYTES).read_to_string()
+}
+
+fn is_disconnect(error: &Error) -> bool {
+    let kinds = [ErrorKind::ConnectionReset, ErrorKind::ConnectionAborted, ErrorKind::BrokenPipe, ErrorKind::UnexpectedEof];
+    matches!(error, Error::Io(error) if kinds.contains(&error.kind()))
+}

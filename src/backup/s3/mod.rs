@@ -1,0 +1,163 @@
+//! A client for a prefix in an S3 bucket. rusty-s3 signs the requests and ureq sends them, blocking the calling thread.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`keys`] | Find the access keys |
+//! | [`agent`] | Connect ureq to this crate's resolver and TLS |
+//! | [`client`] | Send one request, with timeouts and retries |
+//! | [`refusal`] | Explain an error response |
+//! | [`upload`] | Stream an object in parts |
+//!
+//! A signed URL is a secret, and an error response may quote it. Neither may reach a message.
+
+mod agent;
+mod client;
+mod keys;
+mod refusal;
+mod upload;
+
+use std::fmt;
+use std::io::{self, Read};
+use std::time::{Duration, Instant};
+
+use rusty_s3::actions::ListObjectsV2;
+
+use self::client::Client;
+pub use self::client::REQUEST_TIMEOUT;
+use self::upload::PART_BYTES;
+pub use self::upload::Upload;
+use crate::config::BucketSettings;
+use crate::error::Fault;
+
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Ends a listing whose server never stops sending continuation tokens.
+const MAX_PAGES: usize = 1000;
+
+/// A prefix in a bucket. Each operation reads the credentials and CA files again, so they can be rotated.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    settings: BucketSettings,
+    /// How long the server may neither send nor accept a byte.
+    pub idle_timeout: Duration,
+}
+
+impl Bucket {
+    pub fn new(settings: BucketSettings) -> Bucket {
+        Bucket { settings, idle_timeout: DEFAULT_IDLE_TIMEOUT }
+    }
+
+    /// Returns what `select` makes of the name and size of each object directly below the prefix.
+    pub fn list<T>(&self, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
+        let prefix = &self.settings.prefix;
+        let list = || {
+            let client = self.client()?;
+            let mut selected = Vec::new();
+            let mut token: Option<String> = None;
+            for _ in 0..MAX_PAGES {
+                let mut action = client.bucket.list_objects_v2(Some(&client.keys));
+                action.with_delimiter("/");
+                if !prefix.is_empty() {
+                    action.with_prefix(prefix);
+                }
+                if let Some(token) = token {
+                    action.with_continuation_token(token);
+                }
+                let page = ListObjectsV2::parse_response(&client.text(&action, &[])?).map_err(|_| client.not_s3())?;
+                let objects = page.contents.iter();
+                selected.extend(objects.filter_map(|object| select(object.key.strip_prefix(prefix)?, object.size.unwrap_or(0))));
+                token = page.next_continuation_token;
+                if token.is_none() {
+                    return Ok(selected);
+                }
+            }
+            Err(format!("it has more than {MAX_PAGES} pages of objects: give the backups a prefix of their own"))
+        };
+        list().map_err(|why| Fault::new(format!("cannot list {self}: {why}")))
+    }
+
+    /// Starts to download the object called `name`.
+    pub fn open(&self, name: &str) -> Result<impl Read + use<>, Fault> {
+        let open = || {
+            let client = self.client()?;
+            let response = client.send(&client.bucket.get_object(Some(&client.keys), &self.key(name)), &[], None)?;
+            Ok(Download { body: response.into_body().into_reader(), client, started: Instant::now(), bytes: 0 })
+        };
+        open().map_err(|why| self.fault("read", name, why))
+    }
+
+    /// Prepares to upload the object called `name`.
+    pub fn create(&self, name: &str) -> Result<Upload, Fault> {
+        let client = self.client().map_err(|why| self.fault("write", name, why))?;
+        Ok(Upload::new(client, self.key(name), format!("{self}/{name}")))
+    }
+
+    pub fn remove(&self, name: &str) -> Result<(), Fault> {
+        let remove = |client: Client| client.text(&client.bucket.delete_object(Some(&client.keys), &self.key(name)), &[]);
+        self.client().and_then(remove).map(drop).map_err(|why| self.fault("remove", name, why))
+    }
+
+    /// Discards the parts of an upload that an earlier attempt left open.
+    pub fn abort(&self, name: &str, upload_id: &str) -> Result<(), Fault> {
+        let aborted = self.client().and_then(|client| upload::abort(&client, &self.key(name), upload_id));
+        aborted.map_err(|why| self.fault("abort the upload of", name, why))
+    }
+
+    /// Splits the last segment off the prefix.
+    pub fn split_last(&self) -> Option<(Bucket, String)> {
+        let path = self.settings.prefix.strip_suffix('/')?;
+        let (parent, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        Some((Bucket::new(BucketSettings { prefix: parent.to_owned(), ..self.settings.clone() }), name.to_owned()))
+    }
+
+    /// The environment variables that make a server use this bucket, including the secret keys.
+    pub fn variables(&self) -> Result<Vec<(&'static str, String)>, Fault> {
+        let keys = keys::load(&self.settings.keys).map_err(|why| Fault::new(format!("cannot use {self}: {why}")))?;
+        let mut variables = vec![
+            ("ETCD_BACKUP_URL", self.settings.url()),
+            ("AWS_ACCESS_KEY_ID", keys.id),
+            ("AWS_SECRET_ACCESS_KEY", keys.secret),
+        ];
+        variables.extend(keys.session_token.map(|token| ("AWS_SESSION_TOKEN", token)));
+        variables.extend(self.settings.ca_file.iter().map(|path| ("AWS_CA_BUNDLE", path.display().to_string())));
+        Ok(variables)
+    }
+
+    fn client(&self) -> Result<Client, String> {
+        Client::new(&self.settings, self.idle_timeout)
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.settings.prefix)
+    }
+
+    fn fault(&self, operation: &str, name: &str, why: String) -> Fault {
+        Fault::new(format!("cannot {operation} {self}/{name}: {why}"))
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.settings.fmt(f)
+    }
+}
+
+/// The body of an object. It fails below the rate that an upload must reach, so that a trickle cannot last forever.
+struct Download {
+    body: ureq::BodyReader<'static>,
+    client: Client,
+    started: Instant,
+    bytes: u64,
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = if self.started.elapsed().as_secs() / REQUEST_TIMEOUT.as_secs() > self.bytes / PART_BYTES as u64 {
+            Err(ureq::Error::Timeout(ureq::Timeout::Global))
+        } else {
+            self.body.read(buffer).map_err(ureq::Error::from)
+        };
+        let count = count.map_err(|error| io::Error::other(self.client.explain(error)))?;
+        self.bytes += count as u64;
+        Ok(count)
+    }
+}

@@ -1,0 +1,89 @@
+//! Turns an S3 error response into a cause and a remedy.
+//!
+//! The response's own message is left out, because servers quote the request in it, with its signature and session token.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use time::{Date, Month};
+use ureq::http::{Response, StatusCode};
+
+/// A smaller difference between the clocks does not explain a refusal.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
+const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+
+/// The parts of an error response that are safe to show.
+pub struct Refusal {
+    status: StatusCode,
+    /// S3's error code, such as `NoSuchBucket`. Empty if there is none.
+    code: String,
+    /// The bucket's region, if the server names it.
+    region: Option<String>,
+    /// The server's clock, since 1970.
+    server_time: Option<Duration>,
+}
+
+impl Refusal {
+    pub fn new<B>(response: &Response<B>, text: &str) -> Refusal {
+        let header = |name| response.headers().get(name)?.to_str().ok();
+        let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+        let is_word = |word: &&str| word.len() <= 48 && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        Refusal {
+            status: response.status(),
+            code: element("Code").filter(is_word).unwrap_or_default().to_owned(),
+            region: header("x-amz-bucket-region").or_else(|| element("Region")).filter(is_word).map(str::to_owned),
+            server_time: header("date").and_then(parse_http_date),
+        }
+    }
+
+    /// Whether the same request may succeed in a moment.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.status.as_u16(), 408 | 429 | 500 | 502 | 503 | 504) || self.code == "RequestTimeout"
+    }
+
+    /// `now` is this machine's clock, since 1970.
+    pub fn explain(&self, endpoint: &str, now: Duration) -> String {
+        let response = format!("{} {}", self.status.as_u16(), self.code);
+        let remedy = self.clock_remedy(now).or_else(|| self.region_remedy()).unwrap_or_else(|| self.remedy().to_owned());
+        format!("{endpoint} responded with {}: {remedy}", response.trim_end())
+    }
+
+    /// Servers have no common code for a signature that is expired or from the future, so the clocks are compared.
+    fn clock_remedy(&self, now: Duration) -> Option<String> {
+        let server_time = self.server_time.filter(|time| time.abs_diff(now) > MAX_CLOCK_SKEW)?;
+        let show = |time| crate::logging::timestamp(UNIX_EPOCH + time, 0).replace('.', "");
+        let remedy =
+            format!("this machine's clock shows {} and the server's {}: set the wrong one", show(now), show(server_time));
+        matches!(self.status.as_u16(), 400 | 401 | 403).then_some(remedy)
+    }
+
+    fn region_remedy(&self) -> Option<String> {
+        let is_about_region = self.status.is_redirection() || self.code.starts_with("Authorization");
+        self.region.as_ref().filter(|_| is_about_region).map(|region| format!("add region={region} to the URL's options"))
+    }
+
+    fn remedy(&self) -> &'static str {
+        let is_full = ["Quota", "StorageFull", "Capacity"].iter().any(|word| self.code.contains(word));
+        match (self.code.as_str(), self.status.as_u16()) {
+            (_, status) if is_full || status == 507 => "the server or the bucket is full: free some space, or keep fewer backups",
+            ("NoSuchBucket", _) => "create the bucket, or correct its name",
+            ("NoSuchKey", _) => "there is no such object",
+            ("InvalidAccessKeyId", _) => "the server does not know the access key id: check the keys and the endpoint",
+            ("SignatureDoesNotMatch", _) => "check the secret access key and the region",
+            ("ExpiredToken" | "InvalidToken", _) => "renew the session token",
+            ("RequestTimeTooSkewed", _) => "this machine's clock differs from the server's: set the wrong one",
+            (_, 401 | 403) => "check the access keys, and allow them to list, get, put and delete objects in the bucket",
+            (_, 200 | 429 | 500..) => "the server is overloaded, full or failing: see its log",
+            _ => "check the endpoint, the region and path-style",
+        }
+    }
+}
+
+/// Parses `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110, section 5.6.7).
+fn parse_http_date(text: &str) -> Option<Duration> {
+    let fields: Vec<&str> = text.split([' ', ':']).collect();
+    let [_, day, month, year, hour, minute, second, "GMT"] = fields[..] else { return None };
+    let month = Month::January.nth_next(MONTHS.iter().position(|name| *name == month)? as u8);
+    let date = Date::from_calendar_date(year.parse().ok()?, month, day.parse().ok()?).ok()?;
+    let time = date.with_hms(hour.parse().ok()?, minute.parse().ok()?, second.parse().ok()?).ok()?;
+    time.assume_utc().unix_timestamp().try_into().ok().map(Duration::from_secs)
+}
