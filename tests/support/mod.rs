@@ -21,6 +21,7 @@ pub mod measure;
 pub mod process;
 pub mod random;
 pub mod requests;
+pub mod seaweed;
 pub mod server;
 #[path = "../../src/testing.rs"]
 mod skip;

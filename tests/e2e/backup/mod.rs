@@ -1,5 +1,6 @@
 //! Backup, restore, verification and salvage, through the commands that an operator uses.
 
+mod bucket;
 mod commands;
 mod encodings;
 mod interchange;
