@@ -78,6 +78,7 @@ pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
 pub(crate) use target::{STANDARD_STREAM, SnapshotWriter, Target};
 pub(crate) use unpack::is_checkpoint;
 
+pub(crate) use crate::server::RECOVERY_MARKER;
 pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.

@@ -24,7 +24,9 @@ impl PeerLinks {
     pub fn new(own: &Handle, context: TransportContext) -> PeerLinks {
         let header = own.header(0);
         let identity = Identity { cluster: header.cluster_id, member: own.member_id() };
-        PeerLinks { links: Links::new(identity, context, Arc::new(Inbound(own.clone()))), own: own.clone() }
+        let links = Links::new(identity, context, Arc::new(Inbound(own.clone())));
+        links.set_abandoned(&own.abandoned_members());
+        PeerLinks { links, own: own.clone() }
     }
 
     /// The transport, which also serves inbound peer connections.

@@ -56,6 +56,7 @@ mod tests;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub use peer::NoResponse;
 pub(crate) use repair_log::REPAIR_LOG;
+pub(crate) use startup::RECOVERY_MARKER;
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
 pub use state::alarm::Alarms;

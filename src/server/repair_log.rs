@@ -1,7 +1,8 @@
 //! The repair log, `member/repair.json`: the facts that a repair needs and that must outlive a corrupt checkpoint and WAL.
 //!
-//! It names the other members, lists the corruption found so far, and tracks a replacement in progress. It is written
-//! rarely: when the membership changes, and when corruption is found or repaired. A missing or invalid file counts as empty.
+//! It names the other members and those that a forced new cluster has abandoned, lists the corruption found so far, and tracks
+//! a replacement in progress. It is written rarely: when the membership changes, and when corruption is found or repaired.
+//! A missing or invalid file counts as empty.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -44,6 +45,18 @@ pub(crate) struct Record {
     pub replacement: Option<Replacement>,
     /// When the recent replacements started, in Unix seconds.
     pub replaced_at: Vec<u64>,
+    /// This member was restored or forced into a new cluster, which has had no second voter since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_guarded: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<Abandoned>,
+}
+
+/// A member that this one has removed by force. It may still run in the former cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Abandoned {
+    pub id: u64,
+    pub peer_urls: Vec<String>,
 }
 
 /// One finding of corruption.

@@ -128,7 +128,7 @@ pub(super) fn removal_message(member: MemberId, data_dir: &Path) -> String {
     // the data in place.
     format!(
         "member {member} has been permanently removed from the cluster. The data-dir used by this member must be removed: \
-         delete {} to add it again under a new id",
+         to add it again under a new id, run `sudo bramble cluster rejoin`, or move {} away",
         data_dir.join("member").display()
     )
 }

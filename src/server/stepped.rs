@@ -113,7 +113,7 @@ impl Stepped {
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
         let extra = ExtraConfig { scrub_interval, ..ExtraConfig::of(config) };
-        let cluster = ClusterAccess { discovery, replacement: Some(&OneAttempt { discovery, send }) };
+        let cluster = ClusterAccess { discovery, replacement: Some(&OneAttempt { discovery, send }), transport: None };
         Stepped::start_with(config, &extra, host, tuning, cluster, observe)
     }
 
@@ -125,7 +125,7 @@ impl Stepped {
         cluster: ClusterAccess<'_>,
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
-        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } =
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard: _ } =
             open(config, extra, host, tuning, cluster)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));

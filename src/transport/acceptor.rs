@@ -72,6 +72,9 @@ impl Shared {
 
     fn check(&self, hello: &Hello) -> Result<(), Refusal> {
         hello.check(self.own)?;
+        if self.members().abandoned.contains(&hello.from.member) {
+            return Err(Refusal::Abandoned);
+        }
         if self.is_removed(hello.from.member) { Err(Refusal::Removed) } else { Ok(()) }
     }
 
@@ -81,6 +84,9 @@ impl Shared {
         let own = self.own;
         match refusal {
             Refusal::Removed => "it has been removed from the cluster but is still running; stop it".into(),
+            Refusal::Abandoned => {
+                "this member was forced into a new cluster without it; run `sudo bramble cluster rejoin` there, or stop it".into()
+            }
             Refusal::OtherVersion(_) => format!(
                 "it supports only versions {} to {} of the peer protocol, which this member does not; run the same release on both",
                 hello.versions.0, hello.versions.1

@@ -122,6 +122,9 @@ pub enum Refusal {
     SameMember,
     /// The dialer was removed from the cluster.
     Removed,
+    /// The acceptor was forced into a new cluster without the dialer. It is sent as another cluster with id 0, which
+    /// earlier releases understand, and survive.
+    Abandoned,
     /// The acceptor is still starting. True if it has no state and is itself querying its peers to
     /// bootstrap.
     Starting(bool),
@@ -134,6 +137,7 @@ impl Refusal {
         let (code, number) = (fields.byte()?, fields.number()?);
         Ok(match code {
             1 => Refusal::OtherVersion(number as u16),
+            2 if number == 0 => Refusal::Abandoned,
             2 => Refusal::OtherCluster(number),
             3 => Refusal::OtherMember(MemberId(number)),
             4 => Refusal::SameMember,
@@ -149,6 +153,7 @@ impl frame::Body for Refusal {
         let (code, number) = match *self {
             Refusal::OtherVersion(version) => (1, u64::from(version)),
             Refusal::OtherCluster(cluster) => (2, cluster),
+            Refusal::Abandoned => (2, 0),
             Refusal::OtherMember(member) => (3, member.0),
             Refusal::SameMember => (4, 0),
             Refusal::Removed => (5, 0),
@@ -181,6 +186,10 @@ impl fmt::Display for Refusal {
                  two hosts, and one of them must be stopped",
             ),
             Refusal::Removed => f.write_str("this member has been removed from the cluster"),
+            Refusal::Abandoned => f.write_str(
+                "the peer was forced into a new cluster without this member, and serves only while this cluster has no quorum. \
+                 To continue with the peer's data, run `sudo bramble cluster rejoin PEER` here",
+            ),
             Refusal::Starting(_) => f.write_str("the peer is still starting"),
         }
     }

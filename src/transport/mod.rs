@@ -23,7 +23,7 @@
 //! Invariants:
 //! - No call from the server blocks, and every send queue is bounded.
 //! - No input causes a panic, or an allocation much larger than the bytes received.
-//! - Members of other clusters and removed members are refused.
+//! - Members of other clusters, and removed and abandoned members, are refused.
 
 mod acceptor;
 mod connection;
@@ -160,6 +160,8 @@ struct Shared {
 struct Members {
     links: BTreeMap<MemberId, Link>,
     removed: BTreeSet<MemberId>,
+    /// See [`Links::set_abandoned`].
+    abandoned: BTreeSet<MemberId>,
     /// The send queues of inbound urgent connections, used as return routes.
     return_routes: BTreeMap<MemberId, Weak<Outbox>>,
     /// Votes and prevotes granted since the last message to or from a leader.
@@ -210,12 +212,20 @@ impl Links {
     pub fn set_members(&self, members: &[(MemberId, Vec<String>)], removed: &[MemberId]) {
         let mut now = self.0.members();
         now.links.retain(|id, link| members.iter().any(|(member, urls)| member == id && link.has_urls(urls)));
-        for (id, urls) in members.iter().filter(|(id, _)| *id != self.0.own.member) {
-            now.links.entry(*id).or_insert_with(|| Link::open(&self.0, *id, urls.clone()));
+        for (id, urls) in members {
+            if *id != self.0.own.member && !now.abandoned.contains(id) {
+                now.links.entry(*id).or_insert_with(|| Link::open(&self.0, *id, urls.clone()));
+            }
         }
         now.removed = removed.iter().copied().collect();
         drop(now);
         self.0.removal.notify(usize::MAX);
+    }
+
+    /// Sets the members that this one has removed without their cluster's consent. They are neither dialed nor admitted, and
+    /// are not told that they were removed, because they may be a majority with newer data. Call it before any other method.
+    pub(crate) fn set_abandoned(&self, abandoned: &[MemberId]) {
+        self.0.members().abandoned = abandoned.iter().copied().collect();
     }
 
     /// Queues Raft messages without blocking. A message is dropped if its queue is full or there is

@@ -246,6 +246,11 @@ impl Handle {
         Ok(())
     }
 
+    /// The members that this one has removed by force.
+    pub(in crate::server) fn abandoned_members(&self) -> Vec<MemberId> {
+        self.shared.repairs.record().abandoned.iter().map(|member| MemberId(member.id)).collect()
+    }
+
     /// This member's id.
     pub fn member_id(&self) -> MemberId {
         self.shared.member_id()

@@ -111,9 +111,9 @@ impl Presence {
         let own = self.shared.member_id();
         Err(Fault::new(format!(
             "received a message from {from}, which belongs to this cluster but is unknown here: this member has lost its disk \
-             or was restored from an older backup, and is running as a cluster of one. Remove {own} on the other members \
-             (etcdctl member remove), add it again, and start it with an empty data directory and \
-             --initial-cluster-state=existing. If the other members were abandoned, as with --force-new-cluster, stop them first"
+             or was restored from an older backup, and is running as a cluster of one. Run `sudo bramble cluster rejoin`; or \
+             remove {own} on the other members (etcdctl member remove), add it again, and start it with an empty data directory \
+             and --initial-cluster-state=existing. To keep this member's data instead, stop the others first"
         )))
     }
 

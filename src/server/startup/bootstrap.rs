@@ -206,8 +206,9 @@ fn check_is_new(id: MemberId, cluster: &ClusterState) -> Result<(), Fault> {
     }
     if cluster.started.contains(&id.0) {
         return Err(Fault::new(format!(
-            "member {id} has already been bootstrapped, but its data directory is empty. Restore the directory, or remove the \
-             member (etcdctl member remove {id}), add it again and start it with --initial-cluster-state=existing"
+            "member {id} has already been bootstrapped, but its data directory is empty. Mount its disk; run `sudo bramble \
+             cluster rejoin`; or remove the member (etcdctl member remove {id}), add it again and start it with \
+             --initial-cluster-state=existing"
         )));
     }
     Ok(())

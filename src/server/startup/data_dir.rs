@@ -4,6 +4,7 @@
 //! <data-dir>/member/lock      locked while the process runs
 //! <data-dir>/member/snap/db   the checkpoint
 //! <data-dir>/member/wal/      the WAL (or --wal-dir, which is locked too)
+//! <data-dir>/member/recover   asks one start to force a new cluster; startup removes it
 //! <data-dir>/restored         marks a directory restored from a file-level backup; startup removes it
 //! ```
 
@@ -23,6 +24,8 @@ use crate::host::{Disk, Host, OsDisk, WritePath, disable_copy_on_write};
 use crate::server::storage::{Paths, WAL_NUMBERS, wal_dir};
 use crate::wal::Wal;
 
+/// The file in `member` with which `cluster recover` asks the next start to force a new cluster and to skip revisions.
+pub(crate) const RECOVERY_MARKER: &str = "recover";
 /// How long startup waits for an exiting process to release the data directory.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
 
@@ -71,6 +74,16 @@ impl Dirs {
         self.restored.exists()
     }
 
+    /// Whether `cluster recover` has left its request.
+    pub fn is_marked_for_recovery(&self) -> bool {
+        self.member.join(RECOVERY_MARKER).exists()
+    }
+
+    /// Durably removes that request, once it has been carried out or refused.
+    pub fn clear_recovery_marker(&self) -> Result<(), Fault> {
+        remove_marker(&OsDisk, &self.member.join(RECOVERY_MARKER), &self.member)
+    }
+
     /// The identity and initial members of an empty store. Fails if the directory is marked as
     /// restored, because the operator then expects data.
     pub fn origin<'f>(&self, first: &'f FirstStart<'_>) -> Result<&'f Origin, Fault> {
@@ -96,12 +109,7 @@ impl Dirs {
 
     /// Removes the marker, once the WAL records the revision bump.
     pub fn clear_restored_marker(&self, disk: &dyn Disk) -> Result<(), Fault> {
-        match fs::remove_file(&self.restored) {
-            // The marker must not reappear after a power failure.
-            Ok(()) => disk.sync_dir(&self.data).map_err(|error| Fault::io("sync", &self.data, &error)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(Fault::io("remove", &self.restored, &error)),
-        }
+        remove_marker(disk, &self.restored, &self.data)
     }
 
     /// Locks the data directory, and the WAL directory if it is separate. The kernel releases the locks
@@ -189,6 +197,16 @@ impl Dirs {
             }
         }
         Ok(())
+    }
+}
+
+/// Removes the file `marker` from `dir`, if it exists.
+fn remove_marker(disk: &dyn Disk, marker: &Path, dir: &Path) -> Result<(), Fault> {
+    match fs::remove_file(marker) {
+        // The marker must not reappear after a power failure.
+        Ok(()) => disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(Fault::io("remove", marker, &error)),
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], conf
     let mut pause = RETRY_DELAY;
     let complaints = LogThrottle::default();
     loop {
-        let (views, mut silence) = query_views(context, urls, |view| view.is_certain && is_own(view));
+        let (views, mut silence) = block_on(query_views(context, urls, |view| view.is_certain && is_own(view)));
         let (views, foreign): (Vec<_>, Vec<_>) = views.into_iter().partition(is_own);
         match merge_cluster_views(views) {
             Ok(Some(cluster)) if cluster.is_certain || !silence.may_know => return Some(cluster),
@@ -68,7 +68,7 @@ pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], conf
 }
 
 /// Collects the views of the members at `urls`, up to the first for which `suffices` is true.
-fn query_views(
+pub(super) async fn query_views(
     context: &TransportContext,
     urls: &[String],
     suffices: impl Fn(&ClusterState) -> bool,
@@ -76,7 +76,7 @@ fn query_views(
     let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
     let suffices = |response: &Bytes| read_cluster(response.clone()).is_some_and(|view| suffices(&view));
     let pending = transport::query_cluster(&context.dial, &*context.timers, urls, request, context.frame_limit, suffices);
-    let (responses, failure) = block_on(pending);
+    let (responses, failure) = pending.await;
     (responses.into_iter().filter_map(read_cluster).collect(), failure)
 }
 
@@ -96,7 +96,7 @@ impl ReplacementLinks<'_> {
 impl ReplacementIo for ReplacementLinks<'_> {
     fn view(&self, urls: &[String]) -> Result<ClusterState, String> {
         wait_for_lookups(urls);
-        let (views, failure) = query_views(self.context, urls, |view| view.is_certain);
+        let (views, failure) = block_on(query_views(self.context, urls, |view| view.is_certain));
         views.into_iter().max_by_key(|view| (view.is_certain, view.applied)).ok_or(failure.why)
     }
 
@@ -117,7 +117,7 @@ impl ReplacementIo for ReplacementLinks<'_> {
 
 /// Waits for the lookups of the hosts in `urls`, so that slow DNS does not make a running member look unreachable.
 /// Dialing reports any failure.
-fn wait_for_lookups(urls: &[String]) {
+pub(super) fn wait_for_lookups(urls: &[String]) {
     let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| !url.scheme.unix()).collect();
     block_on(join_all(urls.iter().map(|url| resolve(&url.host))));
 }

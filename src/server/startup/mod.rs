@@ -3,6 +3,7 @@
 mod bootstrap;
 mod data_dir;
 mod discovery;
+mod guard;
 mod open;
 mod recovery;
 mod repair;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+
+use futures_lite::future;
 
 use super::checkpointer::Checkpointer;
 use super::handle::Handle;
@@ -31,6 +34,7 @@ use crate::wal;
 use discovery::{ReplacementLinks, discover_cluster};
 
 pub use bootstrap::{Discovery, merge_cluster_views};
+pub(crate) use data_dir::RECOVERY_MARKER;
 pub(super) use open::{Opened, open};
 pub(super) use repair::ClusterAccess;
 pub(super) use replace::ReplacementIo;
@@ -80,7 +84,7 @@ impl Server {
         };
         let ask = |urls: &[String]| discover_cluster(context, urls, config);
         let discovery = Discovery { ask: &ask, resolve: &addresses };
-        let cluster = ClusterAccess { discovery, replacement: Some(&ReplacementLinks::new(context)) };
+        let cluster = ClusterAccess { discovery, replacement: Some(&ReplacementLinks::new(context)), transport: Some(context) };
         Server::start_tuned(config, extra, host, observer, Tuning::default(), cluster, connect)
     }
 
@@ -105,8 +109,9 @@ impl Server {
         cluster: impl Into<ClusterAccess<'a>>,
         connect: impl FnOnce(&Handle) -> Result<Box<dyn PeerIo>, Fault>,
     ) -> Result<Server, Fault> {
-        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping } =
-            open(config, extra, &host, tuning, cluster.into())?;
+        let cluster = cluster.into();
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard } =
+            open(config, extra, &host, tuning, cluster)?;
         let handle = Handle::new(shared.clone());
         let reports = shared.clone();
         let wal = wal::Writer::start(wal, observer, Box::new(move |report| reports.inbox.push(Input::Wal(report))))?;
@@ -136,6 +141,10 @@ impl Server {
                 EventLoop::new(parts).run()
             })
             .map_err(|e| Fault::new(format!("cannot start the event loop thread: {e}")))?;
+        if let Some((guard, context)) = guard.zip(cluster.transport) {
+            let watch = guard.watch(shared.clone(), context.clone());
+            context.executor.spawn(future::or(watch, until_closed(ended.clone()))).detach();
+        }
         // Keep waiting for a single member, which becomes the leader as soon as its disk allows, unless it
         // finds other members in its log. Also wait for the initial corruption check and for the end of a
         // repair: unchecked or incomplete data must not be served.
@@ -175,11 +184,7 @@ impl Server {
 
     /// Resolves when the event loop has exited, for any reason.
     pub fn ended(&self) -> impl Future<Output = ()> + use<> {
-        let ended = self.ended.clone();
-        async move {
-            // Nothing is ever sent: closing the channel is the signal.
-            let _ = ended.recv().await;
-        }
+        until_closed(self.ended.clone())
     }
 
     /// Transfers leadership before a shutdown, if this member is the leader and another voter is
@@ -210,4 +215,9 @@ impl Server {
     pub fn wait(self) -> Result<(), Fault> {
         self.thread.join().expect("a panic aborts the process")
     }
+}
+
+/// Nothing is ever sent: closing the channel is the signal.
+async fn until_closed(channel: smol::channel::Receiver<Infallible>) {
+    let _ = channel.recv().await;
 }

@@ -1,5 +1,6 @@
 //! Loads a member's state from its data directory and builds its components.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 use super::bootstrap::FirstStart;
 use super::data_dir::Dirs;
-use super::recovery::{RecoveredWal, open_wal, wal_layout};
+use super::guard::{Guard, StartCheck};
+use super::recovery::{RecoveredWal, WalOptions, open_wal, wal_layout};
 use super::repair::{ClusterAccess, Repair};
 use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
@@ -57,6 +59,8 @@ pub(crate) struct Opened {
     pub shared: Arc<Shared>,
     /// Closing this signals the start of shutdown.
     pub stopping: smol::channel::Sender<Infallible>,
+    /// Present if the member must watch for a rival while it runs.
+    pub guard: Option<Guard>,
 }
 
 /// Recovers from the data directory, or bootstraps a new one.
@@ -69,6 +73,8 @@ pub(crate) fn open(
 ) -> Result<Opened, Fault> {
     let credentials = Credentials::load(&config.auth)?;
     let dirs = Dirs::of(config);
+    let forced = dirs.is_marked_for_recovery().then(|| Config { force_new_cluster: true, ..config.clone() });
+    let config = forced.as_ref().unwrap_or(config);
     let first = FirstStart::new(config, cluster.discovery);
     if !dirs.member.exists() {
         // Validate before creating anything, so that a rejected start leaves no files behind.
@@ -85,22 +91,29 @@ pub(crate) fn open(
     }
     let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
     let wal_layout = wal_layout(config, tuning);
+    let repairs = RepairLog::load(&dirs.member, config.unsafe_no_fsync);
+    let guard = Cell::new(None);
+    let check = |stored: &Stored, wal: &wal::Recovered| {
+        let Some(context) = cluster.transport else { return Ok(()) };
+        StartCheck { config, dirs: &dirs, log: &repairs, context }.run(stored, wal).map(|found| guard.set(found))
+    };
+    let wal_options = WalOptions { layout: wal_layout, on_corruption: extra.on_corruption, check: &check };
     let load = |first: &FirstStart<'_>| {
         // The checkpoint is verified first, because the recovery of the WAL changes files.
         let backend = Arc::new(open_backend(host, &dirs, options)?);
         let mut stored = Stored::read(&backend)?;
         let leases = std::mem::take(&mut stored.leases);
         let loaded = LoadedState::load(backend.clone(), leases, stored.tables.clone(), lease_config(config))?.check_leases()?;
-        let log = open_wal(config, extra.on_corruption, host, &dirs, &stored, first, wal_layout)?;
+        let log = open_wal(config, host, &dirs, &stored, first, wal_options)?;
         Ok((backend, stored, loaded, log))
     };
-    let repairs = RepairLog::load(&dirs.member, config.unsafe_no_fsync);
     let repair = Repair { config, on_corruption: extra.on_corruption, host, dirs: &dirs, log: &repairs, cluster };
     let (backend, stored, mut loaded, mut log) = repair.load(&first, load)?;
     let scrub_at_start = repair.finish(log.repaired.as_deref());
     dirs.log_write_path(stored.log);
     log.wal.retain_released();
     dirs.clear_restored_marker(&*host.disk)?;
+    dirs.clear_recovery_marker()?;
     let own = MemberId(log.identity.member_id);
     if stored.tables.membership.is_removed(own) {
         return Err(Fault::new(removal_message(own, &config.data_dir)));
@@ -151,6 +164,7 @@ pub(crate) fn open(
         locks,
         shared,
         stopping,
+        guard: guard.into_inner(),
     })
 }
 

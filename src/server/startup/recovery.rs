@@ -43,6 +43,15 @@ pub(super) struct RecoveredWal {
     pub repaired: Option<String>,
 }
 
+/// How [`open_wal`] proceeds.
+#[derive(Clone, Copy)]
+pub(super) struct WalOptions<'a> {
+    pub layout: wal::Layout,
+    pub on_corruption: OnCorruption,
+    /// Sees an existing WAL before any file changes, and may refuse the start.
+    pub check: &'a dyn Fn(&Stored, &wal::Recovered) -> Result<(), Fault>,
+}
+
 /// The layout of new WAL segments.
 pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
     let options = wal::Options {
@@ -63,13 +72,13 @@ pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
 /// A fault if the WAL is corrupt or does not match the checkpoint. No file has changed then.
 pub(super) fn open_wal(
     config: &Config,
-    on_corruption: OnCorruption,
     host: &Host,
     dirs: &Dirs,
     stored: &Stored,
     first: &FirstStart<'_>,
-    layout: wal::Layout,
+    options: WalOptions<'_>,
 ) -> Result<RecoveredWal, Fault> {
+    let WalOptions { layout, on_corruption, check } = options;
     let trusts_syncs = config.wal_page_size != AUTO_WAL_PAGE_SIZE;
     let mut marker = BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync).trusting_syncs(trusts_syncs);
     let dir = wal_dir(&dirs.wal, stored.log);
@@ -81,6 +90,7 @@ pub(super) fn open_wal(
         if may_repair && !config.force_new_cluster {
             check_remembers_promises(config, dirs, stored, unopened.recovery())?;
         }
+        check(stored, &unopened.recovery().log)?;
         // These are left over from a snapshot installation that finished or was interrupted.
         other_wal_dirs(dirs, stored).try_for_each(|other| Wal::remove(host, &other))?;
         let (wal, recovery) = unopened.open(Some(&mut marker))?;
@@ -246,12 +256,18 @@ fn cover_lost_writes(
             );
         }
     }
+    if dirs.is_marked_for_recovery() && is_single_member {
+        log::warn!("recovered from a lost quorum: revision bumped and history compacted; watchers must re-list");
+        // An outage is no time to insist on a clock: one that is not set leaves the fixed bump.
+        let at_least = i64::try_from(host.clock.unix_time().as_micros()).unwrap_or(0);
+        return log.skip_revisions(stored, SkipRevisionsRequest { count: RESTORE_REVISION_BUMP, compact: true, at_least });
+    }
     if dirs.is_restored() {
         if !is_single_member {
             return Err(Fault::new(format!(
                 "{} is marked as restored, but belongs to a cluster of {} members: if the others are still running, remove \
-                 this member there and add it again with an empty data directory; otherwise start it once with \
-                 --force-new-cluster",
+                 this member there and add it again with an empty data directory; otherwise run `sudo bramble cluster \
+                 recover`, or start it once with --force-new-cluster",
                 config.data_dir.display(),
                 members.len()
             )));
@@ -302,7 +318,7 @@ fn cover_lost_writes(
 }
 
 /// The membership at `index`: the checkpoint's, plus the changes in `entries`.
-fn members_at(stored: &Stored, entries: &[Entry], index: Index) -> Result<Membership, Fault> {
+pub(super) fn members_at(stored: &Stored, entries: &[Entry], index: Index) -> Result<Membership, Fault> {
     let mut members = stored.tables.membership.clone();
     for entry in entries.iter().filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index) {
         // A change that was rejected when it was applied is rejected again. That depends on the
@@ -320,7 +336,7 @@ fn members_at(stored: &Stored, entries: &[Entry], index: Index) -> Result<Member
 
 /// Whether the member alone decides what is committed. An uncommitted removal of the last other
 /// voter does not suffice: that voter may have committed other entries since.
-fn is_sole_voter(stored: &Stored, entries: &[Entry], commit: Index, identity: wal::Identity) -> Result<bool, Fault> {
+pub(super) fn is_sole_voter(stored: &Stored, entries: &[Entry], commit: Index, identity: wal::Identity) -> Result<bool, Fault> {
     let is_at = |index| Ok(members_at(stored, entries, index)?.conf_state().voters == [MemberId(identity.member_id)]);
     Ok(is_at(commit)? && is_at(Index(u64::MAX))?)
 }

@@ -12,6 +12,7 @@ use crate::server::offline::repair_checkpoint;
 use crate::server::repair_log::{RepairLog, Stage};
 use crate::server::storage::damaged::DamagedFiles;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
+use crate::transport::TransportContext;
 use crate::wal::Wal;
 
 /// A starting member's access to the other members.
@@ -20,11 +21,13 @@ pub(crate) struct ClusterAccess<'a> {
     pub discovery: Discovery<'a>,
     /// `None` if the member has no transport, and so cannot be repaired from its peers.
     pub replacement: Option<&'a dyn ReplacementIo>,
+    /// `None` if the member has no transport, and so cannot look for a [rival](super::guard).
+    pub transport: Option<&'a TransportContext>,
 }
 
 impl<'a> From<Discovery<'a>> for ClusterAccess<'a> {
     fn from(discovery: Discovery<'a>) -> ClusterAccess<'a> {
-        ClusterAccess { discovery, replacement: None }
+        ClusterAccess { discovery, replacement: None, transport: None }
     }
 }
 

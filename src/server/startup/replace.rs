@@ -99,8 +99,8 @@ impl Replacer<'_> {
             }
             if !self.io.pause() {
                 let message = format!("{cause}. It cannot be repaired without a healthy majority of the members ({reason})");
-                let remedy = "Start the other members, and then this one again. If a majority is lost for good, start an \
-                              intact member once with --force-new-cluster, or restore a backup (`bramble snapshot restore`)";
+                let remedy = "Start the other members, and then this one again. If a majority is lost for good, run \
+                              `sudo bramble cluster recover` on an intact member, or else `sudo bramble restore`";
                 return Err(Fault::corrupt(message).with_remedy(remedy));
             }
             last_reason = reason;
@@ -202,8 +202,8 @@ impl Replacer<'_> {
                 member.peer_urls.join(",")
             ),
             None => format!(
-                "this member is no longer in the cluster. To add it again, delete {}, and run `bramble member add {} \
-                 --peer-urls={urls}` on another member",
+                "this member is no longer in the cluster. To add it again, run `sudo bramble cluster rejoin`, or move {} \
+                 away and run `bramble member add {} --peer-urls={urls}` on another member",
                 member_dir.display(),
                 self.config.name
             ),

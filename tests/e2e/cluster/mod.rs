@@ -16,6 +16,7 @@ mod load;
 mod membership;
 mod repair;
 mod scenarios;
+mod second_cluster;
 pub mod setup;
 mod upgrade;
 

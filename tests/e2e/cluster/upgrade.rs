@@ -1,6 +1,7 @@
 //! A rolling upgrade from each release, under load and with the history checked, and how the first
 //! release and auth exclude each other.
 
+mod forced;
 mod with_auth;
 
 use std::path::PathBuf;

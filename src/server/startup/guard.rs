@@ -1,0 +1,301 @@
+//! Keeps a restored member, or one that forces a new cluster, from serving beside its former cluster.
+//!
+//! Such a member needs nobody's consent, so Raft does not keep it from diverging from peers that still have a quorum. It
+//! therefore asks them, with the discovery query that every release answers:
+//!
+//! - before it changes a file, so that a refused start changes nothing;
+//! - every second while it runs, and at every later start, until its new cluster has a second voter.
+//!
+//! If it finds a *rival*, a cluster with another history and a quorum, it exits. It is always this side that yields: the
+//! peers may run a release that knows none of this, and they have done nothing that Raft does not allow. For the same reason
+//! they are never told that they were removed, which would make them exit. Peers that do not respond count as down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use smol::block_on;
+
+use super::data_dir::Dirs;
+use super::discovery::{query_views, wait_for_lookups};
+use super::recovery::{is_sole_voter, members_at};
+use crate::config::Config;
+use crate::error::Fault;
+use crate::net::timers::with_timeout;
+use crate::pb::etcdserverpb::ClusterState;
+use crate::raft::{Index, MemberId};
+use crate::server::message::Input;
+use crate::server::peer::voters_of;
+use crate::server::repair_log::{Abandoned, RepairLog};
+use crate::server::shared::Shared;
+use crate::server::state::membership::Member;
+use crate::server::storage::FIRST_TERM;
+use crate::server::storage::checkpoint::Stored;
+use crate::transport::TransportContext;
+use crate::wal::{Identity, Recovered};
+
+/// The delay between two queries.
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the first start of a new history waits for peers that are starting or slow.
+const FIRST_START_WAIT: Duration = Duration::from_secs(10);
+/// How long a later start waits for responses. A running peer needs a few round trips, and one without power never responds.
+const RESTART_WAIT: Duration = Duration::from_millis(500);
+
+/// Why a member may have a rival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// It is about to remove the other members. With `is_recovery`, `cluster recover` has asked for that.
+    Forcing { is_recovery: bool },
+    /// It is the only voter of a forced or restored cluster.
+    SoleVoter { is_first_start: bool },
+    /// It is one of several restored members, and its log still ends at the restored index.
+    Restored { index: Index, knows_a_term: bool },
+}
+
+/// Recognises the rivals of one member.
+#[derive(Clone, Debug)]
+pub(crate) struct Guard {
+    identity: Identity,
+    role: Role,
+    /// The peer URLs to query.
+    peer_urls: Vec<String>,
+    /// The peer URLs in the flags, including this member's.
+    configured_urls: Vec<String>,
+}
+
+/// The check of a member whose data directory is locked.
+pub(super) struct StartCheck<'a> {
+    pub config: &'a Config,
+    pub dirs: &'a Dirs,
+    pub log: &'a RepairLog,
+    pub context: &'a TransportContext,
+}
+
+impl StartCheck<'_> {
+    /// Fails if the member has a rival. Otherwise records what later starts must check, and returns the guard for
+    /// [`Guard::watch`] if the member needs one. An ordinary member sends nothing.
+    pub fn run(&self, stored: &Stored, wal: &Recovered) -> Result<Option<Guard>, Fault> {
+        let Some((role, others)) = self.role(stored, wal)? else { return Ok(None) };
+        let guard = self.guard(wal.identity, role, &others);
+        if let Err(fault) = guard.check_at_start(self.context) {
+            if matches!(role, Role::Forcing { .. }) {
+                // The request is answered. The next start is an ordinary one.
+                self.dirs.clear_recovery_marker()?;
+            }
+            return Err(fault);
+        }
+        let role = match role {
+            Role::Restored { index, .. } => Role::Restored { index, knows_a_term: true },
+            Role::Forcing { .. } | Role::SoleVoter { .. } => {
+                self.record(role, others)?;
+                Role::SoleVoter { is_first_start: false }
+            }
+        };
+        Ok(Some(Guard { role, ..guard }).filter(|guard| !guard.peer_urls.is_empty()))
+    }
+
+    /// The member's role, if it may have a rival, and the other members of its store.
+    fn role(&self, stored: &Stored, wal: &Recovered) -> Result<Option<(Role, Vec<Member>)>, Fault> {
+        let own = MemberId(wal.identity.member_id);
+        // A bootstrapped member has no name before its first leader, and no leader has the first term.
+        let is_restored = wal.last.term == FIRST_TERM && stored.tables.membership.get(own).is_some_and(Member::has_started);
+        let is_first_start = is_restored || self.dirs.is_restored();
+        let mut record = self.log.record();
+        let has_record = record.is_guarded || !record.abandoned.is_empty();
+        if !self.config.force_new_cluster && !is_first_start && !has_record {
+            return Ok(None);
+        }
+        let members = members_at(stored, &wal.entries, Index(u64::MAX))?;
+        let is_sole_voter = is_sole_voter(stored, &wal.entries, wal.hard_state.commit, wal.identity)?;
+        // An interrupted start may have recorded members that it did not remove.
+        record.abandoned.retain(|member| members.is_removed(MemberId(member.id)));
+        record.is_guarded &= is_sole_voter;
+        let mut others = [members.list(), members_at(stored, &wal.entries, wal.hard_state.commit)?.list()].concat();
+        others.retain(|member| member.id != own);
+        others.sort_by_key(|member| member.id);
+        others.dedup_by_key(|member| member.id);
+        let role = if self.config.force_new_cluster && !others.is_empty() {
+            Some(Role::Forcing { is_recovery: self.dirs.is_marked_for_recovery() })
+        } else if is_sole_voter {
+            (is_first_start || record.is_guarded).then_some(Role::SoleVoter { is_first_start })
+        } else {
+            is_restored.then_some(Role::Restored { index: wal.last.index, knows_a_term: wal.hard_state.term > FIRST_TERM })
+        };
+        Ok(role.map(|role| (role, others)))
+    }
+
+    fn guard(&self, identity: Identity, role: Role, others: &[Member]) -> Guard {
+        let Config { initial_cluster, initial_advertise_peer_urls: own_urls, name, .. } = self.config;
+        let peers = initial_cluster.iter().filter(|(peer, _)| peer != name && initial_cluster.len() > 1);
+        let mut peer_urls: Vec<String> = peers.flat_map(|(_, urls)| urls.clone()).collect();
+        let configured_urls = [&peer_urls[..], own_urls].concat();
+        peer_urls.extend(others.iter().flat_map(|member| member.peer_urls.clone()));
+        peer_urls.extend(self.log.record().abandoned.iter().flat_map(|member| member.peer_urls.clone()));
+        peer_urls.retain(|url| !own_urls.contains(url));
+        peer_urls.sort_unstable();
+        peer_urls.dedup();
+        Guard { identity, role, peer_urls, configured_urls }
+    }
+
+    /// Records that the member is guarded, before the WAL shows that it has left its former cluster.
+    fn record(&self, role: Role, others: Vec<Member>) -> Result<(), Fault> {
+        self.log.record().is_guarded = true;
+        if !matches!(role, Role::Forcing { .. }) {
+            self.log.save_or_warn();
+            return Ok(());
+        }
+        let abandoned = others.into_iter().map(|member| Abandoned { id: member.id.0, peer_urls: member.peer_urls });
+        self.log.record().abandoned.extend(abandoned);
+        self.log.save()
+    }
+}
+
+impl Guard {
+    fn check_at_start(&self, context: &TransportContext) -> Result<(), Fault> {
+        if self.peer_urls.is_empty() {
+            return Ok(());
+        }
+        let timers = &*context.timers;
+        if self.role == (Role::SoleVoter { is_first_start: false }) {
+            return block_on(with_timeout(timers, RESTART_WAIT, self.query(context))).transpose().map(drop);
+        }
+        wait_for_lookups(&self.peer_urls);
+        let deadline = timers.now() + FIRST_START_WAIT;
+        // Restored members that start together would wait for each other.
+        let is_patient = !matches!(self.role, Role::Restored { .. });
+        while block_on(self.query(context))? && is_patient && timers.now() < deadline {
+            block_on(timers.sleep(QUERY_INTERVAL));
+        }
+        Ok(())
+    }
+
+    /// Queries the peers while the member runs, and makes it exit if it has a rival. Ends when it can no longer have one.
+    pub(super) async fn watch(self, shared: Arc<Shared>, context: TransportContext) {
+        let committed = shared.raft.committed();
+        let is_over = || match self.role {
+            Role::Restored { index, .. } => shared.raft.applied() > index,
+            // Until the log is replayed, the members may be those from before the forced removal.
+            _ => shared.raft.applied() >= committed && shared.state.members().voters().count() > 1,
+        };
+        while !is_over() {
+            // A voter that was added during the query may have responded as the leader.
+            if let Err(fault) = self.query(&context).await
+                && !is_over()
+            {
+                return shared.inbox.push(Input::Fail(fault));
+            }
+            context.timers.sleep(QUERY_INTERVAL).await;
+        }
+    }
+
+    /// Asks the peers once, and fails if they are a rival. Returns whether a peer that did not respond may do so soon.
+    async fn query(&self, context: &TransportContext) -> Result<bool, Fault> {
+        let suffices = |view: &ClusterState| self.rival(std::slice::from_ref(view)).is_some();
+        let (views, failure) = query_views(context, &self.peer_urls, suffices).await;
+        self.rival(&views).map_or(Ok(failure.may_know), |rival| Err(self.refusal(rival)))
+    }
+
+    /// The view of a rival, if `views` show one.
+    fn rival<'v>(&self, views: &'v [ClusterState]) -> Option<&'v ClusterState> {
+        views.iter().find(|view| self.has_other_history(view) && self.has_quorum(view, views))
+    }
+
+    fn has_other_history(&self, view: &ClusterState) -> bool {
+        let own = self.identity.member_id;
+        if view.cluster_id != self.identity.cluster_id {
+            // The address of an abandoned member may have gone to an unrelated cluster.
+            return view.members.iter().flat_map(|member| &member.peer_ur_ls).any(|url| self.configured_urls.contains(url));
+        }
+        match self.role {
+            // A learner relays this member's own view.
+            Role::Forcing { .. } | Role::SoleVoter { .. } => view.told_by != own,
+            // A restore with the old token gives the old ids. In a cluster that was restored together with this member, the
+            // leader has applied the restored index, and a member that has never heard of a term has published no URL.
+            Role::Restored { index, knows_a_term } => {
+                let has_published = view.members.iter().any(|member| member.id == own && !member.client_ur_ls.is_empty());
+                view.is_certain && view.applied < index.0 || has_published && !knows_a_term
+            }
+        }
+    }
+
+    /// Whether the cluster that `view` describes has a leader, or enough running voters to elect one.
+    fn has_quorum(&self, view: &ClusterState, views: &[ClusterState]) -> bool {
+        // A recovery is needless if this member only has to start to complete a quorum.
+        let counts_itself = self.role == Role::Forcing { is_recovery: true } && view.cluster_id == self.identity.cluster_id;
+        let is_running = |voter: &u64| match *voter == self.identity.member_id && view.cluster_id == self.identity.cluster_id {
+            true => counts_itself,
+            false => views.iter().any(|other| other.cluster_id == view.cluster_id && other.told_by == *voter),
+        };
+        view.is_certain || 2 * voters_of(view).filter(is_running).count() > voters_of(view).count()
+    }
+
+    fn refusal(&self, rival: &ClusterState) -> Fault {
+        let urls: Vec<&str> = rival.members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str).collect();
+        let cluster = format!("cluster {:x} at {}", rival.cluster_id, urls.join(","));
+        Fault::new(match self.role {
+            Role::Forcing { .. } => format!(
+                "refusing to force a new cluster: {cluster} still has a quorum, and may have newer writes. The data is \
+                 unchanged. Start this member without --force-new-cluster, or stop the other members to give up their data"
+            ),
+            Role::SoleVoter { .. } | Role::Restored { .. } => format!(
+                "refusing to serve a second cluster: this member was restored or forced into a new cluster, but its peers run \
+                 {cluster} with a quorum. Both sides keep their data. To continue with this member's, stop the others and add \
+                 them to it; to continue with theirs, add this member to them. On each board that gives up its data, run `sudo \
+                 bramble cluster rejoin BOARD`, or move its store away and use `bramble member add`"
+            ),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::etcdserverpb as pb;
+
+    const ALONE: Role = Role::SoleVoter { is_first_start: false };
+
+    /// Whether member 1 of cluster 7, whose flags name the members 1 to 3, finds a rival.
+    fn has_rival(role: Role, views: &[ClusterState]) -> bool {
+        let identity = Identity { cluster_id: 7, member_id: 1 };
+        let configured_urls = ["1", "2", "3"].map(String::from).into();
+        Guard { identity, role, peer_urls: Vec::new(), configured_urls }.rival(views).is_some()
+    }
+
+    fn view(cluster_id: u64, told_by: u64, voters: &[u64]) -> ClusterState {
+        let member = |id: &u64| pb::Member { id: *id, peer_ur_ls: vec![id.to_string()], ..pb::Member::default() };
+        ClusterState { cluster_id, told_by, members: voters.iter().map(member).collect(), ..ClusterState::default() }
+    }
+
+    fn led(view: ClusterState) -> ClusterState {
+        ClusterState { is_certain: true, applied: 50, ..view }
+    }
+
+    #[test]
+    fn a_rival_has_a_leader_or_a_running_majority() {
+        for role in [ALONE, Role::Forcing { is_recovery: false }] {
+            for cluster in [7, 8] {
+                let old = |told_by| view(cluster, told_by, &[1, 2, 3]);
+                assert!(has_rival(role, &[led(old(2))]) && has_rival(role, &[old(2), old(3)]));
+                assert!(!has_rival(role, &[old(2), old(2), old(9)]), "a member with two URLs, and a learner");
+            }
+            assert!(!has_rival(role, &[view(7, 2, &[1, 2, 3]), view(8, 3, &[1, 2, 3])]));
+        }
+        let recovery = Role::Forcing { is_recovery: true };
+        assert!(has_rival(recovery, &[view(7, 2, &[1, 2, 3])]) && !has_rival(recovery, &[view(7, 2, &[1, 2, 3, 4])]));
+    }
+
+    #[test]
+    fn own_learner_and_unrelated_cluster_are_no_rivals() {
+        assert!(!has_rival(ALONE, &[led(view(7, 1, &[1])), view(7, 9, &[1])]));
+        assert!(!has_rival(ALONE, &[led(view(8, 5, &[5, 6]))]));
+        assert!(has_rival(ALONE, &[led(view(8, 2, &[2]))]), "another board was restored too");
+    }
+
+    #[test]
+    fn restore_with_the_old_ids_is_told_from_the_old_cluster() {
+        let restored = |index, knows_a_term| Role::Restored { index: Index(index), knows_a_term };
+        let mut views = [led(view(7, 2, &[1, 2, 3]))];
+        assert!(!has_rival(restored(40, false), &views) && has_rival(restored(60, true), &views));
+        views[0].members[0].client_ur_ls.push("published".into());
+        assert!(has_rival(restored(40, false), &views) && !has_rival(restored(40, true), &views));
+    }
+}

@@ -1,0 +1,120 @@
+//! A restored or forced member does not serve beside a majority of its former cluster, and does that majority no harm.
+
+use std::path::{Path, PathBuf};
+
+use bramble::pb::etcdserverpb::MemberListRequest;
+
+use crate::support::cluster::members::{Cluster, until_slowly};
+use crate::support::corruption::store_files;
+use crate::support::requests::{key, put};
+use crate::support::{command, under_test};
+
+const SECOND_CLUSTER: &str = "refusing to serve a second cluster";
+
+/// Three members that run `binary`. Member 0 is stopped, lacks the key `newer`, and will run the binary under test.
+fn cluster_with_stale_member(binary: PathBuf, snapshot: &Path) -> Cluster {
+    let mut cluster = Cluster::of(binary, 3, &[]);
+    cluster.call_with_retry(0, &put("older", ""));
+    cluster.wait_converged();
+    let endpoint = cluster.server(0).url();
+    command::run(&under_test(), &["--endpoints", &endpoint, "snapshot", "save", snapshot.to_str().unwrap()]).success();
+    cluster.terminate(0);
+    cluster.call_with_retry(1, &put("newer", ""));
+    cluster.set_binary(0, under_test());
+    cluster
+}
+
+/// Replaces the store of member 0 with `snapshot`.
+fn restore(cluster: &mut Cluster, snapshot: &Path, flags: &[&str]) {
+    cluster.wipe(0);
+    let own = cluster.server(0).restore_flags();
+    command::run(&under_test(), &[&["snapshot", "restore", snapshot.to_str().unwrap()], &own[..], flags].concat()).success();
+}
+
+/// Waits until member 0 exits with `message`, and asserts that the others serve their data.
+#[track_caller]
+fn assert_yields(cluster: &mut Cluster, message: &str) {
+    cluster.wait_exited(0);
+    let log = cluster.server(0).log();
+    assert!(log.lines().last().unwrap().contains(message), "{log}");
+    for member in [1, 2] {
+        assert_eq!(cluster.call_with_retry(member, &key("newer")).count, 1);
+        assert_eq!(cluster.call_with_retry(member, &MemberListRequest { linearizable: true }).members.len(), 3);
+        assert!(!cluster.server(member).log().contains("removed"), "{}", cluster.server(member).log());
+    }
+}
+
+/// Starts member 0, and asserts that it exits with `message` before it serves or changes its store.
+#[track_caller]
+fn assert_is_refused(cluster: &mut Cluster, message: &str) {
+    let before = store_files(cluster.server(0).data_dir());
+    cluster.spawn(0);
+    assert_yields(cluster, message);
+    assert!(before == store_files(cluster.server(0).data_dir()));
+}
+
+/// Member 0, without the key `lacked`, starts a cluster of its own while the others are down.
+/// It yields while they are back, and keeps its writes.
+fn check_majority_returns(cluster: &mut Cluster, lacked: &str) {
+    cluster.running().into_iter().for_each(|member| cluster.kill(member));
+    cluster.spawn(0);
+    cluster.call_with_retry(0, &put("own", ""));
+    cluster.spawn(1);
+    until_slowly("the refusal", || cluster.server(1).log().contains("cannot connect to peer, retrying: the peer").then_some(()));
+    cluster.call_with_retry(0, &put("beside a minority", ""));
+    cluster.spawn(2);
+    assert_yields(cluster, SECOND_CLUSTER);
+    cluster.add_flag(0, "--force-new-cluster=false");
+    cluster.spawn(0);
+    assert_yields(cluster, SECOND_CLUSTER);
+
+    cluster.kill(2);
+    cluster.spawn(0);
+    assert_eq!(["older", lacked, "own"].map(|name| cluster.call_with_retry(0, &key(name)).count), [1, 0, 1]);
+}
+
+/// The majority runs `binary`.
+pub fn check_forced_member(binary: PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_with_stale_member(binary, &dir.path().join("backup.db"));
+    cluster.add_flag(0, "--force-new-cluster");
+    assert_is_refused(&mut cluster, "refusing to force a new cluster");
+    cluster.add_flag(0, "--force-new-cluster=false");
+    cluster.spawn(0);
+    assert_eq!(cluster.call_with_retry(0, &key("newer")).count, 1, "it is still a member");
+
+    cluster.terminate(0);
+    cluster.call_with_retry(1, &put("newest", ""));
+    cluster.add_flag(0, "--force-new-cluster");
+    check_majority_returns(&mut cluster, "newest");
+}
+
+#[test]
+fn forced_member_yields_to_the_majority() {
+    check_forced_member(under_test());
+}
+
+#[test]
+fn restored_member_yields_to_the_majority() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshot = dir.path().join("backup.db");
+    let mut cluster = cluster_with_stale_member(under_test(), &snapshot);
+    let alone = format!("--initial-cluster=m1={}", cluster.peer_url(0));
+    // The first two have the ids of the running cluster.
+    let bump = ["--bump-revision=1000000000", "--mark-compacted"];
+    for flags in [&[][..], &bump, &["--initial-cluster-token=new"], &[&alone]] {
+        restore(&mut cluster, &snapshot, flags);
+        assert_is_refused(&mut cluster, SECOND_CLUSTER);
+    }
+    check_majority_returns(&mut cluster, "newer");
+
+    // With the old ids, it exits when the leader turns out to lack the restored index.
+    cluster.running().into_iter().for_each(|member| cluster.kill(member));
+    restore(&mut cluster, &snapshot, &bump);
+    cluster.spawn(0);
+    until_slowly("the start", || cluster.server(0).log().contains("starting member").then_some(()));
+    [1, 2].into_iter().for_each(|member| cluster.spawn(member));
+    assert_yields(&mut cluster, SECOND_CLUSTER);
+    cluster.spawn(0);
+    assert_yields(&mut cluster, SECOND_CLUSTER);
+}
