@@ -123,6 +123,15 @@ pub fn write(path: &Path, text: &str) -> Result<(), Exit> {
     Ok(file.commit()?)
 }
 
+/// Removes a file durably, if it exists.
+pub fn remove(path: &Path) -> Result<(), Exit> {
+    match fs::remove_file(path) {
+        Ok(()) => Ok(sync_dir(parent(path))?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(Fault::io("remove", path, &error).into()),
+    }
+}
+
 /// Creates a directory durably if it is missing, and gives it `mode`.
 pub fn create_dir(path: &Path, mode: u32) -> Result<(), Exit> {
     let created = DirBuilder::new().recursive(true).mode(mode).create(path);

@@ -3,8 +3,6 @@
 //! A running member of a cluster is never stopped. Any other server is stopped before its store is inspected, and started
 //! again if the installation is refused. The drop-in is written last: until then, a reboot starts the old configuration.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::thread::sleep;
@@ -19,7 +17,6 @@ use super::store::{Contents, Store};
 use crate::backup::parent;
 use crate::config::Tls;
 use crate::ctl::Exit;
-use crate::error::Fault;
 use crate::host::{OsRandom, Random as _};
 use crate::pb::etcdserverpb::{Member, ResponseHeader};
 
@@ -54,7 +51,7 @@ pub fn install(dir: &Path) -> Result<(), Exit> {
     check_settings(&service)?;
     let installer = Installer { dir, roster, board, tls: certificates::tls(dir, CLIENT_CERT, CLIENT_KEY) };
     let identity = installer.start(&service)?;
-    remove_founding_settings()?;
+    folder::remove(Path::new(FOUNDING_SETTINGS))?;
     installer.complete(&identity)
 }
 
@@ -86,15 +83,6 @@ fn check_is_this_board(board: &Board) -> Result<(), Exit> {
 fn is_local(mut address: SocketAddr) -> bool {
     address.set_port(0);
     UdpSocket::bind(address).is_ok()
-}
-
-fn remove_founding_settings() -> Result<(), Exit> {
-    match fs::remove_file(FOUNDING_SETTINGS) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(Fault::io("remove", Path::new(FOUNDING_SETTINGS), &error).into())
-        }
-        _ => Ok(()),
-    }
 }
 
 impl Installer<'_> {
@@ -167,7 +155,7 @@ impl Installer<'_> {
             )));
         }
         if let Others::Running(mut quorum) = others {
-            remove_founding_settings()?;
+            folder::remove(Path::new(FOUNDING_SETTINGS))?;
             // `cluster replace` issues a certificate, so one that is already installed has had its replacement.
             let replaces = if self.has_installed(MEMBER_CERT)? { Vec::new() } else { self.board.replaces.clone() };
             quorum.admit(&self.roster, &Board { replaces, ..self.board.clone() })?;
@@ -209,15 +197,7 @@ impl Installer<'_> {
             )));
         }
         quorum.complete(&self.board, identity.member_id)?;
-        let (name, voters) = (&self.board.name, quorum.members.iter().filter(|member| !member.is_learner).count());
-        println_lossy!("{name} is a voting member. Voters: {voters}, of which {} may fail.", (voters - 1) / 2);
-        let is_voter = |board: &Board| {
-            quorum.members.iter().any(|member| !member.is_learner && member.peer_ur_ls.contains(&board.url(PEER_PORT)))
-        };
-        match self.roster.boards.iter().find(|board| !is_voter(board)) {
-            Some(Board { name, .. }) => println_lossy!("Next, on {name}: sudo bramble cluster install {name}"),
-            None => println_lossy!("Next: sudo bramble status"),
-        }
+        quorum.report(&self.roster, &self.board, &|next| format!("install {}", next.name));
         println_lossy!("Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env.");
         Ok(())
     }

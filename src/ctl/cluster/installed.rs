@@ -8,6 +8,7 @@ use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
 use super::probe::{self, Probe, Target};
 use super::roster::{Board, CLIENT_PORT, Roster};
 use super::service::{self, Service, systemctl};
+use super::store::Store;
 use super::{aside, certificates};
 use crate::config::{self, Command, Config, ConfigErrorKind, Program, Tls};
 use crate::ctl::Exit;
@@ -106,7 +107,7 @@ impl Installed {
     pub fn print_rejoin_step(&self) {
         let names: Vec<String> = self.other_boards().into_iter().map(|board| board.name).collect();
         if !names.is_empty() {
-            println_lossy!("Next, on {}: sudo bramble cluster rejoin", names.join(" and "));
+            println_lossy!("Next, on {}: sudo bramble cluster rejoin {}", names.join(" and "), self.config.name);
         }
     }
 
@@ -116,6 +117,11 @@ impl Installed {
             true => Err(Exit::error("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start: remove it")),
             false => Ok(()),
         }
+    }
+
+    /// Locks and reads the store of the stopped service.
+    pub(super) fn inspect_store(&self) -> Result<Store, Exit> {
+        Store::inspect_at(self.config.data_dir.clone(), self.config.wal_dir.clone())
     }
 
     /// The member on this board.

@@ -142,6 +142,22 @@ impl Quorum {
         })
     }
 
+    /// Reports that `this` board is a voter. `command` gives the subcommand for the next board that is none.
+    pub fn report(&self, roster: &Roster, this: &Board, command: &dyn Fn(&Board) -> String) {
+        let voters: Vec<&Member> = self.members.iter().filter(|member| !member.is_learner).collect();
+        println_lossy!(
+            "{} is a voting member. Voters: {}, of which {} may fail.",
+            this.name,
+            voters.len(),
+            (voters.len() - 1) / 2
+        );
+        let is_voter = |board: &Board| voters.iter().any(|voter| voter.peer_ur_ls.contains(&board.url(PEER_PORT)));
+        match roster.boards.iter().find(|board| !is_voter(board)) {
+            Some(next) => println_lossy!("Next, on {}: sudo bramble cluster {}", next.name, command(next)),
+            None => println_lossy!("Next: sudo bramble status"),
+        }
+    }
+
     fn refresh(&mut self) -> Result<(), Failure> {
         let response = self.client.call_blocking(&MemberListRequest { linearizable: true }, REQUEST_TIMEOUT)?;
         (self.cluster_id, self.members) = (response.header.unwrap_or_default().cluster_id, response.members);

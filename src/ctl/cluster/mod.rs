@@ -6,6 +6,8 @@
 //! folder.rs        the files of one board
 //! prepare.rs       `init`, `add`, `replace` and `renew`, which write the folders
 //! install.rs       `install`, which makes a board match its folder
+//! recover.rs       `recover`, which continues alone after the quorum is lost
+//! rejoin.rs        `rejoin`, which replaces a board's store with that of the running cluster
 //! service.rs       the systemd service
 //! installed.rs     its settings and the other boards, for the commands that change its store
 //! aside.rs         moves a used store aside
@@ -28,6 +30,8 @@ mod installed;
 mod membership;
 pub(super) mod prepare;
 mod probe;
+mod recover;
+mod rejoin;
 pub mod roster;
 pub(super) mod service;
 mod store;
@@ -49,12 +53,12 @@ const DEFAULT_DIR: &str = "bramble-cluster";
 /// The default of `--days`.
 const DEFAULT_DAYS: u16 = 3650;
 
-/// Set up a cluster with mutual TLS, grow it, replace a board or renew its certificates.
+/// Set up a cluster with mutual TLS, grow it, replace a board, renew its certificates or recover it.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     help_triggers("-h", "--help"),
     note = "init, add, replace and renew write one folder per board, on any machine.\nCopy each folder to its board and run \
-            install there. Every command can be run again."
+            install there. Run recover and rejoin on the boards. Every command can be run again."
 )]
 pub struct Cluster {
     #[argh(subcommand)]
@@ -69,6 +73,8 @@ enum Subcommand {
     Add(Add),
     Replace(Replace),
     Renew(Renew),
+    Recover(Recover),
+    Rejoin(Rejoin),
 }
 
 /// Create a CA and a folder for each board.
@@ -145,6 +151,30 @@ struct Renew {
     days: Option<u16>,
 }
 
+/// Continue with this board alone after the quorum is lost for good. Run it as root on one board.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "recover", help_triggers("-h", "--help"), example = "sudo {command_name}")]
+struct Recover {
+    /// do not ask for confirmation
+    #[argh(switch)]
+    yes: bool,
+    /// show what would happen, and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+}
+
+/// Move this board's store aside, and join the recovered or restored cluster. Run it as root on each other board.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "rejoin", help_triggers("-h", "--help"), example = "sudo {command_name} pi1")]
+struct Rejoin {
+    /// the board whose data to continue with (default: any that has a quorum)
+    #[argh(positional)]
+    board: Option<String>,
+    /// do not ask for confirmation
+    #[argh(switch)]
+    yes: bool,
+}
+
 impl Run for Cluster {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         if Format::requested(line)? != Format::Simple {
@@ -156,6 +186,8 @@ impl Run for Cluster {
             Subcommand::Add(Add { boards, out, days }) => workspace(out, days)?.add(&boards),
             Subcommand::Replace(Replace { dead, board, out, days }) => workspace(out, days)?.replace(&dead, board.as_deref()),
             Subcommand::Renew(Renew { out, days }) => workspace(out, days)?.renew(),
+            Subcommand::Recover(Recover { yes, dry_run }) => recover::recover(yes, dry_run),
+            Subcommand::Rejoin(Rejoin { board, yes }) => rejoin::rejoin(board.as_deref(), yes),
         }
     }
 }

@@ -77,7 +77,7 @@ impl Workspace {
         }
         if roster.boards.is_empty() {
             return Err(Exit::error(format!(
-                "{dead} is the only board, so no other has its data: restore a backup on the new board, and install {dead}'s \
+                "{dead} is the only board, so no other has its data: run `sudo bramble restore` on the new board, and install {dead}'s \
                  folder there"
             )));
         }

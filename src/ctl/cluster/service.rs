@@ -54,8 +54,7 @@ pub fn start<T>(ask: &dyn Fn() -> Result<T, String>) -> Result<T, Exit> {
             "it has not started".into()
         };
         // A start can wait for the network or a mount, during which the service counts as stopped.
-        let is_starting = !service.is_running() && !service.is_stopped();
-        if service.is_restarting() || start.elapsed() > if is_starting { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT } {
+        if service.is_restarting() || start.elapsed() > if service.is_starting() { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT } {
             return Err(Exit::error(format!("bramble.service does not serve: {why}. For the cause, {SEE_LOG}")));
         }
     }
@@ -84,6 +83,23 @@ impl Service {
             "loaded" => Ok(service),
             state => Err(Exit::error(format!("bramble.service is {state}: install Bramble's package, or unmask the unit"))),
         }
+    }
+
+    /// Reads the service once it is no longer starting, or after [`CHANGE_TIMEOUT`]. A starting member responds to no client.
+    pub fn query_after_start() -> Result<Service, Exit> {
+        let start = Instant::now();
+        loop {
+            let service = Service::query()?;
+            if !service.is_starting() || start.elapsed() > CHANGE_TIMEOUT {
+                return Ok(service);
+            }
+            sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Whether the server has neither become ready nor exited.
+    pub fn is_starting(&self) -> bool {
+        !self.is_running() && !self.is_restarting() && !self.is_stopped()
     }
 
     /// Whether the server has reported that it is ready.

@@ -8,6 +8,7 @@ use super::service::Service;
 use crate::backup::{StoppedMember, Verified, parent, sync_dir};
 use crate::ctl::Exit;
 use crate::error::Fault;
+use crate::pb::etcdserverpb::Member;
 
 /// The contents of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,9 +28,20 @@ pub enum Contents {
     },
 }
 
+/// How far an intact store has come, including the entries whose commit it has not recorded.
+#[derive(Default)]
+pub struct History {
+    pub revision: i64,
+    pub members: Vec<Member>,
+    /// The ids of the removed members.
+    pub removed: Vec<u64>,
+}
+
 /// The service's store. No server can open it while this value exists, so no write can follow the inspection.
 pub struct Store {
     pub contents: Contents,
+    /// Default unless the store is intact.
+    pub history: History,
     data_dir: PathBuf,
     wal_dir: Option<PathBuf>,
     _lock: Option<StoppedMember>,
@@ -41,12 +53,19 @@ impl Store {
         let data_dir = service.variable("ETCD_DATA_DIR")?.map(PathBuf::from).filter(|dir| dir.is_absolute());
         let data_dir = data_dir.ok_or_else(|| Exit::error("bramble.service must set ETCD_DATA_DIR to an absolute path"))?;
         let wal_dir = service.variable("ETCD_WAL_DIR")?.map(PathBuf::from);
+        Store::inspect_at(data_dir, wal_dir)
+    }
+
+    /// Like [`Store::inspect`], for these directories.
+    pub fn inspect_at(data_dir: PathBuf, wal_dir: Option<PathBuf>) -> Result<Store, Exit> {
         let member = data_dir.join("member");
         if !member.try_exists().map_err(|error| Fault::io("read", &member, &error))? {
-            return Ok(Store { contents: Contents::Missing, data_dir, wal_dir, _lock: None });
+            return Ok(Store { contents: Contents::Missing, history: History::default(), data_dir, wal_dir, _lock: None });
         }
         let mut stopped = StoppedMember::open(&data_dir, wal_dir.as_deref(), &std::env::temp_dir())?;
-        let contents = match stopped.verify() {
+        let verified = stopped.verify();
+        let history = verified.as_ref().map(history).unwrap_or_default();
+        let contents = match verified {
             Ok(verified) => Contents::Intact {
                 cluster_id: verified.identity.cluster_id,
                 member_id: verified.identity.member_id,
@@ -55,7 +74,7 @@ impl Store {
             },
             Err(fault) => Contents::Unreadable(fault.cause().to_string()),
         };
-        Ok(Store { contents, data_dir, wal_dir, _lock: Some(stopped) })
+        Ok(Store { contents, history, data_dir, wal_dir, _lock: Some(stopped) })
     }
 
     /// Fails unless [`Store::move_aside`] can take the whole store away in one rename.
@@ -96,6 +115,15 @@ impl Store {
         let wal = self.wal_dir.as_ref().map(|dir| format!(" empty {},", dir.display())).unwrap_or_default();
         let member = shell_word(&self.data_dir.join("member"));
         format!("To give up that store, run `systemctl stop bramble; mv -T {member} /root/member.old`,{wal} and install again")
+    }
+}
+
+fn history(Verified { stats, view, .. }: &Verified) -> History {
+    let members = &view.tables.membership;
+    History {
+        revision: stats.current,
+        members: members.list().iter().map(Member::from).collect(),
+        removed: members.removed().map(|id| id.0).collect(),
     }
 }
 

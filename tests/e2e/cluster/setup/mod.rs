@@ -1,8 +1,9 @@
-//! `bramble cluster`. This file tests the commands that write folders; `install` needs root and namespaces.
+//! `bramble cluster`. This file tests the commands that write folders; the others need root and namespaces.
 
 pub mod boards;
 mod install;
 mod page;
+mod recovery;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -109,7 +110,7 @@ fn add_replace_and_renew_can_be_repeated() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     cluster(dir, "init --days 1", &["pi1"]).success();
-    cluster(dir, "replace", &["pi1"]).failure(1, "restore a backup");
+    cluster(dir, "replace", &["pi1"]).failure(1, "sudo bramble restore");
     let first = files(dir);
     for (command, boards) in [("add", &["pi2", "pi3"][..]), ("replace", &["pi2", "pi4=10.0.0.4"]), ("replace", &["pi4", "pi5"])] {
         cluster(dir, command, boards).success();
