@@ -58,9 +58,10 @@ pub(crate) struct BootMarker {
 }
 
 impl LastExit {
-    /// Reads the marker in `dir`. A corrupt marker counts as a power cut, which can destroy it.
+    /// Reads the marker in `dir`, for a reader that does not know the server's flags. A corrupt marker counts as the worst
+    /// kind of power cut, because a power cut can destroy it.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<LastExit, Fault> {
-        LastExit::read_or(disk, dir, LastExit::PowerCut)
+        LastExit::read_or(disk, dir, LastExit::UntrustedPowerCut)
     }
 
     fn read_or(disk: &dyn Disk, dir: &Path, if_corrupt: LastExit) -> Result<LastExit, Fault> {

@@ -214,6 +214,22 @@ fn configuration_change_survives_a_destroyed_page() {
     }
 }
 
+/// A snapshot of a stopped member must skip the revisions that its next start would skip with default flags.
+#[test]
+fn inspection_suspects_the_tail_if_the_boot_marker_is_corrupt() {
+    let (host, disk, wal, checkpoint, layout) = packed_wal(0);
+    drop(wal);
+    let paged = Layout { page_bytes: 16 << 10, ..layout };
+    let (mut wal, _) = Wal::recover(&host, dir(), checkpoint, paged, None).unwrap();
+    wal.start_running(boot_marker(&host)).unwrap();
+    wal.append(Some(state(1, 1, 0)), &[entry(1, 1, 20)]).unwrap();
+    disk.power_cut();
+    let is_suspect = || Wal::inspect(&disk, dir(), checkpoint, Some(Path::new(MARKER_DIR))).unwrap().is_tail_suspect;
+    assert!(!is_suspect());
+    disk.set_bytes(&Path::new(MARKER_DIR).join("boot"), vec![0x55; 32]);
+    assert!(is_suspect());
+}
+
 #[test]
 fn failing_starts_after_a_power_cut_add_one_segment() {
     let (host, disk, mut wal, checkpoint, layout) = packed_wal(0);
