@@ -182,7 +182,8 @@ fn finish(
 ) -> Result<Replayed, Fault> {
     let Checkpointed { kept, applied, .. } = wanted.checkpoint;
     let End { last_run, sealed, pad_after } = end;
-    if sealed {
+    // Only a sealed segment is folded, and the copy cannot be appended to.
+    if sealed || current.path == Name::folded_path(&current.path) {
         return Err(missing_successor(&current));
     }
     let has_lost_first_page = header_at == HeaderAt::Trailer && last_run.is_none();

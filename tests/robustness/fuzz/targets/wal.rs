@@ -4,6 +4,7 @@
 //! Input: the write operations, formats and restarts, then the corruptions, then the checkpoint's
 //! index.
 
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,6 +13,8 @@ use bramble::host::{Disk, Host};
 use bramble::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 use bramble::wal::{Identity, Options, Recovered, Wal};
 use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::DeflateEncoder;
 
 use super::input::Input;
 
@@ -157,7 +160,7 @@ fn corrupt(disk: &SimDisk, input: &mut Input<'_>) -> bool {
         let path = Path::new(DIR).join(name);
         let mut bytes = disk.bytes(&path);
         let at = usize::from(input.u16()) % bytes.len().max(1);
-        match input.byte() % 9 {
+        match input.byte() % 10 {
             0 if !bytes.is_empty() => bytes[at] ^= 1 << (input.byte() % 8),
             1 => overwrite(&mut bytes, at, input.chunk()),
             2 => bytes.truncate(at),
@@ -176,6 +179,15 @@ fn corrupt(disk: &SimDisk, input: &mut Input<'_>) -> bool {
                 disk.set_bytes(&Path::new(DIR).join(other_name(input)), bytes);
                 continue;
             }
+            9 if name.ends_with(".wal") => {
+                let edits = input.byte() % 3;
+                forged |= edits > 0;
+                disk.set_bytes(&path.with_extension("fold"), fold(&bytes, edits, input));
+                if input.bool() {
+                    disk.remove(&path).expect("the file exists");
+                }
+                continue;
+            }
             _ => {
                 forged = true;
                 overwrite(&mut bytes, at, input.chunk());
@@ -192,8 +204,25 @@ fn overwrite(bytes: &mut [u8], at: usize, with: &[u8]) {
     bytes[at..at + count].copy_from_slice(&with[..count]);
 }
 
+/// Encodes a segment as a folded one with a valid CRC, after `edits` changes to its extents.
+fn fold(segment: &[u8], edits: u8, input: &mut Input<'_>) -> Vec<u8> {
+    let mut extents = Vec::new();
+    for (sector, at) in segment.chunks(SECTOR).zip((0u64..).step_by(SECTOR)) {
+        extents.extend([&at.to_le_bytes()[..], &(sector.len() as u32).to_le_bytes(), sector].concat());
+    }
+    for _ in 0..edits {
+        let at = usize::from(input.u16()) % extents.len().max(1);
+        overwrite(&mut extents, at, input.chunk());
+    }
+    let mut encoder = DeflateEncoder::new(b"BRMBLFD1".to_vec(), Compression::fast());
+    encoder.write_all(&extents).expect("writing to a vector cannot fail");
+    let mut file = encoder.finish().expect("writing to a vector cannot fail");
+    file.extend(crc32c::crc32c(&file).to_le_bytes());
+    file
+}
+
 fn other_name(input: &mut Input<'_>) -> String {
-    let suffix = input.pick(&["wal", "spare", "tmp", "wal.bak"]);
+    let suffix = input.pick(&["wal", "spare", "tmp", "wal.bak", "fold"]);
     match input.byte() {
         255 => format!("{:016x}.{suffix}", input.u64()),
         254 => format!("{}.{suffix}", String::from_utf8_lossy(input.chunk()).replace(['/', '\0'], "_")),
