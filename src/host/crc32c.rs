@@ -1,7 +1,8 @@
 //! CRC-32C, with the processor's instructions where it has them.
 //!
-//! The `crc32c` crate does that well on x86-64. On 64-bit ARM it makes a function call for each
-//! word, and on 32-bit ARM it uses tables even if the processor is an ARMv8, as in a Pi 3 or later.
+//! On x86-64 the `crc32c` crate is fast for long inputs, but its setup costs more than the checksum
+//! of a key. On 64-bit ARM it makes a function call for each word, and on 32-bit ARM it uses tables
+//! even if the processor is an ARMv8, as in a Pi 3 or later.
 
 /// The CRC-32C of `data`.
 #[inline]
@@ -17,7 +18,27 @@ pub(crate) fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
         // SAFETY: the processor has the CRC instructions.
         return unsafe { arm::append(crc, data) };
     }
+    #[cfg(target_arch = "x86_64")]
+    if data.len() < x86::INTERLEAVED_BYTES && is_x86_feature_detected!("sse4.2") {
+        // SAFETY: the processor has the CRC instructions.
+        return unsafe { x86::append(crc, data) };
+    }
     ::crc32c::crc32c_append(crc, data)
+}
+
+#[cfg(target_arch = "x86_64")]
+mod x86 {
+    use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
+
+    /// From this length on, the crate is faster, because it interleaves three CRCs.
+    pub const INTERLEAVED_BYTES: usize = 768;
+
+    #[target_feature(enable = "sse4.2")]
+    pub fn append(crc: u32, data: &[u8]) -> u32 {
+        let (words, rest) = data.as_chunks::<8>();
+        let crc = words.iter().fold(u64::from(!crc), |crc, word| _mm_crc32_u64(crc, u64::from_le_bytes(*word)));
+        !rest.iter().fold(crc as u32, |crc, byte| _mm_crc32_u8(crc, *byte))
+    }
 }
 
 #[cfg(target_arch = "aarch64")]
