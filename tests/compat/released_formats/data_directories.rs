@@ -1,21 +1,27 @@
-//! Data directories of release f171c9a: checkpoint format 2, WAL format 3 and the boot marker.
+//! Data directories of release f171c9a (checkpoint format 2, WAL format 3 and the boot marker) and of 0.3.0 (the checkpoint's
+//! digest and `db.head`).
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::{add_user, assert_user_is_confined, describe, describe_auth};
+use crate::support::corruption::db_path;
 use crate::support::dataset::populate;
 use crate::support::requests::{enable_auth, key, put};
 use crate::support::{Client, Server, fixtures, released};
 
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another boot id, so its directory
 /// looks as it does after a power cut. Without `wal3`, recovery then skips revisions.
-const CASES: [&str; 5] = ["wal3-clean", "wal3-killed", "auth-clean", "auth-killed", "auth-wal3-killed"];
-
-fn fixture(case: &str) -> String {
-    format!("f171c9a-64bit-{case}")
-}
+const CASES: [&str; 7] = [
+    "f171c9a-64bit-wal3-clean",
+    "f171c9a-64bit-wal3-killed",
+    "f171c9a-64bit-auth-clean",
+    "f171c9a-64bit-auth-killed",
+    "f171c9a-64bit-auth-wal3-killed",
+    "0.3.0-64bit-auth-clean",
+    "0.3.0-64bit-auth-killed",
+];
 
 fn administrator(server: &Server, case: &str) -> Client {
     if case.contains("auth") { server.client().login("root", "root") } else { server.client() }
@@ -29,10 +35,10 @@ fn contents(administrator: &Client) -> String {
 fn data_directories_open_intact() {
     for case in CASES {
         let mut server = Server::builder().prepare();
-        fixtures::unpack(&fixture(case), server.data_dir());
+        fixtures::unpack(case, server.data_dir());
         server.restart();
         let client = administrator(&server, case);
-        assert_eq!(contents(&client), fixtures::expected(&fixture(case)), "{case}");
+        assert_eq!(contents(&client), fixtures::expected(case), "{case}");
         client.call(&put("new", "value"));
         let written = contents(&client);
         server.terminate();
@@ -45,6 +51,18 @@ fn data_directories_open_intact() {
             assert_user_is_confined(&server.client(), "late");
         }
     }
+}
+
+/// The checkpoint's first flash page is destroyed, so the member starts only if it can still read `db.head` and the digest.
+#[test]
+fn stored_head_repairs_the_checkpoint() {
+    let case = "0.3.0-64bit-auth-clean";
+    let mut server = Server::builder().prepare();
+    fixtures::unpack(case, server.data_dir());
+    let db = fs::File::options().write(true).open(db_path(server.data_dir())).unwrap();
+    db.write_all_at(&[0xa5; 16 << 10], 0).unwrap();
+    server.restart();
+    assert_eq!(contents(&administrator(&server, case)), fixtures::expected(case));
 }
 
 /// Writes a script that runs the released binary in a mount namespace with a fixed boot id. A fixture with the real boot id
@@ -73,7 +91,8 @@ fn populate_with_auth(server: &Server) {
 fn write_fixtures() {
     let dir = tempfile::tempdir().unwrap();
     let binary = released_under_another_boot_id(dir.path());
-    for case in CASES {
+    let release = std::env::var("RELEASE").expect("set RELEASE to the prefix of the fixtures' names");
+    for case in CASES.into_iter().filter(|case| case.starts_with(&release)) {
         let builder = Server::builder().binary(binary.clone()).flag("--bcrypt-cost=4");
         let mut server = if case.contains("wal3") { builder.flag("--wal-page-size=16384") } else { builder }.start();
         if case.contains("auth") {
@@ -86,9 +105,9 @@ fn write_fixtures() {
         } else {
             server.kill()
         }
-        fixtures::pack(&fixture(case), server.data_dir());
+        fixtures::pack(case, server.data_dir());
         server.set_binary(released());
         server.restart();
-        fixtures::set_expected(&fixture(case), &contents(&administrator(&server, case)));
+        fixtures::set_expected(case, &contents(&administrator(&server, case)));
     }
 }
