@@ -15,13 +15,13 @@ mod tls;
 
 use std::ffi::OsStr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use bramble::pb::etcdserverpb::RangeRequest;
 
+use crate::support::command::Running;
 use crate::support::requests::key;
 use crate::support::server::Target;
-use crate::support::wait::until;
 use crate::support::{Client, under_test};
 
 /// Whether a gRPC request to `target` succeeds.
@@ -33,16 +33,8 @@ fn serves(target: &Target) -> bool {
 /// Runs a server in `dir` that must fail to start. Returns its exit code and log lines.
 #[track_caller]
 fn failed_startup(dir: &Path, args: &[impl AsRef<OsStr>]) -> (Option<i32>, Vec<String>) {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let mut child = Command::new(under_test())
-        .args(args)
-        .current_dir(dir)
-        .env_clear()
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log.reopen().unwrap())
-        .spawn()
-        .unwrap();
-    let status = until("the server to exit", || child.try_wait().unwrap());
-    (status.code(), std::fs::read_to_string(log.path()).unwrap().lines().map(str::to_owned).collect())
+    let mut command = Command::new(under_test());
+    command.args(args).current_dir(dir).env_clear();
+    let output = Running::start(command, "").finish();
+    (output.code, output.stderr.lines().map(str::to_owned).collect())
 }
