@@ -40,7 +40,7 @@ fn report(name: &str, shape: &Shape, binary: &Path) -> String {
     let dir = tempfile::tempdir().unwrap();
     let [few, many] = shape.runs().map(|requests| {
         let path = dir.path().join("profile");
-        costs::run::run(binary, &shape.load, requests, &path);
+        costs::run::run(binary, shape, requests, &path);
         Profile::read(&std::fs::read_to_string(&path).expect("callgrind has written a profile"))
     });
     let one = |count: i64| count as f64 / shape.extra_units();

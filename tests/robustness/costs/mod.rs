@@ -17,7 +17,7 @@ fn assert_within_limits(names: &[&str]) {
 
 #[test]
 fn system_put_cost_is_within_limits() {
-    assert_within_limits(&["put-1", "put-100"]);
+    assert_within_limits(&["put-1", "put-1-packed", "put-100"]);
 }
 
 #[test]

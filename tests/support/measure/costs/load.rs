@@ -10,6 +10,11 @@ pub struct Shape {
     /// Describes the unit that costs are divided by.
     pub description: &'static str,
     pub load: Load,
+    /// The server's flags.
+    pub flags: &'static [&'static str],
+    /// Number of requests in the shorter run. Thread scheduling differs between runs, so it is kept
+    /// small to add little noise to the difference.
+    warm_up: u64,
     /// Number of additional requests in the longer run.
     requests: u64,
     /// Units per request: 1, or the number of rows or events if those are counted.
@@ -36,6 +41,8 @@ pub fn all() -> Vec<Shape> {
         name,
         description,
         load: Load::Calls(workload.clone(), 1),
+        flags: &[],
+        warm_up: 200,
         requests: 2000,
         units_per_request: 1,
     };
@@ -43,24 +50,30 @@ pub fn all() -> Vec<Shape> {
         name,
         description,
         load: Load::Calls(workload.clone(), 100),
+        flags: &[],
+        warm_up: 400,
         requests: 4000,
         units_per_request: 1,
     };
     let rows = Workload::Rows { keys: stored, value: 256, rows: 500 };
     vec![
-        one("put-1", "a put of 256 bytes to a new key, one client", &put),
+        // After 1000 puts the WAL has all its files, and folds each segment that it fills.
+        Shape { warm_up: 1000, ..one("put-1", "a put of 256 bytes to a new key, one client", &put) },
+        Shape { flags: &["--wal-page-size=0"], ..one("put-1-packed", "put-1 with --wal-page-size=0", &put) },
         many("put-100", "a put of 256 bytes to a new key, 100 in flight", &put),
         many("txn-100", "a transaction with one such put, 100 in flight", &Workload::TxnPut { keys: new, value: 256 }),
         one("range-1", "a linearizable range of one key of 256 bytes, one client", &range(false)),
         many("range-100", "a linearizable range of one key of 256 bytes, 100 in flight", &range(false)),
         many("serializable-100", "a serializable range of one key of 256 bytes, 100 in flight", &range(true)),
-        Shape { requests: 200, units_per_request: 500, ..one("row", "a row of 256 bytes in a range of 500", &rows) },
+        Shape { warm_up: 20, requests: 200, units_per_request: 500, ..one("row", "a row of 256 bytes in a range of 500", &rows) },
         one("keepalive-1", "a keepalive, one client", &keep_alive),
         many("keepalive-100", "a keepalive, 100 streams", &keep_alive),
         Shape {
             name: "event",
             description: "an event of a 32-byte put, sent to 10 watchers on each of 10 streams (including the put)",
             load: Load::Events(watches),
+            flags: &[],
+            warm_up: 40,
             requests: 400,
             units_per_request: watches.all(),
         },
@@ -68,11 +81,9 @@ pub fn all() -> Vec<Shape> {
 }
 
 impl Shape {
-    /// The request counts of the short and the long run. Thread scheduling differs between runs, so
-    /// the short run is kept short to add little noise to the difference.
+    /// The request counts of the short and the long run.
     pub fn runs(&self) -> [u64; 2] {
-        let few = self.requests / 10;
-        [few, few + self.requests]
+        [self.warm_up, self.warm_up + self.requests]
     }
 
     /// The number of additional units in the longer run.

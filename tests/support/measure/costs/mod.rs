@@ -46,7 +46,8 @@ const fn limit(name: &'static str, instructions: [f64; 2], calls: [f64; 2], logg
 #[rustfmt::skip]
 const LIMITS: &[Limit] = &[
     //     load                instructions          calls         logged          sent
-    limit("put-1",             [34_770.0, 36_900.0], [13.3, 14.5], [512.0, 520.0], [63.0, 70.0]),
+    limit("put-1",             [67_500.0, 72_000.0], [13.3, 14.5], [512.0, 530.0], [63.0, 70.0]),
+    limit("put-1-packed",      [34_770.0, 36_900.0], [13.3, 14.5], [512.0, 520.0], [63.0, 70.0]),
     limit("put-100",           [21_970.0, 23_500.0], [0.3, 1.2],   [328.0, 370.0], [63.0, 70.0]),
     limit("txn-100",           [25_500.0, 26_750.0], [0.4, 1.2],   [336.0, 380.0], [73.5, 81.0]),
     limit("range-1",           [13_800.0, 15_200.0], [3.0, 4.0],   [0.0, 2.0],     [360.5, 380.0]),
@@ -71,7 +72,7 @@ impl Cost {
     /// Measures the cost once.
     pub fn of(shape: &Shape, binary: &Path) -> Cost {
         let dir = tempfile::tempdir().unwrap();
-        let [few, many] = shape.runs().map(|requests| run(binary, &shape.load, requests, &dir.path().join("profile")));
+        let [few, many] = shape.runs().map(|requests| run(binary, shape, requests, &dir.path().join("profile")));
         Cost::between(shape, &few, &many)
     }
 

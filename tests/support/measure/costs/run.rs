@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::load::Load;
+use super::load::Shape;
 use crate::support::Server;
 
 /// The totals of one server process, from start to exit.
@@ -17,7 +17,7 @@ pub struct Counts {
     pub instructions: u64,
     /// System calls by name.
     pub calls: BTreeMap<String, u64>,
-    /// Bytes written to the write-ahead log.
+    /// Bytes that the WAL's thread wrote. Spares and folded segments are written by another.
     pub logged: u64,
     /// Bytes written to sockets.
     pub sent: u64,
@@ -30,7 +30,7 @@ pub fn has_valgrind() -> bool {
 
 /// Starts `binary`, makes `requests` requests of the load and shuts the server down cleanly.
 /// Callgrind writes its profile to `profile`.
-pub fn run(binary: &Path, load: &Load, requests: u64, profile: &Path) -> Counts {
+pub fn run(binary: &Path, shape: &Shape, requests: u64, profile: &Path) -> Counts {
     let dir = tempfile::tempdir().unwrap();
     let (program, trace) = (dir.path().join("bramble"), dir.path().join("trace"));
     let script = format!(
@@ -41,9 +41,9 @@ pub fn run(binary: &Path, load: &Load, requests: u64, profile: &Path) -> Counts 
     );
     fs::write(&program, script).unwrap();
     fs::set_permissions(&program, PermissionsExt::from_mode(0o700)).unwrap();
-    let mut server = Server::builder().binary(program).start();
-    load.prepare(&server);
-    load.run(&server, requests);
+    let mut server = shape.flags.iter().fold(Server::builder().binary(program), |builder, flag| builder.flag(*flag)).start();
+    shape.load.prepare(&server);
+    shape.load.run(&server, requests);
     let files = files(server.pid());
     server.terminate();
     read(&fs::read_to_string(&trace).unwrap(), &files)
@@ -59,9 +59,9 @@ fn files(pid: u32) -> BTreeMap<String, PathBuf> {
 /// The destination of a write.
 #[derive(Clone, Copy, PartialEq)]
 enum Destination {
-    Wal,
+    File,
     Socket,
-    /// The checkpoint, the server's log output, or another thread's waker.
+    /// The server's log output, or another thread's waker.
     Elsewhere,
 }
 
@@ -72,12 +72,18 @@ fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
     let mut counts = Counts::default();
     // The destination of each thread's current system call.
     let mut writing: BTreeMap<&str, Destination> = BTreeMap::new();
+    // Segments come and go, and their descriptors are reused, so the WAL's writes are identified by their thread.
+    let mut written: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut wal_thread = "";
     for line in trace.lines() {
         let Some((thread, rest)) = line.strip_prefix("SYSCALL[").and_then(|line| line.split_once("](")) else { continue };
         if let Some((_, call)) = rest.split_once(") sys_") {
             let name = call.split([' ', '(', '[']).next().unwrap();
             let fd = call.split_once("( ").map_or("", |(_, arguments)| arguments.split([',', ' ']).next().unwrap());
             writing.insert(thread, destination(name, files.get(fd)));
+            if name == "pwrite64" && files.get(fd).is_some_and(|file| file.extension().is_some_and(|kind| kind == "wal")) {
+                wal_thread = thread;
+            }
             // Outside valgrind, `clock_gettime` goes through the vDSO and is not a system call.
             if name != "clock_gettime" {
                 *counts.calls.entry(name.to_owned()).or_default() += 1;
@@ -86,12 +92,13 @@ fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
         if let Some((_, result)) = rest.split_once("Success(0x") {
             let bytes = u64::from_str_radix(result.split(')').next().unwrap(), 16).unwrap();
             match writing.get(thread) {
-                Some(Destination::Wal) => counts.logged += bytes,
+                Some(Destination::File) => *written.entry(thread).or_default() += bytes,
                 Some(Destination::Socket) => counts.sent += bytes,
                 _ => {}
             }
         }
     }
+    counts.logged = written.get(wal_thread).copied().unwrap_or(0);
     // Callgrind prints the total last.
     let (_, number) = trace.rsplit_once("Collected : ").expect("valgrind's log ends with the instruction count");
     counts.instructions = number.lines().next().unwrap().trim().parse().unwrap();
@@ -100,9 +107,7 @@ fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
 
 fn destination(call: &str, file: Option<&PathBuf>) -> Destination {
     match (call, file) {
-        ("pwrite64" | "pwritev" | "write" | "writev", Some(file)) if file.extension().is_some_and(|kind| kind == "wal") => {
-            Destination::Wal
-        }
+        ("pwrite64" | "pwritev", _) => Destination::File,
         ("writev" | "sendto" | "sendmsg", None) => Destination::Socket,
         _ => Destination::Elsewhere,
     }
