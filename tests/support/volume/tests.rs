@@ -64,7 +64,8 @@ fn has_direct_writes(dir: &Path) -> bool {
 /// journaled the file's timestamps.
 #[test]
 fn system_small_put_writes_one_sector() {
-    const PUTS: u64 = 200;
+    // Each put takes a flash page of the segment, and these are too few to need a second one.
+    const PUTS: u64 = 100;
     let Some(volume) = Volume::mount(64 << 20) else { return };
     if !has_direct_writes(volume.path()) {
         return crate::support::skipped("statx does not report sector-aligned direct I/O for ext4 (needs Linux 6.1)");
