@@ -57,8 +57,8 @@ const fn bramble(name: &'static str, suffix: &'static str, flags: &'static [&'st
 
 pub const DURABLE: Setup = defaults(Store::Bramble);
 pub const WITH_RELAXED: Setup = bramble("relaxed", ", relaxed", &RELAXED);
+const WITH_PACKED: Setup = bramble("packed", ", `--wal-page-size=0`", &["--wal-page-size=0"]);
 const WITH_PAGES: Setup = bramble("paged", ", `--wal-page-size=16384`", &[PAGED]);
-const WITH_BOTH: Setup = bramble("both", ", both", &[RELAXED[0], RELAXED[1], PAGED]);
 const ETCD: Setup = defaults(Store::Etcd);
 const KINE: Setup = defaults(Store::Kine);
 const KINE_FULL: Setup = defaults(Store::KineFull);
@@ -68,7 +68,7 @@ pub const LAZYTIME: &str = "noatime,lazytime";
 
 /// The mount options, each with the setups that are measured on them.
 pub const CASES: &[(&str, &[Setup])] = &[
-    (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PAGES, WITH_BOTH, ETCD, KINE, KINE_FULL]),
+    (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PACKED, WITH_PAGES, ETCD, KINE, KINE_FULL]),
     (LAZYTIME, &[DURABLE, WITH_RELAXED, ETCD, KINE, KINE_FULL]),
     ("noatime,commit=60", &[DURABLE, WITH_RELAXED]),
 ];
