@@ -44,6 +44,10 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
         if key == "ETCD_UNSUPPORTED_ARCH" {
             continue;
         }
+        // `bramble backup` empties these variables to override an earlier environment file.
+        if key.starts_with("ETCD_BACKUP_") && value.is_empty() {
+            continue;
+        }
         let Some((name, found)) = flag_of(key) else {
             notices.push(unrecognized(key, value));
             continue;
@@ -88,7 +92,7 @@ fn unrecognized(key: &str, value: &str) -> Notice {
 fn redact<'a>(key: &str, value: &'a str) -> &'a str {
     let is_secret = match key.strip_prefix("ETCD_BACKUP_") {
         // These are refused if they hold a secret, but the notices are logged before the refusal.
-        Some("URL") => !value.is_empty() && BucketSettings::parse(value, &[]).is_err(),
+        Some("URL") => BucketSettings::parse(value, &[]).is_err(),
         Some("RECIPIENT") => value.to_ascii_uppercase().contains("SECRET-KEY"),
         Some(name) => ["KEY", "TOKEN", "IDENTITY", "S3"].iter().any(|word| name.contains(word)),
         None => false,
