@@ -43,7 +43,7 @@ pub struct BackupJob {
     store_dirs: Vec<PathBuf>,
     /// The member gets its data from a cluster, so it may start far behind its old backups.
     is_joining: bool,
-    /// Whether the destination has been probed since startup, for want of anything to back up.
+    /// Whether the last attempt on the empty store succeeded, so that the next need not probe the destination.
     is_probed: bool,
     /// The warnings of the last survey.
     warnings: Vec<String>,
@@ -98,11 +98,11 @@ impl BackupJob {
     /// Takes one backup if it is needed. If it `is_requested`, the destination is written to in any case.
     pub fn back_up(&mut self, is_requested: bool) -> Result<Report, Fault> {
         if self.server.revision() == 1 {
-            if is_requested || !self.is_probed {
+            if !std::mem::take(&mut self.is_probed) || is_requested {
                 self.survey()?;
                 self.transfer.probe(&self.member)?;
-                self.is_probed = true;
             }
+            self.is_probed = true;
             BACKUPS.clear_error();
             return Ok(
                 self.report(format!("{} is writable; the store has no keys to back up yet", self.transfer.destination), true)

@@ -162,3 +162,21 @@ impl Write for NewFile {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn url_of_a_file_splits_and_keeps_its_options() {
+        let env = [("AWS_ACCESS_KEY_ID".to_owned(), "id".to_owned()), ("AWS_SECRET_ACCESS_KEY".to_owned(), "secret".to_owned())];
+        let split = |text| Destination::parse(text, &env).unwrap().split_file();
+        assert!(["s3://b", "s3://b/pi1", "/mnt/a.db", "./odd://a.db"].into_iter().all(|text| split(text).is_none()));
+        assert_eq!(split("s3://b/a.db").map(|(parent, name)| parent.locate(&name)).unwrap(), "s3://b/a.db");
+        let (parent, name) = split("s3://b/x/a.db.gz.age?endpoint=http://nas:1&ca-file=/ca").unwrap();
+        assert_eq!(name, "a.db.gz.age");
+        let variables: Vec<_> = parent.variables().unwrap().iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let url = "ETCD_BACKUP_URL=s3://b/x?endpoint=http://nas:1&region=us-east-1&path-style=true";
+        assert_eq!(variables, [url, "AWS_ACCESS_KEY_ID=id", "AWS_SECRET_ACCESS_KEY=secret", "AWS_CA_BUNDLE=/ca"]);
+    }
+}

@@ -138,3 +138,20 @@ fn is_disconnect(error: &Error) -> bool {
     let kinds = [ErrorKind::ConnectionReset, ErrorKind::ConnectionAborted, ErrorKind::BrokenPipe, ErrorKind::UnexpectedEof];
     matches!(error, Error::Io(error) if kinds.contains(&error.kind()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// This compares strings, and sends nothing.
+    #[test]
+    fn bucket_is_in_the_host_name_or_the_path() {
+        let env = [("AWS_ACCESS_KEY_ID".to_owned(), "id".to_owned()), ("AWS_SECRET_ACCESS_KEY".to_owned(), "secret".to_owned())];
+        let client = |url| Client::new(&BucketSettings::parse(url, &env).unwrap(), REQUEST_TIMEOUT);
+        let base = |url| client(url).map(|client| client.bucket.base_url().to_string());
+        assert_eq!(base("s3://pis?region=eu-west-1").unwrap(), "https://pis.s3.eu-west-1.amazonaws.com/");
+        assert_eq!(base("s3://my.pis").unwrap(), "https://s3.us-east-1.amazonaws.com/my.pis/");
+        assert_eq!(base("s3://pis?endpoint=http://[::1]:8333/s3").unwrap(), "http://[::1]:8333/s3/pis/");
+        assert!(base("s3://pis?endpoint=http://127.0.0.1&path-style=false").unwrap_err().contains("use path-style=true"));
+    }
+}

@@ -21,9 +21,8 @@ fn start(dir: &Path) -> Server {
     server
 }
 
-/// Restarts `server` with an interval so long that only startup and [`request`] cause backups.
-fn restart_on_request(server: &mut Server) {
-    server.kill();
+/// Starts `server` with an interval so long that only startup and [`request`] cause backups.
+fn start_on_request(server: &mut Server) {
     server.add_flag("--backup-interval=100h");
     server.restart();
 }
@@ -179,7 +178,7 @@ fn impossible_settings_are_refused() {
 fn reinstalled_and_restored_stores_keep_the_earlier_backups() {
     let dir = TempDir::new().unwrap();
     let mut server = prepare(dir.path());
-    restart_on_request(&mut server);
+    start_on_request(&mut server);
     (0..20).for_each(|_| _ = server.client().call(&put("a", "1")));
     take_backups(&server, 2);
     let lost = files(dir.path());
@@ -208,7 +207,7 @@ fn old_image_of_the_card_keeps_the_later_backups() {
     let dir = TempDir::new().unwrap();
     let image = TempDir::new().unwrap();
     let mut server = prepare(dir.path());
-    restart_on_request(&mut server);
+    start_on_request(&mut server);
     take_backups(&server, 1);
     server.terminate();
     run(Path::new("cp"), &["-a", text(&server.data_dir().join("member")), text(image.path())]).success();
@@ -226,7 +225,8 @@ fn old_image_of_the_card_keeps_the_later_backups() {
 fn new_settings_cause_a_backup_at_startup() {
     let dir = TempDir::new().unwrap();
     let disk = TempDir::new().unwrap();
-    let mut server = Server::builder().env("ETCD_BACKUP_DEFAULT_DIR", dir.path()).start();
+    let mut server = Server::builder().env("ETCD_BACKUP_DEFAULT_DIR", dir.path()).env("ETCD_BACKUP_DIR", "").start();
+    assert!(!server.log_once_ready().contains("unrecognized"));
     assert!(request(&server).unwrap().contains("is writable; the store has no keys"));
     assert_eq!(files(dir.path()), [] as [PathBuf; 0]);
     assert!(status(&server).contains(&format!("to {}, which is on the store's own device", text(dir.path()))));
@@ -255,7 +255,7 @@ fn periods_keep_backups_beside_the_count() {
     // The store's list names backups of earlier days, of which only the names matter.
     let days = ["20260601T01", "20260602T01", "20260602T23", "20260609T01"];
     let names: Vec<String> = (1..).zip(days).map(|(sequence, hour)| format!("m1-{sequence:06}-{hour}0000Z-rev1.db.gz")).collect();
-    restart_on_request(&mut server);
+    start_on_request(&mut server);
     server.terminate();
     names.iter().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
     fs::write(server.data_dir().join("member/backups.json"), serde_json::json!({"version": 1, "names": names}).to_string())

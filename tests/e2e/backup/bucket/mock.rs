@@ -36,7 +36,7 @@ pub enum Failure {
 pub struct State {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// The parts of the open uploads so far, by key.
-    pub uploads: BTreeMap<String, Vec<u8>>,
+    uploads: BTreeMap<String, Vec<u8>>,
     /// Which operations fail, how, and how many more times.
     pub failures: Vec<(Operation, Failure, usize)>,
     /// The operation and target of each request so far.
@@ -72,6 +72,10 @@ impl Mock {
     /// Makes these operations fail from now on, and no others.
     pub fn fail(&self, failures: &[(Operation, Failure)]) {
         self.state().failures = failures.iter().map(|(operation, failure)| (*operation, *failure, usize::MAX)).collect();
+    }
+
+    pub fn open_uploads(&self) -> usize {
+        self.state().uploads.len()
     }
 
     pub fn keys(&self) -> Vec<String> {

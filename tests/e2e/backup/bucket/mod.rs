@@ -136,7 +136,7 @@ fn unfinished_uploads_are_aborted() {
     {
         mock.fail(&[(operation, failure)]);
         assert!(request(&server).unwrap_err().contains(cause));
-        assert_eq!((mock.state().uploads.len(), mock.keys()), (0, Vec::new()));
+        assert_eq!((mock.open_uploads(), mock.keys()), (0, Vec::new()));
     }
 
     mock.fail(&[(Complete, Silence)]);
@@ -144,13 +144,13 @@ fn unfinished_uploads_are_aborted() {
     fs::write(server.data_dir().join("member/backup-request"), "").unwrap();
     until("the last request", || mock.state().requests.iter().any(|(operation, _)| *operation == Complete).then_some(()));
     server.kill();
-    assert_eq!(mock.state().uploads.len(), 1);
+    assert_eq!(mock.open_uploads(), 1);
     mock.fail(&[]);
     mock.state().requests.clear();
     server.restart();
     request(&server).unwrap();
     assert!(mock.state().requests.iter().any(|(operation, _)| *operation == Abort));
-    assert_eq!((mock.state().uploads.len(), mock.keys().len()), (0, 1));
+    assert_eq!((mock.open_uploads(), mock.keys().len()), (0, 1));
 }
 
 /// Runs `work`, and returns by how much the server's anonymous memory rose at most.
