@@ -62,7 +62,7 @@ pub(crate) use export::save;
 pub(crate) use gzip::verify_gzip;
 pub(crate) use import::{Imported, import, import_member};
 pub(crate) use input::{Backup, HashCheck, OpenError, ReadOptions};
-pub(crate) use keyspace::{Keyspace, Location};
+pub(crate) use keyspace::{Contents, Keyspace, Location};
 pub(crate) use member_state::MemberState;
 pub(crate) use names::{BackupFile, is_far_behind};
 pub(crate) use output::{PendingFile, parent, sync_dir};

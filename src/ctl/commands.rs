@@ -3,12 +3,14 @@
 use std::io::{self, Write as _};
 
 use super::Exit;
+use super::backup::Backup;
 use super::cluster::{Cluster, use_installed_certificates};
 use super::flags::{CommandLine, Flag, flag};
 use super::help::{global_flags, usage};
 use super::migrate::Migrate;
 use super::native::Native;
 use super::registry::Registry;
+use super::restore::Restore;
 use super::status::Status;
 use super::verify::Verify;
 use super::{
@@ -76,9 +78,11 @@ const SNAPSHOT: Command = group(
 );
 const VERIFY: Command =
     native("verify", "Check a stopped member's data directory, or salvage a corrupt one", Native::of::<Verify>());
+const RESTORE: Command =
+    native("restore", "Restore this board's service from the newest good backup or salvage", Native::of::<Restore>());
 const CLUSTER: Command = native(
     "cluster",
-    "Set up a cluster with mutual TLS, grow it, replace a board or renew certificates",
+    "Set up a cluster with mutual TLS, grow it, replace a board, renew certificates or recover",
     Native::of::<Cluster>(),
 );
 const AUTH: Command = group(
@@ -147,7 +151,8 @@ const OPTIONS: Command = command("options", "", "List the global flags, such as 
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
-const LOW_PRIORITY: [&str; 7] = [CLUSTER.name, SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
+const LOW_PRIORITY: [&str; 8] =
+    [CLUSTER.name, RESTORE.name, SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
 
 /// The commands when the binary is named `etcdutl`.
 static ETCDUTL: Command = group(
@@ -265,6 +270,8 @@ pub static ROOT: Command = group(
             mirror::FLAGS,
             mirror::make_mirror,
         ),
+        native("backup", "Take a backup now, or send this board's backups to a disk or a bucket", Native::of::<Backup>()),
+        RESTORE,
         SNAPSHOT,
         VERIFY,
         native("migrate", "Create a data directory from etcd's, a snapshot or k3s's SQLite file", Native::of::<Migrate>()),
@@ -403,7 +410,9 @@ mod tests {
 
     #[test]
     fn abbreviations_prefer_common_commands() {
-        for (word, name) in [("a", "alarm"), ("au", "auth"), ("comp", "compaction"), ("ch", "check"), ("r", "registry")] {
+        for (word, name) in
+            [("a", "alarm"), ("au", "auth"), ("comp", "compaction"), ("ch", "check"), ("r", "registry"), ("re", "registry")]
+        {
             assert_eq!(ROOT.find(word).map(|command| command.name), Some(name));
         }
     }

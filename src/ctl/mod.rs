@@ -14,8 +14,8 @@
 //! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
 //!
-//! `cluster/`, `migrate.rs`, `registry/`, `status.rs` and `verify.rs` are Bramble's own commands. The remaining
-//! files implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
+//! `backup/`, `cluster/`, `migrate.rs`, `registry/`, `restore/`, `status.rs` and `verify.rs` are Bramble's own commands. The
+//! remaining files implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
 
 /// Like `println!`, but ignores write errors instead of panicking.
 macro_rules! println_lossy {
@@ -41,6 +41,7 @@ macro_rules! println_escaped {
 }
 
 mod auth;
+mod backup;
 mod check;
 mod cluster;
 mod commands;
@@ -61,6 +62,7 @@ mod output;
 mod password;
 mod progress;
 mod registry;
+mod restore;
 mod role;
 mod session;
 mod snapshot;

@@ -101,6 +101,7 @@ fn normalise<'w>(
         let name = format!("--{}", flag.name);
         match flag.form {
             Form::Bool => args.extend(line.is_on(flag.name).then_some(name)),
+            Form::List => args.extend(line.list(flag.name).into_iter().flat_map(|value| [name.clone(), value])),
             _ => args.extend([name, line.text(flag.name).to_owned()]),
         }
     }
@@ -118,10 +119,13 @@ fn normalise<'w>(
 
 /// The flags that argh declares for `command`. Their values are left for argh to validate.
 fn flags(command: &CommandInfoWithArgs) -> impl Iterator<Item = Flag> {
-    command.flags.iter().filter(|info| info.long != "--help").map(|FlagInfo { kind, long, short, .. }| {
+    command.flags.iter().filter(|info| info.long != "--help").map(|FlagInfo { kind, long, short, optionality, .. }| {
         let name = long.trim_start_matches('-');
         match kind {
             FlagInfoKind::Switch => Flag { short: *short, ..switch(name, "") },
+            FlagInfoKind::Option { .. } if *optionality == Optionality::Repeating => {
+                Flag { short: *short, ..flag(name, Form::List, "", "") }
+            }
             FlagInfoKind::Option { .. } => Flag { short: *short, ..flag(name, Form::Text, "", "") },
         }
     })

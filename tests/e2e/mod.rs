@@ -11,5 +11,6 @@ mod concurrency;
 mod dns;
 pub mod etcd_directory;
 mod migrate;
+mod recovery;
 mod seed;
 mod serving;

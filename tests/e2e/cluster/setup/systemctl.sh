@@ -12,12 +12,13 @@ directive() {
 }
 
 run_server() {
-    mkdir -p /run/credentials/bramble.service /var/lib/bramble
+    mkdir -p /run/credentials/bramble.service /var/lib/bramble /var/lib/bramble-backups
     for credential in $(directive LoadCredential); do
-        cp "${credential#*:}" "/run/credentials/bramble.service/${credential%%:*}"
+        cat "${credential#*:}" >"/run/credentials/bramble.service/${credential%%:*}" || grep -q "^SetCredential=${credential%%:*}:" $state/unit
     done
     set -a
-    export ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board
+    export ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board ETCD_BACKUP_DEFAULT_DIR=/var/lib/bramble-backups
+    export CREDENTIALS_DIRECTORY=/run/credentials/bramble.service
     for file in $(directive EnvironmentFile); do
         # shellcheck source=/dev/null
         [ ! -e "$file" ] || . "$file"
@@ -46,11 +47,14 @@ fi
 
 case $1 in
 show)
-    printf 'Environment=ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board\nLoadState=loaded\nSubState=%s\n' "$(sub_state)"
+    printf 'Environment=ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board ETCD_BACKUP_DEFAULT_DIR=/var/lib/bramble-backups\n'
+    printf 'LoadState=loaded\nSubState=%s\n' "$(sub_state)"
     directive EnvironmentFile | sed 's/.*/EnvironmentFiles=& (ignore_errors=yes)/'
     ;;
-daemon-reload) echo EnvironmentFile=-/etc/default/bramble | cat - /etc/systemd/system/bramble.service.d/*.conf >$state/unit 2>/dev/null || true ;;
+daemon-reload) echo EnvironmentFile=-/etc/default/bramble | cat - /etc/systemd/system/bramble.service.d/*.conf \
+    /run/systemd/system/bramble.service.d/*.conf >$state/unit 2>/dev/null || true ;;
 enable) ;;
+restart) "$0" stop bramble && "$0" start bramble ;;
 supervise)
     echo $$ >$state/group
     while :; do

@@ -1,0 +1,78 @@
+//! The files that one restore leaves for the next.
+//!
+//! | File | Contents | Lifetime |
+//! |---|---|---|
+//! | `revision` | The revision of the last restored store, in decimal | Until the package is purged |
+//! | `unfinished` | The source of that restore, as reports name it | Until the service has started |
+//! | `salvage.db` | A snapshot of the old store, if that is the state to restore | Until the service has started |
+//! | `files/` | Carried files that were not put back | Until the package is purged |
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::present::Present;
+use super::source::Source;
+use crate::backup::sync_dir;
+use crate::ctl::Exit;
+use crate::ctl::cluster::folder;
+use crate::error::Fault;
+
+const DIR: &str = "/var/lib/bramble-restore";
+const REVISION: &str = "/var/lib/bramble-restore/revision";
+const UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";
+/// The salvage, which is saved before its store is moved aside.
+pub const SALVAGE: &str = "/var/lib/bramble-restore/salvage.db";
+/// The directory for carried files that have no known place.
+pub const OTHER_FILES: &str = "/var/lib/bramble-restore/files";
+
+/// The record of the last restore.
+pub struct Journal {
+    /// Its revision, or 0. Clients may have seen it, even if its store is now unreadable and the clock is wrong.
+    pub revision: i64,
+    unfinished: Option<String>,
+}
+
+impl Journal {
+    /// Reads the record. A damaged one counts as none, because the card may be failing.
+    pub fn read() -> Journal {
+        let read = |path| fs::read_to_string(path).ok();
+        let revision = read(REVISION).and_then(|text| text.trim().parse().ok());
+        Journal { revision: revision.unwrap_or(0), unfinished: revision.and(read(UNFINISHED)) }
+    }
+
+    /// Whether `present` is the result of an interrupted restore from `source`. After a reboot, it may hold new writes.
+    pub fn has_restored(&self, source: &Source, present: &Present) -> bool {
+        self.unfinished == Some(source.to_string())
+            && matches!(present, Present::Intact(store) if store.revision >= self.revision)
+    }
+}
+
+/// Creates the directory of the journal.
+pub fn create() -> Result<(), Exit> {
+    folder::create_dir(Path::new(DIR), 0o700)
+}
+
+/// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
+pub fn begin(source: &Source, revision: i64) -> Result<(), Exit> {
+    folder::write(Path::new(REVISION), &format!("{revision}\n"))?;
+    folder::write(Path::new(UNFINISHED), &source.to_string())
+}
+
+/// Removes a salvage that no longer stands for the old store.
+pub fn remove_salvage() -> Result<(), Exit> {
+    remove(SALVAGE)
+}
+
+/// Records that the restored store serves.
+pub fn finish() -> Result<(), Exit> {
+    remove(SALVAGE)?;
+    remove(UNFINISHED)
+}
+
+fn remove(path: &str) -> Result<(), Exit> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Fault::io("remove", Path::new(path), &error).into()),
+        _ => Ok(sync_dir(Path::new(DIR))?),
+    }
+}

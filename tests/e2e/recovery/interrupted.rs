@@ -1,0 +1,98 @@
+//! `bramble restore` and `bramble backup`, killed at every step and run again.
+
+use super::{Board, TOKEN};
+use crate::support::wait::until;
+
+/// The exit code of a shell whose command was killed.
+const KILLED: Option<i32> = Some(128 + 9);
+
+/// Calls `prepare`, kills `command` at one step and calls `check`, for every step in turn. Each change to a file ends with `fsync`,
+/// and each call of `systemctl` with `wait4`.
+fn kill_at_every_step(board: &Board, command: &str, prepare: impl Fn(), check: impl Fn()) {
+    for call in ["fsync", "wait4"] {
+        for count in 1.. {
+            prepare();
+            let strace = format!("strace -o /dev/null -e trace={call} -e inject={call}:signal=KILL:when={count}");
+            let output = board.run(&format!("{strace} {command}"));
+            // A `systemctl` that outlives its caller finishes first, as its job would in systemd's queue.
+            board.ok("while pgrep -f \"systemct[l] (stop|start|restart|daemon-reload)\"; do sleep 0.02; done");
+            if output.code != KILLED {
+                output.success();
+                assert!(count > 3, "{command} made only {count} calls of {call}");
+                break;
+            }
+            println!("killed at call {count} of {call}");
+            check();
+        }
+    }
+}
+
+/// Starts the service as a reboot would. Returns whether it serves.
+fn reboot(board: &Board) -> bool {
+    board.ok(
+        "systemctl stop bramble; rm -rf /run/systemd /run/bramble-*; systemctl daemon-reload; systemctl start --no-block bramble",
+    );
+    until("the start", || {
+        let state = board.ok("systemctl show bramble");
+        (!state.contains("SubState=start")).then(|| state.contains("SubState=running"))
+    })
+}
+
+/// Returns a function that puts back `/var/lib` as it is now, with the service stopped.
+fn save_card(board: &Board) -> impl Fn() {
+    board.ok("systemctl stop bramble; cp -a /var/lib card");
+    || _ = board.ok("systemctl stop bramble; rm -r /var/lib/*; cp -a card/. /var/lib")
+}
+
+#[test]
+fn system_killed_salvage_continues() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble backup; bramble put b 1");
+    board.corrupt_wal();
+    let old_files = "cat $(find /var/lib -name *.wal | xargs grep -l broken-value) | sha256sum";
+    let old_hash = board.ok(old_files);
+    kill_at_every_step(&board, "bramble restore --yes", save_card(&board), || {
+        if reboot(&board) {
+            assert_eq!(board.keys(), "a b");
+        }
+        board.prints("bramble restore --yes", &["serves the restored store"]);
+        assert_eq!(board.keys(), "a b");
+        assert_eq!(board.ok(old_files), old_hash);
+    });
+}
+
+#[test]
+fn system_killed_restore_continues() {
+    let Some(board) = Board::boot() else { return };
+    board.ok(&format!("mkdir -p $(dirname {TOKEN}); echo old >{TOKEN}; bramble put a 1"));
+    board.ok(&format!("bramble snapshot save a.db.gz --attach {TOKEN}; bramble put b 1; echo new >{TOKEN}"));
+    kill_at_every_step(&board, "bramble restore a.db.gz --yes", save_card(&board), || {
+        let served = reboot(&board).then(|| board.keys());
+        let expected = match served.as_deref() {
+            None | Some("a b") => "a",
+            // The rerun must keep what the restored store has acknowledged.
+            Some("a") => {
+                board.ok("bramble put c 1");
+                "a c"
+            }
+            Some(other) => panic!("a reboot serves {other:?}"),
+        };
+        board.ok("bramble restore a.db.gz --yes");
+        assert_eq!(board.keys(), expected);
+        assert_eq!(board.ok(&format!("cat {TOKEN} {TOKEN}.before-restore-1 | xargs")), "old new\n");
+        board.prints("for dir in /var/lib/bramble.old-*; do bramble verify --data-dir $dir || true; done", &["2 keys"]);
+    });
+}
+
+#[test]
+fn system_killed_backup_keeps_working_settings() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1");
+    let prepare = || _ = board.ok("bramble backup /mnt/usb/old");
+    kill_at_every_step(&board, "bramble backup /mnt/usb/new", prepare, || {
+        board.prints("bramble backup", &["/mnt/usb/"]);
+        board.prints("bramble backup /mnt/usb/new", &["now go to /mnt/usb/new"]);
+        assert!(reboot(&board));
+        board.prints("bramble backup", &["/mnt/usb/new/"]);
+    });
+}

@@ -1,0 +1,64 @@
+//! `bramble restore` and `bramble backup` on a board in namespaces. `package/try.sh` and `package/try-recovery.sh` run them under the
+//! real systemd.
+
+mod backup;
+mod interrupted;
+mod restore;
+
+use super::cluster::setup::boards::Boards;
+use crate::support::command::Output;
+
+/// A key pair that protects nothing.
+const SECRET_KEY: &str = "AGE-SECRET-KEY-1MP5X33NPMVZFCWGRGWK9WK5K4VQDKV7PCT96RRWHJDYGWSM2QDQQS7TM4M";
+const PUBLIC_KEY: &str = "age1tav90sp8egqjlhrtnqnucgpmtl3737kj36tayjtf4jducdprrgvsmhqrcm";
+const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+
+/// One board with the package, an empty disk at `/mnt/usb`, and the secret key in `key.txt`.
+struct Board(Boards);
+
+impl Board {
+    fn boot() -> Option<Board> {
+        let board = Board(Boards::boot(1)?);
+        board.ok("mount -t tmpfs none /mnt; mkdir /mnt/usb; mount -t tmpfs none /mnt/usb");
+        board.ok(&format!("echo bramble:x:999:999::/:/bin/false >/etc/passwd; echo {SECRET_KEY} >key.txt"));
+        Some(board)
+    }
+
+    fn run(&self, script: &str) -> Output {
+        self.0.on(1, &format!("export TMPDIR=/root; {script}"))
+    }
+
+    #[track_caller]
+    fn ok(&self, script: &str) -> String {
+        self.run(script).success()
+    }
+
+    /// Runs `script`, which must succeed and print each of `phrases`.
+    #[track_caller]
+    fn prints(&self, script: &str, phrases: &[&str]) {
+        let output = self.ok(script);
+        phrases.iter().for_each(|phrase| assert!(output.contains(phrase), "{phrase:?} is not in: {output}"));
+    }
+
+    /// The served keys, separated by spaces.
+    fn keys(&self) -> String {
+        self.ok("bramble get \"\" --prefix --keys-only").split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    fn revision(&self) -> i64 {
+        let response: serde_json::Value = serde_json::from_str(&self.ok("bramble get a -w json")).unwrap();
+        response["header"]["revision"].as_i64().unwrap()
+    }
+
+    /// Replaces everything on the card with a new installation. The disk and `/root` stay.
+    fn reinstall(&self) {
+        self.ok("systemctl stop bramble; rm -rf /var/lib/* /etc/bramble-* /etc/kubernetes /etc/systemd/system/*");
+        self.ok("systemctl daemon-reload; systemctl start bramble");
+    }
+
+    /// Writes the keys `y` and `z`, kills the server and destroys the write of `y`. Only the earlier writes can be salvaged.
+    fn corrupt_wal(&self) {
+        self.ok("bramble put y doomed-value; bramble put z 1; kill -9 $(cat /run/service/pid); systemctl stop bramble");
+        self.ok("cd /var/lib/bramble/member/wal; LC_ALL=C sed -i s/doomed-value/broken-value/ $(grep -l doomed-value *)");
+    }
+}

@@ -1,0 +1,122 @@
+//! What `bramble restore` chooses, and what it refuses.
+
+use super::{Board, PUBLIC_KEY, TOKEN};
+use crate::support::wait::DEADLINE;
+
+#[test]
+fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
+    let Some(board) = Board::boot() else { return };
+    board.run("bramble restore --yes").failure(1, "has no usable scheduled backup");
+    board.ok("bramble put a 1; bramble snapshot save good.db; head -c 9000 good.db >cut.db; bramble put b 1; bramble backup");
+    let pid = board.ok("cat /run/service/pid");
+
+    board.prints("bramble restore --yes", &["Nothing to restore", "Not chosen: /var/lib/bramble-backups/board-"]);
+    board.prints(
+        "bramble restore good.db --dry-run",
+        &["intact, 2 keys at revision 3", "1 keys at revision 2, taken", "Lost: all"],
+    );
+    board.run("bramble restore good.db").failure(1, "add --yes");
+    board.run("bramble restore cut.db --yes").failure(1, "cannot restore /root/cut.db");
+    board.run("bramble restore missing.db --yes").failure(1, "missing.db");
+    board.run("bramble restore *.db --yes").failure(128, "takes one FILE");
+    board.run("bramble restore \"\" --yes").failure(128, "takes one FILE");
+    board.run("mkdir /var/lib/bramble/stray; bramble restore good.db --yes").failure(1, "stray");
+    assert_eq!(board.ok("rmdir /var/lib/bramble/stray; cat /run/service/pid"), pid);
+    assert_eq!(board.ok("ls /var/lib /var/lib/bramble | xargs"), "/var/lib: bramble bramble-backups /var/lib/bramble: member\n");
+
+    board.ok("systemctl stop bramble");
+    let mut outside_systemd = board.0.start("ssh pi1 'bramble --data-dir=/var/lib/bramble 2>&1'");
+    assert!(outside_systemd.wait_for(DEADLINE, |log| log.contains("ready to serve")));
+    board.run("bramble restore good.db --yes").failure(1, "in use by a running member");
+    assert_eq!(board.keys(), "a b");
+}
+
+#[test]
+fn system_restore_never_repeats_a_revision_and_can_be_undone() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble snapshot save a.db; bramble put b 1");
+    // The third time, the store that could show the revisions in use is gone.
+    for before in ["", "", "systemctl stop bramble; rm -r /var/lib/bramble;"] {
+        board.ok("bramble put c 1");
+        let seen = board.revision();
+        board.prints(&format!("{before} bramble restore a.db --yes"), &["Restored 1 keys", "restart kube-apiserver"]);
+        assert_eq!(board.keys(), "a");
+        assert!(board.revision() > seen + 1_000_000, "{seen}");
+        board.run(&format!("bramble get a --rev={seen}")).failure(1, "compacted");
+    }
+    board.ok("bramble restore /var/lib/bramble.old-1 --yes");
+    assert_eq!(board.keys(), "a b c");
+    board.ok("for n in 1 2 3; do bramble verify --data-dir /var/lib/bramble.old-$n; done");
+}
+
+#[test]
+fn system_restore_takes_the_newest_good_state() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble backup; bramble put b 1; bramble backup; bramble put c 1");
+    board.corrupt_wal();
+    board.ok("systemctl start --no-block bramble; cp -a /var/lib/bramble-backups saved");
+    board.prints("bramble restore saved/*-rev2.db.gz --dry-run", &["a salvage of the present store is newer"]);
+    board.prints("bramble restore --yes", &["Present store: corrupt", "Restoring: a salvage", "\"z\""]);
+    assert_eq!(board.keys(), "a b c");
+
+    board.ok("systemctl stop bramble; cd /var/lib/bramble/member; shred --exact -n1 snap/db* wal/*.wal");
+    board.ok("truncate -s -20 saved/*-rev3.db.gz");
+    board.prints("bramble restore saved --yes", &["Present store: unreadable", "Skipping the damaged backup"]);
+    assert_eq!(board.keys(), "a");
+}
+
+#[test]
+fn system_restore_prefers_the_lost_store_to_the_reinstalled_one() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("for key in a b c d e; do bramble put $key 1; done; bramble backup /mnt/usb");
+    board.reinstall();
+    board.ok("for n in $(seq 9); do bramble put fresh $n; done; bramble backup /mnt/usb");
+    board.ok("cd /mnt/usb/bramble; for name in board-0000*; do cp $name shop-${name#board-}; done");
+    board.prints("bramble restore --yes", &["5 keys at revision 6", "Not chosen: /mnt/usb/bramble/board-01"]);
+    assert_eq!(board.keys(), "a b c d e");
+
+    board.ok("echo ETCD_NAME=renamed >/etc/default/bramble");
+    board.reinstall();
+    board.run("bramble restore /mnt/usb --yes").failure(1, "has the backups of board, shop");
+    board.run("bramble restore /mnt/usb --member nobody --yes").failure(1, "has the backups of board, shop");
+    board.ok("bramble restore /mnt/usb --member shop --yes");
+    assert_eq!(board.keys(), "a b c d e");
+    board.prints("bramble member list", &[", renamed, "]);
+}
+
+#[test]
+fn system_restore_puts_back_only_kubernetes_files() {
+    let Some(board) = Board::boot() else { return };
+    let write = |path: &str, text: &str| board.ok(&format!("mkdir -p $(dirname {path}); echo {text} >{path}"));
+    let pki = ["ca.crt", "apiserver.crt", "etcd/ca.key"].map(|name| format!("/etc/kubernetes/pki/{name}"));
+    pki.iter().map(String::as_str).chain([TOKEN, "/etc/cron.d/job"]).for_each(|path| _ = write(path, "old"));
+    board.ok("echo ETCD_BACKUP_INCLUDE=/etc/cron.d/job >/etc/default/bramble; bramble put a 1");
+    board.ok(&format!("bramble backup /mnt/usb --recipient {PUBLIC_KEY}; rm -r /etc/cron.d /etc/default/bramble"));
+    board.reinstall();
+    write(TOKEN, "new");
+
+    board.run("bramble restore /mnt/usb --yes").failure(1, "--identity");
+    let restore = "bramble restore /mnt/usb/bramble/*.age --identity key.txt --yes";
+    board.ok(&format!("{restore} --no-files; test ! -e /etc/kubernetes"));
+    board.prints(restore, &["Putting back: /etc/kubernetes/pki/ca.crt", "systemctl restart k3s"]);
+    assert_eq!(board.keys(), "a");
+    assert_eq!(board.ok(&format!("cat {TOKEN} {TOKEN}.before-restore-1 {} | xargs", pki.join(" "))), "old new old old old\n");
+    assert_eq!(board.ok(&format!("stat -c %a {TOKEN} {} | xargs", pki.join(" "))), "600 644 644 600\n");
+    board.ok("test ! -e /etc/cron.d; grep old /var/lib/bramble-restore/files/etc/cron.d/job");
+
+    write(&pki[1], "renewed");
+    board.ok(&format!("{restore}; grep renewed {}", pki[1]));
+}
+
+#[test]
+fn system_restore_moves_a_separate_wal_and_a_mounted_store() {
+    let Some(board) = Board::boot() else { return };
+    board
+        .ok("systemctl stop bramble; mount -t tmpfs none /var/lib/bramble; echo ETCD_WAL_DIR=/var/lib/wal >/etc/default/bramble");
+    board.ok("systemctl start bramble; bramble put a 1; bramble snapshot save a.db; bramble put b 1");
+    for _ in 0..2 {
+        board.prints("bramble restore a.db --yes", &["Present store: intact"]);
+        assert_eq!(board.keys(), "a");
+    }
+    board.prints("bramble verify --data-dir /var/lib/bramble/member.old-1 --wal-dir /var/lib/wal.old-1", &["2 keys"]);
+}
