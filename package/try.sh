@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs, kills, hangs, upgrades, removes and purges a Debian package under a systemd of its own, in a container. As root, with
-# mmdebstrap and systemd-container installed. Usage: try.sh PACKAGE.deb [ETCDCTL]
+# Installs, kills, hangs, upgrades, backs up, restores, removes and purges a Debian package under a systemd of its own
+# (container.sh). Usage, as root: try.sh PACKAGE.deb [ETCDCTL]
 # shellcheck disable=SC2016 # the container expands the quoted commands
 set -eu
 
@@ -52,28 +52,40 @@ inside sh -c ': >/etc/fstab && systemctl daemon-reload && systemctl start brambl
 serves || fail "with its disk again, it should have its data"
 echo "ok: without the disk of its data, it begins no new store"
 
-# restore FILE: the steps of docs/backup-restore.md.
-restore() {
-    inside sh -ec "systemctl stop bramble
-        rm -r /var/lib/bramble/member
-        bramble snapshot restore $1 --data-dir /var/lib/bramble --bump-revision 1000000000 --mark-compacted
-        timeout 60 systemctl start bramble" || fail "the restore of $1 should succeed"
-    until_true "restored by root from $1, it serves" serves
-}
+inside bramble backup >/dev/null || fail "it should take a backup without any setup"
+inside sh -ec 'systemctl stop bramble; cd /var/lib/bramble/member; shred --exact --iterations=1 snap/db* wal/*.wal
+    systemctl start --no-block bramble'
+inside bramble restore --yes || fail "a destroyed store should be restored from the default backups"
+serves || fail "restored, it should have its data"
+echo "ok: one command restores a destroyed store"
 
-inside bramble snapshot save /root/backup.db >/dev/null
-restore /root/backup.db
+# The steps of docs/snapshots.md.
+inside sh -ec 'bramble snapshot save /root/backup.db >/dev/null
+    systemctl stop bramble
+    rm -r /var/lib/bramble/member
+    bramble snapshot restore /root/backup.db --data-dir /var/lib/bramble --bump-revision 1000000000 --mark-compacted
+    timeout 60 systemctl start bramble' || fail "the restore of a snapshot should succeed"
+until_true "restored by root from a snapshot, it serves" serves
 
-inside sh -ec 'systemctl stop bramble
-    useradd --system --user-group bramble
-    printf "ETCD_BACKUP_DIR=/mnt/backup/bramble\nETCD_BACKUP_INTERVAL=1s\n" >>/etc/default/bramble
-    systemctl start bramble'
+inside sh -ec 'mkdir -p /mnt/backup /srv/disk /var/lib/rancher/k3s/server; mount -t tmpfs none /mnt/backup
+    umask 077; echo secret >/var/lib/rancher/k3s/server/token; chmod 700 /srv/disk'
+inside bramble backup '/srv/100% "odd"' >/dev/null || fail "it should back up outside the unit's writable paths"
+inside bramble backup /mnt/backup || fail "it should back up to a disk"
+inside sh -c 'bramble snapshot files /mnt/backup/bramble/*.db.gz' | grep -q k3s/server/token || fail "it should carry the token"
+! inside bramble backup /srv/disk/bramble || fail "it should not keep a directory that its user cannot reach"
+inside bramble backup | grep -q /mnt/backup/bramble || fail "after that, it should still back up to the disk"
+echo "ok: one command moves the backups, unless they then fail"
+
+inside sh -ec 'rm -r /var/lib/rancher; mv /mnt/backup/bramble /root/disk; umount /mnt/backup; systemctl restart bramble'
+serves || fail "without its backup mount and the token, it should serve"
 until_true "a missing backup mount is reported" inside sh -c 'bramble status | grep "mount or create it"'
-serves || fail "without its backup mount, it should serve"
-inside sh -ec 'mkdir /mnt/backup; mount -t tmpfs none /mnt/backup; install -d -o bramble -g bramble -m 700 /mnt/backup/bramble'
-until_true "a mount that appears later receives a backup" inside sh -c 'ls /mnt/backup/bramble/*-000001-*.db.gz'
-restore '/mnt/backup/bramble/*-000001-*.db.gz'
-until_true "a mount that is present at startup receives a backup" inside sh -c 'ls /mnt/backup/bramble/*-000002-*.db.gz'
+inside sh -ec 'mount -t tmpfs none /mnt/backup; mv /root/disk /mnt/backup/bramble'
+inside sh -ec 'systemctl stop bramble; rm -r /var/lib/private/bramble; bramble restore --yes' || fail "the disk's backup should be restored"
+serves || fail "restored from the disk, it should have its data"
+inside grep -q secret /var/lib/rancher/k3s/server/token || fail "the token should be back"
+inside sh -ec 'umount /mnt/backup; systemctl restart bramble; mount -t tmpfs none /mnt/backup
+    install -d -o bramble -g bramble /mnt/backup/bramble; bramble backup' || fail "a mount that appears later should get a backup"
+echo "ok: a disk restores a deleted data directory and the token, and may be mounted late"
 
 inside dpkg -r bramble >/dev/null
 inside test -d /var/lib/private/bramble/member || fail "removed, it should leave its data"
@@ -124,10 +136,12 @@ echo "ok: the package's unused store makes way for a new cluster"
 
 inside dpkg -P bramble >/dev/null
 ! inside test -e /etc/bramble-cluster || fail "purged, it should leave no keys"
-! inside test -e /var/lib/private/bramble || fail "purged, it should leave nothing"
+! inside test -e /var/lib/private/bramble || fail "purged, it should leave no store"
 ! inside test -e /etc/default/bramble || fail "purged, it should leave no settings"
 ! inside test -e /usr/bin/bramble || fail "purged, it should leave no program"
-echo "ok: purged, it leaves nothing"
+! inside test -e /etc/bramble-backup || fail "purged, it should leave no backup settings"
+inside sh -c 'ls /var/lib/bramble-backups/*.db.gz' >/dev/null || fail "purged, it should keep its backups"
+echo "ok: purged, it leaves only its backups"
 
 # The service and two plain processes form a cluster. The service's files are overwritten while it runs.
 inside sh -ec 'cluster=pi1=http://127.0.0.1:2380,pi2=http://127.0.0.2:2380,pi3=http://127.0.0.3:2380
