@@ -135,13 +135,15 @@ BOARDS ?= x86_64 aarch64 armv7 armv6
 dist: toolchain ## Build archives and Debian packages in target/dist: BOARDS="aarch64 ..."
 	package/dist.sh $(BOARDS)
 
-test-dist: dist-test package-test ## Test the output of `make dist` under qemu and, as root, under systemd
+test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
 
-.PHONY: dist-test package-test
+.PHONY: dist-test package-test recovery-test
 dist-test: toolchain oracle
 	BOARDS="$$(cross/emulate.sh release $(BOARDS))" $(TEST) --test tests -- --nocapture e2e::boards::
 package-test: oracle
 	package/try.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb
+recovery-test: $(if $(KUBE_BIN),,oracle-kube)
+	package/try-recovery.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb
 
 screenshots: toolchain ## Update the status page's screenshots in docs/img; needs Chromium
 	SCREENSHOTS=$(abspath docs/img) $(TEST) --lib -- status_page::browser
