@@ -1,4 +1,4 @@
-//! Disaster recovery with the steps of `docs/backup-restore.md`.
+//! Disaster recovery with the steps of `docs/snapshots.md`.
 
 use std::sync::Mutex;
 
