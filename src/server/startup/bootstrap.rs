@@ -128,6 +128,11 @@ impl FirstStart<'_> {
         self.origin.get().is_some_and(|origin| origin.may_have_voted)
     }
 
+    /// The identity under which this start has joined a running cluster, if it has.
+    pub fn joined_as(&self) -> Option<Identity> {
+        self.origin.get().filter(|origin| origin.members.is_empty()).map(|origin| origin.identity)
+    }
+
     fn own_urls(&self) -> Result<&[String], Fault> {
         let own = self.config.initial_cluster.iter().find(|(name, _)| *name == self.config.name);
         let (_, urls) =

@@ -13,7 +13,7 @@ use crate::server::repair_log::{RepairLog, Stage};
 use crate::server::storage::damaged::DamagedFiles;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::transport::TransportContext;
-use crate::wal::Wal;
+use crate::wal::{Identity, Wal};
 
 /// A starting member's access to the other members.
 #[derive(Clone, Copy)]
@@ -120,6 +120,7 @@ impl Repair<'_> {
         }
         if matches!(stage, None | Some(Stage::Requested)) {
             let loaded = load(first)?;
+            first.joined_as().inspect(|identity| self.record_join(*identity));
             // The operator has overruled a replacement, if one was due.
             let mut record = self.log.record();
             record.replacement = None;
@@ -132,6 +133,17 @@ impl Repair<'_> {
         self.log.record().set_stage(Stage::CatchingUp);
         self.log.save()?;
         Ok(loaded)
+    }
+
+    /// Records a member that has just joined. It may vote and acknowledge entries long before its log names the members.
+    fn record_join(&self, identity: Identity) {
+        let urls = peer_urls(self.config, self.log);
+        let mut record = self.log.record();
+        record.cluster_id = identity.cluster_id;
+        record.member_id = identity.member_id;
+        record.peer_urls = urls;
+        drop(record);
+        self.log.save_or_warn();
     }
 
     fn has_wal(&self) -> Result<bool, Fault> {

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 
 use bramble::host::Disk;
 
+use super::clients::Operation;
+use super::machine::Machine;
 use super::timing::Timing;
 use super::world::{ELECTION, FAULTS_END, MILLI, SECOND, SimEvent, World};
 use crate::checker::CheckResult;
@@ -241,4 +243,24 @@ fn ruined_member_does_not_vote() {
         };
         world.wait_until(30 * SECOND, has_all);
     }
+}
+
+/// The member has joined, but its log does not name the members yet.
+#[test]
+fn member_that_is_ruined_right_after_joining_is_replaced() {
+    let mut world = World::calm(1, 3, &[Timing::Short]);
+    world.pass(6 * SECOND);
+    let leader = world.leader();
+    world.machines.insert(4, Machine::new(4, &[1, 2, 3, 4], true, 4));
+    world.call(leader, Operation::Add { machine: 4, learner: false });
+    world.after(0, SimEvent::Start(4));
+    world.wait_until(30 * SECOND, |world| world.running().contains(&4));
+    let old_id = world.machines[&4].member;
+
+    world.end(4, true);
+    world.machines.get_mut(&4).unwrap().corruptions += 1;
+    world.ruin(4);
+    world.after(0, SimEvent::Start(4));
+    world.wait_until(30 * SECOND, |world| world.running().contains(&4) && !world.is_being_replaced(4));
+    assert_ne!(world.machines[&4].member, old_id);
 }

@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Sends a request, and returns how long its response took.
-    fn call(&mut self, id: u64, operation: Operation) -> u64 {
+    pub fn call(&mut self, id: u64, operation: Operation) -> u64 {
         self.request(ADMIN, id, operation).unwrap();
         self.wait_until(30 * SECOND, |world| world.waiting[ADMIN].is_none())
     }
