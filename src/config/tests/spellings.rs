@@ -42,11 +42,12 @@ fn every_flag_is_read_in_every_spelling() {
         assert_ne!(wanted, nothing, "{name}");
         assert_eq!(raw_of(&[&format!("-{name}={value}")]), wanted, "{name}");
         assert_eq!(raw_of(&[&format!("--{name}={value}"), "--"]), wanted, "{name}");
-        assert_eq!(
-            raw_of(&[&format!("--{name}={}", second_sample(flag)), &format!("--{name}={value}")]),
-            wanted,
-            "last wins: {name}"
-        );
+        let repeated = raw_of(&[&format!("--{name}={}", second_sample(flag)), &format!("--{name}={value}")]);
+        if ["backup-recipient", "backup-include"].contains(&name) {
+            assert_eq!(repeated, raw_of(&[&format!("--{name}={},{value}", second_sample(flag))]), "both count: {name}");
+        } else {
+            assert_eq!(repeated, wanted, "last wins: {name}");
+        }
         if flag.form == Form::Bool {
             for on in [vec![format!("--{name}")], vec![format!("-{name}")], vec![format!("--{name}=T")]] {
                 let on: Vec<&str> = on.iter().map(String::as_str).collect();
