@@ -22,8 +22,8 @@ pub fn read(includes: &[Include]) -> (Attachments, Vec<String>) {
 fn read_one(Include { path, source }: &Include) -> Result<Vec<Attachment>, Fault> {
     let source = source.canonicalize().map_err(|error| Fault::io("read", source, &error))?;
     let files = Attachments::collect(std::slice::from_ref(&source))?;
-    // systemd passes an empty credential in place of a missing file.
-    if files.iter().all(|file| file.contents().is_empty()) {
+    // A credential whose file is missing arrives as its fallback, a newline.
+    if files.iter().all(|file| file.contents().trim_ascii().is_empty()) {
         return Err(Fault::new(format!("{} is empty", source.display())));
     }
     let rename = |file: &Attachment| {

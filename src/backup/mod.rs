@@ -56,7 +56,7 @@ mod watchdog;
 pub(crate) use attachments::{Attachment, Attachments};
 pub(crate) use checksum::Verifier;
 pub(crate) use destination::Destination;
-pub(crate) use encoder::{Compression, Encoder, Encoding};
+pub(crate) use encoder::{Compression, Encoding};
 pub(crate) use encryption::{Identities, Recipient, check_recipients};
 pub(crate) use export::save;
 pub(crate) use gzip::verify_gzip;

@@ -272,17 +272,18 @@ fn encrypted_backups_carry_files_and_are_verified_without_the_key() {
     let secrets = TempDir::new().unwrap();
     let keys = [age_keys(secrets.path()), age_keys(secrets.path())];
     fs::write(secrets.path().join("token"), "first").unwrap();
+    fs::write(secrets.path().join("blank"), "\n").unwrap();
     fs::create_dir_all(secrets.path().join("pki/etcd")).unwrap();
     fs::write(secrets.path().join("pki/etcd/ca.key"), "key").unwrap();
     let builder =
         Server::builder().env("CREDENTIALS_DIRECTORY", secrets.path()).flag(format!("--backup-dir={}", text(dir.path())));
     let builder = keys.iter().fold(builder, |builder, (recipient, _)| builder.flag(format!("--backup-recipient={recipient}")));
     let builder = builder.flag(format!("--backup-include=/k3s/token=token,/etc/pki={}/pki", text(secrets.path())));
-    let server = builder.flag("--backup-include=/gone=gone").start();
+    let server = builder.flag("--backup-include=/gone=gone,/blank=blank").start();
     populate(&server.client());
     let summary = request(&server).unwrap();
     assert!(summary.contains(".db.gz.age is") && summary.contains("Warning: backups lack /gone"), "{summary}");
-    assert!(status(&server).contains("warning   backups lack /gone"));
+    assert!(status(&server).contains("warning   backups lack /blank"));
     assert!(request(&server).unwrap().contains("is intact and up to date"));
 
     let newest = || files(dir.path()).pop().unwrap();
