@@ -44,18 +44,6 @@ pub struct Encoding {
     pub attachments: Attachments,
 }
 
-impl Encoding {
-    /// The end of the name of such a file.
-    pub fn suffix(&self) -> &'static str {
-        let name = match self.compression {
-            Compression::None => ".db.age",
-            Compression::Gzip => ".db.gz.age",
-            Compression::Zip => ".db.zip.age",
-        };
-        if self.recipients.is_empty() { name.trim_end_matches(".age") } else { name }
-    }
-}
-
 /// Takes a snapshot with its SHA-256, and writes the backup file to `W`. The file is incomplete until [`Encoder::finish`].
 pub struct Encoder<W: Write>(Compressor<Encrypter<W>>);
 

@@ -83,8 +83,11 @@ impl Backup {
     /// A sentence for a command that leaves the attachments in the backup, if there are any.
     pub fn describe_attachments(&self) -> Option<String> {
         let first = self.attachments.first()?.path();
-        let count = self.attachments.len();
-        Some(format!("the backup also carries {count} files, such as {first:?}. `bramble snapshot files` extracts them"))
+        let files = match self.attachments.len() {
+            1 => format!("the file {first:?}"),
+            count => format!("{count} files, such as {first:?}"),
+        };
+        Some(format!("the backup also carries {files}, which `bramble snapshot files` extracts"))
     }
 
     fn build(
