@@ -13,6 +13,9 @@
 //!
 //! To add a method, write its handler in [`v3`] and add one row to the table in [`methods`].
 
+// Handlers must use the methods of `Handle` that take a caller. `.clippy.toml` lists the others.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod context;
 mod errors;
 pub mod http;

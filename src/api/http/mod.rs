@@ -87,6 +87,7 @@ impl ServerView for Handle {
         let server = self.clone();
         Box::pin(async move {
             let request = RangeRequest { key: "health".into(), limit: 1, serializable, ..RangeRequest::default() };
+            #[expect(clippy::disallowed_methods, reason = "a health probe returns no key")]
             server.range(&request).await.map(drop)
         })
     }
