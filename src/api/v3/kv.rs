@@ -270,14 +270,20 @@ pub async fn range_stream(
 /// `Put`.
 pub async fn put(api: &Api, ctx: &RequestContext<'_>, request: PutRequest) -> Result<UnaryResponse, Status> {
     if let Err(error) = validate::put(&request) {
-        // A lack of space is reported before a validation error. Valid requests get that check when
-        // they are proposed.
-        api.server.admit_put(&request)?;
-        return Err(error.into());
+        return Err(Box::pin(reject_invalid(api, ctx, error, || api.server.admit_put(&request))).await.into());
     }
     let BudgetedResponse { mut response, held } = api.server.put_as(&api.identify(ctx).await?, request).await?;
     response.header = Some(api.complete_header(response.header));
     Ok(charge_if_large(ctx, encode::put(&response), held))
+}
+
+/// The error for an invalid write. As in etcd, a lack of space takes precedence; valid writes get that check when they are
+/// proposed. It depends on the store and may raise an alarm, so it needs credentials.
+async fn reject_invalid(api: &Api, ctx: &RequestContext<'_>, error: Error, admit: impl FnOnce() -> Result<(), Error>) -> Error {
+    match api.identify(ctx).await {
+        Ok(caller) if !api.server.lacks_credentials(&caller) => admit().err().unwrap_or(error),
+        _ => error,
+    }
 }
 
 /// `DeleteRange`.
@@ -310,8 +316,9 @@ pub async fn txn(api: &Api, ctx: &RequestContext<'_>, message: Bytes) -> Result<
             return Err(Error::TooManyOps.into());
         }
     };
-    api.server.admit_txn(&request)?;
-    validate::txn(&request, api.limits.max_txn_ops)?;
+    if let Err(error) = validate::txn(&request, api.limits.max_txn_ops) {
+        return Err(Box::pin(reject_invalid(api, ctx, error, || api.server.admit_txn(&request))).await.into());
+    }
     let read_only = validate::is_read_only(&request);
     let is_large = validate::may_return_many(&request) || read_only && validate::compares_many(&request);
     if !is_large {

@@ -46,12 +46,13 @@ impl Handle {
         self.shared.state.auth.check(|auth| auth.check_range(caller, Access::Read, key, range_end))
     }
 
-    /// Checks against the local state that `caller` may run a transaction.
+    /// Checks against the local state that `caller` is authenticated and may run a transaction.
     ///
     /// # Errors
     /// As [`Handle::check_read`].
     pub fn check_txn(&self, caller: &Caller, txn: &TxnRequest) -> Result<(), AuthError> {
-        self.shared.state.auth.check(|auth| auth.check_txn(caller, txn, &self.shared.state))
+        let state = &self.shared.state;
+        state.auth.check(|auth| auth.check_user(caller).and_then(|()| auth.check_txn(caller, txn, state)))
     }
 
     /// Checks against the local state that `caller` is authenticated and has `access` to all keys of a lease.
@@ -115,13 +116,15 @@ impl Handle {
         if self.auth_epoch().is_used() { Caller::internal() } else { Caller::anonymous() }
     }
 
-    /// Denies an anonymous request before it is logged, so that strangers cannot write to the disk.
-    pub(super) async fn check_anonymous(&self, request: &Request) -> Result<(), RequestError> {
-        if self.shared.state.authorize(request).is_err() {
-            // Auth may have been disabled through another member.
-            self.read_index().await?;
-            self.shared.state.authorize(request)?;
-        }
-        Ok(())
+    /// Whether `caller` lacks the credentials that the local state requires.
+    pub(crate) fn lacks_credentials(&self, caller: &Caller) -> bool {
+        self.auth_enabled() && caller.is_anonymous()
+    }
+
+    /// Denies a caller that [lacks credentials](Handle::lacks_credentials), unless auth was disabled through another member.
+    /// Call it before anything else: such a caller must neither learn about the store nor cause a log entry.
+    pub(super) async fn deny_anonymous(&self) -> Result<(), RequestError> {
+        self.read_index().await?;
+        if self.auth_enabled() { Err(AuthError::UserEmpty.into()) } else { Ok(()) }
     }
 }

@@ -104,7 +104,14 @@ impl Handle {
     ) -> impl Future<Output = Result<BudgetedResponse<TxnResponse>, RequestError>> {
         let store = &self.shared.state.store;
         async move {
-            store.admit_txn(&txn)?;
+            if self.lacks_credentials(caller) {
+                Box::pin(self.deny_anonymous()).await?;
+            }
+            if let Err(error) = store.admit_txn(&txn) {
+                // The error reveals how many keys the ranges hold.
+                self.check_txn(caller, &txn)?;
+                return Err(error.into());
+            }
             match self.submit(Request { is_strict, ..Request::new(Command::Txn(txn), caller.clone()) }).await? {
                 Response::Txn(response) => Ok(response),
                 other => unreachable!("unexpected response to a transaction: {other:?}"),
@@ -147,14 +154,14 @@ impl Handle {
     /// `RequestTooLarge`, `TooManyRequests`, `NoSpace`, `NoLeader`, `Stopped`, a denial, or a
     /// timeout, after which the outcome is unknown.
     pub(super) async fn submit(&self, request: Request) -> Result<Response, RequestError> {
+        if self.lacks_credentials(&request.caller) && request.needs_caller() {
+            Box::pin(self.deny_anonymous()).await?;
+        }
         self.shared.admit(request.command.growth())?;
         let id = self.shared.request_ids.next();
         let data = request.encode(id);
         if data.len() > self.shared.admission.max_request_bytes() {
             return Err(Error::RequestTooLarge.into());
-        }
-        if self.auth_enabled() && request.caller.is_anonymous() {
-            Box::pin(self.check_anonymous(&request)).await?;
         }
         let _pending = metrics::PROPOSALS_PENDING.hold();
         let (responder, result) = oneshot::channel();

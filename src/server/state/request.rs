@@ -60,6 +60,15 @@ impl Request {
         Request::new(command, Caller::internal())
     }
 
+    /// Whether the request must name its caller while auth is enabled. The other requests are proposed only after their
+    /// sender has been checked.
+    pub fn needs_caller(&self) -> bool {
+        match &self.command {
+            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_) | Command::Auth(_) => true,
+            _ => self.requires_root,
+        }
+    }
+
     /// Encodes the request as a log entry. `id` identifies the proposal.
     pub fn encode(&self, id: u64) -> Bytes {
         match &self.command {

@@ -100,7 +100,7 @@ pub fn verdict_may_differ(method: &Method, request: &Bytes) -> bool {
         "Cluster/MemberAdd" | "Cluster/MemberUpdate" => true,
         // etcd takes an anonymous query for the empty name as a user's query for itself.
         "Auth/UserGet" => request.is_empty(),
-        // etcd rejects a stale JWT even in a transaction that needs no permission.
+        // In a transaction that needs no permission, etcd rejects a stale JWT, but accepts an anonymous caller.
         "KV/Txn" if TxnRequest::decode(request.clone()).is_ok_and(|txn| has_no_keys(&txn)) => true,
         _ => has_inverted_range(method, request),
     }

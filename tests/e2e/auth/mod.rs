@@ -77,7 +77,44 @@ fn anonymous_writes_do_not_reach_the_log() {
     let before = root.call(&StatusRequest {}).raft_index;
     assert_eq!(server.client().fail(&put("app/k", "v")).message, USER_EMPTY);
     assert_eq!(server.client().fail(&then(vec![delete("app/k").op()])).message, USER_EMPTY);
+    let keyless = TxnRequest::default();
+    assert_eq!(server.client().fail(&keyless).message, USER_EMPTY);
+    assert_eq!(server.client().fail(&then(vec![keyless.op()])).message, USER_EMPTY);
     assert_eq!(root.call(&StatusRequest {}).raft_index, before);
+}
+
+#[test]
+fn anonymous_writes_over_the_quota_raise_no_alarm() {
+    let server = builder().flag("--quota-backend-bytes=1000000").start();
+    let root = set_up(&server);
+    let before = root.call(&StatusRequest {}).raft_index;
+    let value = "v".repeat(1_200_000);
+    for (key, message) in [("app/k", USER_EMPTY), ("", "etcdserver: key is not provided")] {
+        assert_eq!(server.client().fail(&put(key, &value)).message, message);
+        assert_eq!(server.client().fail(&then(vec![put(key, &value).op()])).message, message);
+    }
+    let status = root.call(&StatusRequest {});
+    assert_eq!((status.raft_index, status.errors), (before, Vec::new()));
+    assert_eq!(root.fail(&put("", &value)).message, "etcdserver: mvcc: database space exceeded");
+}
+
+#[test]
+fn transaction_limit_reveals_no_keys() {
+    let server = builder().start();
+    for batch in 0..30 {
+        server.client().call(&then((0..100).map(|n| put(format!("hidden/{batch}-{n}"), "v").op()).collect()));
+    }
+    let root = set_up(&server);
+    let app = server.client().login("app", "app");
+    for with_put in [false, true] {
+        let scan =
+            |name: &str| then((0..64).map(|_| prefix(name).op()).chain(with_put.then(|| put("app/k", "v").op())).collect());
+        assert_eq!(root.fail(&scan("hidden/")).message, "etcdserver: too many operations in txn request");
+        for name in ["hidden/", "unused/"] {
+            assert_eq!(server.client().fail(&scan(name)).message, USER_EMPTY);
+            assert_eq!(app.fail(&scan(name)).code, Code::PermissionDenied);
+        }
+    }
 }
 
 #[test]
