@@ -82,8 +82,8 @@ impl Settings {
     /// Makes backups carry these files.
     pub fn carry(&mut self, carried: &Carried) {
         for (path, name) in carried.credentials() {
-            // Without the empty fallback, deleting the file would keep the service from starting.
-            self.directives.push(format!("SetCredential={name}:\nLoadCredential={name}:{path}"));
+            // Without a fallback, deleting the file would keep the service from starting. systemd ignores an empty one.
+            self.directives.push(format!("SetCredential={name}:\\n\nLoadCredential={name}:{path}"));
             self.includes.push(format!("{path}={name}"));
         }
     }

@@ -35,8 +35,8 @@ impl Files {
         let ca = Path::new(KUBEADM_PKI).join("ca.crt");
         let has_same_ca = carried.iter().any(|file| file.path() == ca && fs::read(&ca).is_ok_and(|own| own == file.contents()));
         let mut files = Vec::new();
-        // The service reads a file that has been deleted as an empty one.
-        for file in carried.iter().filter(|file| !file.contents().is_empty()) {
+        // The service reads a file that has been deleted as a blank one.
+        for file in carried.iter().filter(|file| !file.contents().trim_ascii().is_empty()) {
             let path = file.path();
             let is_pki = path.starts_with(KUBEADM_PKI) && path != Path::new(KUBEADM_PKI);
             if !is_pki && path != Path::new(K3S_TOKEN) {
@@ -87,7 +87,9 @@ fn write(path: &Path, contents: &[u8]) -> Result<(), Exit> {
         return Ok(());
     }
     let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| !dir.exists()).collect();
-    missing.into_iter().rev().try_for_each(|dir| folder::create_dir(dir, 0o755))?;
+    // k3s keeps its directory private, but does not correct an existing one.
+    let dir_mode = |dir: &Path| if dir == parent(Path::new(K3S_TOKEN)) { 0o700 } else { 0o755 };
+    missing.into_iter().rev().try_for_each(|dir| folder::create_dir(dir, dir_mode(dir)))?;
     if fs::symlink_metadata(path).is_ok() {
         let mut names = (1_u32..).map(|number| path.with_added_extension(format!("{KEPT_EXTENSION}{number}")));
         let kept = names.find(|name| fs::symlink_metadata(name).is_err()).expect("a directory has fewer entries");

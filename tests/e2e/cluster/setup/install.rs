@@ -28,7 +28,7 @@ fn system_install_replaces_no_used_store() {
     ] {
         boards.on(2, history).success();
         boards.install(2).failure(1, cause);
-        boards.on(2, "test ! -e /etc/bramble-cluster; test $(ls /var/lib) = bramble").success();
+        boards.on(2, "test ! -e /etc/bramble-cluster; test $(ls -I bramble-backups /var/lib) = bramble").success();
         if !history.contains("systemctl stop") {
             wait_for_plain_service(&boards, 2);
         }

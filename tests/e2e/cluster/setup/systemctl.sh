@@ -14,7 +14,7 @@ directive() {
 run_server() {
     mkdir -p /run/credentials/bramble.service /var/lib/bramble /var/lib/bramble-backups
     for credential in $(directive LoadCredential); do
-        cat "${credential#*:}" >"/run/credentials/bramble.service/${credential%%:*}" || grep -q "^SetCredential=${credential%%:*}:" $state/unit
+        cat "${credential#*:}" >"/run/credentials/bramble.service/${credential%%:*}" || grep -q "^SetCredential=${credential%%:*}:." $state/unit
     done
     set -a
     export ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board ETCD_BACKUP_DEFAULT_DIR=/var/lib/bramble-backups
