@@ -61,18 +61,19 @@ pub fn begin(source: &Source, revision: i64) -> Result<(), Exit> {
 
 /// Removes a salvage that no longer stands for the old store.
 pub fn remove_salvage() -> Result<(), Exit> {
-    remove(SALVAGE)
+    remove(SALVAGE)?;
+    Ok(sync_dir(Path::new(DIR))?)
 }
 
-/// Records that the restored store serves.
+/// Records that the restored store serves. If a power cut undoes this, the next run merely repeats the start.
 pub fn finish() -> Result<(), Exit> {
-    remove(SALVAGE)?;
+    remove_salvage()?;
     remove(UNFINISHED)
 }
 
 fn remove(path: &str) -> Result<(), Exit> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Fault::io("remove", Path::new(path), &error).into()),
-        _ => Ok(sync_dir(Path::new(DIR))?),
+        _ => Ok(()),
     }
 }

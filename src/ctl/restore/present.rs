@@ -71,7 +71,10 @@ impl Present {
     fn of(state: Result<MemberState, Fault>) -> Present {
         let state = match state {
             Ok(state) => state,
-            Err(fault) => return Present::Unreadable(fault.cause().to_string()),
+            // The advice that follows is for `verify`.
+            Err(fault) => {
+                return Present::Unreadable(fault.cause().split(". Restore a backup").next().unwrap_or_default().to_owned());
+            }
         };
         let contents = Contents { revision: state.revision, keys: state.keys };
         match state.corruption.clone() {

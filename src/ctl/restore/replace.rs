@@ -70,7 +70,6 @@ pub fn start(installed: &Installed) -> Result<(), Exit> {
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
     installed.start()?;
-    journal::finish()?;
     if device() != written_to {
         return Err(Exit::error("starting the service has mounted a disk over the restored store. Run this command again"));
     }
@@ -80,7 +79,7 @@ pub fn start(installed: &Installed) -> Result<(), Exit> {
     if installed.config.backups.as_ref().is_none_or(|backups| backups.is_default_dir) {
         println_lossy!("Next, so that backups outlive this board: sudo bramble backup DIR|URL");
     }
-    Ok(())
+    journal::finish()
 }
 
 /// Returns the state to restore, and the revision of the stopped store, which may have had writes since it was inspected.

@@ -65,7 +65,7 @@ fn system_killed_salvage_continues() {
 fn system_killed_restore_continues() {
     let Some(board) = Board::boot() else { return };
     board.ok(&format!("mkdir -p $(dirname {TOKEN}); echo old >{TOKEN}; bramble put a 1"));
-    board.ok(&format!("bramble snapshot save a.db.gz --attach {TOKEN}; bramble put b 1; echo new >{TOKEN}"));
+    board.ok(&format!("bramble snapshot save a.db.gz --include {TOKEN}; bramble put b 1; echo new >{TOKEN}"));
     kill_at_every_step(&board, "bramble restore a.db.gz --yes", save_card(&board), || {
         let served = reboot(&board).then(|| board.keys());
         let expected = match served.as_deref() {
