@@ -60,6 +60,7 @@ create_pki() {
         "providers": [{"aescbc": {"keys": [{"name": "a", "secret": "%s"}]}}]}]}' "$(openssl rand -base64 32)" >"$pki/encryption.json"
     openssl rand -hex 16 >"$box/root/var/lib/rancher/k3s/server/token"
     chmod 600 "$pki"/* "$box/root/var/lib/rancher/k3s/server/token"
+    chmod 644 "$pki/apiserver.crt"
 }
 
 start_kubernetes() {
