@@ -122,6 +122,8 @@ pub struct World {
     pub waiting: Vec<Option<(u64, u64, u64)>>,
     next_operation: u64,
     settled_responses: u64,
+    /// When a member last joined a cluster without a leader. The quorum may need its vote, which it withholds at first.
+    joined_without_leader: u64,
     pub trace: Option<Vec<String>>,
     pub sum: u64,
 }
@@ -169,6 +171,7 @@ impl World {
             waiting: vec![None; CLIENTS + 1],
             next_operation: 1,
             settled_responses: 0,
+            joined_without_leader: 0,
             trace: None,
             sum: seed,
         };
@@ -183,7 +186,7 @@ impl World {
 
     /// By this time there must be a leader, and requests must complete promptly.
     fn settled(&self) -> u64 {
-        FAULTS_END + 7 * SECOND + 5 * self.election_timeout()
+        FAULTS_END.max(self.joined_without_leader) + 7 * SECOND + 5 * self.election_timeout()
     }
 
     /// Clients stop at this time. Members must then converge, and all leases must expire.
@@ -219,7 +222,12 @@ impl World {
 
     /// Runs to the end, or until a check fails.
     pub fn run(&mut self) -> CheckResult {
-        self.run_until(self.quiet() + 10 * SECOND + 2 * self.election_timeout())?;
+        let end = |world: &World| world.quiet() + 10 * SECOND + 2 * world.election_timeout();
+        let mut reached = 0;
+        while reached < end(self) {
+            reached = end(self);
+            self.run_until(reached)?;
+        }
         let result = self.check_end();
         if result.is_err() {
             self.describe();
@@ -424,6 +432,7 @@ impl World {
             }
         };
         let machine = self.machines.get_mut(&id).expect("the machine exists");
+        let is_first_start = !machine.has_state;
         machine.advance_clock(self.now);
         self.timings.entry(id).or_insert(Timing::pick(self.mix, self.seed, id)).apply(&mut machine.config);
         if let Err(why) = machine.start(next, reported) {
@@ -438,6 +447,9 @@ impl World {
             // The member had barely started, and no peer has relied on it.
             self.machines.get_mut(&id).expect("the machine exists").wiped = false;
             self.facts.coverage.hit("a member that has lost its disk bootstraps again");
+        }
+        if is_first_start && self.leaders().is_empty() {
+            self.joined_without_leader = self.now;
         }
         self.facts.coverage.hit("a member starts");
         self.note(|| format!("member {id} starts"));
