@@ -98,6 +98,9 @@ impl Present {
                 scratch.display()
             ))
         })?;
+        // A running member has had no power cut, but in a container its boot id can differ from this process's. If the marker
+        // stays, the copy merely reports too high a revision.
+        _ = fs::remove_file(dir.path().join("member/boot"));
         Ok(Present::of(MemberState::read(dir.path(), None, scratch)))
     }
 }
