@@ -100,6 +100,11 @@ impl Backup {
                 "bramble.service sets ETCD_CONFIG_FILE, so it ignores variables: set the backups in that file",
             ));
         }
+        if installed.local_status().is_ok_and(|status| status.leader == 0) {
+            return Err(Exit::error(
+                "the cluster has no leader, so a restarted member would not serve: start the other boards first",
+            ));
+        }
         // Encryption ends only on request, so it also outlasts --off.
         let recipients = match &self.recipient[..] {
             [] if !self.no_encryption => variable(installed, "ETCD_BACKUP_RECIPIENT").unwrap_or_default().to_owned(),

@@ -1,7 +1,7 @@
 //! The installed service, for the commands that stop it and change its store.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Write as _, stderr, stdin};
+use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 
 use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
@@ -13,6 +13,7 @@ use super::{aside, certificates};
 use crate::config::{self, Command, Config, ConfigErrorKind, Program, Tls};
 use crate::ctl::Exit;
 use crate::host::{OsRandom, Random as _};
+use crate::pb::etcdserverpb::StatusResponse;
 
 /// The settings of `bramble.service`. No second command can change the service while this value exists.
 pub struct Installed {
@@ -60,6 +61,11 @@ impl Installed {
     /// Starts the service, and returns when it is ready. Fails if the server exits.
     pub fn start(&self) -> Result<(), Exit> {
         service::start(&|| Ok(()))
+    }
+
+    /// The status of the running member.
+    pub fn local_status(&self) -> Result<StatusResponse, String> {
+        probe::status(&self.local_target(), &self.tls)
     }
 
     /// Moves the stopped service's store aside. Returns the data directory that now holds it, if there was one.
@@ -159,8 +165,9 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Exit> {
     if !stdin().is_terminal() {
         return Err(Exit::error("there is no terminal on which to confirm this. Nothing was changed. To go ahead, add --yes"));
     }
+    let prompt = format!("{question} [y/N] ");
     // Without the prompt, the answer still decides.
-    _ = write!(stderr(), "{question} [y/N] ");
+    _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
     let mut answer = String::new();
     stdin().read_line(&mut answer).map_err(|error| Exit::error(format!("cannot read the answer: {error}")))?;
     match answer.trim().to_ascii_lowercase().as_str() {

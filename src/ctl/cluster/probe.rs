@@ -5,7 +5,7 @@ use std::thread;
 use super::membership::{REQUEST_TIMEOUT, client, describe, is_listening};
 use crate::client::Client;
 use crate::config::{Tls, Url};
-use crate::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
+use crate::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 
 /// A member to ask.
 #[derive(Clone)]
@@ -35,6 +35,11 @@ fn connect(target: &Target, tls: &Tls) -> Result<Client, String> {
         true => Ok(client(&target.url, tls)),
         false => Err("its member is not running".into()),
     }
+}
+
+/// The status of one member.
+pub fn status(target: &Target, tls: &Tls) -> Result<StatusResponse, String> {
+    connect(target, tls)?.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)
 }
 
 /// Asks one member.
