@@ -213,6 +213,8 @@ mod tests {
         assert_eq!(record.peer_urls, ["https://10.0.0.2:2380", "https://10.0.0.3:2380"]);
         assert_eq!(record.stage(), Some(Stage::CatchingUp));
         assert_eq!((record.incident_count, record.unrepaired().unwrap().time), (2, 1798290000));
+        assert!(record.is_guarded);
+        assert_eq!(record.abandoned, [Abandoned { id: 77, peer_urls: vec!["https://10.0.0.4:2380".into()] }]);
         assert_eq!((record.is_diverged, record.replaced_at), (false, vec![1798290002]));
     }
 
