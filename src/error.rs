@@ -74,7 +74,8 @@ pub enum Error {
 }
 
 /// The ways to recover from a corrupt data directory.
-pub(crate) const CORRUPTION_REMEDY: &str = "Restore a backup (`bramble snapshot restore`), or in a cluster remove this member, delete its data directory and add it again";
+pub(crate) const CORRUPTION_REMEDY: &str = "Restore a backup (`sudo bramble restore`, or `bramble snapshot restore` without the \
+    package), or in a cluster remove this member, move its data directory aside and add it again";
 
 /// A fatal error: an I/O failure, a corrupt file or a broken invariant. The message names the
 /// cause, the location and the remedy.
