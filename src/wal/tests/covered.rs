@@ -80,6 +80,20 @@ fn corrupt_header_or_missing_segment_is_skipped() {
     assert_repairs(&disk, layout, &entries, 70);
 }
 
+/// A follower has acknowledged these entries, although no commit index shows that they existed.
+#[test]
+fn uncommitted_entry_is_never_skipped() {
+    let (host, disk) = sim::host(1);
+    let layout = layout(0, 0);
+    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+    for index in 1..=4 {
+        wal.append(Some(state(index, 1, 1)), &[entry(1, index, 200)]).unwrap();
+    }
+    let (path, at) = locate(&disk, 2);
+    disk.flip(&path, (at + 100) * 8);
+    assert!(recover(&disk, layout, 1, true).unwrap_err().is_corruption());
+}
+
 #[test]
 fn skipped_vote_is_never_forgotten() {
     let (host, disk) = sim::host(1);
