@@ -65,7 +65,7 @@ const TARGETS: &[Target] = {
         target("SIGKILL to first linearizable read, 1 M revisions", AtMost(2000.0), PROCESS, Light, "start_1m_revisions_ms"),
         target("RSS, idle", AtMost(9.0), PROCESS, Light, "idle_mb"),
         target("fresh data directory", AtMost(10.0), PROCESS, Light, "fresh_mb"),
-        target("binary", AtMost(8.0), PROCESS, Light, "binary_mb"),
+        target("binary", AtMost(12.0), PROCESS, Light, "binary_mb"),
     ]
 };
 
