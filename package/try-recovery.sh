@@ -32,7 +32,7 @@ start_s3() {
     until_true "it has a bucket" create_bucket
 }
 
-# What the owner keeps off the board.
+# The files that the owner keeps off the board.
 prepare_laptop() {
     mkdir -m 700 "$box/laptop"
     age-keygen -o "$box/laptop/key.txt" 2>/dev/null

@@ -49,7 +49,7 @@ pub struct BackupJob {
     warnings: Vec<String>,
 }
 
-/// What an attempt finds before it writes.
+/// The existing backups and the settings for the next one, read at the start of an attempt.
 struct Survey {
     /// The backups with this member's name, oldest first.
     all: Vec<BackupFile>,

@@ -17,7 +17,7 @@ const VERSION: u32 = 1;
 /// Most names kept of backups that the destination lacks. They may be on a disk that comes back.
 const MAX_ABSENT: usize = 256;
 
-/// What a store knows about its backups.
+/// The record of a store's own backups.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     #[serde(skip)]

@@ -1,6 +1,6 @@
 //! Puts back the Kubernetes files that a backup carries.
 //!
-//! Whoever wrote the backup chose their paths and modes, so only the known paths are written, and with fixed modes.
+//! The paths and modes in a backup are untrusted, so only known paths are written, and with fixed modes.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -14,7 +14,7 @@ use crate::ctl::backup::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI};
 use crate::ctl::cluster::folder;
 use crate::error::Fault;
 
-/// What happens to a carried file.
+/// The way in which an attached file is restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
     Create,

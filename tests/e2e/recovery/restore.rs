@@ -1,4 +1,4 @@
-//! What `bramble restore` chooses, and what it refuses.
+//! Tests `bramble restore`'s choice of a backup, and its refusals.
 
 use super::{Board, PUBLIC_KEY, TOKEN};
 use crate::support::wait::DEADLINE;
