@@ -4,8 +4,7 @@
 //! an interruption and a reboot all return to the old ones.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{ErrorKind, Write as _};
+use std::io::Write as _;
 use std::path::Path;
 
 use super::carried::Carried;
@@ -101,9 +100,9 @@ impl Settings {
             }));
         }
         self.write(&KEPT)?;
-        remove(TRIAL.drop_in)?;
+        folder::remove_unsynced(TRIAL.drop_in)?;
         systemctl("daemon-reload")?;
-        remove(TRIAL.variables)
+        folder::remove_unsynced(TRIAL.variables).map(drop)
     }
 
     fn write(&self, place: &Place) -> Result<(), Exit> {
@@ -134,9 +133,9 @@ pub fn is_on_trial() -> bool {
 
 /// Ends a trial, and restarts the service with the kept settings.
 pub fn revert() -> Result<(), Exit> {
-    remove(TRIAL.drop_in)?;
+    folder::remove_unsynced(TRIAL.drop_in)?;
     restart()?;
-    remove(TRIAL.variables)
+    folder::remove_unsynced(TRIAL.variables).map(drop)
 }
 
 /// Fails if `value` cannot stand between single quotes. The error does not quote it, because it may be a secret.
@@ -164,11 +163,4 @@ fn install_ca(file: &Path) -> Result<String, Exit> {
     folder::create_dir(dir, 0o755)?;
     folder::write(&copy, &text)?;
     Ok(copy.display().to_string())
-}
-
-fn remove(path: &str) -> Result<(), Exit> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(Fault::io("remove", Path::new(path), &error).into()),
-        _ => Ok(()),
-    }
 }

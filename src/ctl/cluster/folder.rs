@@ -125,9 +125,15 @@ pub fn write(path: &Path, text: &str) -> Result<(), Exit> {
 
 /// Removes a file durably, if it exists.
 pub fn remove(path: &Path) -> Result<(), Exit> {
+    if remove_unsynced(path)? { Ok(sync_dir(parent(path))?) } else { Ok(()) }
+}
+
+/// Removes a file without syncing its directory. Returns whether it existed.
+pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool, Exit> {
+    let path = path.as_ref();
     match fs::remove_file(path) {
-        Ok(()) => Ok(sync_dir(parent(path))?),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(Fault::io("remove", path, &error).into()),
     }
 }

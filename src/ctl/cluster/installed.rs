@@ -87,7 +87,7 @@ impl Installed {
     /// Fails while other boards run a cluster that has a quorum, or is about to.
     pub fn check_others_are_down(&self) -> Result<(), Exit> {
         let others = self.probe_others();
-        if !others.iter().any(|other| other.has_quorum || probe::is_majority(other, &others)) {
+        if !probe::include_quorum(&others) {
             return Ok(());
         }
         Err(Exit::error(format!(

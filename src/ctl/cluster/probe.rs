@@ -81,6 +81,11 @@ pub fn is_majority<'a>(view: &Probe, running: impl IntoIterator<Item = &'a Probe
     2 * voters().filter(|voter| ids.contains(&voter.id)).count() > voters().count()
 }
 
+/// Whether some of these running members have a quorum, or are enough to form one.
+pub fn include_quorum(running: &[Probe]) -> bool {
+    running.iter().any(|one| one.has_quorum || is_majority(one, running))
+}
+
 /// The names of the members, as a phrase.
 pub fn names<'a>(probes: impl IntoIterator<Item = &'a Probe>) -> String {
     probes.into_iter().map(|probe| probe.target.name.as_str()).collect::<Vec<_>>().join(" and ")

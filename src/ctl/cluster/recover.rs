@@ -105,7 +105,7 @@ fn describe(own: &Probe, others: &[Result<Probe, String>]) {
 
 /// Fails if the others have a quorum, or would have one with this member.
 fn check_quorum_is_lost(own: &Probe, others: &[Probe]) -> Result<(), Exit> {
-    if others.iter().any(|other| other.has_quorum || probe::is_majority(other, others)) {
+    if probe::include_quorum(others) {
         return Err(Exit::error(format!(
             "a cluster runs with a quorum on {}, so there is nothing to recover. Nothing was changed. If this board is no \
              longer its member, run `sudo bramble cluster rejoin`",

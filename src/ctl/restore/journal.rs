@@ -8,7 +8,6 @@
 //! | `files/` | Carried files that were not put back | Until the package is purged |
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use super::present::Present;
@@ -16,7 +15,6 @@ use super::source::Source;
 use crate::backup::sync_dir;
 use crate::ctl::Exit;
 use crate::ctl::cluster::folder;
-use crate::error::Fault;
 
 const DIR: &str = "/var/lib/bramble-restore";
 const REVISION: &str = "/var/lib/bramble-restore/revision";
@@ -61,19 +59,12 @@ pub fn begin(source: &Source, revision: i64) -> Result<(), Exit> {
 
 /// Removes a salvage that no longer stands for the old store.
 pub fn remove_salvage() -> Result<(), Exit> {
-    remove(SALVAGE)?;
+    folder::remove_unsynced(SALVAGE)?;
     Ok(sync_dir(Path::new(DIR))?)
 }
 
 /// Records that the restored store serves. If a power cut undoes this, the next run merely repeats the start.
 pub fn finish() -> Result<(), Exit> {
     remove_salvage()?;
-    remove(UNFINISHED)
-}
-
-fn remove(path: &str) -> Result<(), Exit> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(Fault::io("remove", Path::new(path), &error).into()),
-        _ => Ok(()),
-    }
+    folder::remove_unsynced(UNFINISHED).map(drop)
 }

@@ -27,8 +27,8 @@ use super::cluster::{Installed, confirm};
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use crate::backup::{Identities, Staging, scratch_dir};
-use crate::config::lossless;
+use super::snapshot::read_identities;
+use crate::backup::{Staging, scratch_dir};
 use files::Files;
 use journal::Journal;
 use plan::Plan;
@@ -74,7 +74,7 @@ impl Run for Restore {
             [argument] if !argument.is_empty() => Some(argument.as_str()),
             _ => return Err(Exit::bad_args("restore takes one FILE, DIR or URL. For the newest backup, name its directory")),
         };
-        let identities = Identities::read(&self.identity.iter().map(|file| lossless::path(file)).collect::<Vec<_>>())?;
+        let identities = read_identities(&self.identity)?;
         let installed = Installed::open("restore")?;
         let reader = Reader { identities, scratch: scratch_dir(&installed.config.data_dir) };
         self.restore(&installed, argument, &reader)

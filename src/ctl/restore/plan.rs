@@ -73,7 +73,7 @@ impl Plan {
                 highest_damaged = file.revision.max(highest_damaged);
                 println_escaped!("Skipping the damaged backup {}: {}", destination.locate(&file.name), fault.cause());
             });
-            Ok::<_, Exit>(opened.ok().map(|checked| (checked.contents, checked)).map(|(contents, checked)| (checked, contents)))
+            Ok::<_, Exit>(opened.ok().map(|checked @ Checked { contents, .. }| (checked, contents)))
         })?;
         let has_no_use = |store: &Contents| files.is_empty() || store.revision < highest_damaged;
         let (plan, chosen) = match (choice, present) {
