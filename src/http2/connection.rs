@@ -168,26 +168,12 @@ fn connection_error(reason: Reason, why: &'static str) -> Outcome {
 impl<H> Connection<H> {
     /// Creates a connection that awaits the client preface, and queues the server's SETTINGS.
     pub fn new(settings: Settings) -> Connection<H> {
-        let mut outgoing = Outgoing::new();
-        let pairs = [
-            (setting::MAX_CONCURRENT_STREAMS, settings.max_concurrent_streams),
-            (setting::INITIAL_WINDOW_SIZE, settings.stream_window),
-            (setting::MAX_HEADER_LIST_SIZE, settings.max_header_list_size),
-        ];
-        let payload: Vec<u8> = pairs
-            .iter()
-            .filter(|(_, value)| *value != u32::MAX)
-            .flat_map(|(name, value)| name.to_be_bytes().into_iter().chain(value.to_be_bytes()))
-            .collect();
-        let header = FrameHeader { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 };
-        outgoing.put(&header.bytes());
-        outgoing.put(&payload);
         let mut connection = Connection {
             settings,
             preface: 0,
             has_settings: false,
             enforces_stream_window: settings.stream_window >= DEFAULT_WINDOW,
-            unacknowledged_settings: 1,
+            unacknowledged_settings: 0,
             widest_stream_window: settings.stream_window.max(DEFAULT_WINDOW),
             partial: Vec::new(),
             block: None,
@@ -208,7 +194,7 @@ impl<H> Connection<H> {
             activity: Activity::default(),
             phase: Phase::Open,
             received_goaway: false,
-            outgoing,
+            outgoing: Outgoing::new(),
             encoder: Encoder::new(),
             scratch: Vec::new(),
             send_window: i64::from(DEFAULT_WINDOW),
@@ -216,6 +202,11 @@ impl<H> Connection<H> {
             window_waiters: VecDeque::new(),
             turn: None,
         };
+        connection.put_settings(&[
+            (setting::MAX_CONCURRENT_STREAMS, settings.max_concurrent_streams),
+            (setting::INITIAL_WINDOW_SIZE, settings.stream_window),
+            (setting::MAX_HEADER_LIST_SIZE, settings.max_header_list_size),
+        ]);
         if let Some(more) = settings.connection_window.checked_sub(DEFAULT_WINDOW).filter(|more| *more > 0) {
             connection.put_window_update(0, more);
         }
@@ -368,17 +359,26 @@ impl<H> Connection<H> {
         }
         self.settings.stream_window = window;
         self.widest_stream_window = self.widest_stream_window.max(window);
-        self.unacknowledged_settings += 1;
         self.enforces_stream_window &= change > 0;
-        self.outgoing.put(&FrameHeader { length: 6, kind: kind::SETTINGS, flags: 0, stream: 0 }.bytes());
-        self.outgoing.put(&setting::INITIAL_WINDOW_SIZE.to_be_bytes());
-        self.outgoing.put(&window.to_be_bytes());
+        self.put_settings(&[(setting::INITIAL_WINDOW_SIZE, window)]);
         for (_, stream) in &mut self.streams {
             stream.receive_window += change;
             stream.window_slack = stream.window_slack.max(-change);
             // A reader may have to extend its window again.
             stream.wake_reader();
         }
+    }
+
+    /// Queues a SETTINGS frame. It omits a value of `u32::MAX`, which means no limit.
+    fn put_settings(&mut self, pairs: &[(u16, u32)]) {
+        let payload: Vec<u8> = pairs
+            .iter()
+            .filter(|(_, value)| *value != u32::MAX)
+            .flat_map(|(name, value)| name.to_be_bytes().into_iter().chain(value.to_be_bytes()))
+            .collect();
+        self.outgoing.put(&FrameHeader { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 }.bytes());
+        self.outgoing.put(&payload);
+        self.unacknowledged_settings += 1;
     }
 
     /// Resolves when the stream is reset or the connection closes.
