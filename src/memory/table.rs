@@ -42,7 +42,7 @@ budgets! {
     LargeRequests: 3 shares, at most 64;
     /// Responses that clients have not read.
     Responses: 4 shares, at most 64;
-    /// What unfinished responses retain besides their chunks, such as the rows still to send.
+    /// Lists of the rows that range responses have yet to send, and encoded `Txn` responses.
     RowLists: 2 shares, at most 64;
     /// Responses that are built whole: those to transactions, and previous values.
     Transactions: 4 shares, at most 128;
