@@ -217,9 +217,11 @@ oracle-kube: toolchain-go
 RELEASED := 31b32ef f171c9a
 RELEASED_DIR = $(TARGET_DIR)/released
 released: $(addprefix $(RELEASED_DIR)/bramble-,$(RELEASED))
+# A directory below this one inherits .cargo/config.toml, whose flags name a function that the releases lack.
+RELEASED_CFLAGS := HOST_CFLAGS= TARGET_CFLAGS=-DMDB_USE_ROBUST=0
 $(RELEASED_DIR)/bramble-%: | toolchain
 	mkdir -p $(RELEASED_DIR)/$* && git archive $* | tar -x -C $(RELEASED_DIR)/$*
-	cd $(RELEASED_DIR)/$* && $(CARGO) build --locked --target-dir target
+	cd $(RELEASED_DIR)/$* && $(RELEASED_CFLAGS) $(CARGO) build --locked --target-dir target
 	cp $(RELEASED_DIR)/$*/target/debug/bramble $@
 
 # The ARM64 package of release 0.2.0, made by that commit's own scripts. The ceiling hides this checkout's commit from them.
@@ -229,7 +231,7 @@ released-package: $(RELEASED_PACKAGE)
 $(RELEASED_DIR)/bramble-%_arm64.deb: | toolchain
 	mkdir -p $(RELEASED_DIR)/$* && git archive $* | tar -x -C $(RELEASED_DIR)/$*
 	export SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct $*) GIT_CEILING_DIRECTORIES=$(RELEASED_DIR) && cd $(RELEASED_DIR)/$* && \
-		export CARGO_TARGET_DIR=$$PWD/target CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_STRIP=true && \
+		export $(RELEASED_CFLAGS) CARGO_TARGET_DIR=$$PWD/target CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_STRIP=true && \
 		cross/build.sh $(ARM64_TARGET) dev && package/pack.sh aarch64 target/$(ARM64_TARGET)/debug/bramble
 	cp $(RELEASED_DIR)/$*/target/dist/bramble_*_arm64.deb $@
 

@@ -29,6 +29,7 @@ mod head;
 mod leaves;
 mod ledger;
 mod meta;
+mod paced_commit;
 mod page;
 mod parts;
 mod prefetch;

@@ -28,7 +28,7 @@ pub(super) fn write(mut from: impl Read, to: &mut File, has_other_writers: &dyn 
         }
         let started = Instant::now();
         to.write_all(&chunk)?;
-        write_back(to, at, chunk.len() as u64)?;
+        write_back(&*to, at, chunk.len() as u64)?;
         at += chunk.len() as u64;
         if has_other_writers() {
             thread::sleep(started.elapsed());

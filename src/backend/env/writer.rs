@@ -9,6 +9,7 @@ use super::files::sync_parent;
 use super::{Backend, Tree, WriteError};
 use crate::backend::digest::{APPLIED_KEY, Digest, SEAL_KEY, Seal, applied_index};
 use crate::backend::ledger::WriteGuard;
+use crate::backend::paced_commit::paced;
 use crate::backend::parts::{self, LastLeaf, may_be_split};
 use crate::backend::sigbus::in_lmdb;
 use crate::backend::table::{CRC_BYTES, Table, add_checksum, add_checksum_to_part, tree_key};
@@ -55,7 +56,9 @@ impl Backend {
         }
         let seal = writer.seal()?;
         let started = Instant::now();
-        in_lmdb(|| writer.txn.commit()).map_err(|e| self.write_error("write", e))?;
+        let commit = || in_lmdb(|| writer.txn.commit());
+        let committed = if self.options.no_fsync { commit() } else { paced(commit).0 };
+        committed.map_err(|e| self.write_error("write", e))?;
         metrics::BACKEND_COMMIT.observe(started.elapsed());
         generation.ledger.record_commit(seal).map_err(WriteError::Fault)?;
         Ok(true)
