@@ -12,6 +12,7 @@ mod background;
 mod backup;
 mod card;
 mod cluster;
+mod cold_start;
 mod costs;
 mod failover;
 mod flash;
@@ -32,6 +33,7 @@ mod restart;
 mod results;
 mod samples;
 mod slow_disk;
+mod slow_link;
 mod store;
 // The benchmarks use only part of the test support, and its tests are not built here.
 #[allow(dead_code, unused_imports)]
@@ -70,6 +72,8 @@ const BENCHMARKS: &[Benchmark] = &[
     ("flash", flash::run, "Device writes per put; needs root (MINUTES, MOUNT)"),
     ("flash-kube", flash::kube::run, "Device writes under an idle Kubernetes control plane; needs root (MINUTES, MOUNT)"),
     ("slow-disk", slow_disk::run, "Latency while each flush takes 20 to 500 ms; needs root (LENGTH)"),
+    ("slow-link", slow_link::run, "Puts of 2 to 500 kB over a link with a round trip of 40 ms"),
+    ("cold-start", cold_start::run, "Startup from a slow disk, with less memory than the store needs; needs root"),
     ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
     ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
     ("repair", repair::run, "Repair of a member with 100 MB from its peers; put latency during a scrub"),

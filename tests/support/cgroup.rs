@@ -28,8 +28,9 @@ impl Cgroup {
             skipped(&format!("the cgroup controller {} is not enabled", controller.1));
             return None;
         };
+        // In version 2, a process has one cgroup for all controllers, so the directory may exist.
         let dir = parent.join(format!("bramble-test-{}", std::process::id()));
-        if let Err(error) = fs::create_dir(&dir) {
+        if let Err(error) = fs::create_dir_all(&dir) {
             skipped(&format!("cannot create the cgroup {}: {error}; run as root", dir.display()));
             return None;
         }
@@ -56,12 +57,23 @@ impl Cgroup {
     /// Limits the requests and bytes per second that an [`IO`] cgroup writes to `device`, which is `MAJOR:MINOR`.
     #[allow(dead_code, reason = "used only by the benchmarks")]
     pub fn limit_writes(&self, device: &str, requests: u32, bytes: u64) {
+        self.limit_io("write", device, requests, bytes);
+    }
+
+    /// Like [`Cgroup::limit_writes`], for reads.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
+    pub fn limit_reads(&self, device: &str, requests: u32, bytes: u64) {
+        self.limit_io("read", device, requests, bytes);
+    }
+
+    fn limit_io(&self, direction: &str, device: &str, requests: u32, bytes: u64) {
         let write = |file: &str, limit: String| fs::write(self.dir.join(file), format!("{device} {limit}")).unwrap();
         if self.is_v1 {
-            write("blkio.throttle.write_iops_device", requests.to_string());
-            write("blkio.throttle.write_bps_device", bytes.to_string());
+            write(&format!("blkio.throttle.{direction}_iops_device"), requests.to_string());
+            write(&format!("blkio.throttle.{direction}_bps_device"), bytes.to_string());
         } else {
-            write("io.max", format!("wiops={requests} wbps={bytes}"));
+            let initial = &direction[..1];
+            write("io.max", format!("{initial}iops={requests} {initial}bps={bytes}"));
         }
     }
 }
@@ -69,7 +81,7 @@ impl Cgroup {
 impl Drop for Cgroup {
     fn drop(&mut self) {
         let removed = fs::remove_dir(&self.dir);
-        assert!(removed.is_ok() || std::thread::panicking(), "cannot remove {}: {removed:?}", self.dir.display());
+        assert!(!self.dir.exists() || std::thread::panicking(), "cannot remove {}: {removed:?}", self.dir.display());
     }
 }
 

@@ -106,10 +106,21 @@ impl Volume {
 
     /// The device's current counters.
     pub fn written(&self) -> Written {
+        let stat = self.stat();
+        Written { bytes: stat[6] * 512, requests: stat[4], flushes: *stat.get(15).expect("a kernel of 5.5 or later") }
+    }
+
+    /// The numbers of requests and of bytes that have been read from the device.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
+    pub fn read(&self) -> (u64, u64) {
+        let stat = self.stat();
+        (stat[0], stat[2] * 512)
+    }
+
+    /// See the kernel's Documentation/block/stat.rst. The unit of size is always a 512-byte sector.
+    fn stat(&self) -> Vec<u64> {
         let stat = std::fs::read_to_string(format!("/sys/dev/block/{}/stat", self.device())).unwrap();
-        // See the kernel's Documentation/block/stat.rst. The unit is always a 512-byte sector.
-        let field = |at: usize| stat.split_whitespace().nth(at).expect("a kernel of 5.5 or later").parse::<u64>().unwrap();
-        Written { bytes: field(6) * 512, requests: field(4), flushes: field(15) }
+        stat.split_whitespace().map(|field| field.parse().unwrap()).collect()
     }
 
     /// Writes out all dirty data, checkpoints the file system's journal, and returns the counters.
