@@ -148,7 +148,7 @@ endif
 		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
 MAIN_PARTS := kubernetes card restart one-member wear
-MORE_PARTS := cluster slow-disk background flash growth
+MORE_PARTS := cold-start cluster failover slow-disk slow-link background flash repair backup auth gateway migrate growth
 PARTS ?= $(MAIN_PARTS)
 performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes card restart one-member wear", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"

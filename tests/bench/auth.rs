@@ -14,6 +14,7 @@ use crate::support::requests::{add_user_with_prefix, enable_auth};
 
 /// The smallest acceptable share of the unauthenticated rate, in percent.
 const TARGET: f64 = 90.0;
+const ETCD_ROUNDS: usize = 3;
 
 /// One measurement.
 struct Run {
@@ -35,8 +36,10 @@ pub fn run() -> Missed {
     let range = Workload::Range { keys: Keys::at_random(10_000), value: 256, serializable: false };
     for (name, workload) in [("put", put), ("range", range)].into_iter().filter(|(name, _)| wanted(name)) {
         // Bramble's runs are shorter and carry the target, so it gets more and larger ones.
-        let rounds =
-            Pair { ours: measure(Side::Bramble, &workload, 7, 200_000), etcd: measure(Side::Etcd, &workload, 3, 20_000) };
+        let rounds = Pair {
+            ours: measure(Side::Bramble, &workload, 7, 200_000),
+            etcd: measure(Side::Etcd, &workload, ETCD_ROUNDS, 20_000),
+        };
         let of = |figure: fn(&Round) -> f64| rounds.map(|rounds| median(rounds.iter().map(figure).collect()));
         report.at_least(&format!("{name}, 1000 clients, without auth (/s)"), of(|round| round.plain.per_second), None);
         report.at_least("  authenticated (/s)", of(|round| round.authenticated.per_second), None);
@@ -45,6 +48,7 @@ pub fn run() -> Missed {
         report.row("  server CPU per request, without auth (µs)", of(|round| round.plain.cpu_us), None);
         report.row("  server CPU per request, authenticated (µs)", of(|round| round.authenticated.cpu_us), None);
     }
+    report.note(&format!("Medians of {} rounds; without ROUNDS, Bramble has more.", env_number("ROUNDS").unwrap_or(ETCD_ROUNDS)));
     report.finish()
 }
 

@@ -13,11 +13,13 @@ const CONNECTIONS: usize = 100;
 /// Runs the `gateway` benchmark.
 pub fn run() -> Missed {
     let mut report = Report::new("gateway", "shared by both servers");
+    let rounds = env_number("ROUNDS").unwrap_or(5);
+    report.note(&format!("Medians of {rounds} rounds."));
     let put = Workload::Put { keys: Keys::in_order(10_000), value: 256 };
     let range = Workload::Range { keys: Keys::at_random(10_000), value: 256, serializable: false };
     for (name, workload) in [("put", put), ("range", range)].into_iter().filter(|(name, _)| wanted(name)) {
         let mut runs = Pair { ours: Vec::new(), etcd: Vec::new() };
-        for (_, side) in Side::interleaved(env_number("ROUNDS").unwrap_or(5)) {
+        for (_, side) in Side::interleaved(rounds) {
             // The totals make both servers' runs last a few seconds.
             match side {
                 Side::Bramble => runs.ours.push(measure(side, &workload, 60_000)),

@@ -98,11 +98,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "restart" => tables::restart(measured),
         "wear" => tables::wear(measured),
         "growth" => tables::growth(),
-        "cluster" => reports::cluster(),
-        "slow-disk" => reports::slow_disk(),
-        "background" => reports::background(),
-        "flash" => reports::flash(),
-        _ => panic!("unknown block {name:?}"),
+        _ => reports::table(name),
     }
 }
 

@@ -10,58 +10,157 @@ use crate::table::show;
 /// lines after the previous match.
 type Quote = (&'static str, &'static [&'static str]);
 
-pub fn cluster() -> Option<String> {
-    table(
+const BOTH: &[&str] = &["", "Bramble", "etcd"];
+const OURS: &[&str] = &["", "Bramble"];
+
+/// Each block's benchmark, header and rows.
+const TABLES: &[(&str, &[&str], &[Quote])] = &[
+    (
+        "cold-start",
+        OURS,
+        &[
+            ("Checkpoint, MB", &["checkpoint"]),
+            ("Time to read it sequentially, s", &["sequential"]),
+            ("Start to the first linearizable read with 96 MiB of memory, s", &["with 96 MiB"]),
+            ("Read meanwhile, MB", &["with 96 MiB", "read, MB"]),
+            ("Read requests", &["with 96 MiB", "requests"]),
+            ("The same start with 2 GiB, s", &["with 2048 MiB"]),
+        ],
+    ),
+    (
         "cluster",
+        BOTH,
         &[
             ("Puts a second at the leader, 1000 clients", &["1000 clients at the leader"]),
             ("A wiped member rejoins with 100 MB, s", &["wiped member"]),
         ],
-    )
-}
-
-pub fn slow_disk() -> Option<String> {
-    let title = "Linearizable read p99 in ms, while 50 clients write and each flush takes 100 ms";
-    table("slow-disk", &[(title, &["| 100 ms", "linearizable GET, p99"])])
-}
-
-pub fn background() -> Option<String> {
+    ),
+    (
+        "failover",
+        BOTH,
+        &[
+            ("Silent leader (SIGSTOP), client retries every 100 ms: pause, ms", &["SIGSTOP to the next put, retried"]),
+            ("The same, client waits for the server's response", &["SIGSTOP to the next put, waiting"]),
+            ("Killed leader (SIGKILL), client retries every 100 ms: pause, ms", &["SIGKILL to the next put, retried"]),
+            ("The same, client waits for the server's response", &["SIGKILL to the next put, waiting"]),
+            ("Silent leader to a new one when each sync takes 2 s, one run of at most 60 s", &["with 2 s syncs"]),
+            ("Elections in ten minutes of 3 s disk stalls, busy CPUs and 200 ms of jitter", &["elections in 10 min"]),
+            ("Puts that one client completed meanwhile", &["puts acknowledged"]),
+            ("CPU time of three idle members, ms a second", &["idle members"]),
+        ],
+    ),
+    (
+        "slow-disk",
+        BOTH,
+        &[(
+            "Linearizable read p99 in ms, while 50 clients write and each flush takes 100 ms",
+            &["| 100 ms", "linearizable GET, p99"],
+        )],
+    ),
+    (
+        "slow-link",
+        BOTH,
+        &[
+            ("Put of 2 kB, ms", &["of 2 kB"]),
+            ("Put of 30 kB, ms", &["of 30 kB"]),
+            ("The first of them on a connection", &["of 30 kB", "first"]),
+            ("Put of 500 kB, ms", &["of 500 kB"]),
+            ("The first of them on a connection", &["of 500 kB", "first"]),
+        ],
+    ),
     // The first p99 is the baseline's.
-    table("background", &[("Put p99 during a defragmentation of 500 MB, ms", &["| defragmentation", "put p99", "put p99"])])
-}
-
-pub fn flash() -> Option<String> {
-    table(
+    ("background", BOTH, &[("Put p99 during a defragmentation of 500 MB, ms", &["| defragmentation", "put p99", "put p99"])]),
+    (
         "flash",
+        BOTH,
         &[
             ("kB per put of 1 KiB, 20 a second", &["20 a second: kB"]),
             ("The same with `--wal-page-size=16384`", &["with --wal-page-size: kB"]),
             ("kB per put of 1 KiB, 1000 clients", &["1000 clients: kB"]),
         ],
-    )
-}
+    ),
+    (
+        "repair",
+        OURS,
+        &[
+            ("Repair of a follower whose database is ruined, s", &["ruined database"]),
+            ("Repair of the leader, whose WAL is ruined, s", &["ruined WAL"]),
+            ("Put p99 at 2000 puts a second on one member, median of five, ms", &["without a scrub"]),
+            ("The same during a scrub", &["during a scrub"]),
+        ],
+    ),
+    (
+        "backup",
+        BOTH,
+        &[
+            ("Save 50 MB from an idle member, s", &["50 MB of"]),
+            ("Save 500 MB from an idle member, s", &["500 MB of"]),
+            ("Extra anonymous memory meanwhile, MB", &["500 MB of", "memory"]),
+            ("Snapshot file, MB", &["500 MB of", "snapshot file"]),
+            ("Restore, s", &["500 MB of", "restore"]),
+            ("Save to tmpfs under 2000 puts a second, s", &["500 MB of", "to tmpfs"]),
+            ("Put p99 before that save, ms", &["500 MB of", "to tmpfs", "before"]),
+            ("Put p99 during it, ms", &["500 MB of", "to tmpfs", "meanwhile"]),
+            ("Put p99 during a save to the store's disk, ms", &["500 MB of", "etcdctl to the store", "meanwhile"]),
+            ("The same with `bramble snapshot save`", &["500 MB of", "bramble to the store", "meanwhile"]),
+        ],
+    ),
+    (
+        "auth",
+        BOTH,
+        &[
+            ("Authenticated puts a second, 1000 clients", &["| put", "authenticated (/s)"]),
+            ("Their share of the rate without auth, %", &["share of the put"]),
+            ("Authenticated ranges a second, 1000 clients", &["| range", "authenticated (/s)"]),
+            ("Their share of the rate without auth, %", &["share of the range"]),
+        ],
+    ),
+    (
+        "gateway",
+        BOTH,
+        &[("JSON puts a second, 100 HTTP/1.1 connections", &["JSON put"]), ("JSON ranges a second", &["JSON range"])],
+    ),
+    (
+        "migrate",
+        OURS,
+        &[
+            ("50 MB from etcd's data directory, s", &["50 MB of values in etcd"]),
+            ("500 MB from etcd's data directory, s", &["500 MB of values in etcd"]),
+            ("500 MB from kine's SQLite file, s", &["500 MB of values in SQLite"]),
+            ("Peak anonymous memory meanwhile, with the key index, MB", &["500 MB of values in SQLite", "memory"]),
+        ],
+    ),
+];
 
 /// The README's row from the `failover` benchmark.
 pub fn silent_leader() -> Option<Vec<String>> {
-    row(&read("failover")?, &("Writes pause when the leader goes silent (SIGSTOP), ms", &["SIGSTOP to the next put, retried"]))
+    row(
+        &read("failover")?,
+        &("Writes pause when the leader goes silent (SIGSTOP), ms", &["SIGSTOP to the next put, retried"]),
+        BOTH,
+    )
 }
 
 fn read(benchmark: &str) -> Option<String> {
     std::fs::read_to_string(results::latest(&format!("{benchmark}.txt"))).ok()
 }
 
-fn row(report: &str, (title, path): &Quote) -> Option<Vec<String>> {
+fn row(report: &str, (title, path): &Quote, header: &[&str]) -> Option<Vec<String>> {
     let mut lines = report.lines();
     let matches = path.iter().map(|text| lines.find(|line| line.contains(text))).collect::<Option<Vec<_>>>()?;
-    let figures = matches.last()?.split('|').skip(2).take(2).map(|cell| cell.trim().parse().ok().map(show));
+    let figures = matches.last()?.split('|').skip(2).take(header.len() - 1).map(|cell| cell.trim().parse().ok().map(show));
     std::iter::once(Some((*title).to_owned())).chain(figures).collect()
 }
 
-fn table(benchmark: &str, quotes: &[Quote]) -> Option<String> {
+/// The block that has the name of `benchmark`.
+pub fn table(benchmark: &str) -> Option<String> {
+    let Some((_, header, quotes)) = TABLES.iter().find(|(name, ..)| *name == benchmark) else {
+        panic!("unknown block {benchmark:?}")
+    };
     let report = read(benchmark)?;
-    let rows = quotes.iter().map(|quote| row(&report, quote)).collect::<Option<Vec<_>>>()?;
-    let header = report.lines().map_while(|line| line.split_once(": "));
-    let machine: BTreeMap<String, String> = header.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let rounds = report.lines().find_map(|line| line.strip_prefix("medians of ")?.split(' ').next()?.parse().ok());
-    Some(format!("{}\n{}", markdown(&["", "Bramble", "etcd"], 1, &rows), provenance(benchmark, &machine, rounds.unwrap_or(1))?))
+    let rows = quotes.iter().map(|quote| row(&report, quote, header)).collect::<Option<Vec<_>>>()?;
+    let fields = report.lines().map_while(|line| line.split_once(": "));
+    let machine: BTreeMap<String, String> = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let rounds = report.to_lowercase().split("medians of ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
+    Some(format!("{}\n{}", markdown(header, 1, &rows), provenance(benchmark, &machine, rounds.unwrap_or(1))?))
 }
