@@ -134,7 +134,7 @@ soak-mutants: toolchain
 	env -u CARGO_TARGET_DIR $(CARGO) mutants --output $(TARGET_DIR) \
 		$(if $(SINCE),--in-diff $(TARGET_DIR)/mutants.diff,$(patsubst %,--file 'src/%/**',$(or $(MODULES),$(ROOMS),lease wal mvcc)))
 
-# NAME lists benchmarks. They measure the static build, and some compare it with the glibc build. AT and GLIBC name prebuilt binaries.
+# NAME lists benchmarks. They measure the static build. AT names a prebuilt binary.
 BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)
 BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)/bramble))
 MEASURED = $(filter-out list page charts,$(or $(NAME),throughput))
@@ -142,9 +142,8 @@ bench: toolchain oracle $(if $(filter flash-kube,$(NAME)),oracle-kube) ## Run a 
 ifneq ($(MEASURED),)
 	tests/oracle/build.sh benchmark $(if $(filter kubernetes card,$(NAME)),kube-client) $(if $(filter kubernetes card wear migrate,$(NAME)),kine)
 	$(if $(AT),,cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
-	$(if $(GLIBC),,$(if $(filter restart one-member,$(NAME)),$(CARGO) build --release --locked))
 endif
-	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) GLIBC_BIN=$(abspath $(or $(GLIBC),$(RELEASE))) \
+	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \
 		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
 MAIN_PARTS := kubernetes card restart one-member wear

@@ -2,8 +2,7 @@
 //!
 //! Comparisons run Bramble and etcd in the same run, on the same disk, with fsync enabled and with
 //! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be the static
-//! release build. `costs` and `profile` use `RELEASE_BIN`. `restart` and `one-member` also need the glibc
-//! release build as `GLIBC_BIN`.
+//! release build. `costs` and `profile` use `RELEASE_BIN`.
 //!
 //! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed a target.
 
@@ -55,7 +54,7 @@ const BENCHMARKS: &[Benchmark] = &[
     (kubernetes::NAME, kubernetes::run, "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)"),
     (card::NAME, card::run, "Kubernetes' updates on a disk as slow as an SD card, beside kine; needs root (LOADS, ROUNDS)"),
     (restart::NAME, restart::run, "Restart time and heap with a million keys (ROUNDS, TOTAL)"),
-    (one_member::NAME, one_member::run, "The main loads of `throughput`, and CPU per put beside glibc (ROUNDS, TOTAL)"),
+    (one_member::NAME, one_member::run, "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)"),
     (wear::NAME, wear::run, "Flash wear under an idle Kubernetes, beside kine; needs root (LOADS, ROUNDS, MINUTES, NODES)"),
     ("page", page::run, "Rewrite the tables and the chart of docs/performance.md from the stored results"),
     ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),

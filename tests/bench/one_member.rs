@@ -1,5 +1,4 @@
-//! Measures the loads of the `throughput` benchmark that the performance page shows, the footprint of
-//! a small store, and the CPU time of a put beside the glibc build's.
+//! Measures the loads of the `throughput` benchmark that the performance page shows, and the footprint of a small store.
 
 use super::footprint::SmallStore;
 use super::loads::{self, Load};
@@ -10,8 +9,6 @@ use crate::support::measure::{env_number, start_idle};
 
 /// The benchmark's name.
 pub const NAME: &str = "one-member";
-/// The name under which the comparison with the glibc build is stored.
-const BUILDS: &str = "builds";
 
 const LOADS: &[(&str, Generator)] = &[
     ("put-1", Generator::Light),
@@ -22,8 +19,6 @@ const LOADS: &[(&str, Generator)] = &[
     ("range-1000", Generator::Light),
     ("watch", Generator::Light),
 ];
-/// The builds differ by a few percent, so their comparison needs longer runs, and more of them.
-const BUILDS_PUTS: u64 = 300_000;
 
 /// Runs the `one-member` benchmark.
 pub fn run() -> Missed {
@@ -40,10 +35,6 @@ pub fn run() -> Missed {
     for (round, server) in interleaved(&both, rounds()) {
         let figures = SmallStore::measure(&server.binary()).figures();
         samples.add(Sample { load: table::PROCESS.to_owned(), by, server, round, figures });
-    }
-    for (round, server) in interleaved(&[Store::Bramble, Store::Glibc], 2 * rounds() + 1) {
-        let figures = load("put-1000", total.or(Some(BUILDS_PUTS))).measure(by, &start_idle(server.binary()));
-        samples.add(Sample { load: BUILDS.to_owned(), by, server, round, figures });
     }
     samples.save(NAME);
     Missed::new()

@@ -1,6 +1,4 @@
 //! Measures the restart time and the heap of a store with a million keys of Kubernetes' length.
-//!
-//! Each store is filled once. The static and the glibc build start on the same data directory.
 
 use std::time::Duration;
 
@@ -47,9 +45,9 @@ pub fn run() -> Missed {
     let keys = env_number("TOTAL").unwrap_or(KEYS);
     let mut samples = Samples::create(NAME);
     let [mut bramble, mut etcd] = Side::ALL.map(|side| Filled::create(side, keys));
-    for (round, server) in interleaved(&[Store::Bramble, Store::Glibc, Store::Etcd], rounds()) {
+    for (round, server) in interleaved(&[Store::Bramble, Store::Etcd], rounds()) {
         let filled = if server == Store::Etcd { &mut etcd } else { &mut bramble };
-        samples.add(Sample { load: NAME.to_owned(), by: Generator::Light, server, round, figures: filled.measure(server) });
+        samples.add(Sample { load: NAME.to_owned(), by: Generator::Light, server, round, figures: filled.measure() });
     }
     samples.save(NAME);
     Missed::new()
@@ -67,21 +65,18 @@ impl Filled {
         filled
     }
 
-    /// Starts the binary of `store` with a cold and then with a warm page cache, and kills it.
-    fn measure(&mut self, store: Store) -> Figures {
-        self.server.set_binary(store.binary());
+    /// Starts the server with a cold and then with a warm page cache, and kills it.
+    fn measure(&mut self) -> Figures {
         let cold = start_time(&mut self.server, self.writes, true);
         self.server.kill();
         let warm = start_time(&mut self.server, self.writes, false);
-        let mut figures = Figures::from([
+        let figures = Figures::from([
             ("cold_s".to_owned(), cold.as_secs_f64()),
             ("warm_s".to_owned(), warm.as_secs_f64()),
             ("heap_per_key".to_owned(), self.heap_per_key()),
+            ("written_heap_per_key".to_owned(), self.written_heap),
         ]);
         self.server.kill();
-        if store != Store::Glibc {
-            figures.insert("written_heap_per_key".to_owned(), self.written_heap);
-        }
         figures
     }
 

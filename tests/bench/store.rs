@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::support::measure::{Side, env_var};
+use crate::support::measure::Side;
 use crate::support::server::{Builder, free_port};
 use crate::support::{Server, oracle};
 
@@ -14,8 +14,6 @@ use crate::support::{Server, oracle};
 pub enum Store {
     /// The binary under test.
     Bramble,
-    /// Bramble's glibc build, which `GLIBC_BIN` names.
-    Glibc,
     Etcd,
     /// etcd with `--listen-client-http-urls`. It is faster over TLS if gRPC has a port of its own.
     EtcdGrpcOnly,
@@ -42,7 +40,6 @@ impl Store {
     pub fn name(self) -> &'static str {
         match self {
             Store::Bramble => "Bramble",
-            Store::Glibc => "Bramble, glibc build",
             Store::Etcd => "etcd",
             Store::EtcdGrpcOnly => "etcd, own gRPC port",
             Store::Kine => "kine, no sync",
@@ -54,7 +51,6 @@ impl Store {
     pub fn binary(self) -> PathBuf {
         match self {
             Store::Bramble => Side::Bramble.binary(),
-            Store::Glibc => env_var("GLIBC_BIN").expect("set GLIBC_BIN to the path of the glibc release build").into(),
             Store::Etcd | Store::EtcdGrpcOnly => Side::Etcd.binary(),
             Store::Kine | Store::KineFull => oracle("kine"),
         }
@@ -64,7 +60,7 @@ impl Store {
     pub fn for_kubernetes(self) -> Builder {
         let builder = Server::builder().binary(self.binary());
         match self {
-            Store::Bramble | Store::Glibc | Store::Etcd => builder.kubeadm(),
+            Store::Bramble | Store::Etcd => builder.kubeadm(),
             Store::EtcdGrpcOnly => builder.kubeadm().flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port())),
             Store::Kine => builder.kine("NORMAL"),
             Store::KineFull => builder.kine("FULL"),
