@@ -4,6 +4,7 @@
 //!
 //! The members connect to each other directly, without the fault-injecting proxy.
 
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::usage::{Usage, reset_peak};
@@ -158,8 +159,18 @@ fn measure_recovery(cluster: &mut Cluster, scale: &Scale, figures: &mut Figures)
     cluster.wipe(member);
     let start = Instant::now();
     cluster.join(member, false);
+    // An etcd member that has applied nothing after its snapshot may refuse its own proposals, and never become ready.
+    let client = cluster.server(cluster.running().into_iter().find(|other| *other != member).unwrap()).client();
+    let (stop, stopped) = mpsc::channel::<()>();
+    let writer = std::thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(20)) == Err(mpsc::RecvTimeoutError::Timeout) {
+            _ = client.try_call(&put("recovery", ""));
+        }
+    });
     cluster.wait_ready();
     figures.insert("recovery".into(), start.elapsed().as_secs_f64());
+    drop(stop);
+    writer.join().unwrap();
     cluster.wait_converged();
 }
 
