@@ -50,7 +50,7 @@ pub fn run() -> Missed {
         report.note(&format!("with 2 s syncs, {} s means that no leader was elected", SLOW_ELECTION_LIMIT.as_secs()));
     }
     if wanted("stability") {
-        let minutes: f64 = env_number("MINUTES").unwrap_or(10.0);
+        let minutes: f64 = env_number("MINUTES").unwrap_or(5.0);
         let counts = on_both(|side| elections_under_stress(side, Duration::from_secs_f64(minutes * 60.0)));
         report.row(
             &format!("elections in {minutes} min of stalls, busy CPUs and jitter"),

@@ -44,7 +44,7 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("Killed leader (SIGKILL), client retries every 100 ms: pause, ms", &["SIGKILL to the next put, retried"]),
             ("The same, client waits for the server's response", &["SIGKILL to the next put, waiting"]),
             ("Silent leader to a new one when each sync takes 2 s, one run of at most 60 s", &["with 2 s syncs"]),
-            ("Elections in ten minutes of 3 s disk stalls, busy CPUs and 200 ms of jitter", &["elections in 10 min"]),
+            ("Elections in five minutes of 3 s disk stalls, busy CPUs and 200 ms of jitter", &["elections in 5 min"]),
             ("Puts that one client completed meanwhile", &["puts acknowledged"]),
             ("CPU time of three idle members, ms a second", &["idle members"]),
         ],
