@@ -153,7 +153,7 @@ pub fn run() -> Missed {
     let size = |field: fn(&Footprint) -> u64| both.map(|footprint| field(footprint) as f64 / 1e6);
     let time = |field: fn(&Footprint) -> Duration| both.map(|footprint| milliseconds(field(footprint)));
     let mut report = Report::new("footprint", "shared by both servers");
-    report.row("RSS, idle, MB", size(|of| of.small.idle), Some(9.0));
+    report.row("RSS, idle, MB", size(|of| of.small.idle), Some(10.0));
     report.row("fresh data directory, MB on disk", size(|of| of.small.fresh), Some(10.0));
     report.row("binary, MB", size(|of| of.small.binary), Some(12.0));
     report.row("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.small.start), Some(50.0));

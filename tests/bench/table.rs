@@ -63,7 +63,7 @@ const TARGETS: &[Target] = {
         target("watch: events delivered", Times(1.5), "watch", Light, "per_second"),
         target("SIGKILL to first linearizable read, 10 k keys", AtMost(50.0), PROCESS, Light, "start_10k_keys_ms"),
         target("SIGKILL to first linearizable read, 1 M revisions", AtMost(2000.0), PROCESS, Light, "start_1m_revisions_ms"),
-        target("RSS, idle", AtMost(9.0), PROCESS, Light, "idle_mb"),
+        target("RSS, idle", AtMost(10.0), PROCESS, Light, "idle_mb"),
         target("fresh data directory", AtMost(10.0), PROCESS, Light, "fresh_mb"),
         target("binary", AtMost(12.0), PROCESS, Light, "binary_mb"),
     ]

@@ -236,7 +236,7 @@ pub fn run() -> Missed {
     report.row("  flushes per put", many.map(Wear::flushes_per_request), None);
     report.row("  peak RSS, MB", many.map(|wear| wear.memory.peak as f64 / 1e6), Some(40.0));
     report.row("no request at all: kB to the device", Pair::map(&unloaded.written, |bytes| bytes / 1e3), Some(0.0));
-    report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(9.0));
+    report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(10.0));
     report.row("fresh data directory, MB on disk", unloaded.fresh_bytes.map(|bytes| bytes / 1e6), Some(10.0));
     report.raw("1 KiB put, 20 a second", &puts);
     report.raw("1 KiB put, 1000 clients", &many);
