@@ -14,7 +14,7 @@ use crate::durability::linearizability::round::StopOnPanic;
 use crate::durability::linearizability::watchers::{TargetRevision, Watcher};
 use crate::support::Code;
 use crate::support::cluster::directory::{Directory, MemberConnection};
-use crate::support::cluster::members::{Cluster, until_slowly};
+use crate::support::cluster::members::{Cluster, name, until_slowly};
 use crate::support::cluster::net::Id;
 use crate::support::random::Random;
 use crate::support::requests::{Unary, grant};
@@ -113,9 +113,18 @@ pub fn under_load(
 /// Retries `request` at `member` until it is applied. `already_applied` is the status code which
 /// shows that an earlier attempt succeeded and its response was lost.
 fn propose<R: Unary>(cluster: &Cluster, member: Id, request: &R, already_applied: Code) {
-    until_slowly("a member to propose", || match cluster.try_call(member, request) {
+    let mut last_error = String::new();
+    until_slowly(&format!("{} to apply {}", name(member), R::PATH), || match cluster.try_call(member, request) {
         Ok(_) => Some(()),
-        Err(status) => (status.code == already_applied).then_some(()),
+        Err(status) if status.code == already_applied => Some(()),
+        Err(status) => {
+            let error = format!("{status:?}");
+            if error != last_error {
+                println!("{} fails {}: {error}", name(member), R::PATH);
+            }
+            last_error = error;
+            None
+        }
     });
 }
 
