@@ -17,6 +17,9 @@ use crate::server::storage::snapshot::{ReceivedSnapshot, SnapshotCommit};
 /// Bytes of entries that the Raft log keeps for followers, unless its budget is smaller. During a
 /// snapshot transfer it uses the whole budget: the transfer is wasted if the entries after it are gone.
 const USUAL_LOG_BYTES: usize = 32 << 20;
+/// The same on a full disk, for entries that no active follower needs. The WAL holds them too, and could by itself keep a
+/// small disk full.
+const FULL_DISK_LOG_BYTES: usize = 4 << 20;
 /// The Raft log is compacted in steps of up to this many entries.
 const COMPACTION_STEP: u64 = 256;
 /// How long the entries after a delivered snapshot are kept for its receiver.
@@ -156,9 +159,10 @@ impl OutgoingSnapshots {
             return core.compact(applied);
         }
         let catchup = settings.catchup_entries;
-        let step = catchup.clamp(1, COMPACTION_STEP);
+        let must_shrink = core.log_bytes() > FULL_DISK_LOG_BYTES && shared.admission.was_disk_full();
+        let step = if must_shrink { 1 } else { catchup.clamp(1, COMPACTION_STEP) };
         let usual_bytes = USUAL_LOG_BYTES.min(settings.catchup_bytes);
-        if applied.0 < base.0.saturating_add(catchup).saturating_add(step) && core.log_bytes() <= usual_bytes {
+        if !must_shrink && applied.0 < base.0.saturating_add(catchup).saturating_add(step) && core.log_bytes() <= usual_bytes {
             return;
         }
         let matched: BTreeMap<MemberId, Index> = core.matched().collect();
@@ -166,7 +170,8 @@ impl OutgoingSnapshots {
         let pinned = self.transfers.values().filter_map(|transfer| transfer.pinned).min();
         let followers = matched.iter().filter(|(member, matched)| contacts.is_active(**member) && **matched >= base);
         let needed = followers.map(|(_, matched)| *matched).chain(pinned).min();
-        let up_to = Index(applied.0.saturating_sub(catchup)).min(needed.unwrap_or(applied));
+        let for_space = if must_shrink { core.compaction_index_for(FULL_DISK_LOG_BYTES) } else { base };
+        let up_to = Index(applied.0.saturating_sub(catchup)).max(for_space).min(needed.unwrap_or(applied));
         // This member's own memory and disk limits take priority over slow followers.
         let for_snapshot = pinned.is_some() && !shared.admission.is_disk_full();
         let max_bytes = if for_snapshot { settings.catchup_bytes } else { usual_bytes };

@@ -113,6 +113,14 @@ fn requests_survive_a_partitioned_leader() {
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
+fn until(what: &str, holds: &dyn Fn() -> bool) {
+    let started = Instant::now();
+    while !holds() {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 /// One full disk out of three does not stop writes, even if it is the leader's.
 #[test]
 fn writes_need_disk_space_on_a_quorum() {
@@ -121,12 +129,6 @@ fn writes_need_disk_space_on_a_quorum() {
     let handles = handles(&servers);
     let set_free = |which: &[usize], free: u64| {
         which.iter().for_each(|at| board_of(&boards, &servers[*at]).free.store(free, Ordering::Relaxed));
-    };
-    let until = |what: &str, holds: &dyn Fn() -> bool| {
-        let started = Instant::now();
-        while !holds() {
-            assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
-        }
     };
     let is_refused = || put(&handles[1], "k", "v") == Err(Error::NoSpace);
     let until_refused = |refused: bool| until(if refused { "a refusal" } else { "a put" }, &|| is_refused() == refused);
@@ -145,6 +147,29 @@ fn writes_need_disk_space_on_a_quorum() {
     set_free(&[0], u64::MAX);
     until_refused(false);
     drop(handles);
+    servers.into_iter().for_each(|server| stop(server, &net));
+}
+
+/// Otherwise the WAL alone could keep a small disk full, and no later write would displace its entries.
+#[test]
+fn full_disk_frees_the_entries_kept_for_followers() {
+    let (net, boards) = (Arc::new(Net::default()), three(&[]));
+    let servers = leader_first(start_all(&boards, &net));
+    let wal_bytes = |board: &Board| -> u64 {
+        let files = std::fs::read_dir(board.wal_dir()).unwrap();
+        files.filter_map(|file| file.ok()?.metadata().ok()).map(|file| file.len()).sum()
+    };
+    let value = "x".repeat(120 << 10);
+    for _ in 0..200 {
+        put(&servers[0].handle(), "k", &value).unwrap();
+    }
+    for server in &servers {
+        assert!(get(&server.handle(), "k").is_some());
+    }
+    until("the WALs to hold every put", &|| boards.iter().all(|board| wal_bytes(board) > 23 << 20));
+    boards.iter().for_each(|board| board.free.store(1 << 20, Ordering::Relaxed));
+    // 4 MiB of entries remain, in half-empty segments.
+    until("the WALs to shrink", &|| boards.iter().all(|board| wal_bytes(board) < 12 << 20));
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
