@@ -155,10 +155,6 @@ fn writes_need_disk_space_on_a_quorum() {
 fn full_disk_frees_the_entries_kept_for_followers() {
     let (net, boards) = (Arc::new(Net::default()), three(&[]));
     let servers = leader_first(start_all(&boards, &net));
-    let wal_bytes = |board: &Board| -> u64 {
-        let files = std::fs::read_dir(board.wal_dir()).unwrap();
-        files.filter_map(|file| file.ok()?.metadata().ok()).map(|file| file.len()).sum()
-    };
     let value = "x".repeat(120 << 10);
     for _ in 0..200 {
         put(&servers[0].handle(), "k", &value).unwrap();
@@ -166,10 +162,10 @@ fn full_disk_frees_the_entries_kept_for_followers() {
     for server in &servers {
         assert!(get(&server.handle(), "k").is_some());
     }
-    until("the WALs to hold every put", &|| boards.iter().all(|board| wal_bytes(board) > 23 << 20));
+    until("the WALs to hold every put", &|| servers.iter().all(|server| server.handle().wal_bytes() > 23 << 20));
     boards.iter().for_each(|board| board.free.store(1 << 20, Ordering::Relaxed));
     // 4 MiB of entries remain, in half-empty segments.
-    until("the WALs to shrink", &|| boards.iter().all(|board| wal_bytes(board) < 12 << 20));
+    until("the WALs to shrink", &|| servers.iter().all(|server| server.handle().wal_bytes() < 12 << 20));
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
