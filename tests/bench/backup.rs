@@ -86,7 +86,7 @@ pub fn run() -> Missed {
     let median = |figure: &Pair<Vec<f64>>| figure.map(|samples| samples[ROUNDS / 2]);
     let limit = |value: f64| Some((value * 100.0).round() / 100.0);
     for megabytes in [50, 500] {
-        let servers = Pair { ours: Side::Bramble.start(), etcd: Side::Etcd.start() };
+        let servers = Pair::from_fn(Side::start);
         let keys = megabytes * 1_000_000 / VALUE_BYTES as u64;
         servers.map(|server| fill(server.addr(), &Workload::Put { keys: rows(keys), value: VALUE_BYTES }, keys));
         let [save, memory, file, restore] = sample(&servers, save_and_restore);

@@ -32,11 +32,11 @@ pub fn run() -> Missed {
     let rounds = env_number("ROUNDS").unwrap_or(9);
     let mut report = Report::new("failover", "shared by all members; a volume each for slow syncs and stalls");
     if wanted("idle") {
-        report.row("CPU time of three idle members, ms/s", on_both(idle_cpu), None);
+        report.row("CPU time of three idle members, ms/s", Pair::from_fn(idle_cpu), None);
     }
     let faults = [("killed", "SIGKILL", Cluster::kill as fn(&mut Cluster, Id)), ("silent", "SIGSTOP", Cluster::pause)];
     for (_, signal, fault) in faults.into_iter().filter(|(name, ..)| wanted(name)) {
-        let pauses = on_both(|side| write_pauses(side, rounds, fault));
+        let pauses = Pair::from_fn(|side| write_pauses(side, rounds, fault));
         for (client, title) in ["retried every 100 ms", "waiting for the server"].into_iter().enumerate() {
             let medians = pauses.map(|pauses| median(pauses.iter().map(|pause| pause[client]).collect()));
             let target = MAX_PAUSE_MS.min(medians.etcd.round());
@@ -45,13 +45,13 @@ pub fn run() -> Missed {
         report.raw(signal, &pauses.map(|pauses| format!("{pauses:.0?}")));
     }
     if wanted("slow-syncs") {
-        let seconds = on_both(slow_election);
+        let seconds = Pair::from_fn(slow_election);
         report.row("SIGSTOP to a new leader with 2 s syncs, s", seconds, Some(SLOW_ELECTION_LIMIT.as_secs_f64() - 1.0));
         report.note(&format!("with 2 s syncs, {} s means that no leader was elected", SLOW_ELECTION_LIMIT.as_secs()));
     }
     if wanted("stability") {
         let minutes: f64 = env_number("MINUTES").unwrap_or(5.0);
-        let counts = on_both(|side| elections_under_stress(side, Duration::from_secs_f64(minutes * 60.0)));
+        let counts = Pair::from_fn(|side| elections_under_stress(side, Duration::from_secs_f64(minutes * 60.0)));
         report.row(
             &format!("elections in {minutes} min of stalls, busy CPUs and jitter"),
             counts.map(|count| count.0),
@@ -61,10 +61,6 @@ pub fn run() -> Missed {
     }
     report.note(&format!("default flags; medians of {rounds} failovers; puts go through a surviving member"));
     report.finish()
-}
-
-fn on_both<T>(measure: impl Fn(Side) -> T) -> Pair<T> {
-    Pair { ours: measure(Side::Bramble), etcd: measure(Side::Etcd) }
 }
 
 fn start(side: Side, address: impl Fn() -> Address) -> Cluster {

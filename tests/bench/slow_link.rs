@@ -22,7 +22,7 @@ const CLIENT: Id = 1;
 pub fn run() -> Missed {
     let mut report = Report::new("slow-link", "shared by both servers");
     for kilobytes in VALUE_KB {
-        let times = Pair { ours: Side::Bramble, etcd: Side::Etcd }.map(|side| put_times(*side, kilobytes * 1000));
+        let times = Pair::from_fn(|side| put_times(side, kilobytes * 1000));
         let later = times.map(|[_, later]| *later);
         let limit = later.etcd + milliseconds(ROUND_TRIP) / 2.0;
         report.row(&format!("put of {kilobytes} kB, ms"), later, Some(limit.round()));

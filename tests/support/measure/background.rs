@@ -228,7 +228,7 @@ pub fn measure(scale: &Scale, mut each: impl FnMut(&'static str, Pair<Latencies>
         if jobs.is_empty() {
             continue;
         }
-        let servers = Pair { ours: Side::Bramble.start(), etcd: Side::Etcd.start() };
+        let servers = Pair::from_fn(Side::start);
         servers.map(|server| prepare(server, scale));
         for job in jobs {
             let etcd = measure_job(&servers.etcd, scale, job);

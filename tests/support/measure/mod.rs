@@ -69,6 +69,11 @@ pub struct Pair<T> {
 }
 
 impl<T> Pair<T> {
+    /// Calls `f` for Bramble, and then for etcd.
+    pub fn from_fn(f: impl Fn(Side) -> T) -> Pair<T> {
+        Pair { ours: f(Side::Bramble), etcd: f(Side::Etcd) }
+    }
+
     /// Applies `f` to both values.
     pub fn map<U>(&self, f: impl Fn(&T) -> U) -> Pair<U> {
         Pair { ours: f(&self.ours), etcd: f(&self.etcd) }
