@@ -41,8 +41,9 @@
 //! |---|---|---|
 //! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`host`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`json`], [`escape`], [`error`] |
-//! | [`config`] | Flags, environment variables and the configuration file | [`memory`], [`go`], [`error`] |
-//! | [`host`] | File system, clocks and randomness, replaceable in tests | |
+//! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |
+//! | [`host`] | File system, clocks and randomness, replaceable in tests | [`data_dir`] |
+//! | [`data_dir`] | The paths and marker files of a data directory | [`error`] |
 //! | [`memory`] | The table of memory budgets, and their accounting | |
 //! | [`metrics`] | Counters, histograms and Prometheus's text format | |
 //! | [`go`] | Go's syntax for strings, numbers, durations and sizes | |
@@ -75,6 +76,7 @@ pub mod client;
 pub mod config;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod ctl;
+mod data_dir;
 pub mod embed;
 pub mod error;
 mod escape;

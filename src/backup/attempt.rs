@@ -73,7 +73,7 @@ impl BackupJob {
             member: config.name.clone(),
             transfer: Transfer { destination, watchdog },
             recipients: recipients.map_err(|why| Fault::new(format!("invalid --backup-recipient: {why}")))?,
-            ledger: Ledger::load(&config.data_dir.join("member")),
+            ledger: Ledger::load(&config.dirs().member),
             server,
             store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
             is_joining: config.join_existing,

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use super::{Backup, Identities, Progress, import_member, scratch_dir, unpack};
+use crate::data_dir::DataDir;
 use crate::error::{Error, Fault};
 use crate::mvcc::HashKv;
 use crate::server::Membership;
@@ -36,7 +37,7 @@ pub fn hash_kv(path: &Path, identities: &Identities, revision: i64, progress: Pr
 
 /// The `member` directory that holds both `file`, a Bramble checkpoint, and its WAL.
 fn member_with_wal(file: &Path) -> Option<PathBuf> {
-    let member = member_of_checkpoint(file).filter(|member| member.join("wal").is_dir())?;
+    let member = member_of_checkpoint(file).filter(|member| DataDir::of_member(member).wal.is_dir())?;
     let head = unpack::read_head(&mut File::open(file).ok()?).ok()?;
     unpack::is_checkpoint(&head).then_some(member)
 }

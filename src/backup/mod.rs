@@ -73,7 +73,7 @@ pub(crate) use restore::new_cluster;
 pub(crate) use restore::restore_with;
 pub use restore::{RestoreOptions, Restored, restore};
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
-pub(crate) use staging::{STAGING_DIR, Staging};
+pub(crate) use staging::Staging;
 pub use status::SnapshotStatus;
 pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
@@ -82,7 +82,7 @@ pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
 
 pub(crate) use crate::mvcc::HashKv;
 pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped, defragment, member_of_checkpoint};
-pub(crate) use crate::server::{RECOVERY_MARKER, RESTORE_REVISION_BUMP, clock_revision};
+pub(crate) use crate::server::{RESTORE_REVISION_BUMP, clock_revision};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);

@@ -14,6 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::output::PendingFile;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::server::offline::check_stopped;
 
@@ -76,7 +77,7 @@ impl Requests {
 /// # Errors
 /// The member's own error, or that it is stopped or has no backups configured.
 pub fn request_backup(data_dir: &Path) -> Result<String, Fault> {
-    let requests = Requests::new(&data_dir.join("member"));
+    let requests = Requests::new(&DataDir::at(data_dir).member);
     let is_running = || check_stopped(data_dir).is_err();
     if !is_running() {
         return Err(Fault::new(format!("no member is running on {}: start it first", data_dir.display())));

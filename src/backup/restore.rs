@@ -8,6 +8,7 @@ use super::import::{Imported, import};
 use super::input::{Backup, HashCheck, OpenError, ReadOptions};
 use super::staging::Staging;
 use crate::config::Config;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::mvcc::Revision;
 use crate::server::offline::CheckpointBuilder;
@@ -97,7 +98,7 @@ impl Backup {
         bump_revision: u64,
         progress: Progress<'_>,
     ) -> Result<Restored, Fault> {
-        let mut checkpoint = CheckpointBuilder::create(&staging.member.join("snap/db"), self.database.size())?;
+        let mut checkpoint = CheckpointBuilder::create(&DataDir::of_member(&staging.member).db, self.database.size())?;
         let Imported { mut state, warnings } = import(&self.database, members, &mut checkpoint, progress)?;
         if bump_revision > 0 {
             // Half of the range stays free for the writes to come.

@@ -37,7 +37,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<(), Fault> {
         interval: settings.interval,
         watched_dir: settings.bucket.is_none().then(|| settings.dir.clone()),
         watchdog,
-        requests: Requests::new(&config.data_dir.join("member")),
+        requests: Requests::new(&config.dirs().member),
         is_requested: false,
     };
     thread::Builder::new().name("backup".into()).spawn(move || schedule.run(job)).map(drop).map_err(no_thread)

@@ -7,16 +7,15 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use super::output::{lock, parent, sync_dir};
+use crate::data_dir::{DataDir, FIXTURES, MEMBER, RESTORED};
 use crate::error::Fault;
 use crate::host::{Disk, Host, OsDisk};
 use crate::server::offline::{check_stopped, check_wal_dir_stopped};
 use crate::wal::Wal;
 
-/// The name of `member` while it is built. It is inside the data directory, which may be a mount point.
-pub const STAGING_DIR: &str = "member.restoring";
 /// Entries that hold no member's state. `fixtures` has the certificates of `--auto-tls`.
-const IGNORED_ENTRIES: [&str; 2] = ["lost+found", "fixtures"];
-/// The start of [`STAGING_DIR`], and of the name of a store that was moved aside, such as `member.old`. No server reads those.
+const IGNORED_ENTRIES: [&str; 2] = ["lost+found", FIXTURES];
+/// The start of [`DataDir::staging`], and of the name of a store that was moved aside, such as `member.old`. No server reads those.
 const IGNORED_PREFIX: &str = "member.";
 /// A file in the staging directory that names a separate WAL directory, so that the next attempt may empty it.
 const WAL_DIR_RECORD: &str = "wal-dir";
@@ -49,7 +48,7 @@ impl Staging {
 
     /// Fails if `data_dir` would still not be empty once its store and the `restored` marker have been moved away.
     pub fn check_replaceable(data_dir: &Path) -> Result<(), Fault> {
-        check_empty_except("data-dir", data_dir, &["member", "restored"])
+        check_empty_except("data-dir", data_dir, &[MEMBER, RESTORED])
     }
 
     /// Locks the data directory, removes the remains of an interrupted attempt, and creates the staging directory.
@@ -58,9 +57,10 @@ impl Staging {
         let create = |dir: &Path| OsDisk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error));
         Staging::check_target(data_dir, wal_dir)?;
         let data = absolute(data_dir)?;
-        let member = data.join(STAGING_DIR);
-        let wal = wal_dir.map_or_else(|| Ok(data.join("member/wal")), absolute)?;
-        let wal = wal.strip_prefix(data.join("member")).map_or_else(|_| wal.clone(), |inside| member.join(inside));
+        let dirs = DataDir::at(&data);
+        let member = dirs.staging();
+        let wal = wal_dir.map_or(Ok(dirs.wal), absolute)?;
+        let wal = wal.strip_prefix(dirs.member).map_or_else(|_| wal.clone(), |inside| member.join(inside));
         let created = wal.ancestors().chain(data.ancestors()).filter(|dir| !dir.exists()).map(Path::to_owned).collect();
         create(&data)?;
         let dir = File::open(&data).map_err(|error| Fault::io("open", &data, &error))?;
@@ -74,7 +74,7 @@ impl Staging {
             remove_contents(&member).map_err(|error| Fault::io("empty", &member, &error))?;
         }
         let staging = Staging { data_dir: data, member, wal, created, is_retry, is_committed: false, _lock: dir };
-        create(&staging.member.join("snap"))?;
+        create(&DataDir::of_member(&staging.member).snap)?;
         if !staging.wal.starts_with(&staging.member) {
             staging.record_wal_dir()?;
         }
@@ -103,7 +103,8 @@ impl Staging {
         sync_dir(&self.member)?;
         self.created.iter().try_for_each(|dir| sync_dir(parent(dir)))?;
         // This fails if a server has created `member` meanwhile.
-        fs::rename(&self.member, self.data_dir.join("member")).map_err(|error| Fault::io("rename", &self.member, &error))?;
+        fs::rename(&self.member, DataDir::at(&self.data_dir).member)
+            .map_err(|error| Fault::io("rename", &self.member, &error))?;
         self.is_committed = true;
         sync_dir(&self.data_dir)
     }
@@ -127,7 +128,7 @@ impl Drop for Staging {
 
 /// Whether an interrupted attempt in `data_dir` found `wal_dir` empty and may have written to it.
 fn is_recorded(data_dir: &Path, wal_dir: &Path) -> bool {
-    let recorded = fs::read(data_dir.join(STAGING_DIR).join(WAL_DIR_RECORD));
+    let recorded = fs::read(DataDir::at(data_dir).staging().join(WAL_DIR_RECORD));
     recorded.is_ok_and(|recorded| std::path::absolute(wal_dir).is_ok_and(|dir| dir.as_os_str().as_bytes() == recorded))
 }
 

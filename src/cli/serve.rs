@@ -17,6 +17,7 @@ use crate::api::http::{HttpEndpoints, MetricsEndpoints, PeerEndpoints};
 use crate::api::v3::{Api, Limits};
 use crate::backup;
 use crate::config::{Config, ExtraConfig, ListenAddr, ListenUrl, Tls};
+use crate::data_dir::FIXTURES;
 use crate::error::Fault;
 use crate::host::{self, Host};
 use crate::migrate;
@@ -65,7 +66,7 @@ pub(super) fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(),
     // From here on, signals are queued until the stream is polled.
     let mut signals =
         Signals::new([Signal::Term, Signal::Int]).map_err(|e| Fault::new(format!("cannot install signal handlers: {e}")))?;
-    let is_new = !config.data_dir.join("member").exists();
+    let is_new = !config.dirs().member.exists();
     if is_new && extra.member_source.is_none() {
         config.verify_bootstrap(reach::addresses)?;
     }
@@ -154,7 +155,7 @@ fn start(
             Server::start_with_extra(owned_config, &extra, discover, host, Arc::new(Metered), &transport_context, |own, links| {
                 // The data directory is locked by now.
                 host::claim_directories(&owned_config.data_dir, owned_config.wal_dir.as_deref());
-                Resolver::global().persist_in(&owned_config.data_dir.join("member"));
+                Resolver::global().persist_in(&owned_config.dirs().member);
                 acceptor.open(own, links)
             })
         });
@@ -308,7 +309,7 @@ fn peer_tls(config: &Config) -> Result<Tls, Fault> {
 /// Returns `tls`, with a generated certificate for `urls` if auto TLS is enabled.
 fn tls_for(config: &Config, tls: &Tls, urls: &[ListenUrl], subdir: &str) -> Result<Tls, Fault> {
     let hosts: Vec<String> = urls.iter().flat_map(hosts_of).collect::<BTreeSet<_>>().into_iter().collect();
-    with_auto_certificate(tls, &config.data_dir.join("fixtures").join(subdir), &hosts)
+    with_auto_certificate(tls, &config.data_dir.join(FIXTURES).join(subdir), &hosts)
 }
 
 /// The names under which clients may reach a listen URL.

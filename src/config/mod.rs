@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use log::{Level, LevelFilter};
 
+use crate::data_dir::DataDir;
+
 mod auth;
 mod backups;
 mod bootstrap;
@@ -365,6 +367,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// The paths that `--data-dir` and `--wal-dir` give.
+    pub(crate) fn dirs(&self) -> DataDir {
+        DataDir::at(&self.data_dir).with_wal(self.wal_dir.as_deref())
+    }
+
     /// How long a request may take before it fails with a timeout, its outcome unknown: five
     /// seconds plus two election timeouts, as in etcd.
     pub fn request_timeout(&self) -> Duration {

@@ -9,6 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::RwLock;
 
+use crate::data_dir::DataDir;
+
 /// The directories of the server in this process.
 static CLAIM: RwLock<Option<Claim>> = RwLock::new(None);
 
@@ -29,13 +31,13 @@ impl Claim {
         let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
         match lock_inode(&self.data_dir) {
             Ok(inode) => inode != self.lock_inode,
-            Err(error) => is_missing(error) && fs::metadata(self.data_dir.join("member/snap/db")).is_err_and(is_missing),
+            Err(error) => is_missing(error) && fs::metadata(DataDir::at(&self.data_dir).db).is_err_and(is_missing),
         }
     }
 }
 
 fn lock_inode(data_dir: &Path) -> io::Result<u64> {
-    Ok(fs::metadata(data_dir.join("member/lock"))?.ino())
+    Ok(fs::metadata(DataDir::at(data_dir).lock())?.ino())
 }
 
 /// Records the directories that this process has just locked.

@@ -13,11 +13,9 @@ use super::source::{Location, Reading, Source};
 use super::{Summary, space};
 use crate::backup::{Identities, Progress, Staging, StoppedMember, check_stopped, new_cluster, scratch_dir, sync_dir};
 use crate::config::Config;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::wal::Identity;
-
-/// The file in `member` that names the source. It lets a second run recognise a migration that was killed after its commit.
-const ORIGIN_FILE: &str = "migrated";
 
 /// Options of [`migrate`].
 #[derive(Clone, Debug, Default)]
@@ -101,7 +99,7 @@ fn run(
     let location = Location::detect(&options.from)?;
     check_stopped(&config.data_dir)?;
     check_flags(&location, config)?;
-    let earlier_origin = fs::read(config.data_dir.join("member").join(ORIGIN_FILE)).ok();
+    let earlier_origin = fs::read(config.dirs().migration_origin()).ok();
     let staging = match (&earlier_origin, options.dry_run) {
         (Some(_), _) => None,
         (None, true) => Staging::check_target(&config.data_dir, config.wal_dir.as_deref()).map(|()| None)?,
@@ -145,7 +143,7 @@ fn check_space(source: &Source, store_bytes: u64, config: &Config) -> Result<(),
     }
 }
 
-/// The contents of [`ORIGIN_FILE`].
+/// The contents of [`DataDir::migration_origin`].
 fn describe_origin(path: &Path, source: &Source, summary: &Summary, history: History) -> Vec<u8> {
     // The summary omits the WAL's tail, and changes to leases, users and members.
     let detail = match source {
@@ -177,7 +175,7 @@ fn verify_and_commit(source: &Source, staging: Staging, origin: &[u8], progress:
         let (identity, stats) = (converted.identity, converted.stats);
         Outcome::Migrated { identity, revision: stats.current, keys: stats.keys, leases: converted.view.leases.len() }
     };
-    let path = staging.member.join(ORIGIN_FILE);
+    let path = DataDir::of_member(&staging.member).migration_origin();
     let written = File::create(&path).and_then(|mut file| file.write_all(origin).and_then(|()| file.sync_all()));
     written.map_err(|error| Fault::io("write", &path, &error))?;
     staging.commit()?;

@@ -13,9 +13,10 @@ use crate::backup::{
     is_checkpoint, new_cluster, open_unpacked,
 };
 use crate::config::Config;
+use crate::data_dir::{DataDir, MEMBER};
 use crate::error::Fault;
 use crate::server::Member;
-use crate::server::offline::{CheckpointBuilder, member_dir};
+use crate::server::offline::CheckpointBuilder;
 
 /// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
 const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
@@ -52,13 +53,12 @@ impl Location {
     }
 
     fn in_directory(dir: &Path) -> Result<Location, Fault> {
-        let is_etcd = |dir: &Path| dir.join("member/snap").is_dir();
-        if let Some(dir) =
-            [Some(dir), dir.parent().filter(|_| dir.ends_with("member"))].into_iter().flatten().find(|d| is_etcd(d))
+        let is_etcd = |dir: &Path| DataDir::at(dir).snap.is_dir();
+        if let Some(dir) = [Some(dir), dir.parent().filter(|_| dir.ends_with(MEMBER))].into_iter().flatten().find(|d| is_etcd(d))
         {
             return Ok(Location::EtcdDirectory(dir.to_owned()));
         }
-        if member_dir(dir) == dir {
+        if DataDir::find(dir).member == dir {
             return Ok(Location::EtcdDirectory(dir.to_owned()));
         }
         for k3s in K3S_DIRS.map(|below| dir.join(below)) {
@@ -87,7 +87,7 @@ impl Location {
 /// An unreadable database is left for etcd's reader to report.
 fn check_not_bramble(member: &Path) -> Result<(), Fault> {
     let mut head = [0; 32];
-    if File::open(member.join("snap/db")).and_then(|mut file| file.read_exact(&mut head)).is_ok() && is_checkpoint(&head) {
+    if File::open(DataDir::of_member(member).db).and_then(|mut file| file.read_exact(&mut head)).is_ok() && is_checkpoint(&head) {
         return Err(Fault::new(
             "it already is a store of Bramble. Start the server on it, or give it to `bramble snapshot restore`",
         ));
@@ -145,8 +145,8 @@ impl Source {
             Location::EtcdDirectory(dir) => {
                 check_keeps_history(reading.history)?;
                 check_stopped(dir)?;
-                check_not_bramble(&member_dir(dir))?;
-                let etcd = etcd::Source::open(&member_dir(dir), reading.wal_dir, config)?;
+                check_not_bramble(&DataDir::find(dir).member)?;
+                let etcd = etcd::Source::open(&DataDir::find(dir).member, reading.wal_dir, config)?;
                 etcd.check_peers_stopped(config)?;
                 let summary = etcd.inspect(progress)?;
                 Ok((Source::Etcd(Box::new(etcd)), summary))
@@ -192,7 +192,7 @@ impl Source {
         store_bytes: u64,
         progress: Progress<'_>,
     ) -> Result<Vec<String>, Fault> {
-        let db = staging.member.join("snap/db");
+        let db = DataDir::of_member(&staging.member).db;
         let found_cluster = |import: Import<'_>| {
             let (identity, members) = new_cluster(config)?;
             let mut checkpoint = CheckpointBuilder::create(&db, store_bytes)?;

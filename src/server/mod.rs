@@ -64,8 +64,7 @@ pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Stat
 pub(crate) use handle::{Health, MemberHealth};
 pub(crate) use health::{Contact, Figures, SyncCounts, VolatileStore};
 pub use peer::NoResponse;
-pub(crate) use repair_log::REPAIR_LOG;
-pub(crate) use startup::{MAX_32_BIT_QUOTA, RECOVERY_MARKER};
+pub(crate) use startup::MAX_32_BIT_QUOTA;
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
 pub use state::alarm::Alarms;

@@ -15,14 +15,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::check_claim;
 use crate::wal::Identity;
 
 pub(crate) use history::{History, PowerCut};
 
-/// The file's name in the `member` directory.
-pub(crate) const REPAIR_LOG: &str = "repair.json";
 const VERSION: u32 = 1;
 /// Most incidents that the file lists. Older ones are only counted.
 const MAX_INCIDENTS: usize = 20;
@@ -150,9 +149,9 @@ pub(crate) struct RepairLog {
 }
 
 impl RepairLog {
-    /// Reads the log in the `member` directory.
-    pub fn load(member: &Path, no_fsync: bool) -> RepairLog {
-        let path = member.join(REPAIR_LOG);
+    /// Reads the log of a data directory.
+    pub fn load(dirs: &DataDir, no_fsync: bool) -> RepairLog {
+        let path = dirs.repair_log();
         let record = read(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 log::warn!(path:% = path.display(), error:% = error; "ignoring the unreadable repair log");
@@ -239,14 +238,15 @@ mod tests {
     #[test]
     fn saved_record_is_loaded_and_an_invalid_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let log = RepairLog::load(dir.path(), false);
+        let dirs = DataDir::of_member(dir.path());
+        let log = RepairLog::load(&dirs, false);
         let empty = log.record().clone();
         log.record().on_detected("bad page", Duration::from_secs(7));
         log.save().unwrap();
-        assert_eq!(*RepairLog::load(dir.path(), false).record(), *log.record());
+        assert_eq!(*RepairLog::load(&dirs, false).record(), *log.record());
         for invalid in ["", "{\"version\": 1, \"member_id\": ", "{\"version\": 2, \"member_id\": 5}"] {
-            fs::write(dir.path().join(REPAIR_LOG), invalid).unwrap();
-            assert_eq!(*RepairLog::load(dir.path(), false).record(), empty, "{invalid}");
+            fs::write(dirs.repair_log(), invalid).unwrap();
+            assert_eq!(*RepairLog::load(&dirs, false).record(), empty, "{invalid}");
         }
     }
 

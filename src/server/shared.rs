@@ -15,6 +15,7 @@ use super::state::command::Command;
 use super::state::request::Request;
 use super::status::{Lifecycle, RaftStatus};
 use super::storage::Storage;
+use crate::data_dir::DataDir;
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::lease::Lessor;
@@ -131,6 +132,6 @@ pub(super) fn removal_message(member: MemberId, data_dir: &Path) -> String {
     format!(
         "member {member} has been permanently removed from the cluster. The data-dir used by this member must be removed: \
          to add it again under a new id, run `sudo bramble cluster rejoin`, or move {} away",
-        data_dir.join("member").display()
+        DataDir::at(data_dir).member.display()
     )
 }

@@ -8,12 +8,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::data_dir::DataDir;
 use crate::error::{Fault, is_no_space};
 use crate::host::{Disk, crc32c};
 
 use super::segment::u32_at;
 
-const NAME: &str = "boot";
 /// The last byte is the format version.
 const MAGIC: [u8; 8] = *b"BRMBLBT1";
 const CRC_AT: usize = 28;
@@ -65,7 +65,7 @@ impl LastExit {
     }
 
     fn read_or(disk: &dyn Disk, dir: &Path, if_corrupt: LastExit) -> Result<LastExit, Fault> {
-        let path = dir.join(NAME);
+        let path = DataDir::of_member(dir).boot_marker();
         let file = match disk.open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LastExit::Harmless),
             opened => opened.map_err(|error| Fault::io("open", &path, &error))?,
@@ -111,7 +111,7 @@ impl BootMarker {
         if self.recorded == Some(phase) {
             return Ok(());
         }
-        let path = self.dir.join(NAME);
+        let path = DataDir::of_member(&self.dir).boot_marker();
         match self.write(&path, phase) {
             Ok(()) => self.recorded = Some(phase),
             Err(error) if is_no_space(&error) => {
@@ -132,7 +132,7 @@ impl BootMarker {
         if self.recorded == Some(Phase::Running) {
             return Ok(());
         }
-        let path = self.dir.join(NAME);
+        let path = DataDir::of_member(&self.dir).boot_marker();
         match self.write(&path, Phase::Running) {
             Ok(()) => self.recorded = Some(Phase::Running),
             Err(error) if is_no_space(&error) => {}

@@ -13,11 +13,12 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::backup::{parent, sync_dir};
+use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 
 /// Moves the store, or what an interrupted call has left of it. Returns the data directory that now holds `member`.
 pub fn move_store(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, Fault> {
-    let moved = if data_dir.join("member").exists() { Some(move_member(data_dir)?) } else { None };
+    let moved = if DataDir::at(data_dir).member.exists() { Some(move_member(data_dir)?) } else { None };
     if let Some(target) = &moved {
         println_escaped!("Moved the old store to {}.", target.display());
     }
@@ -25,18 +26,14 @@ pub fn move_store(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Path
         println_escaped!("Moved its WAL to {}.", target.display());
     }
     // This marker described the old store, and would keep an empty member from starting.
-    let marker = data_dir.join("restored");
-    if marker.exists() {
-        fs::remove_file(&marker).map_err(|error| Fault::io("remove", &marker, &error))?;
-        sync_dir(data_dir)?;
-    }
+    DataDir::at(data_dir).clear(Marker::Restored)?;
     Ok(moved)
 }
 
 fn move_member(data_dir: &Path) -> Result<PathBuf, Fault> {
     beside_or_inside(data_dir, &|dir, prefix| {
         let target = first_unused(prefix);
-        move_into(&[dir.join("member")], &target).map(|()| target)
+        move_into(&[DataDir::at(dir).member], &target).map(|()| target)
     })
 }
 
@@ -63,7 +60,7 @@ fn move_wal(wal_dir: &Path) -> Result<Option<PathBuf>, Fault> {
 /// Calls `move_to` with the resolved `dir` and a prefix for the target: one beside `dir`, and if that fails, one inside it.
 fn beside_or_inside(dir: &Path, move_to: &dyn Fn(&Path, &Path) -> io::Result<PathBuf>) -> Result<PathBuf, Fault> {
     let dir = fs::canonicalize(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
-    let target = move_to(&dir, &dir).or_else(|_| move_to(&dir, &dir.join("member")));
+    let target = move_to(&dir, &dir).or_else(|_| move_to(&dir, &DataDir::at(&dir).member));
     let target = target.map_err(|error| Fault::io("move the store out of", &dir, &error))?;
     [&target, parent(&target), &dir].into_iter().try_for_each(sync_dir)?;
     Ok(target)

@@ -4,17 +4,12 @@
 //! asks the peers again, removes them from its log, skips revisions, and deletes the marker before it serves. So a recovery
 //! happens once, and a reboot completes an interrupted one.
 
-use std::fs::File;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
-
 use super::installed::{Installed, confirm};
 use super::probe::{self, Probe, Target};
 use super::service::{SEE_LOG, Service};
 use super::store::Contents;
-use crate::backup::{RECOVERY_MARKER, parent, sync_dir};
 use crate::ctl::Exit;
-use crate::error::Fault;
+use crate::data_dir::Marker;
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
 
@@ -45,7 +40,7 @@ pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
     if own.members.len() > 1 {
         confirm("Recover the cluster from this board?", yes)?;
         installed.stop()?;
-        create_marker(&marker(&installed))?;
+        installed.config.dirs().set(Marker::Recover)?;
     }
     installed.start()?;
     check_has_recovered(&installed)?;
@@ -129,18 +124,6 @@ fn describe_plan(own: &Probe, others: &[Probe]) {
     let newest = others.iter().filter(|other| other.cluster_id == own.cluster_id).max_by_key(|other| other.revision);
     if let Some(newest) = newest.filter(|newest| newest.revision > own.revision) {
         println_escaped!("Warning: {} has newer data. Run this command there instead, to keep it.", newest.target.name);
-    }
-}
-
-fn marker(installed: &Installed) -> PathBuf {
-    installed.config.data_dir.join("member").join(RECOVERY_MARKER)
-}
-
-fn create_marker(path: &Path) -> Result<(), Fault> {
-    // The service's user owns the directory, and an exclusive creation follows no link.
-    match File::create_new(path) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(Fault::io("create", path, &error)),
-        _ => sync_dir(parent(path)),
     }
 }
 

@@ -15,7 +15,6 @@ use super::probe::{self, Probe, Target};
 use super::roster::{Board, PEER_PORT, Roster};
 use super::service::{self, CHANGE_TIMEOUT, RETRY_DELAY, Service, systemctl};
 use super::store::{Contents, History};
-use crate::backup::STAGING_DIR;
 use crate::ctl::Exit;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::Member;
@@ -185,7 +184,7 @@ impl Rejoiner<'_> {
 
     /// The server refuses to start on the temporary files of an interrupted restore.
     fn remove_unfinished_restore(&self) -> Result<(), Fault> {
-        let staging = self.installed.config.data_dir.join(STAGING_DIR);
+        let staging = self.installed.config.dirs().staging();
         if staging.exists() {
             fs::remove_dir_all(&staging).map_err(|error| Fault::io("remove", &staging, &error))
         } else {

@@ -8,6 +8,7 @@ use super::service::Service;
 use super::ssh::shell_word;
 use crate::backup::{StoppedMember, Verified, parent, sync_dir};
 use crate::ctl::Exit;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::Member;
 
@@ -60,7 +61,7 @@ impl Store {
 
     /// Like [`Store::inspect`], for these directories.
     pub fn inspect_at(data_dir: PathBuf, wal_dir: Option<PathBuf>) -> Result<Store, Exit> {
-        let member = data_dir.join("member");
+        let member = DataDir::at(&data_dir).member;
         if !member.try_exists().map_err(|error| Fault::io("read", &member, &error))? {
             return Ok(Store { contents: Contents::Missing, history: History::default(), data_dir, wal_dir, _lock: None });
         }
@@ -98,7 +99,7 @@ impl Store {
             return Ok(());
         }
         let dir = fs::canonicalize(&self.data_dir).map_err(|error| Fault::io("resolve", &self.data_dir, &error))?;
-        let member = dir.join("member");
+        let member = DataDir::at(&dir).member;
         let rename = |prefix: &PathBuf| {
             let mut names = (1_u32..).map(|number| prefix.with_added_extension(format!("unused-{number}")));
             let target = names.find(|path| !path.exists()).expect("a directory has fewer entries");
@@ -120,7 +121,7 @@ impl Store {
     /// The sentence that tells the operator how to give up the store.
     pub fn how_to_discard(&self) -> String {
         let wal = self.wal_dir.as_ref().map(|dir| format!(" empty {},", dir.display())).unwrap_or_default();
-        let member = shell_word(&self.data_dir.join("member"));
+        let member = shell_word(&DataDir::at(&self.data_dir).member);
         format!("To give up that store, run `systemctl stop bramble; mv -T {member} /root/member.old`,{wal} and install again")
     }
 }

@@ -8,9 +8,10 @@ use tempfile::TempDir;
 
 use super::journal;
 use super::source::Reader;
-use crate::backup::{Contents, MemberState, STAGING_DIR, check_stopped};
+use crate::backup::{Contents, MemberState, check_stopped};
 use crate::config::Config;
 use crate::ctl::Exit;
+use crate::data_dir::DataDir;
 use crate::error::{Fault, with_disk_advice};
 
 /// How often a running member is copied before its corruption is believed. A copy can be torn by a checkpoint.
@@ -36,9 +37,9 @@ impl Present {
     /// Inspects the store. A running member is read through a copy, which needs neither its certificates nor a login.
     pub fn inspect(config: &Config, reader: &Reader) -> Result<Present, Exit> {
         let data_dir = &config.data_dir;
-        let member = data_dir.join("member");
+        let member = config.dirs().member;
         if !member.try_exists().map_err(|error| Fault::io("read", &member, &error))? {
-            let has_salvage = data_dir.join(STAGING_DIR).exists() && Path::new(journal::SALVAGE).exists();
+            let has_salvage = config.dirs().staging().exists() && Path::new(journal::SALVAGE).exists();
             let salvage = has_salvage.then(|| reader.open_file(Path::new(journal::SALVAGE))).transpose()?;
             return Ok(salvage.map_or(Present::Missing, |salvage| Present::Salvaged(salvage.contents)));
         }
@@ -85,12 +86,12 @@ impl Present {
     }
 
     fn read_copy(config: &Config, scratch: &Path) -> Result<Present, Exit> {
-        let member = config.data_dir.join("member");
+        let member = config.dirs().member;
         let copy = || {
             let dir = TempDir::with_prefix_in("bramble-copy-", scratch)?;
             // The server retains the WAL that a copy of its checkpoint needs, but only for a copy in this order.
-            copy_tree(&member, &dir.path().join("member"))?;
-            config.wal_dir.iter().try_for_each(|wal| copy_tree(wal, &dir.path().join("member/wal")))?;
+            copy_tree(&member, &DataDir::at(dir.path()).member)?;
+            config.wal_dir.iter().try_for_each(|wal| copy_tree(wal, &DataDir::at(dir.path()).wal))?;
             Ok(dir)
         };
         let dir = copy().map_err(|error: io::Error| {
@@ -101,7 +102,7 @@ impl Present {
         })?;
         // A running member has had no power cut, but in a container its boot id can differ from this process's. If the marker
         // stays, the copy merely reports too high a revision.
-        _ = fs::remove_file(dir.path().join("member/boot"));
+        _ = fs::remove_file(DataDir::at(dir.path()).boot_marker());
         Ok(Present::of(MemberState::read(dir.path(), None, scratch)))
     }
 }

@@ -16,12 +16,11 @@ use super::files::Files;
 use super::journal::{self, Journal};
 use super::plan::Plan;
 use super::source::{Checked, Reader, Source};
-use crate::backup::{
-    Encoding, RestoreOptions, STAGING_DIR, SnapshotWriter, StoppedMember, Target, clock_revision, parent, save, sync_dir,
-};
+use crate::backup::{Encoding, RestoreOptions, SnapshotWriter, StoppedMember, Target, clock_revision, parent, save, sync_dir};
 use crate::ctl::Exit;
 use crate::ctl::cluster::Installed;
 use crate::ctl::progress::with_progress;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::unix_time;
 
@@ -69,7 +68,7 @@ pub fn replace(
 
 /// Starts the service on the restored store, and prints the next steps.
 pub fn start(installed: &Installed) -> Result<(), Exit> {
-    let member = installed.config.data_dir.join("member");
+    let member = installed.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
     installed.start()?;
@@ -90,7 +89,7 @@ fn final_state(installed: &Installed, backup: Option<Checked>, reader: &Reader) 
     let config = &installed.config;
     let salvage = Path::new(journal::SALVAGE);
     let mut old_revision = 0;
-    if config.data_dir.join("member").exists() {
+    if config.dirs().member.exists() {
         let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &reader.scratch)?;
         journal::remove_salvage()?;
         let store = member.salvage(false);
@@ -118,7 +117,7 @@ fn new_revision(known: i64, hints: &[i64], clock: i64) -> i64 {
 fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
     // systemd's link remains if the directory behind it was deleted.
     let dir = fs::read_link(data_dir).map_or_else(|_| data_dir.to_owned(), |target| parent(data_dir).join(target));
-    let staging = dir.join(STAGING_DIR);
+    let staging = DataDir::at(&dir).staging();
     DirBuilder::new().recursive(true).mode(0o700).create(&staging).map_err(|error| Fault::io("create", &staging, &error))?;
     sync_dir(&dir)?;
     sync_dir(parent(&dir))

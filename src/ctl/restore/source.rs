@@ -10,6 +10,7 @@ use crate::ctl::Exit;
 use crate::ctl::backup::{DEFAULT_DIR, SUBDIRECTORY, environment, installed_destination};
 use crate::ctl::cluster::Installed;
 use crate::ctl::progress::with_progress;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 
 /// Where the state to restore comes from.
@@ -38,10 +39,10 @@ impl Source {
         let given = lossless::path(text);
         let data_dir = &installed.config.data_dir;
         let path = fs::canonicalize(&given).map_err(|error| Fault::io("open", &given, &error))?;
-        if fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == own.join("member")) {
+        if fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member) {
             return Ok(Source::Salvage(data_dir.clone()));
         }
-        if ["member", "snap"].iter().any(|name| path.join(name).is_dir()) {
+        if DataDir::at(&path).member.is_dir() || DataDir::of_member(&path).snap.is_dir() {
             return Ok(Source::Store(path));
         }
         if !path.is_dir() {

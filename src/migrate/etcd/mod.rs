@@ -42,6 +42,7 @@ use crate::backup::schema::{self, RevisionKey};
 use crate::backup::{Progress, parent};
 use crate::bbolt::Database;
 use crate::config::{Config, Tls};
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::raft::{Index, LogId};
 use peers::OnTlsFailure;
@@ -65,9 +66,9 @@ impl Source {
     /// # Errors
     /// If the directory is in use, incomplete, corrupt, of an unknown version, or holds keys of the v2 API.
     pub fn open(member: &Path, wal_dir: Option<&Path>, config: &Config) -> Result<Source, Fault> {
-        let db = member.join("snap/db");
+        let DataDir { db, wal, .. } = DataDir::of_member(member).with_wal(wal_dir);
         let lock = lock(&db)?;
-        let log = Log::scan(&wal_dir.map_or_else(|| member.join("wal"), Path::to_owned))?;
+        let log = Log::scan(&wal)?;
         let (path, database, version) = open_current_database(&db, &log)?;
         let min_lease_ttl_secs = i64::try_from(config.min_lease_ttl.as_secs()).unwrap_or(i64::MAX);
         let rules = Rules { version, cluster_id: log.identity.cluster_id, min_lease_ttl_secs };

@@ -10,13 +10,13 @@ use std::path::Path;
 
 use super::peers::OnTlsFailure;
 use super::{Source, log::list_files};
-use crate::backup::{STAGING_DIR, parent, sync_dir};
+use crate::backup::{parent, sync_dir};
 use crate::bbolt;
 use crate::config::Config;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
 use crate::migrate::space::{self, Footprint};
-use crate::server::REPAIR_LOG;
 
 /// The number of the new WAL. It is in a subdirectory, apart from etcd's files.
 const WAL_NUMBER: u64 = 1;
@@ -26,8 +26,9 @@ const WAL_NUMBER: u64 = 1;
 /// # Errors
 /// If a restore into the directory has not finished, or if the directory is etcd's and cannot be converted.
 pub fn prepare_data_dir(config: &Config) -> Result<(), Fault> {
-    let (member, staging) = (config.data_dir.join("member"), config.data_dir.join(STAGING_DIR));
-    if !member.exists() && staging.exists() {
+    let dirs = config.dirs();
+    let staging = dirs.staging();
+    if !dirs.member.exists() && staging.exists() {
         return Err(Fault::new(format!(
             "a restore into {} has not finished. Run `bramble snapshot restore` or `bramble migrate` again, or delete {} to \
              start with an empty store",
@@ -35,18 +36,18 @@ pub fn prepare_data_dir(config: &Config) -> Result<(), Fault> {
             staging.display()
         )));
     }
-    let (db, wal_dir) = (member.join("snap/db"), config.wal_dir.clone().unwrap_or_else(|| member.join("wal")));
-    if !belongs_to_etcd(&db, &wal_dir) {
+    if !belongs_to_etcd(&dirs) {
         return Ok(());
     }
-    convert(config, &db, &wal_dir).map_err(|fault| {
+    convert(config, &dirs.db, &dirs.wal).map_err(|fault| {
         Fault::new(format!("cannot convert etcd's data directory {}: {}", config.data_dir.display(), fault.cause()))
     })
 }
 
 /// etcd's WAL beside a missing or unrecognisable database counts, or the server would start with an empty store. An I/O error
 /// does not: opening the checkpoint reports it.
-fn belongs_to_etcd(db: &Path, wal_dir: &Path) -> bool {
+fn belongs_to_etcd(dirs: &DataDir) -> bool {
+    let db = &dirs.db;
     let mut head = Vec::new();
     match File::open(db).and_then(|file| file.take(32).read_to_end(&mut head)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return false,
@@ -54,13 +55,13 @@ fn belongs_to_etcd(db: &Path, wal_dir: &Path) -> bool {
     }
     let has_checkpoint_magic = crate::backup::is_checkpoint(&head);
     // After a conversion, etcd's WAL stays behind. A member that has run since may have lost its checkpoint, or set it aside.
-    let has_run = parent(parent(db)).join(REPAIR_LOG).exists();
+    let has_run = dirs.repair_log().exists();
     let is_checkpoint = has_checkpoint_magic || (has_run || !head.is_empty()) && db.with_extension("etcd").exists();
-    bbolt::has_magic(&head) || !is_checkpoint && list_files(wal_dir).is_ok_and(|files| !files.is_empty())
+    bbolt::has_magic(&head) || !is_checkpoint && list_files(&dirs.wal).is_ok_and(|files| !files.is_empty())
 }
 
 fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
-    let source = Source::open(&config.data_dir.join("member"), Some(wal_dir), config)?;
+    let source = Source::open(&config.dirs().member, Some(wal_dir), config)?;
     if !config.force_new_cluster {
         source.check_peers(&config.peer_tls, OnTlsFailure::Ignore)?;
     }

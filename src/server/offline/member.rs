@@ -8,9 +8,10 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::replay::Replay;
-use super::running::{check_member_stopped, check_stopped, check_wal_dir_stopped, in_use, member_dir};
+use super::running::{check_member_stopped, check_stopped, check_wal_dir_stopped, in_use};
 use super::{CheckpointBuilder, LEASE_CONFIG};
 use crate::backend::Backend;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::mvcc::Stats;
 use crate::raft::Index;
@@ -65,14 +66,14 @@ pub(crate) fn read_checkpoint(path: &Path) -> Result<StateView, Fault> {
 impl StoppedMember {
     /// Locks `data_dir`, which may also be a `member` directory. Temporary files, if any are needed, go below `scratch_parent`.
     pub fn open(data_dir: &Path, wal_dir: Option<&Path>, scratch_parent: &Path) -> Result<StoppedMember, Fault> {
-        let member = member_dir(data_dir);
-        if let Err(error) = fs::read_dir(&member) {
+        let dirs = DataDir::find(data_dir).with_wal(wal_dir);
+        if let Err(error) = fs::read_dir(&dirs.member) {
             check_stopped(data_dir)?;
             return Err(Fault::new(format!("{data_dir:?} is not a readable data directory: member: {error}")));
         }
-        check_member_stopped(&member, data_dir)?;
+        check_member_stopped(&dirs, data_dir)?;
         wal_dir.map_or(Ok(()), check_wal_dir_stopped)?;
-        let path = member.join("lock");
+        let path = dirs.lock();
         let lock = match File::open(&path) {
             // No server has run here yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -83,18 +84,18 @@ impl StoppedMember {
             TryLockError::Error(error) => Fault::io("lock", &path, &error),
         })?;
         Ok(StoppedMember {
-            db: member.join("snap/db"),
-            wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned),
+            db: dirs.db,
+            wal: dirs.wal,
             scratch_parent: scratch_parent.to_owned(),
             scratch: Vec::new(),
             _lock: lock,
-            member,
+            member: dirs.member,
         })
     }
 
     /// A `member` directory that the caller is still building, and has locked.
     pub fn staged(member: &Path, wal: &Path) -> StoppedMember {
-        let (db, wal) = (member.join("snap/db"), wal.to_owned());
+        let DataDir { db, wal, .. } = DataDir::of_member(member).with_wal(Some(wal));
         StoppedMember { member: member.to_owned(), db, wal, scratch_parent: member.to_owned(), scratch: Vec::new(), _lock: None }
     }
 

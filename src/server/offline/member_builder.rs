@@ -1,6 +1,5 @@
 //! Continues a new checkpoint with log entries, to give a member the Raft state that it had in another program.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,6 +8,7 @@ use bytes::Bytes;
 use super::replay::Replay;
 use super::{CheckpointBuilder, InitialState, LEASE_CONFIG, LogStart};
 use crate::backend::{Backend, WriteError};
+use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
 use crate::lease::LeaseRecord;
@@ -125,7 +125,7 @@ impl MemberBuilder {
         // The WAL's own directory may be new.
         OsDisk.sync_dir(&wal_root).map_err(|error| Fault::io("sync", &wal_root, &error))?;
         if has_peers {
-            mark_unverified(&db)?;
+            DataDir::of_checkpoint(&db).expect("a member is built in a data directory").set(Marker::Unverified)?;
         }
         Ok(StagedMember { backend, stats: state.store.stats() })
     }
@@ -161,19 +161,6 @@ impl MemberBuilder {
         self.committed = is_final.then(|| Expected::of(state, *applied));
         Ok(())
     }
-}
-
-/// The file beside the checkpoint `db` that makes a member compare its hash with the others' before it serves.
-pub(in crate::server) fn unverified_marker(db: &Path) -> PathBuf {
-    db.with_file_name("unverified")
-}
-
-fn mark_unverified(db: &Path) -> Result<(), Fault> {
-    let marker = unverified_marker(db);
-    let created = File::create(&marker).and_then(|file| file.sync_all());
-    created
-        .and_then(|()| marker.parent().map_or(Ok(()), |dir| OsDisk.sync_dir(dir)))
-        .map_err(|e| Fault::io("create", &marker, &e))
 }
 
 impl StagedMember {

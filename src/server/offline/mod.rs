@@ -16,10 +16,9 @@ use crate::lease;
 pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
 pub(crate) use defrag::defragment;
 pub(crate) use member::{StoppedMember, Verified, read_checkpoint};
-pub(super) use member_builder::unverified_marker;
 pub(crate) use member_builder::{MemberBuilder, StagedMember};
 pub(crate) use repair::repair_checkpoint;
-pub(crate) use running::{check_stopped, check_wal_dir_stopped, member_dir, member_of_checkpoint};
+pub(crate) use running::{check_stopped, check_wal_dir_stopped, member_of_checkpoint};
 pub(crate) use salvage::Salvage;
 
 /// Leases are neither granted by clients nor expired offline, so these values have no effect.

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::replay::Replay;
 use super::{CheckpointBuilder, LEASE_CONFIG};
 use crate::backend::{Backend, Commit, DamagedFile, Proof, Salvaged, Table};
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::Host;
 use crate::mvcc::Revision;
@@ -50,7 +51,7 @@ impl Reached {
 /// # Errors
 /// A fault other than corruption, such as a missing permission.
 pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_fsync: bool) -> Result<Option<String>, Fault> {
-    let db = member.join("snap/db");
+    let db = DataDir::of_member(member).db;
     let Some(file) = unless_corrupt(DamagedFile::open(&db))?.flatten() else { return Ok(None) };
     let repair = Repair { host, member, db: &db, wal_root, no_fsync, reached: Reached::by(&file) };
     let intact = unless_corrupt(intact_index(&db))?;

@@ -4,36 +4,30 @@ use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::data_dir::{DataDir, MEMBER};
 use crate::error::Fault;
-
-/// The `member` directory that `dir` names: the one in it, or else `dir` itself, under whatever name it was moved aside.
-pub(crate) fn member_dir(dir: &Path) -> PathBuf {
-    let inner = dir.join("member");
-    let is_member = !inner.exists() && (dir.join("snap/db").exists() || dir.join("lock").is_file() && dir.join("wal").is_dir());
-    if is_member { dir.to_owned() } else { inner }
-}
 
 /// The `member` directory of which `file` is the `snap/db`, if it is one.
 pub(crate) fn member_of_checkpoint(file: &Path) -> Option<PathBuf> {
-    let file = file.canonicalize().ok().filter(|file| file.ends_with("snap/db"))?;
-    let member = file.ancestors().nth(2)?;
-    ["lock", "wal"].iter().any(|name| member.join(name).exists()).then(|| member.to_owned())
+    let dirs = DataDir::of_checkpoint(&file.canonicalize().ok()?)?;
+    (dirs.lock().exists() || dirs.wal.exists()).then_some(dirs.member)
 }
 
 /// Fails if Bramble or etcd runs on `dir`, a data directory or a `member` directory. A member that was renamed within its data
 /// directory while it ran counts too. An unreadable directory passes, and is left for the caller's next step to report.
 pub(crate) fn check_stopped(dir: &Path) -> Result<(), Fault> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let members = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"member")).map(|entry| entry.path());
-    members.chain([dir.to_owned()]).try_for_each(|member| check_member_stopped(&member, dir))
+    let members =
+        entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(MEMBER.as_bytes())).map(|entry| entry.path());
+    members.chain([dir.to_owned()]).try_for_each(|member| check_member_stopped(&DataDir::of_member(&member), dir))
 }
 
-/// Fails if a server runs on the directory `member`. The error names `dir`.
-pub(super) fn check_member_stopped(member: &Path, dir: &Path) -> Result<(), Fault> {
-    if is_locked(&member.join("lock")) {
+/// Fails if a server runs on the store `dirs`. The error names `dir`.
+pub(super) fn check_member_stopped(dirs: &DataDir, dir: &Path) -> Result<(), Fault> {
+    if is_locked(&dirs.lock()) {
         return Err(in_use(dir));
     }
-    if is_locked(&member.join("snap/db")) {
+    if is_locked(&dirs.db) {
         return Err(Fault::new(format!("{dir:?} is in use by another process. Stop etcd first")));
     }
     Ok(())

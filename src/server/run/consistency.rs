@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::forwarding::{Forwarding, PeerHash};
 use super::settings::{Checks, Settings};
 use crate::config::OnCorruption;
+use crate::data_dir::Marker;
 use crate::error::Fault;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -22,7 +23,6 @@ use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, PeerQuesti
 use crate::raft::{ConfState, Core, MemberId};
 use crate::server::io::Io;
 use crate::server::message::Job;
-use crate::server::offline::unverified_marker;
 use crate::server::peer::encode_request;
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
@@ -65,7 +65,7 @@ impl ConsistencyCheck {
     pub fn new(shared: Arc<Shared>, settings: &Settings, now: Duration) -> ConsistencyCheck {
         let Settings { checks, election_timeout, request_timeout, .. } = *settings;
         ConsistencyCheck {
-            unverified: Some(unverified_marker(shared.storage.db_path())).filter(|marker| marker.exists()),
+            unverified: Some(shared.storage.dirs().marker(Marker::Unverified)).filter(|marker| marker.exists()),
             shared,
             checks,
             election_timeout,

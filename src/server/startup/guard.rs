@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use smol::block_on;
 
-use super::data_dir::Dirs;
 use super::discovery::{query_views, wait_for_lookups};
 use super::recovery::{is_sole_voter, members_at};
 use crate::config::Config;
+use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::ClusterState;
@@ -65,7 +65,7 @@ pub(crate) struct Guard {
 /// The check of a member whose data directory is locked.
 pub(super) struct StartCheck<'a> {
     pub config: &'a Config,
-    pub dirs: &'a Dirs,
+    pub dirs: &'a DataDir,
     pub log: &'a RepairLog,
     pub context: &'a TransportContext,
 }
@@ -79,7 +79,7 @@ impl StartCheck<'_> {
         if let Err(fault) = guard.check_at_start(self.context) {
             if matches!(role, Role::Forcing { .. }) {
                 // The request is answered. The next start is an ordinary one.
-                self.dirs.clear_recovery_marker()?;
+                self.dirs.clear(Marker::Recover)?;
             }
             return Err(fault);
         }
@@ -98,7 +98,7 @@ impl StartCheck<'_> {
         let own = MemberId(wal.identity.member_id);
         // A bootstrapped member has no name before its first leader, and no leader has the first term.
         let is_restored = wal.last.term == FIRST_TERM && stored.tables.membership.get(own).is_some_and(Member::has_started);
-        let is_first_start = is_restored || self.dirs.is_restored();
+        let is_first_start = is_restored || self.dirs.has(Marker::Restored);
         let mut record = self.log.record();
         let has_record = record.is_guarded || !record.abandoned.is_empty();
         if !self.config.force_new_cluster && !is_first_start && !has_record {
@@ -114,7 +114,7 @@ impl StartCheck<'_> {
         others.sort_by_key(|member| member.id);
         others.dedup_by_key(|member| member.id);
         let role = if self.config.force_new_cluster && !others.is_empty() {
-            Some(Role::Forcing { is_recovery: self.dirs.is_marked_for_recovery() })
+            Some(Role::Forcing { is_recovery: self.dirs.has(Marker::Recover) })
         } else if is_sole_voter {
             (is_first_start || record.is_guarded).then_some(Role::SoleVoter { is_first_start })
         } else {

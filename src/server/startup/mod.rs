@@ -1,7 +1,7 @@
 //! Starts a member: bootstraps or recovers its data directory, and spawns its threads.
 
 mod bootstrap;
-mod data_dir;
+mod directories;
 mod discovery;
 mod guard;
 mod open;
@@ -37,7 +37,6 @@ use bootstrap::FindMembers;
 use discovery::{ReplacementLinks, discover_cluster};
 
 pub use bootstrap::{Discovery, merge_cluster_views};
-pub(crate) use data_dir::RECOVERY_MARKER;
 pub(crate) use open::MAX_32_BIT_QUOTA;
 pub(super) use open::{Opened, open};
 pub(super) use repair::ClusterAccess;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::bootstrap::FirstStart;
-use super::data_dir::Dirs;
 use super::guard::{Guard, StartCheck};
 use super::recovery::{RecoveredWal, WalOptions, open_wal, wal_layout};
 use super::repair::{ClusterAccess, Repair};
@@ -17,6 +16,7 @@ use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
 use crate::backend::{self, Backend};
 use crate::config::{Config, ExtraConfig};
+use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::Host;
 use crate::lease;
@@ -70,8 +70,8 @@ pub(crate) fn open(
     cluster: ClusterAccess<'_>,
 ) -> Result<Opened, Fault> {
     let credentials = Credentials::load(&config.auth)?;
-    let dirs = Dirs::of(config);
-    let forced = dirs.is_marked_for_recovery().then(|| Config { force_new_cluster: true, ..config.clone() });
+    let dirs = config.dirs();
+    let forced = dirs.has(Marker::Recover).then(|| Config { force_new_cluster: true, ..config.clone() });
     let config = forced.as_ref().unwrap_or(config);
     let first = FirstStart::new(config, cluster.discovery).finding_members(cluster.find_members);
     if !dirs.member.exists() {
@@ -82,14 +82,14 @@ pub(crate) fn open(
         dirs.origin(&first)?;
     }
     dirs.create(&*host.disk)?;
-    let locks = dirs.lock(config.wal_dir.is_some())?;
+    let locks = dirs.acquire_locks(config.wal_dir.is_some())?;
     dirs.disable_copy_on_write()?;
-    if dirs.is_restored() && !config.unsafe_no_fsync {
+    if dirs.has(Marker::Restored) && !config.unsafe_no_fsync {
         dirs.sync_restored()?;
     }
     let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
     let wal_layout = wal_layout(config, tuning);
-    let repairs = RepairLog::load(&dirs.member, config.unsafe_no_fsync);
+    let repairs = RepairLog::load(&dirs, config.unsafe_no_fsync);
     let guard = Cell::new(None);
     let check = |stored: &Stored, wal: &wal::Recovered| {
         let Some(context) = cluster.transport else { return Ok(()) };
@@ -112,8 +112,8 @@ pub(crate) fn open(
     let scrub_at_start = repair.finish(log.repaired.as_deref());
     dirs.log_write_path(stored.log);
     log.wal.retain_released();
-    dirs.clear_restored_marker(&*host.disk)?;
-    dirs.clear_recovery_marker()?;
+    dirs.clear(Marker::Restored)?;
+    dirs.clear(Marker::Recover)?;
     let own = MemberId(log.identity.member_id);
     if stored.tables.membership.is_removed(own) {
         return Err(Fault::new(removal_message(own, &config.data_dir)));
@@ -127,7 +127,7 @@ pub(crate) fn open(
     state.store.count_writes_after(i64::MAX);
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
-    let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.paths(), options, wal_layout, stored.log));
+    let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.clone(), options, wal_layout, stored.log));
     let limits = Limits { quota_bytes, memory_bytes: config.memory_limit, request_bytes: config.max_request_bytes };
     let (lifecycle, stopping) = Lifecycle::new();
     let applied = stored.applied.index;
@@ -179,7 +179,7 @@ fn health_state(config: &Config, host: &Host, repairs: &RepairLog, power_cut: Op
 
 /// Opens the checkpoint. That creates a directory entry, which can fail on a full disk. A spare WAL
 /// segment is then deleted, because only a running server can free more space.
-fn open_backend(host: &Host, dirs: &Dirs, options: backend::Options) -> Result<Backend, Fault> {
+fn open_backend(host: &Host, dirs: &DataDir, options: backend::Options) -> Result<Backend, Fault> {
     let opened = Backend::open(&dirs.db, options);
     let is_full = |stat: rustix::fs::StatVfs| stat.f_blocks > 0 && stat.f_bavail == 0 || stat.f_files > 0 && stat.f_favail == 0;
     let device = |dir: &Path| fs::metadata(dir).map(|meta| meta.dev()).ok();

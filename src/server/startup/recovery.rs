@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::bootstrap::{FirstStart, Origin};
-use super::data_dir::Dirs;
 use super::tuning::Tuning;
 use crate::config::{AUTO_WAL_PAGE_SIZE, Config, OnCorruption};
+use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::{Host, MIN_VALID_UNIX_TIME};
 use crate::metrics;
@@ -68,7 +68,7 @@ pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
 pub(super) fn open_wal(
     config: &Config,
     host: &Host,
-    dirs: &Dirs,
+    dirs: &DataDir,
     stored: &Stored,
     first: &FirstStart<'_>,
     options: WalOptions<'_>,
@@ -98,7 +98,7 @@ pub(super) fn open_wal(
 }
 
 /// The WAL directories that the checkpoint does not name.
-fn other_wal_dirs(dirs: &Dirs, stored: &Stored) -> impl Iterator<Item = PathBuf> {
+fn other_wal_dirs(dirs: &DataDir, stored: &Stored) -> impl Iterator<Item = PathBuf> {
     WAL_NUMBERS.into_iter().filter(|number| *number != stored.log).map(|number| wal_dir(&dirs.wal, number))
 }
 
@@ -106,7 +106,7 @@ fn other_wal_dirs(dirs: &Dirs, stored: &Stored) -> impl Iterator<Item = PathBuf>
 fn create(
     config: &Config,
     host: &Host,
-    dirs: &Dirs,
+    dirs: &DataDir,
     stored: &Stored,
     first: &FirstStart<'_>,
     layout: wal::Layout,
@@ -140,7 +140,7 @@ fn create(
     bootstrap(config, wal, origin)
 }
 
-fn check_covers_checkpoint(dirs: &Dirs, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
+fn check_covers_checkpoint(dirs: &DataDir, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
     let last = recovery.log.last;
     if last.index >= stored.applied.index {
         return Ok(());
@@ -156,7 +156,7 @@ fn check_covers_checkpoint(dirs: &Dirs, stored: &Stored, recovery: &Recovery) ->
 /// Fails if the WAL has provably lost synced frames, and other members may rely on them. With a
 /// forgotten acknowledgement, this member could elect a leader that lacks a committed entry (Raft
 /// paper §5.4.1).
-fn check_remembers_promises(config: &Config, dirs: &Dirs, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
+fn check_remembers_promises(config: &Config, dirs: &DataDir, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
     let wal::Recovered { identity, hard_state, last, entries, .. } = &recovery.log;
     let is_alone = || match last.index {
         Index(0) => Ok(!config.join_existing && config.initial_cluster.len() == 1),
@@ -175,7 +175,7 @@ fn check_remembers_promises(config: &Config, dirs: &Dirs, stored: &Stored, recov
 fn resume(
     config: &Config,
     host: &Host,
-    dirs: &Dirs,
+    dirs: &DataDir,
     stored: &Stored,
     first: &FirstStart<'_>,
     wal: Wal,
@@ -209,7 +209,7 @@ fn resume(
 fn resume_first_start(
     config: &Config,
     host: &Host,
-    dirs: &Dirs,
+    dirs: &DataDir,
     first: &FirstStart<'_>,
     log: RecoveredWal,
 ) -> Result<RecoveredWal, Fault> {
@@ -235,7 +235,7 @@ fn resume_first_start(
 fn cover_lost_writes(
     config: &Config,
     host: &Host,
-    dirs: &Dirs,
+    dirs: &DataDir,
     stored: &Stored,
     log: &mut RecoveredWal,
     loss: TailLoss,
@@ -248,18 +248,18 @@ fn cover_lost_writes(
         let named = || config.initial_cluster.iter().flat_map(|(_, urls)| urls);
         if !named().any(|url| members[0].peer_urls.contains(url)) {
             log::warn!(
-            peer_urls:% = members[0].peer_urls.join(","), path:% = config.data_dir.join("member").display();
+            peer_urls:% = members[0].peer_urls.join(","), path:% = dirs.member.display();
             "--initial-cluster is ignored because the data directory already holds a single-member cluster. To join the \
                              other members instead, delete this path and start again"
             );
         }
     }
-    if dirs.is_marked_for_recovery() && is_single_member {
+    if dirs.has(Marker::Recover) && is_single_member {
         log::warn!("recovered from a lost quorum: revision bumped and history compacted; watchers must re-list");
         // An outage is no time to insist on a clock: one that is not set leaves the fixed bump.
         return log.skip_revisions(stored, skip_after_restore(host.clock.unix_time()));
     }
-    if dirs.is_restored() {
+    if dirs.has(Marker::Restored) {
         if !is_single_member {
             return Err(Fault::new(format!(
                 "{} is marked as restored, but belongs to a cluster of {} members: if the others are still running, remove \

@@ -3,9 +3,9 @@
 //! A member that finds corruption while it runs, and cannot rewrite the data from memory, exits and is repaired here.
 
 use super::bootstrap::{Discovery, FindMembers, FirstStart, Origin};
-use super::data_dir::Dirs;
 use super::replace::{ReplacementIo, Replacer, peer_urls};
 use crate::config::{Config, OnCorruption};
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::Host;
 use crate::server::offline::repair_checkpoint;
@@ -39,7 +39,7 @@ pub(super) struct Repair<'a> {
     pub config: &'a Config,
     pub on_corruption: OnCorruption,
     pub host: &'a Host,
-    pub dirs: &'a Dirs,
+    pub dirs: &'a DataDir,
     pub log: &'a RepairLog,
     pub cluster: ClusterAccess<'a>,
 }
@@ -59,8 +59,7 @@ impl Repair<'_> {
         };
         let Some(io) = self.replacement_io() else { return Err(fault) };
         let Repair { config, host, log, .. } = *self;
-        let paths = self.dirs.paths();
-        let damaged = DamagedFiles::of(host, &paths);
+        let damaged = DamagedFiles::of(host, self.dirs);
         progress::report("repairing: asking the leader to replace this member");
         Replacer { config, host, log, damaged, discovery: self.cluster.discovery, io }.run(fault.cause())?;
         self.load_once(first, &load)

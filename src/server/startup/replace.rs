@@ -182,7 +182,7 @@ impl Replacer<'_> {
 
     fn set_aside(&self, new: Replacement) -> Result<(), Fault> {
         self.damaged.set_aside()?;
-        log::warn!(path:% = self.damaged.data_dir.display(); "moved the damaged files aside");
+        log::warn!(path:% = self.damaged.kept.root.display(); "moved the damaged files aside");
         self.damaged.discard_if_space_is_short()?;
         let mut record = self.log.record();
         record.member_id = new.new_id;
@@ -195,7 +195,7 @@ impl Replacer<'_> {
     /// Explains why the cluster has no member that both this directory and these flags stand for.
     fn describe_mismatch(&self, members: &[Member], recorded: MemberId) -> String {
         let urls = self.config.initial_advertise_peer_urls.join(",");
-        let member_dir = self.config.data_dir.join("member");
+        let member_dir = self.config.dirs().member;
         match members.iter().find(|member| member.id == recorded) {
             Some(member) => format!(
                 "the data belongs to member {recorded} at {}, but --initial-advertise-peer-urls is {urls}. Correct the flag, or \

@@ -5,9 +5,10 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::{Paths, WAL_NUMBERS, wal_dir};
+use super::{WAL_NUMBERS, wal_dir};
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::{Disk, Host, OsDisk};
 use crate::wal::Wal;
@@ -18,40 +19,34 @@ const HEADROOM_BYTES: u64 = 64 << 20;
 /// The place of a member's damaged files.
 pub(crate) struct DamagedFiles<'a> {
     host: &'a Host,
-    paths: &'a Paths,
-    /// The directory to pass as `--data-dir`.
-    pub data_dir: PathBuf,
-    snap: PathBuf,
-    wal: PathBuf,
+    dirs: &'a DataDir,
+    /// Where the files go.
+    pub kept: DataDir,
 }
 
 impl<'a> DamagedFiles<'a> {
-    pub fn of(host: &'a Host, paths: &'a Paths) -> DamagedFiles<'a> {
-        let member = paths.data_dir.join("member");
-        let data_dir = member.join("damaged");
-        let wal = if paths.wal == member.join("wal") { data_dir.join("member/wal") } else { paths.wal.join("damaged") };
-        DamagedFiles { host, paths, snap: data_dir.join("member/snap"), wal, data_dir }
+    pub fn of(host: &'a Host, dirs: &'a DataDir) -> DamagedFiles<'a> {
+        DamagedFiles { host, dirs, kept: dirs.damaged() }
     }
 
     /// Durably moves the checkpoint and the WAL here. After an interruption, it moves the rest.
     pub fn set_aside(&self) -> Result<(), Fault> {
         for number in WAL_NUMBERS {
-            let dir = wal_dir(&self.paths.wal, number);
+            let dir = wal_dir(&self.dirs.wal, number);
             if Wal::exists(self.host, &dir)? {
-                move_files(&*self.host.disk, &dir, &wal_dir(&self.wal, number), is_segment)?;
+                move_files(&*self.host.disk, &dir, &wal_dir(&self.kept.wal, number), is_segment)?;
             }
             // Spares on a damaged disk are not worth reusing.
             Wal::remove(self.host, &dir)?;
         }
-        let snap = self.paths.db.parent().expect("the checkpoint is in a directory");
-        move_files(&OsDisk, snap, &self.snap, is_checkpoint_file)
+        move_files(&OsDisk, &self.dirs.snap, &self.kept.snap, is_checkpoint_file)
     }
 
     /// Deletes the files if the disk could not hold a new checkpoint of the same size beside them.
     pub fn discard_if_space_is_short(&self) -> Result<(), Fault> {
-        let needed = fs::metadata(self.snap.join("db")).map_or(0, |file| file.len()) + HEADROOM_BYTES;
+        let needed = fs::metadata(&self.kept.db).map_or(0, |file| file.len()) + HEADROOM_BYTES;
         let is_short = |dir: &Path, needed| self.host.disk.free_bytes(dir).is_ok_and(|free| free < needed);
-        if is_short(&self.paths.data_dir, needed) || is_short(&self.paths.wal, HEADROOM_BYTES) {
+        if is_short(&self.dirs.root, needed) || is_short(&self.dirs.wal, HEADROOM_BYTES) {
             self.discard_for_space()?;
         }
         Ok(())
@@ -59,18 +54,18 @@ impl<'a> DamagedFiles<'a> {
 
     /// Deletes the files because their space is needed.
     pub fn discard_for_space(&self) -> Result<(), Fault> {
-        if !self.data_dir.exists() {
+        if !self.kept.root.exists() {
             return Ok(());
         }
-        log::warn!(path:% = self.data_dir.display(); "deleting the damaged files: the repair needs their disk space");
+        log::warn!(path:% = self.kept.root.display(); "deleting the damaged files: the repair needs their disk space");
         self.discard()
     }
 
     /// Deletes the files. A majority of the members holds everything that they held.
     pub fn discard(&self) -> Result<(), Fault> {
-        WAL_NUMBERS.into_iter().try_for_each(|number| Wal::remove(self.host, &wal_dir(&self.wal, number)))?;
-        match fs::remove_dir_all(&self.data_dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Fault::io("remove", &self.data_dir, &error)),
+        WAL_NUMBERS.into_iter().try_for_each(|number| Wal::remove(self.host, &wal_dir(&self.kept.wal, number)))?;
+        match fs::remove_dir_all(&self.kept.root) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Fault::io("remove", &self.kept.root, &error)),
             _ => Ok(()),
         }
     }

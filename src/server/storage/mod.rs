@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::backend;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::{DeviceMeter, DeviceWear, Host};
 use crate::raft::Term;
@@ -39,20 +40,11 @@ fn next_wal_number(number: u64) -> u64 {
     if number == 1 { 2 } else { 1 }
 }
 
-/// Where a member's files are.
-pub(crate) struct Paths {
-    pub data_dir: PathBuf,
-    /// The checkpoint file.
-    pub db: PathBuf,
-    /// The WAL root; see [`wal_dir`].
-    pub wal: PathBuf,
-}
-
 /// The location and ownership of a running member's files.
 pub(crate) struct Storage {
     host: Host,
     identity: Identity,
-    paths: Paths,
+    dirs: DataDir,
     db_options: backend::Options,
     wal_layout: wal::Layout,
     /// The number of the WAL that the checkpoint on disk names.
@@ -78,16 +70,16 @@ impl Storage {
     pub fn new(
         host: Host,
         identity: Identity,
-        paths: Paths,
+        dirs: DataDir,
         db_options: backend::Options,
         wal_layout: wal::Layout,
         wal_number: u64,
     ) -> Storage {
         Storage {
-            device: DeviceMeter::start(&paths.wal),
+            device: DeviceMeter::start(&dirs.wal),
             host,
             identity,
-            paths,
+            dirs,
             db_options,
             wal_layout,
             wal_number: wal_number.into(),
@@ -101,16 +93,20 @@ impl Storage {
         self.identity
     }
 
+    pub fn dirs(&self) -> &DataDir {
+        &self.dirs
+    }
+
     pub fn data_dir(&self) -> &Path {
-        &self.paths.data_dir
+        &self.dirs.root
     }
 
     pub fn db_path(&self) -> &Path {
-        &self.paths.db
+        &self.dirs.db
     }
 
     pub fn wal_root(&self) -> &Path {
-        &self.paths.wal
+        &self.dirs.wal
     }
 
     pub fn wal_number(&self) -> u64 {
@@ -118,7 +114,7 @@ impl Storage {
     }
 
     pub fn current_wal_dir(&self) -> PathBuf {
-        wal_dir(&self.paths.wal, self.wal_number())
+        wal_dir(&self.dirs.wal, self.wal_number())
     }
 
     /// The writes to the WAL's device since startup, if the kernel reports them.
@@ -128,7 +124,7 @@ impl Storage {
 
     /// A new meter of the device that holds both the WAL and the checkpoint, if there is one.
     pub fn sole_device(&self) -> Option<DeviceMeter> {
-        DeviceMeter::start(&self.paths.db).filter(|meter| self.device.as_ref().is_some_and(|wal| wal.is_same_device(meter)))
+        DeviceMeter::start(&self.dirs.db).filter(|meter| self.device.as_ref().is_some_and(|wal| wal.is_same_device(meter)))
     }
 
     fn set_wal_number(&self, number: u64) {
@@ -146,15 +142,15 @@ impl Storage {
             return Err(Fault::new("still not enough disk space for the snapshot"));
         }
         // Check this first. The WAL is created last, after the whole snapshot has been written.
-        if self.host.disk.free_bytes(&self.paths.wal).is_ok_and(|free| free < self.wal_layout.options.segment_bytes) {
-            return Err(Fault::new(format!("not enough disk space in {} for the snapshot's WAL", self.paths.wal.display())));
+        if self.host.disk.free_bytes(&self.dirs.wal).is_ok_and(|free| free < self.wal_layout.options.segment_bytes) {
+            return Err(Fault::new(format!("not enough disk space in {} for the snapshot's WAL", self.dirs.wal.display())));
         }
         Ok(permit)
     }
 
     /// Bytes that a snapshot may still use.
     fn space_for_snapshot(&self) -> u64 {
-        self.host.disk.free_bytes(&self.paths.data_dir).map_or(u64::MAX, |free| free.saturating_sub(SNAPSHOT_RESERVE_BYTES))
+        self.host.disk.free_bytes(&self.dirs.root).map_or(u64::MAX, |free| free.saturating_sub(SNAPSHOT_RESERVE_BYTES))
     }
 
     fn set_snapshot_needs(&self, bytes: Option<u64>) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use smol::block_on;
 
 use super::rig::{Rig, step};
+use crate::data_dir::DataDir;
 use crate::server::repair_log::RepairLog;
 
 #[test]
@@ -16,7 +17,7 @@ fn daily_scrub_is_saved_without_a_shutdown() {
         // The checkpoint thread runs its jobs in order.
         block_on(handle.ping());
         rig.wait_for(handle.defragment()).unwrap();
-        RepairLog::load(rig.wal_dir().parent().unwrap(), true).record().history.last_scrub
+        RepairLog::load(&DataDir::of_member(rig.wal_dir().parent().unwrap()), true).record().history.last_scrub
     };
     let passed = || server.shared().health.scrubs().last_passed;
     for _day in 0..2 {

@@ -57,7 +57,7 @@ impl SnapshotReceiver {
         lease_config: lease::Config,
     ) -> Result<SnapshotReceiver, Fault> {
         let permit = storage.start_receiving()?;
-        let backend = Backend::create_staged(&storage.paths.db, storage.db_options).map_err(WriteError::into_fault)?;
+        let backend = Backend::create_staged(&storage.dirs.db, storage.db_options).map_err(WriteError::into_fault)?;
         log::info!(applied:% = announced; "receiving snapshot");
         Ok(SnapshotReceiver {
             storage: storage.clone(),
@@ -154,7 +154,7 @@ impl SnapshotReceiver {
             })
         };
         if self.storage.space_for_snapshot() < BATCH_BYTES as u64 {
-            DamagedFiles::of(&self.storage.host, &self.storage.paths).discard_for_space()?;
+            DamagedFiles::of(&self.storage.host, &self.storage.dirs).discard_for_space()?;
         }
         let available = self.storage.space_for_snapshot();
         if available < BATCH_BYTES as u64 {
@@ -198,7 +198,7 @@ impl SnapshotReceiver {
         if !state.missing_leases.is_empty() {
             return Err(invalid("has keys attached to missing leases"));
         }
-        let dir = wal_dir(&storage.paths.wal, log);
+        let dir = wal_dir(&storage.dirs.wal, log);
         // An earlier snapshot may have been abandoned at this point.
         Wal::remove(&storage.host, &dir)?;
         let mut wal = Wal::create_with(&storage.host, &dir, storage.identity, applied, storage.wal_layout)?;
@@ -238,7 +238,7 @@ impl SnapshotCommit {
     pub fn run(self, storage: &Storage) -> Result<LogId, Fault> {
         self.backend.install()?;
         storage.set_wal_number(self.log);
-        if let Err(fault) = Wal::remove(&storage.host, &wal_dir(&storage.paths.wal, self.old_log)) {
+        if let Err(fault) = Wal::remove(&storage.host, &wal_dir(&storage.dirs.wal, self.old_log)) {
             log::warn!(error:% = fault; "cannot delete the old WAL: the next start will retry");
         }
         Ok(self.applied)

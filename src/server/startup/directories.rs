@@ -1,98 +1,50 @@
-//! The layout and locking of the data directory.
-//!
-//! ```text
-//! <data-dir>/member/lock      locked while the process runs
-//! <data-dir>/member/snap/db   the checkpoint
-//! <data-dir>/member/wal/      the WAL (or --wal-dir, which is locked too)
-//! <data-dir>/member/recover   asks one start to force a new cluster; startup removes it
-//! <data-dir>/restored         marks a directory restored from a file-level backup; startup removes it
-//! ```
+//! Creates, locks and syncs the directories of a starting member.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::Read;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
 
 use super::bootstrap::{FirstStart, Origin};
-use crate::config::Config;
+use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::{Disk, Host, OsDisk, WritePath, disable_copy_on_write};
 use crate::server::progress;
-use crate::server::storage::{Paths, WAL_NUMBERS, wal_dir};
+use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::wal::Wal;
 
-/// The file in `member` with which `cluster recover` asks the next start to force a new cluster and to skip revisions.
-pub(crate) const RECOVERY_MARKER: &str = "recover";
 /// How long startup waits for an exiting process to release the data directory.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
 
-/// The paths of one member.
-pub(super) struct Dirs {
-    data: PathBuf,
-    pub member: PathBuf,
-    pub snap: PathBuf,
-    pub db: PathBuf,
-    pub wal: PathBuf,
-    restored: PathBuf,
-}
-
-impl Dirs {
-    pub fn of(config: &Config) -> Dirs {
-        let data = config.data_dir.clone();
-        let member = data.join("member");
-        let snap = member.join("snap");
-        let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-        Dirs { db: snap.join("db"), restored: data.join("restored"), data, member, snap, wal }
-    }
-
-    pub fn paths(&self) -> Paths {
-        Paths { data_dir: self.data.clone(), db: self.db.clone(), wal: self.wal.clone() }
-    }
-
+impl DataDir {
     /// Fails if a separate `--wal-dir` has outlived its data directory. Its entries would otherwise be
     /// replayed as this member's.
-    pub fn check_wal_is_empty(&self, host: &Host) -> Result<(), Fault> {
+    pub(super) fn check_wal_is_empty(&self, host: &Host) -> Result<(), Fault> {
         for number in WAL_NUMBERS {
             if Wal::exists(host, &wal_dir(&self.wal, number))? {
                 return Err(Fault::new(format!(
                     "{} holds the WAL of another store, but {} is new: restore the data directory, or empty the WAL \
                      directory too to start with an empty store",
                     self.wal.display(),
-                    self.data.display()
+                    self.root.display()
                 )));
             }
         }
         Ok(())
     }
 
-    /// Whether the directory is marked as restored from a backup. Clients may then have seen
-    /// revisions that it lacks.
-    pub fn is_restored(&self) -> bool {
-        self.restored.exists()
-    }
-
-    /// Whether `cluster recover` has left its request.
-    pub fn is_marked_for_recovery(&self) -> bool {
-        self.member.join(RECOVERY_MARKER).exists()
-    }
-
-    /// Durably removes that request, once it has been carried out or refused.
-    pub fn clear_recovery_marker(&self) -> Result<(), Fault> {
-        remove_marker(&OsDisk, &self.member.join(RECOVERY_MARKER), &self.member)
-    }
-
     /// The identity and initial members of an empty store. Fails if the directory is marked as
     /// restored, because the operator then expects data.
-    pub fn origin<'f>(&self, first: &'f FirstStart<'_>) -> Result<&'f Origin, Fault> {
-        if self.is_restored() {
+    pub(super) fn origin<'f>(&self, first: &'f FirstStart<'_>) -> Result<&'f Origin, Fault> {
+        if self.has(Marker::Restored) {
             return Err(Fault::new(format!(
                 "{} is marked as restored but holds no data: copy the backup into it, or delete {} to start with an empty store",
-                self.data.display(),
-                self.restored.display()
+                self.root.display(),
+                self.marker(Marker::Restored).display()
             )));
         }
         first.origin()
@@ -100,23 +52,18 @@ impl Dirs {
 
     /// Syncs a restored directory. Its files may still be in the page cache, and the writes about to be
     /// acknowledged depend on all of them.
-    pub fn sync_restored(&self) -> Result<(), Fault> {
-        for dir in [&self.data, &self.wal] {
+    pub(super) fn sync_restored(&self) -> Result<(), Fault> {
+        for dir in [&self.root, &self.wal] {
             let synced = fs::File::open(dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
             synced.map_err(|error| Fault::io("sync", dir, &error))?;
         }
         Ok(())
     }
 
-    /// Removes the marker, once the WAL records the revision bump.
-    pub fn clear_restored_marker(&self, disk: &dyn Disk) -> Result<(), Fault> {
-        remove_marker(disk, &self.restored, &self.data)
-    }
-
     /// Locks the data directory, and the WAL directory if it is separate. The kernel releases the locks
     /// when the process exits for any reason.
-    pub fn lock(&self, wal_is_separate: bool) -> Result<Vec<fs::File>, Fault> {
-        let path = self.member.join("lock");
+    pub(super) fn acquire_locks(&self, wal_is_separate: bool) -> Result<Vec<fs::File>, Fault> {
+        let path = self.lock();
         let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = lock(file.map_err(|e| Fault::io("open", &path, &e))?, &path, "data")?;
         let pid = format!("{}\n", std::process::id());
@@ -134,14 +81,14 @@ impl Dirs {
     }
 
     /// Creates any missing directories.
-    pub fn create(&self, disk: &dyn Disk) -> Result<(), Fault> {
-        for dir in [&self.data, &self.snap] {
+    pub(super) fn create(&self, disk: &dyn Disk) -> Result<(), Fault> {
+        for dir in [&self.root, &self.snap] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|e| Fault::io("create", dir, &e))?;
         }
         disk.create_dir(&self.wal).map_err(|e| Fault::io("create", &self.wal, &e))?;
-        let mode = fs::metadata(&self.data).map_err(|e| Fault::io("stat", &self.data, &e))?.permissions().mode();
+        let mode = fs::metadata(&self.root).map_err(|e| Fault::io("stat", &self.root, &e))?.permissions().mode();
         if mode & 0o077 != 0 {
-            let (path, mode) = (self.data.display(), format!("{:o}", mode & 0o777));
+            let (path, mode) = (self.root.display(), format!("{:o}", mode & 0o777));
             log::warn!(path:% = path, mode:% = mode; "other users can access the data directory: it should be 0700");
         }
         Ok(())
@@ -150,7 +97,7 @@ impl Dirs {
     /// On btrfs, makes the WAL and the checkpoint overwrite their blocks in place. Call it under the
     /// lock, before they are opened. The server also runs with copy-on-write, so a failed rewrite is
     /// only logged.
-    pub fn disable_copy_on_write(&self) -> Result<(), Fault> {
+    pub(super) fn disable_copy_on_write(&self) -> Result<(), Fault> {
         let wals = WAL_NUMBERS.map(|number| wal_dir(&self.wal, number));
         for dir in wals.iter().chain([&self.snap]) {
             match disable_copy_on_write(dir, is_store_file) {
@@ -168,7 +115,7 @@ impl Dirs {
     }
 
     /// Logs how writes reach the disk. `wal_number` selects the WAL in use.
-    pub fn log_write_path(&self, wal_number: u64) {
+    pub(super) fn log_write_path(&self, wal_number: u64) {
         let (wal, checkpoint) =
             (WritePath::of(&wal_dir(&self.wal, wal_number), is_store_file), WritePath::of(&self.snap, is_store_file));
         log::info!(
@@ -182,7 +129,7 @@ impl Dirs {
 
     /// Syncs every directory on the paths to the WAL and the checkpoint, which must be durable before
     /// the first write is acknowledged. An interrupted start may have created any of them without a sync.
-    pub fn sync_ancestors(&self, disk: &dyn Disk) -> Result<(), Fault> {
+    pub(super) fn sync_ancestors(&self, disk: &dyn Disk) -> Result<(), Fault> {
         let mut dirs: Vec<&Path> = [&self.snap, &self.wal].into_iter().flat_map(|dir| dir.ancestors()).collect();
         dirs.sort_unstable();
         dirs.dedup();
@@ -190,7 +137,7 @@ impl Dirs {
             let named = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
             match disk.sync_dir(named) {
                 Ok(()) => {}
-                Err(error) if dir.starts_with(&self.data) || dir.starts_with(&self.wal) => {
+                Err(error) if dir.starts_with(&self.root) || dir.starts_with(&self.wal) => {
                     return Err(Fault::io("sync", named, &error));
                 }
                 // An ancestor may be searchable but not readable. This process then did not create it.
@@ -198,16 +145,6 @@ impl Dirs {
             }
         }
         Ok(())
-    }
-}
-
-/// Removes the file `marker` from `dir`, if it exists.
-fn remove_marker(disk: &dyn Disk, marker: &Path, dir: &Path) -> Result<(), Fault> {
-    match fs::remove_file(marker) {
-        // The marker must not reappear after a power failure.
-        Ok(()) => disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(Fault::io("remove", marker, &error)),
     }
 }
 
