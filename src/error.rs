@@ -2,9 +2,13 @@
 //! and etcd's text. A [`Fault`] is fatal: the process exits, and replays the WAL at the next
 //! startup.
 
+mod remedy;
+
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+
+pub(crate) use remedy::{Installation, Remedy};
 
 /// An error that is returned to a client. Every member must derive the same error from the same log
 /// entry, so it holds no local state.
@@ -73,15 +77,11 @@ pub enum Error {
     DeadlineExceeded,
 }
 
-/// The ways to recover from a corrupt data directory.
-pub(crate) const CORRUPTION_REMEDY: &str = "Restore a backup (`sudo bramble restore`, or `bramble snapshot restore` without the \
-    package), or in a cluster remove this member, move its data directory aside and add it again";
-
 /// The first step after an error of the disk. A card that has lost power or contact often works again after a reboot.
 const DISK_ADVICE: &str = "The data may be intact, so first check the power supply and the card (`dmesg`), and reboot. Try other \
     remedies only if the error persists";
 /// The same for corruption without such an error. After a failed write, the page cache may differ from the disk until a reboot.
-pub(crate) const CORRUPTION_ADVICE: &str =
+const CORRUPTION_ADVICE: &str =
     "If `dmesg` shows I/O errors, the data may be intact: first check the power supply and the card, and reboot";
 /// The errors of a failing or absent device, and of a file system that the kernel has shut down or made read-only.
 const DISK_ERRORS: [i32; 7] = [libc::EIO, libc::EROFS, libc::ENXIO, libc::ENODEV, libc::ENOMEDIUM, libc::EUCLEAN, libc::EBADMSG];
@@ -91,91 +91,149 @@ pub(crate) fn is_disk_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| DISK_ERRORS.contains(&code))
 }
 
-/// If `message` quotes a disk error, inserts the safe remedy after that sentence, and so before any other remedy.
-///
-/// It looks for the error's number in the text, because only the text passes through the repair log and through the messages
-/// that quote a cause. The number, unlike the wording, is the same in every libc.
-pub(crate) fn with_disk_advice(message: &str) -> String {
-    let found = DISK_ERRORS.into_iter().filter_map(|code| Some((message.find(&format!("(os error {code})"))?, code))).min();
-    let Some((at, code)) = found.filter(|_| !message.contains(DISK_ADVICE)) else { return message.to_owned() };
-    let (cause, rest) = message.split_at(message[at..].find(". ").map_or(message.len(), |end| at + end));
-    let condition = if code == libc::EROFS { " Unless it was mounted so, this follows a disk error." } else { "" };
-    format!("{cause}.{condition} {DISK_ADVICE}{rest}")
-}
-
 /// A fatal error: an I/O failure, a corrupt file or a broken invariant. The message names the
 /// cause, the location and the remedy.
 #[derive(Debug)]
 pub struct Fault {
-    message: String,
-    /// The remedy for the operator. Present only for corrupt data.
-    remedy: Option<Box<str>>,
-    /// See [`Fault::diverged`].
-    is_diverged: bool,
+    /// Boxed, because results on the request path carry this type.
+    details: Box<Details>,
+}
+
+#[derive(Debug)]
+struct Details {
+    kind: FaultKind,
+    cause: String,
+    /// The error of the system call behind the fault.
+    errno: Option<i32>,
+    remedy: Option<Remedy>,
+}
+
+/// The faults that a caller handles in a way of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultKind {
+    Other,
+    /// A file of the data directory fails verification.
+    Corrupt,
+    /// The files pass verification, but the other members have proved them wrong or incomplete.
+    Diverged,
+    /// The disk is full.
+    NoSpace,
+    /// A snapshot file lacks its SHA-256.
+    MissingHash,
 }
 
 impl Fault {
     /// Creates a fault. The message should name the operation, the object, the cause and the
     /// remedy.
     pub fn new(message: impl Into<String>) -> Fault {
-        Fault { message: message.into(), remedy: None, is_diverged: false }
+        Fault::of(FaultKind::Other, message)
+    }
+
+    pub(crate) fn of(kind: FaultKind, cause: impl Into<String>) -> Fault {
+        Fault { details: Box::new(Details { kind, cause: cause.into(), errno: None, remedy: None }) }
     }
 
     /// A fault for an `operation`, such as "sync", that failed on `path`.
     pub fn io(operation: &str, path: &Path, error: &io::Error) -> Fault {
-        Fault::new(format!("cannot {operation} {}: {error}", path.display()))
+        Fault::os(format!("cannot {operation} {}: {error}", path.display()), error)
+    }
+
+    /// A fault whose `cause` quotes `error`.
+    pub(crate) fn os(cause: String, error: &io::Error) -> Fault {
+        let mut fault = Fault::of(if is_no_space(error) { FaultKind::NoSpace } else { FaultKind::Other }, cause);
+        fault.details.errno = error.raw_os_error();
+        fault
     }
 
     /// A read from a file of the data directory failed. An unreadable sector counts as corruption.
     pub(crate) fn unreadable(path: &Path, error: &io::Error) -> Fault {
         let fault = Fault::io("read", path, error);
-        if error.raw_os_error() == Some(libc::EIO) { Fault::corrupt(fault.message) } else { fault }
+        if error.raw_os_error() == Some(libc::EIO) { fault.into_corruption() } else { fault }
     }
 
     /// A fault for corruption at byte `offset` of the file at `path`. `what` describes the defect.
     pub fn corrupt_at(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
-        Fault::new(format!("{} is corrupt at byte {offset}: {what}", path.display())).with_remedy(remedy)
+        Fault::corrupt_file(&path, offset, what).with_remedy(Remedy::Text(remedy.into()))
+    }
+
+    /// Like [`Fault::corrupt_at`], with the usual remedy.
+    pub(crate) fn corrupt_file(path: &Path, offset: u64, what: &str) -> Fault {
+        Fault::corrupt(format!("{} is corrupt at byte {offset}: {what}", path.display()))
     }
 
     /// Corruption in a data directory that has no single file offset.
-    pub(crate) fn corrupt(message: impl Into<String>) -> Fault {
-        Fault::new(message).with_remedy(CORRUPTION_REMEDY)
+    pub(crate) fn corrupt(cause: impl Into<String>) -> Fault {
+        Fault::new(cause).into_corruption()
     }
 
-    /// Corruption that the member's own files do not show: the other members have proved them wrong or incomplete.
-    pub(crate) fn diverged(message: impl Into<String>, remedy: &str) -> Fault {
-        Fault { is_diverged: true, ..Fault::new(message).with_remedy(remedy) }
+    /// The same cause, as corruption.
+    pub(crate) fn into_corruption(mut self) -> Fault {
+        self.details.kind = FaultKind::Corrupt;
+        self.with_remedy(Remedy::RestoreOrRejoin)
     }
 
-    /// The same cause as corruption, with this remedy.
-    pub(crate) fn with_remedy(self, remedy: &str) -> Fault {
-        Fault { remedy: Some(remedy.into()), ..self }
+    pub(crate) fn with_remedy(mut self, remedy: Remedy) -> Fault {
+        self.details.remedy = Some(remedy);
+        self
     }
 
-    /// Whether the fault is from [`Fault::diverged`].
-    pub(crate) fn is_diverged(&self) -> bool {
-        self.is_diverged
+    /// A fault that follows from this one and is not corruption itself. It keeps the system's error, but not the remedy.
+    pub(crate) fn leading_to(&self, cause: impl Into<String>) -> Fault {
+        let mut fault = Fault::of(if self.is_no_space() { FaultKind::NoSpace } else { FaultKind::Other }, cause);
+        fault.details.errno = self.errno();
+        fault
     }
 
-    /// The message without the remedy for corruption.
+    pub(crate) fn kind(&self) -> FaultKind {
+        self.details.kind
+    }
+
+    pub(crate) fn errno(&self) -> Option<i32> {
+        self.details.errno
+    }
+
+    /// The message without the [`Remedy`].
     pub(crate) fn cause(&self) -> &str {
-        &self.message
+        &self.details.cause
     }
 
     /// Whether the fault is corruption, as opposed to a missing permission, say.
     pub(crate) fn is_corruption(&self) -> bool {
-        self.remedy.is_some()
+        matches!(self.kind(), FaultKind::Corrupt | FaultKind::Diverged)
+    }
+
+    pub(crate) fn is_no_space(&self) -> bool {
+        self.kind() == FaultKind::NoSpace
+    }
+
+    fn is_from_disk(&self) -> bool {
+        self.errno().is_some_and(|code| DISK_ERRORS.contains(&code))
+    }
+
+    /// The cause and, after an error of the store's disk, the safe first step.
+    pub(crate) fn diagnosis(&self) -> String {
+        let cause = self.cause();
+        match self.errno() {
+            Some(libc::EROFS) => format!("{cause}. Unless it was mounted so, this follows a disk error. {DISK_ADVICE}"),
+            _ if self.is_from_disk() => format!("{cause}. {DISK_ADVICE}"),
+            _ => cause.to_owned(),
+        }
+    }
+
+    /// The whole message, with commands that work in `installation`.
+    pub(crate) fn describe(&self, installation: Installation) -> String {
+        // The remedies for corruption give up the store, so the safe step comes first.
+        let advice = (self.kind() == FaultKind::Corrupt && !self.is_from_disk()).then(|| CORRUPTION_ADVICE.to_owned());
+        let remedy = self.details.remedy.as_ref().map(|remedy| remedy.describe(installation));
+        [Some(self.diagnosis()), advice, remedy].into_iter().flatten().collect::<Vec<_>>().join(". ")
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(remedy) = &self.remedy else { return f.write_str(&self.message) };
-        // The remedies for corruption give up the store, so the safe step comes first.
-        let message = with_disk_advice(&self.message);
-        match self.is_diverged || message.contains(DISK_ADVICE) {
-            true => write!(f, "{message}. {remedy}"),
-            false => write!(f, "{message}. {CORRUPTION_ADVICE}. {remedy}"),
+        match self.details.remedy {
+            Some(_) => f.write_str(&self.describe(Installation::Unknown)),
+            None => f.write_str(self.cause()),
         }
     }
 }

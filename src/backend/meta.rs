@@ -8,7 +8,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::REMEDY;
 use crate::error::Fault;
 
 const WORD: usize = size_of::<usize>();
@@ -108,7 +107,7 @@ impl Meta {
     }
 
     fn read(path: &Path, file: &File, page: u64, page_bytes: u64) -> Result<Meta, Fault> {
-        let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.to_owned(), at, what, REMEDY);
+        let corrupt = |at: u64, what: &str| Fault::corrupt_file(path, at, what);
         let mut bytes = [0; END];
         match file.read_exact_at(&mut bytes, page * page_bytes) {
             Ok(()) => {}
@@ -125,12 +124,12 @@ impl Meta {
     pub fn in_head(path: &Path, head: &[u8], page: u64, page_bytes: u64) -> Result<Meta, Fault> {
         let at = page.saturating_mul(page_bytes);
         let bytes = usize::try_from(at).ok().and_then(|at| head.get(at..)?.first_chunk());
-        let ends = || Fault::corrupt_at(path.to_owned(), at, "the file ends inside its first pages", REMEDY);
+        let ends = || Fault::corrupt_file(path, at, "the file ends inside its first pages");
         Meta::parse(path, bytes.ok_or_else(ends)?, page, page_bytes)
     }
 
     fn parse(path: &Path, bytes: &[u8; END], page: u64, page_bytes: u64) -> Result<Meta, Fault> {
-        let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.to_owned(), at, what, REMEDY);
+        let corrupt = |at: u64, what: &str| Fault::corrupt_file(path, at, what);
         if bytes[BBOLT_MAGIC_AT..].starts_with(&BBOLT_MAGIC) {
             return Err(Fault::new(format!(
                 "{} is a database of etcd, not a Bramble checkpoint. `bramble snapshot status` can read it, and \
@@ -184,7 +183,7 @@ impl Meta {
     }
 
     pub fn corrupt(&self, path: &Path, what: &str) -> Fault {
-        Fault::corrupt_at(path.to_owned(), self.page * self.page_bytes, what, REMEDY)
+        Fault::corrupt_file(path, self.page * self.page_bytes, what)
     }
 }
 

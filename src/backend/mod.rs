@@ -41,8 +41,6 @@ mod table;
 mod tests;
 mod throttle;
 
-use crate::error::CORRUPTION_REMEDY as REMEDY;
-
 pub(crate) use env::MAX_32_BIT_MAP_BYTES;
 pub use env::{Backend, Options, ReadAhead, Reader, Size, WriteError, Writer};
 pub(crate) use salvage::{Commit, DamagedFile, Proof, Salvaged};

@@ -15,8 +15,7 @@ use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Once, OnceLock};
 
-use super::REMEDY;
-use crate::error::CORRUPTION_ADVICE;
+use crate::error::Fault;
 use crate::logging;
 
 const SIGNALS: [c_int; 3] = [libc::SIGBUS, libc::SIGSEGV, libc::SIGABRT];
@@ -53,10 +52,8 @@ pub(super) fn register(path: &Path) {
     INSTALL.call_once(install);
     unregister();
     let priority = logging::fatal_prefix();
-    let text = format!(
-        "{priority}{} is no longer readable, or was corrupted while in use. {CORRUPTION_ADVICE}. {REMEDY}\n",
-        path.display()
-    );
+    let fault = Fault::corrupt(format!("{} is no longer readable, or was corrupted while in use", path.display()));
+    let text = format!("{priority}{fault}\n");
     // SAFETY: MESSAGE is null or points to a leaked Box.
     let known = unsafe { MESSAGE.load(Ordering::Acquire).as_ref() };
     if known != Some(&text) {

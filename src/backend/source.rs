@@ -8,7 +8,6 @@ use std::path::Path;
 
 use rustix::buffer::spare_capacity;
 
-use super::REMEDY;
 use super::meta::PAGE_HEADER;
 use super::page::overflow_pages;
 use crate::error::Fault;
@@ -88,6 +87,6 @@ impl Source<'_> {
 
     /// The fault for the defect `what` at offset `at`.
     pub fn corrupt(&self, at: u64, what: &str) -> Fault {
-        Fault::corrupt_at(self.path.to_owned(), at, what, REMEDY)
+        Fault::corrupt_file(self.path, at, what)
     }
 }

@@ -10,7 +10,7 @@ use super::target::STANDARD_STREAM;
 use super::unpack::{self, Payload, SQLITE_MAGIC, Unpacked, Unpacker};
 use super::{Progress, checksum, export, schema};
 use crate::bbolt::Database;
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind};
 use crate::server::StateView;
 use crate::server::offline::{StoppedMember, check_stopped, member_of_checkpoint, read_checkpoint};
 
@@ -157,7 +157,8 @@ impl Backup {
             file.rewind().map_err(unreadable)?;
             checksum::verify(file, &|done| progress("Verifying", done, length))?;
         } else if check == HashCheck::Required {
-            return Err(Fault::new(
+            return Err(Fault::of(
+                FaultKind::MissingHash,
                 "snapshot missing hash but --skip-hash-check=false. The file is truncated, or it was copied from a data \
                  directory of etcd and needs that flag",
             ));

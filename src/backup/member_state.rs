@@ -27,7 +27,7 @@ impl MemberState {
     pub fn read(dir: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<MemberState, Fault> {
         let mut member = StoppedMember::open(dir, wal_dir, scratch)?;
         let verified = member.verify();
-        let corruption = verified.as_ref().err().map(|fault| fault.cause().to_owned());
+        let corruption = verified.as_ref().err().map(Fault::diagnosis);
         let (stats, view, losses) = match verified {
             Ok(verified) if verified.notes.is_empty() => (verified.stats, verified.view, Vec::new()),
             Err(fault) if !fault.is_corruption() => return Err(fault),

@@ -13,7 +13,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice, Program, lossless};
-use crate::error::{Fault, with_disk_advice};
+use crate::error::Fault;
 use crate::{ctl, escape, host, logging};
 
 pub use serve::serve;
@@ -100,9 +100,13 @@ fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> Exi
     log_notices(&config.notices);
     let result = serve(config);
     if let Err(fault) = &result {
-        let error = with_disk_advice(&fault.to_string());
-        systemd::failed(&error);
-        log::error!(target: logging::FATAL, error:% = error; "server exited with a fatal error");
+        let command = match fault.errno() {
+            Some(libc::EADDRINUSE) => "sudo ss -ltnp",
+            _ if fault.is_no_space() => "df -h",
+            _ => ctl::SHOW_LOG,
+        };
+        systemd::failed(&fault.to_string(), command);
+        log::error!(target: logging::FATAL, error:% = fault; "server exited with a fatal error");
     }
     log::logger().flush();
     ExitCode::from(if result.is_ok() { 0 } else { FAILURE })
@@ -112,10 +116,11 @@ fn report_config_error(name: &str, error: &ConfigError) -> ExitCode {
     if let ConfigErrorKind::Usage(text) = &error.cause {
         return usage_error(name, text);
     }
-    systemd::failed(&match &error.cause {
+    let cause = match &error.cause {
         ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) => format!("invalid settings: {}", lossless::lossy(text)),
         ConfigErrorKind::Conflict(variable) => format!("invalid settings: {variable} and its flag are both set"),
-    });
+    };
+    systemd::failed(&cause, "sudoedit /etc/default/bramble");
     if let Err(fault) = logging::install(&error.log) {
         print_error(&format!("{}{fault}\n", logging::fatal_prefix()));
         // The configuration error must still be reported. This cannot fail, as it opens no file.
@@ -170,7 +175,7 @@ fn usage_error(name: &str, text: &str) -> ExitCode {
 
 /// Reports why the process exits before it has a logger.
 fn report_without_logger(cause: &str) {
-    systemd::failed(cause);
+    systemd::failed(cause, ctl::SHOW_LOG);
     print_error(&format!("{}{cause}\n", logging::fatal_prefix()));
 }
 

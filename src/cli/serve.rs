@@ -30,7 +30,7 @@ use crate::net::tls::{TlsAcceptor, monitor_expiry, with_auto_certificate};
 use crate::rpc::conn::{
     ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, ProcessBudgets, Settings, raise_file_limit,
 };
-use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server, progress};
+use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server, Setup, progress};
 use crate::transport::{Links, Network, PREFACE, TransportContext, refuse_while_starting};
 use crate::wal::Metered;
 
@@ -55,6 +55,10 @@ pub fn serve(config: Config) -> Result<(), Fault> {
 
 /// Like [`serve`], with the settings that `config` lacks.
 pub(super) fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(), Fault> {
+    run(&config, extra).map_err(|fault| explain(&fault, &config))
+}
+
+fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
     host::share_one_heap();
     host::release_directories();
     if cfg!(target_pointer_width = "32") {
@@ -72,37 +76,37 @@ pub(super) fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(),
     }
     monitor_expiry();
     // Bind first, so that an address in use is reported before the slow opening of the store.
-    let sockets = Sockets::bind(&config)?;
+    let sockets = Sockets::bind(config)?;
     progress::observe(systemd::status);
     progress::report(if is_new && config.initial_cluster.len() > 1 { "waiting for other members" } else { "opening the store" });
     let timers: Arc<dyn Timers> = Arc::new(SystemTimers::new(host.clock.clone()));
     let executor = start_executor("peers")?;
     let budgets = ProcessBudgets::for_limit(config.memory_limit);
     let members =
-        ConnectionServer::with_budgets(Settings::for_peers(&config), budgets.clone(), vec![executor.clone()], timers.clone());
+        ConnectionServer::with_budgets(Settings::for_peers(config), budgets.clone(), vec![executor.clone()], timers.clone());
     let acceptor = PeerAcceptor::new(sockets.peers, &members, executor.clone(), timers.clone());
     let executors = start_executors()?;
-    let connection_server = ConnectionServer::with_budgets(Settings::of(&config), budgets, executors.clone(), timers.clone());
+    let connection_server = ConnectionServer::with_budgets(Settings::of(config), budgets, executors.clone(), timers.clone());
     let monitors = connection_server.for_monitors();
     let metrics = Arc::new(MetricsEndpoints::default());
     for listener in sockets.metrics {
         let services = ListenerServices { services: None, endpoints: Some(metrics.clone()), besides: None };
         executors[0].spawn(monitors.clone().accept(listener, services)).detach();
     }
-    let started = start(&config, extra, &host, &mut signals, acceptor);
+    let started = start(config, extra, &host, &mut signals, acceptor);
     progress::finish();
     let Some(server) = started? else { return Ok(()) };
-    let api = Api::new(server.handle(), Limits::of(&config), timers.clone(), &host);
-    let clients = HttpEndpoints::clients_with_gateway(&config, server.handle(), timers.clone(), api.clone());
-    metrics.open(HttpEndpoints::metrics(&config, server.handle(), timers));
+    let api = Api::new(server.handle(), Limits::of(config), timers.clone(), &host);
+    let clients = HttpEndpoints::clients_with_gateway(config, server.handle(), timers.clone(), api.clone());
+    metrics.open(HttpEndpoints::metrics(config, server.handle(), timers));
     for (listener, kind) in sockets.clients {
         let services = matches!(kind, ListenerKind::Both | ListenerKind::GrpcOnly).then(|| api.clone() as _);
         let endpoints = matches!(kind, ListenerKind::Both | ListenerKind::HttpOnly).then(|| clients.clone() as _);
         let listener_services = ListenerServices { services, endpoints, besides: None };
         executors[0].spawn(connection_server.clone().accept(listener, listener_services)).detach();
     }
-    backup::start_schedule(&config, server.handle())?;
-    super::ready::log(&config);
+    backup::start_schedule(config, server.handle())?;
+    super::ready::log(config);
     systemd::ready();
     systemd::start_watchdog(server.handle(), [executors, vec![executor]].concat())?;
     let signalled = async {
@@ -172,7 +176,7 @@ fn start(
         }
     };
     match future::block_on(future::or(finished, signalled)) {
-        Ok(server) => server.map(Some).map_err(|fault| suggest_verify(fault, config)),
+        Ok(server) => server.map(Some),
         Err(signal) => {
             log::info!("received {} during startup: exiting immediately", name(signal));
             exit_with_signal(signal);
@@ -181,14 +185,17 @@ fn start(
     }
 }
 
-/// Adds the command to run next to a corruption error.
-fn suggest_verify(fault: Fault, config: &Config) -> Fault {
+/// Words the remedy for this installation, and adds the command that salvages a corrupt store.
+fn explain(fault: &Fault, config: &Config) -> Fault {
+    let text = fault.describe(Setup::of(config).installation());
     if !fault.is_corruption() {
-        return fault;
+        return fault.leading_to(text);
     }
     let wal_dir = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", dir.display())).unwrap_or_default();
     let data_dir = config.data_dir.display();
-    Fault::new(format!("{fault}. To save what is readable, run `bramble verify --data-dir {data_dir}{wal_dir} --salvage FILE`"))
+    fault.leading_to(format!(
+        "{text}. To save what is readable, run `bramble verify --data-dir {data_dir}{wal_dir} --salvage FILE`"
+    ))
 }
 
 /// Catches signals that etcd ignores and that would otherwise kill the process silently.

@@ -13,7 +13,7 @@ use futures_lite::future;
 use sd_notify::NotifyState;
 use smol::Executor;
 
-use crate::ctl::FAILED_STATUS;
+use crate::ctl::{COMMAND_SEPARATOR, FAILED_STATUS};
 use crate::error::Fault;
 use crate::escape;
 use crate::server::Handle;
@@ -24,15 +24,19 @@ const MAX_STATUS_BYTES: usize = 3000;
 
 /// Sets the text shown by `systemctl status`.
 pub(super) fn status(text: &str) {
-    // A newline would start another assignment.
+    notify(&[NotifyState::Status(&one_line(text))]);
+}
+
+/// A newline would start another assignment.
+fn one_line(text: &str) -> String {
     let text = escape::text(text);
-    notify(&[NotifyState::Status(&text[..text.floor_char_boundary(MAX_STATUS_BYTES)])]);
+    text[..text.floor_char_boundary(MAX_STATUS_BYTES)].to_owned()
 }
 
 /// Reports why the process is about to exit. systemd keeps the text until the next start, and shows it to every user, so
-/// `bramble status` needs no journal.
-pub(super) fn failed(cause: &str) {
-    status(&format!("{FAILED_STATUS}{cause}"));
+/// `bramble status` needs no journal. `command` is the one to run next.
+pub(super) fn failed(cause: &str, command: &str) {
+    notify(&[NotifyState::Status(&format!("{FAILED_STATUS}{}{COMMAND_SEPARATOR}{command}", one_line(cause)))]);
 }
 
 /// Reports that clients are served, so that units ordered after this one may start.

@@ -92,7 +92,7 @@ use crate::escape;
 
 pub(crate) use commands::first_word;
 pub use commands::{is_command, run};
-pub(crate) use status::FAILED_STATUS;
+pub(crate) use status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 // For the fuzz targets.
 #[doc(hidden)]
 pub use {

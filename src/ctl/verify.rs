@@ -13,7 +13,6 @@ use super::snapshot::encoding_for;
 use super::stopped::{open_member, suggest_salvage};
 use crate::backup::{self, Salvage, SnapshotWriter, Target, Verified};
 use crate::config::lossless;
-use crate::error::with_disk_advice;
 
 /// Check a stopped member's data directory, or salvage a corrupt one.
 #[derive(ArgsInfo, FromArgs)]
@@ -88,7 +87,7 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     let file = SnapshotWriter::new(Target::File(backup::PendingFile::create(path)?), path, &encoding)?;
     match member.verify() {
         Ok(verified) => report(&verified),
-        Err(fault) if fault.is_corruption() => println_escaped!("Corrupt: {}", with_disk_advice(fault.cause())),
+        Err(fault) if fault.is_corruption() => println_escaped!("Corrupt: {}", fault.diagnosis()),
         Err(fault) => return Err(fault.into()),
     }
     // Even a member that would start may have lost writes.

@@ -14,7 +14,7 @@ use crate::backup::{
 };
 use crate::config::Config;
 use crate::data_dir::{DataDir, MEMBER};
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind};
 use crate::server::Member;
 use crate::server::offline::CheckpointBuilder;
 
@@ -117,7 +117,7 @@ fn check_keeps_history(history: History) -> Result<(), Fault> {
 /// The remedy of `snapshot restore` for a missing hash, to skip the check, would lose writes in a migration.
 fn explain_unreadable(error: OpenError) -> Fault {
     let fault = error.into_fault();
-    if !fault.cause().starts_with("snapshot missing hash") {
+    if fault.kind() != FaultKind::MissingHash {
         return fault;
     }
     Fault::new(

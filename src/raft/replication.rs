@@ -1,7 +1,7 @@
 //! Log replication, commitment, heartbeats and linearizable reads (paper §5.3, §5.4; thesis §6.4,
 //! §10.2.1).
 
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind, Remedy};
 
 use super::core::{Core, Leader, ReadState, Role};
 use super::failover::Failover;
@@ -334,7 +334,7 @@ impl Core {
             "raft: this member has acknowledged entries up to {commit}, but its log ends with {last}: it has lost its disk, or its data \
              directory was replaced by an older one"
         );
-        Err(Fault::diverged(message, "Remove it from the cluster, and add it again with an empty data directory"))
+        Err(Fault::of(FaultKind::Diverged, message).with_remedy(Remedy::Rejoin))
     }
 
     /// Follows `from` as the leader of the current term and resets the election timer. Returns

@@ -62,8 +62,10 @@ mod wal_progress;
 
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
-pub(crate) use health::{Contact, Figures, SyncCounts, VolatileStore};
+pub(crate) use health::{Contact, Figures, Setup, SyncCounts, VolatileStore};
 pub use peer::NoResponse;
+#[cfg(test)]
+pub(crate) use repair_log::PowerCut;
 pub(crate) use startup::MAX_32_BIT_QUOTA;
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
@@ -74,8 +76,6 @@ pub use state::membership::{Change, Member, cluster_id, member_id};
 pub(crate) use state::tables::Tables;
 pub(crate) use storage::revision_skip::{RESTORE_REVISION_BUMP, clock_revision};
 pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
-#[cfg(test)]
-pub(crate) use {health::Setup, repair_log::PowerCut};
 
 // Names from release 0.1.0.
 #[doc(hidden)]

@@ -1,6 +1,5 @@
 //! The components that the event loop, the checkpoint thread and request handlers all use.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 
@@ -16,7 +15,7 @@ use super::state::request::Request;
 use super::status::{Lifecycle, RaftStatus};
 use super::storage::Storage;
 use crate::data_dir::DataDir;
-use crate::error::{Error, Fault};
+use crate::error::{Error, Fault, Remedy};
 use crate::host::Host;
 use crate::lease::Lessor;
 use crate::mvcc::watch::WatchHub;
@@ -63,9 +62,9 @@ impl Shared {
         self.state.lessor()
     }
 
-    /// The error text for this member after its removal from the cluster.
-    pub fn removal_message(&self) -> String {
-        removal_message(self.member_id(), self.storage.data_dir())
+    /// The fault of this member after its removal from the cluster.
+    pub fn removal_fault(&self) -> Fault {
+        removal_fault(self.member_id(), self.storage.dirs())
     }
 
     /// Whether this member is a voter that knows no other member. Also true while the membership is
@@ -96,7 +95,7 @@ impl Shared {
     /// Stops the member if `fault`, from a read of its store, is corruption. Returns it for the caller's own error.
     pub fn on_read_fault(&self, fault: Fault) -> Fault {
         if fault.is_corruption() {
-            self.inbox.push(Input::Fail(Fault::corrupt(fault.cause())));
+            self.inbox.push(Input::Fail(fault.leading_to(fault.cause()).into_corruption()));
         }
         fault
     }
@@ -125,13 +124,14 @@ impl Shared {
     }
 }
 
-/// The error text for a removed member. It starts with etcd's wording.
-pub(super) fn removal_message(member: MemberId, data_dir: &Path) -> String {
+/// The fault of a removed member. It starts with etcd's wording.
+pub(super) fn removal_fault(member: MemberId, dirs: &DataDir) -> Fault {
     // Name the subdirectory: under systemd the data directory is a symlink, and deleting that leaves
     // the data in place.
-    format!(
+    let cause = format!(
         "member {member} has been permanently removed from the cluster. The data-dir used by this member must be removed: \
-         to add it again under a new id, run `sudo bramble cluster rejoin`, or move {} away",
-        DataDir::at(data_dir).member.display()
-    )
+         its store is {}",
+        dirs.member.display()
+    );
+    Fault::new(cause).with_remedy(Remedy::Rejoin)
 }

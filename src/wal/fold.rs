@@ -14,7 +14,7 @@ use flate2::Compression;
 use flate2::bufread::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 
-use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
+use crate::error::Fault;
 use crate::host::{Disk, File, crc32c};
 
 use super::frame::Kind;
@@ -143,7 +143,7 @@ impl Folded {
         for (chunk, at) in bytes.chunks_mut(WINDOW).zip((0..).step_by(WINDOW)) {
             file.read_at(chunk, at).map_err(unreadable)?;
         }
-        let corrupt = |what| Fault::corrupt_at(path.to_owned(), 0, what, REMEDY);
+        let corrupt = |what| Fault::corrupt_file(path, 0, what);
         let (content, _) = (bytes.split_last_chunk::<CRC_BYTES>())
             .filter(|(content, crc)| content.len() > MAGIC.len() && crc32c::crc32c(content).to_le_bytes() == **crc)
             .ok_or_else(|| corrupt("the folded segment's CRC does not match"))?;

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
+use crate::error::Fault;
 use crate::host::{Disk, NOTE_FILE};
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId};
 
@@ -315,7 +315,7 @@ fn open_segment(
     at: HeaderAt,
 ) -> Result<Segment, Fault> {
     let (path, file) = fold::open_either(disk, path)?;
-    let corrupt = |at: u64, what: &str| Fault::corrupt_at(path.clone(), at, what, REMEDY);
+    let corrupt = |at: u64, what: &str| Fault::corrupt_file(&path, at, what);
     let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
     if len < SECTOR as u64 {
         return Err(corrupt(len, "the file ends within its header"));
@@ -442,7 +442,7 @@ impl Log {
                 let sealed = window.is_trailer_sealed().map_err(|error| Fault::unreadable(path, &error))?;
                 return Ok(End { last_run, sealed, pad_after });
             };
-            let corrupt = |what: &str| Fault::corrupt_at(path.clone(), offset, what, REMEDY);
+            let corrupt = |what: &str| Fault::corrupt_file(path, offset, what);
             if frame.kind == Kind::Seal {
                 return Ok(End { last_run, sealed: true, pad_after });
             }
@@ -508,7 +508,7 @@ impl Log {
         check_chain(segment, header)?;
         if header.base != self.last || header.hard_state != self.hard_state {
             let what = "the log state in the header does not match the end of the previous segment";
-            return Err(Fault::corrupt_at(next.path.clone(), 56, what, REMEDY));
+            return Err(Fault::corrupt_file(&next.path, 56, what));
         }
         Ok(())
     }
@@ -520,7 +520,7 @@ fn check_chain(segment: &Segment, next: &Header) -> Result<(), Fault> {
         return Ok(());
     }
     let what = "a frame is invalid here, and the next segment shows that there was one";
-    Err(Fault::corrupt_at(segment.path.clone(), segment.end, what, REMEDY))
+    Err(Fault::corrupt_file(&segment.path, segment.end, what))
 }
 
 /// The fault for a newest segment that is sealed, which proves that its successor is lost.

@@ -14,7 +14,7 @@
 
 use std::io;
 
-use crate::error::{CORRUPTION_REMEDY as REMEDY, Fault};
+use crate::error::Fault;
 use crate::host::File;
 
 use super::frame::{self, Kind};
@@ -58,7 +58,7 @@ impl Tail {
                     true => "a frame does not follow the one before it".to_owned(),
                     false => format!("no valid frame is here, but one follows at byte {offset}"),
                 };
-                return Err(Fault::corrupt_at(path.clone(), *end, &what, REMEDY));
+                return Err(Fault::corrupt_file(path, *end, &what));
             }
             tail = Tail { torn: true, wipe_to: frame.end };
             at = offset + header.unit() as u64;

@@ -81,8 +81,9 @@ impl Backend {
             Err(error) => return Ok(Err(error)),
         };
         let verified = verified.and_then(|new| new.compare_device(copy, &mut throttle::pace(has_other_writers)).map(|()| new));
-        let describe =
-            |fault: Fault| Fault::corrupt(format!("the copy {} fails verification: {}", copy.display(), fault.cause()));
+        let describe = |fault: Fault| {
+            fault.leading_to(format!("the copy {} fails verification: {}", copy.display(), fault.cause())).into_corruption()
+        };
         verified.map(Ok).map_err(describe)
     }
 

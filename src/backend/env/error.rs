@@ -6,7 +6,7 @@ use std::path::Path;
 use heed::MdbError;
 
 use super::Backend;
-use crate::error::{Fault, is_disk_error, is_no_space};
+use crate::error::{Fault, FaultKind, is_disk_error, is_no_space};
 use crate::host::free_bytes;
 
 /// With less free space than this, a short write is attributed to a full disk. The margin covers
@@ -26,7 +26,7 @@ impl WriteError {
     /// Converts the error for a caller that does not retry on a full disk.
     pub(crate) fn into_fault(self) -> Fault {
         match self {
-            WriteError::Full(why) => Fault::new(why),
+            WriteError::Full(why) => Fault::of(FaultKind::NoSpace, why),
             WriteError::Fault(fault) => fault,
         }
     }
@@ -64,15 +64,17 @@ impl Backend {
 /// corruption, including an unreadable sector.
 pub(super) fn fault(path: &Path, operation: &str, error: &heed::Error) -> Fault {
     let message = format!("cannot {operation} the checkpoint {}: {error}", path.display());
+    let heed::Error::Io(error) = error else { return Fault::corrupt(message) };
+    let fault = Fault::os(message, error);
     let remedy = match error {
-        heed::Error::Io(e) if is_no_space(e) => "Free some space on its disk",
-        heed::Error::Io(e) if is_resource_denied(e) => {
+        _ if is_no_space(error) => "Free some space on its disk",
+        _ if is_resource_denied(error) => {
             "The file is not corrupt: check the permissions and resource limits of the process, then restart it"
         }
-        heed::Error::Io(e) if is_disk_error(e) && e.raw_os_error() != Some(libc::EIO) => return Fault::new(message),
-        _ => return Fault::corrupt(message),
+        _ if is_disk_error(error) && error.raw_os_error() != Some(libc::EIO) => return fault,
+        _ => return fault.into_corruption(),
     };
-    Fault::new(format!("{message}. {remedy}"))
+    fault.leading_to(format!("{}. {remedy}", fault.cause()))
 }
 
 /// Whether LMDB refuses all transactions because a meta page write failed.

@@ -8,7 +8,7 @@ use super::error::fault;
 use super::files::{initial_temp_path, unique_sibling};
 use super::open::{LOCK_FILE_BYTES, allocate_lock_file};
 use super::{Backend, Options, WriteError};
-use crate::backend::{REMEDY, Table, sigbus};
+use crate::backend::{Table, sigbus};
 
 const OPTIONS: Options = Options { map_bytes: 16 << 20, no_fsync: true };
 
@@ -133,8 +133,8 @@ fn defragmentation_preserves_hard_linked_file() {
 #[test]
 fn resource_limit_is_not_corruption() {
     let message = |errno| fault(Path::new("db"), "open", &io::Error::from_raw_os_error(errno).into()).to_string();
-    assert!(!message(libc::EMFILE).contains(REMEDY));
-    assert!(message(libc::EIO).contains(REMEDY));
+    assert!(!message(libc::EMFILE).contains("Restore a backup"));
+    assert!(message(libc::EIO).contains("Restore a backup"));
 }
 
 #[test]

@@ -75,7 +75,7 @@ impl Store {
                 is_alone: matches!(&verified.view.tables.membership.list()[..], [only] if only.id.0 == verified.identity.member_id),
                 usage: usage(&verified),
             },
-            Err(fault) => Contents::Unreadable(crate::error::with_disk_advice(fault.cause())),
+            Err(fault) => Contents::Unreadable(fault.diagnosis()),
         };
         Ok(Store { contents, history, data_dir, wal_dir, _lock: Some(stopped) })
     }

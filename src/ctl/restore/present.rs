@@ -12,7 +12,7 @@ use crate::backup::{Contents, MemberState, check_stopped};
 use crate::config::Config;
 use crate::ctl::Exit;
 use crate::data_dir::DataDir;
-use crate::error::{Fault, with_disk_advice};
+use crate::error::Fault;
 
 /// How often a running member is copied before its corruption is believed. A copy can be torn by a checkpoint.
 const COPY_ATTEMPTS: usize = 3;
@@ -72,14 +72,10 @@ impl Present {
     fn of(state: Result<MemberState, Fault>) -> Present {
         let state = match state {
             Ok(state) => state,
-            // The advice that follows is for `verify`.
-            Err(fault) => {
-                let cause = fault.cause().split(". Restore a backup").next().unwrap_or_default();
-                return Present::Unreadable(with_disk_advice(cause));
-            }
+            Err(fault) => return Present::Unreadable(fault.diagnosis()),
         };
         let contents = Contents { revision: state.revision, keys: state.keys };
-        match state.corruption.as_deref().map(with_disk_advice) {
+        match state.corruption.clone() {
             Some(cause) => Present::Corrupt { contents, cause, losses: state.losses.clone() },
             None => Present::Intact(contents),
         }

@@ -18,7 +18,7 @@ use crate::escape;
 use problem::Problem;
 use service::LocalService;
 
-pub(crate) use service::FAILED_STATUS;
+pub(crate) use service::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 
 /// How long the first request may take. The command then looks for the cause, before it waits for the rest of its timeout.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
@@ -121,8 +121,10 @@ enum Miss {
     Unreachable(String),
     /// The client's TLS settings cannot be loaded.
     BadSettings(String),
-    /// The server has closed the connection, or has responded with an error.
+    /// The server has closed the connection.
     Rejected(String),
+    /// The server has responded with an error.
+    Answered(String),
 }
 
 impl From<Failure> for Miss {
@@ -133,7 +135,7 @@ impl From<Failure> for Miss {
             Failure::TimedOut { because: Some(why) } => Miss::Unreachable(why),
             Failure::Options(why) => Miss::BadSettings(why),
             Failure::Lost(why) => Miss::Rejected(why),
-            failure @ Failure::Status { .. } => Miss::Rejected(failure.to_string()),
+            failure @ Failure::Status { .. } => Miss::Answered(failure.to_string()),
         }
     }
 }
@@ -163,7 +165,7 @@ impl Request<'_> {
         };
         let service = self.local_service();
         let is_final = match miss {
-            Miss::BadSettings(_) | Miss::Rejected(_) => true,
+            Miss::BadSettings(_) | Miss::Rejected(_) | Miss::Answered(_) => true,
             Miss::Refused(_) | Miss::Unreachable(_) => service.as_ref().is_some_and(|service| !service.is_starting()),
             Miss::Silent => false,
         };
@@ -182,8 +184,8 @@ impl Request<'_> {
             block_on(timeout_after(Some(remaining), connection.get("/status", self.accept))).ok_or(Miss::Silent)??;
         match (code, body.strip_prefix(b"starting: ")) {
             (200, _) => Ok(body),
-            (503, Some(phase)) => Err(Miss::Rejected(format!("the server is starting: {}", escape::bytes(phase.trim_ascii())))),
-            _ => Err(Miss::Rejected(format!("HTTP {code}. If it is an etcd server, use `endpoint status`"))),
+            (503, Some(phase)) => Err(Miss::Answered(format!("the server is starting: {}", escape::bytes(phase.trim_ascii())))),
+            _ => Err(Miss::Answered(format!("HTTP {code}. If it is an etcd server, use `endpoint status`"))),
         }
     }
 
@@ -201,7 +203,9 @@ impl Request<'_> {
         let code = if matches!(miss, Miss::BadSettings(_)) { Exit::bad_args("").code } else { 1 };
         let cause = match miss {
             Miss::Silent => format!("{}: no response", Failure::TimedOut { because: None }),
-            Miss::Refused(why) | Miss::Unreachable(why) | Miss::BadSettings(why) | Miss::Rejected(why) => why,
+            Miss::Refused(why) | Miss::Unreachable(why) | Miss::BadSettings(why) | Miss::Rejected(why) | Miss::Answered(why) => {
+                why
+            }
         };
         Box::new(Outage { code, error: format!("cannot get the status of {}: {cause}", self.endpoint), diagnosis })
     }
@@ -222,6 +226,6 @@ fn diagnose_without_service(miss: &Miss) -> Option<Problem> {
              with --endpoints set to its --listen-metrics-urls.",
             None,
         )),
-        Miss::Unreachable(_) | Miss::BadSettings(_) | Miss::Rejected(_) => None,
+        Miss::Unreachable(_) | Miss::BadSettings(_) | Miss::Rejected(_) | Miss::Answered(_) => None,
     }
 }

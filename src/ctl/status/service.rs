@@ -12,8 +12,10 @@ use crate::ctl::cluster::service::Service;
 
 /// The start of the status text of a server that exits with an error. The cause follows.
 pub(crate) const FAILED_STATUS: &str = "failed: ";
+/// Follows that cause, and precedes the command to run next.
+pub(crate) const COMMAND_SEPARATOR: &str = " | run: ";
 
-const SHOW_LOG: &str = "sudo journalctl -u bramble -n 50";
+pub(crate) const SHOW_LOG: &str = "sudo journalctl -u bramble -n 50";
 const DEFAULT_URL: &str = "http://localhost:2379";
 
 /// The installed service at one moment.
@@ -44,7 +46,7 @@ impl LocalService {
         Some(match service.property("LoadState") {
             _ if service.is_running() => return self.describe_running(miss, endpoint),
             "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
-            "bad-setting" | "error" => failing("its unit file is invalid", Some("systemctl status bramble")),
+            "bad-setting" | "error" => failing("its unit file is invalid", "systemctl status bramble"),
             _ if service.is_restarting() || state == "failed" => self.describe_failure(),
             _ if service.is_stopped() && !matches!(service.property("Job"), "" | "0") => {
                 starting("waiting for the network or for its data disk.", "systemctl list-jobs")
@@ -71,8 +73,7 @@ impl LocalService {
                 let message = "bramble.service runs, but this user cannot read the client certificate or its key.";
                 ("client-certificate", message.to_owned(), "sudo bramble status".to_owned())
             }
-            // A running server has responded with an error of its own.
-            Miss::Rejected(why) if why.starts_with("etcdserver: ") || why.starts_with("HTTP ") => return None,
+            Miss::Answered(_) => return None,
             _ if needs_certificate => {
                 let message = "bramble.service runs, but accepts only clients with a certificate from its CA.";
                 let command = format!("bramble status --endpoints={url} --cacert=CA_FILE --cert=CERT_FILE --key=KEY_FILE");
@@ -93,7 +94,8 @@ impl LocalService {
     /// Describes a service that has exited. With `Restart=always`, systemd calls it "activating".
     fn describe_failure(&self) -> Problem {
         if let Some(cause) = self.reported_failure() {
-            return failing(cause, remedy(cause));
+            let (cause, command) = cause.rsplit_once(COMMAND_SEPARATOR).unwrap_or((cause, SHOW_LOG));
+            return failing(cause, command);
         }
         let status = self.0.property("ExecMainStatus");
         let cause = match self.0.property("Result") {
@@ -106,7 +108,7 @@ impl LocalService {
             "resources" => "systemd cannot start it, as when an environment file is missing".to_owned(),
             _ => "it has exited".to_owned(),
         };
-        failing(&format!("{cause}{}", quote_last_error()), Some(SHOW_LOG))
+        failing(&format!("{cause}{}", quote_last_error()), SHOW_LOG)
     }
 
     fn describe_start(&self) -> Problem {
@@ -144,19 +146,8 @@ fn starting(detail: &str, command: &str) -> Problem {
     Problem::critical("service-starting", format!("bramble.service is starting: {detail}"), Some(command))
 }
 
-fn failing(cause: &str, command: Option<&str>) -> Problem {
-    Problem::critical("service-failing", format!("bramble.service is failing: {cause}."), command)
-}
-
-/// The command for a cause that does not name one itself.
-fn remedy(cause: &str) -> Option<&'static str> {
-    match cause {
-        _ if cause.starts_with("invalid settings: ") => Some("sudoedit /etc/default/bramble"),
-        _ if cause.contains('`') => None,
-        _ if quotes_os_error(cause, libc::EADDRINUSE) => Some("sudo ss -ltnp"),
-        _ if quotes_os_error(cause, libc::ENOSPC) => Some("df -h"),
-        _ => Some(SHOW_LOG),
-    }
+fn failing(cause: &str, command: &str) -> Problem {
+    Problem::critical("service-failing", format!("bramble.service is failing: {cause}."), Some(command))
 }
 
 /// A sentence with the service's last error since the boot. It is empty if this user cannot read the journal, or if a volatile

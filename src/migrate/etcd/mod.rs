@@ -150,7 +150,7 @@ impl Source {
 }
 
 fn in_file(path: &Path, fault: &Fault) -> Fault {
-    Fault::new(format!("{}: {}", path.display(), fault.cause()))
+    fault.leading_to(format!("{}: {}", path.display(), fault.cause()))
 }
 
 /// Takes the lock that a running etcd holds on its database.

@@ -40,7 +40,7 @@ pub fn prepare_data_dir(config: &Config) -> Result<(), Fault> {
         return Ok(());
     }
     convert(config, &dirs.db, &dirs.wal).map_err(|fault| {
-        Fault::new(format!("cannot convert etcd's data directory {}: {}", config.data_dir.display(), fault.cause()))
+        fault.leading_to(format!("cannot convert etcd's data directory {}: {}", config.data_dir.display(), fault.cause()))
     })
 }
 

@@ -161,7 +161,7 @@ impl Listener {
             ListenAddr::Tcp(addr) => bind_tcp(*addr, reuse_port).map(Socket::Tcp),
             ListenAddr::Unix(path) => bind_unix(path).map(|(listener, file)| Socket::Unix(listener, file)),
         };
-        let socket = socket.map_err(|error| Fault::new(format!("cannot listen on {}: {error}", url.url)))?;
+        let socket = socket.map_err(|error| Fault::os(format!("cannot listen on {}: {error}", url.url), &error))?;
         Ok(Listener { url: url.url.clone(), addr: url.addr.clone(), socket, security, is_for_metrics: false })
     }
 

@@ -3,10 +3,13 @@
 use std::path::PathBuf;
 
 use crate::config::{CLUSTER_DIR, Config};
+use crate::error::Installation;
 use crate::host::{Volatility, volatility};
 
 /// A variable that the packaged unit sets. It is empty while backups are off.
 const SERVICE_VARIABLE: &str = "ETCD_BACKUP_DEFAULT_DIR";
+/// The directory of the certificates in kubeadm's manifest.
+const KUBEADM_CERTIFICATES: &str = "/etc/kubernetes/pki/etcd";
 
 /// How a member is installed. A finding prints only commands that work there.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +18,8 @@ pub(crate) struct Setup {
     pub is_service: bool,
     /// `bramble cluster` set the member up.
     pub is_managed: bool,
+    /// The member has kubeadm's certificates.
+    pub is_kubeadm: bool,
     pub volatile: Option<VolatileStore>,
 }
 
@@ -33,11 +38,27 @@ impl Setup {
         if let Some(VolatileStore { dir, kind }) = &volatile {
             log::warn!(path:% = dir.display(); "the store is {kind}: save a snapshot, and restore it to a disk");
         }
-        let mut files = [&config.peer_tls.cert_file, &config.peer_tls.trusted_ca_file].into_iter().flatten();
+        Setup { volatile, ..Setup::of(config) }
+    }
+
+    /// The facts that need no access to the disk.
+    pub fn of(config: &Config) -> Setup {
+        let files = [&config.peer_tls.cert_file, &config.peer_tls.trusted_ca_file];
+        let has_certificate_in = |dir| files.into_iter().flatten().any(|file| file.starts_with(dir));
         Setup {
             is_service: std::env::var_os(SERVICE_VARIABLE).is_some(),
-            is_managed: files.any(|file| file.starts_with(CLUSTER_DIR)),
-            volatile,
+            is_managed: has_certificate_in(CLUSTER_DIR),
+            is_kubeadm: has_certificate_in(KUBEADM_CERTIFICATES),
+            volatile: None,
+        }
+    }
+
+    pub fn installation(&self) -> Installation {
+        match self {
+            Setup { is_managed: true, .. } => Installation::ClusterService,
+            Setup { is_service: true, .. } => Installation::Service,
+            Setup { is_kubeadm: true, .. } => Installation::StaticPod,
+            Setup { .. } => Installation::BareBinary,
         }
     }
 }

@@ -168,7 +168,7 @@ impl CheckpointBuilder {
             fill(writer)
         });
         // A failure here is not corruption of an existing data directory.
-        written.map_err(|error| Fault::new(error.into_fault().cause()))
+        written.map_err(WriteError::into_fault).map_err(|fault| fault.leading_to(fault.cause()))
     }
 
     pub(super) fn into_backend(mut self) -> Result<Arc<Backend>, Fault> {

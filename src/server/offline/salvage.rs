@@ -17,7 +17,7 @@ use super::repair::{Reached, unless_corrupt};
 use super::replay::Replay;
 use super::{LEASE_CONFIG, StoppedMember};
 use crate::backend::{Backend, Commit, DamagedFile, Proof};
-use crate::error::Fault;
+use crate::error::{Fault, Remedy};
 use crate::lease::LeaseRecord;
 use crate::mvcc::Stats;
 use crate::raft::LogId;
@@ -96,10 +96,15 @@ impl StoppedMember {
         }
         search.consider(|search| search.member.scratch_checkpoint(0)?.into_backend().and_then(|base| search.intact(base)))?;
         let Some(Candidate { replay, mut losses, keys, .. }) = search.best else {
-            return Err(Fault::new(match allow_gaps {
-                true => "nothing can be salvaged: neither the checkpoint nor the start of the WAL is readable. Restore a backup",
-                false => "no consistent state can be salvaged. Restore a backup, or add --allow-gaps to keep every readable key",
-            }));
+            let (cause, remedy) = match allow_gaps {
+                true => {
+                    ("nothing can be salvaged: neither the checkpoint nor the start of the WAL is readable", "Restore a backup")
+                }
+                false => {
+                    ("no consistent state can be salvaged", "Restore a backup, or add --allow-gaps to keep every readable key")
+                }
+            };
+            return Err(Fault::new(cause).with_remedy(Remedy::Text(remedy.into())));
         };
         losses.extend(keys.describe());
         let has_peers = replay.state.members().voters().count() > 1;

@@ -16,7 +16,7 @@ use super::forwarding::{Forwarding, PeerHash};
 use super::settings::{Checks, Settings};
 use crate::config::OnCorruption;
 use crate::data_dir::Marker;
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind, Remedy};
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, PeerQuestion};
@@ -190,12 +190,11 @@ impl ConsistencyCheck {
         let majority = majority_hash(core.conf(), &own, &hashes);
         let repairs = self.checks.on_corruption == OnCorruption::Repair;
         let cause = format!("{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs");
-        let remedy = "Remove this member, delete its data directory and add it again";
         if repairs && majority.is_some_and(|hash| hash != own.hash) {
-            return Err(Fault::diverged(cause, remedy));
+            return Err(Fault::of(FaultKind::Diverged, cause).with_remedy(Remedy::Rejoin));
         }
         if is_initial && corrupt.iter().any(|member| *member == id || member.0 == 0) {
-            return Err(Fault::new(format!("{cause}. {remedy}")));
+            return Err(Fault::new(cause).with_remedy(Remedy::Rejoin));
         }
         self.shared.lifecycle.set_in_initial_check(false);
         if corrupt.is_empty() {
@@ -245,8 +244,9 @@ impl ConsistencyCheck {
             Some(false) => {
                 return Err(Fault::new(format!(
                     "{id} found data inconsistency with peers after its conversion from etcd: its hash at revision {revision} \
-                     differs from theirs. Remove this member, delete its data directory and add it again"
-                )));
+                     differs from theirs"
+                ))
+                .with_remedy(Remedy::Rejoin));
             }
             None => {
                 log::warn!(revision = revision; "hash check after the conversion: no majority has the same hash yet; will retry");

@@ -46,7 +46,7 @@ use super::shared::Shared;
 use super::state::apply::{Applied, Applier};
 use super::state::membership::Change;
 use crate::config::OnCorruption;
-use crate::error::{Error, Fault};
+use crate::error::{Error, Fault, FaultKind, Remedy};
 use crate::raft::{Body, Core, Event, Index, LogId, MemberId, Message, ProposeError};
 use crate::wal;
 use checkpoints::Checkpoints;
@@ -190,11 +190,11 @@ impl EventLoop {
         self.shared.inbox.close();
         let mut record = self.shared.repairs.record();
         record.on_detected(fault.cause(), self.shared.host.clock.unix_time());
-        record.is_diverged |= fault.is_diverged();
+        record.is_diverged |= fault.kind() == FaultKind::Diverged;
         drop(record);
         self.shared.repairs.save_or_warn();
         match self.settings.checks.on_corruption {
-            OnCorruption::Repair => Fault::new(format!("{}. Start the member again to repair it", fault.cause())),
+            OnCorruption::Repair => fault.leading_to(fault.cause()).with_remedy(Remedy::Restart),
             OnCorruption::Stop => fault,
         }
     }

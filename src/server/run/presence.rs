@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::leadership::LeaderState;
 use super::settings::Settings;
-use crate::error::Fault;
+use crate::error::{Fault, Remedy};
 use crate::pb::etcdserverpb::{ClusterVersionSetRequest, MemberAttrSetRequest, MemberAttributes};
 use crate::raft::{Body, Core, MemberId, Message, Term};
 use crate::server::io::Io;
@@ -108,13 +108,11 @@ impl Presence {
         if members.get(from).is_some() || members.is_removed(from) {
             return Ok(());
         }
-        let own = self.shared.member_id();
         Err(Fault::new(format!(
             "received a message from {from}, which belongs to this cluster but is unknown here: this member has lost its disk \
-             or was restored from an older backup, and is running as a cluster of one. Run `sudo bramble cluster rejoin`; or \
-             remove {own} on the other members (etcdctl member remove), add it again, and start it with an empty data directory \
-             and --initial-cluster-state=existing. To keep this member's data instead, stop the others first"
-        )))
+             or was restored from an older backup, and is running as a cluster of one"
+        ))
+        .with_remedy(Remedy::ChooseCluster))
     }
 
     /// Proposes this member's name and client URLs, and a new cluster's version, until they are
@@ -191,7 +189,7 @@ impl Presence {
     pub fn should_exit(&self, now: Duration) -> bool {
         let is_over = self.exit_at.is_some_and(|at| now >= at);
         if is_over {
-            log::error!("{}", self.shared.removal_message());
+            log::error!("{}", self.shared.removal_fault().describe(self.shared.health.setup.installation()));
         }
         is_over
     }

@@ -10,7 +10,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use crate::config::{Config, same_urls};
-use crate::error::Fault;
+use crate::error::{Fault, Remedy};
 use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::MemberId;
 use crate::server::peer::voters_of;
@@ -222,11 +222,8 @@ fn check_is_new(id: MemberId, cluster: &ClusterState) -> Result<(), Fault> {
         )));
     }
     if cluster.started.contains(&id.0) {
-        return Err(Fault::new(format!(
-            "member {id} has already been bootstrapped, but its data directory is empty. Mount its disk; run `sudo bramble \
-             cluster rejoin`; or remove the member (etcdctl member remove {id}), add it again and start it with \
-             --initial-cluster-state=existing"
-        )));
+        let cause = format!("member {id} has already been bootstrapped, but its data directory is empty");
+        return Err(Fault::new(cause).with_remedy(Remedy::MountDisk));
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use super::discovery::{query_views, wait_for_lookups};
 use super::recovery::{is_sole_voter, members_at};
 use crate::config::Config;
 use crate::data_dir::{DataDir, Marker};
-use crate::error::Fault;
+use crate::error::{Fault, Remedy};
 use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::{Index, MemberId};
@@ -231,18 +231,17 @@ impl Guard {
     fn refusal(&self, rival: &ClusterState) -> Fault {
         let urls: Vec<&str> = rival.members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str).collect();
         let cluster = format!("cluster {:x} at {}", rival.cluster_id, urls.join(","));
-        Fault::new(match self.role {
-            Role::Forcing { .. } => format!(
+        match self.role {
+            Role::Forcing { .. } => Fault::new(format!(
                 "refusing to force a new cluster: {cluster} still has a quorum, and may have newer writes. The data is \
                  unchanged. Start this member without --force-new-cluster, or stop the other members to give up their data"
-            ),
-            Role::SoleVoter { .. } | Role::Restored { .. } => format!(
+            )),
+            Role::SoleVoter { .. } | Role::Restored { .. } => Fault::new(format!(
                 "refusing to serve a second cluster: this member was restored or forced into a new cluster, but its peers run \
-                 {cluster} with a quorum. Both sides keep their data. To continue with this member's, stop the others and add \
-                 them to it; to continue with theirs, add this member to them. On each board that gives up its data, run `sudo \
-                 bramble cluster rejoin BOARD`, or move its store away and use `bramble member add`"
-            ),
-        })
+                 {cluster} with a quorum. Both sides keep their data"
+            ))
+            .with_remedy(Remedy::ChooseCluster),
+        }
     }
 }
 

@@ -179,8 +179,9 @@ impl Server {
             Err(RecvTimeoutError::Disconnected) => {
                 // The event loop exited before the member became ready.
                 let end = thread.join().expect("a panic aborts the process");
-                let why = if shared.lifecycle.is_removed() { shared.removal_message() } else { "stopped while starting".into() };
-                return Err(end.err().unwrap_or_else(|| Fault::new(why)));
+                let why =
+                    if shared.lifecycle.is_removed() { shared.removal_fault() } else { Fault::new("stopped while starting") };
+                return Err(end.err().unwrap_or(why));
             }
         }
         start_write_statistics(&shared);

@@ -29,7 +29,7 @@ use crate::server::health::{HealthState, Setup};
 use crate::server::inbox::Inbox;
 use crate::server::repair_log::{PowerCut, RepairLog};
 use crate::server::run::{Checks, Compactor, Settings, Thresholds};
-use crate::server::shared::{RequestIds, Shared, removal_message};
+use crate::server::shared::{RequestIds, Shared, removal_fault};
 use crate::server::state::{LoadedState, ReplicatedState};
 use crate::server::status::{Lifecycle, RaftStatus};
 use crate::server::storage::checkpoint::Stored;
@@ -116,7 +116,7 @@ pub(crate) fn open(
     dirs.clear(Marker::Recover)?;
     let own = MemberId(log.identity.member_id);
     if stored.tables.membership.is_removed(own) {
-        return Err(Fault::new(removal_message(own, &config.data_dir)));
+        return Err(removal_fault(own, &dirs));
     }
     log::info!("starting member {own} of cluster {:x}", log.identity.cluster_id);
 

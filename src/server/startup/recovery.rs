@@ -8,7 +8,7 @@ use super::bootstrap::{FirstStart, Origin};
 use super::tuning::Tuning;
 use crate::config::{AUTO_WAL_PAGE_SIZE, Config, OnCorruption};
 use crate::data_dir::{DataDir, Marker};
-use crate::error::Fault;
+use crate::error::{Fault, Remedy};
 use crate::host::{Host, MIN_VALID_UNIX_TIME};
 use crate::metrics;
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
@@ -250,7 +250,7 @@ fn cover_lost_writes(
             log::warn!(
             peer_urls:% = members[0].peer_urls.join(","), path:% = dirs.member.display();
             "--initial-cluster is ignored because the data directory already holds a single-member cluster. To join the \
-                             other members instead, delete this path and start again"
+                             other members instead, move this path away and start again"
             );
         }
     }
@@ -262,12 +262,11 @@ fn cover_lost_writes(
     if dirs.has(Marker::Restored) {
         if !is_single_member {
             return Err(Fault::new(format!(
-                "{} is marked as restored, but belongs to a cluster of {} members: if the others are still running, remove \
-                 this member there and add it again with an empty data directory; otherwise run `sudo bramble cluster \
-                 recover`, or start it once with --force-new-cluster",
+                "{} is marked as restored, but belongs to a cluster of {} members",
                 config.data_dir.display(),
                 members.len()
-            )));
+            ))
+            .with_remedy(Remedy::RejoinOrRecover));
         }
         let now = host.clock.unix_time();
         if now < MIN_VALID_UNIX_TIME {

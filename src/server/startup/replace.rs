@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::bootstrap::{Discovery, find_by_urls};
 use crate::auth::Caller;
 use crate::config::Config;
-use crate::error::Fault;
+use crate::error::{Fault, Remedy};
 use crate::host::Host;
 use crate::pb::etcdserverpb::{ClusterState, PeerQuestion};
 use crate::raft::MemberId;
@@ -44,8 +44,8 @@ pub(crate) trait ReplacementIo {
 enum Obstacle {
     /// The reason why the cluster cannot help now.
     Unavailable(String),
-    /// No retry can succeed. The text gives the reason and the remedy.
-    Refused(String),
+    /// No retry can succeed, for this reason.
+    Refused(String, Remedy),
     Fault(Fault),
 }
 
@@ -91,7 +91,9 @@ impl Replacer<'_> {
                 Ok(true) => return Ok(()),
                 Ok(false) => continue,
                 Err(Obstacle::Unavailable(reason)) => reason,
-                Err(Obstacle::Refused(why)) => return Err(Fault::new(format!("{cause}. It was not repaired: {why}"))),
+                Err(Obstacle::Refused(why, remedy)) => {
+                    return Err(Fault::new(format!("{cause}. It was not repaired: {why}")).with_remedy(remedy));
+                }
                 Err(Obstacle::Fault(fault)) => return Err(fault),
             };
             if reason != last_reason {
@@ -100,9 +102,7 @@ impl Replacer<'_> {
             }
             if !self.io.pause() {
                 let message = format!("{cause}. It cannot be repaired without a healthy majority of the members ({reason})");
-                let remedy = "Start the other members, and then this one again. If a majority is lost for good, run \
-                              `sudo bramble cluster recover` on an intact member, or else `sudo bramble restore`";
-                return Err(Fault::corrupt(message).with_remedy(remedy));
+                return Err(Fault::corrupt(message).with_remedy(Remedy::StartOthers));
             }
             last_reason = reason;
         }
@@ -136,7 +136,7 @@ impl Replacer<'_> {
                 let urls = self.config.initial_advertise_peer_urls.clone();
                 (new, Change::Add(Member::new(MemberId(new.new_id), urls, new.is_learner)))
             }
-            _ => return Err(Obstacle::Refused(self.describe_mismatch(&members, MemberId(record.member_id)))),
+            _ => return Err(self.describe_mismatch(&members, MemberId(record.member_id))),
         };
         self.request(Identity { cluster_id: view.cluster_id, member_id: new.new_id }, leader, &change)?;
         Ok(false)
@@ -147,12 +147,10 @@ impl Replacer<'_> {
         let now = self.host.clock.unix_time();
         self.log.record().replaced_at.retain(|time| is_recent(*time, now));
         if self.log.record().replaced_at.len() >= MAX_REPLACEMENTS {
-            return Err(Obstacle::Refused(format!(
-                "this member was already rebuilt {MAX_REPLACEMENTS} times within {RECENT_DAYS} days, so its disk is failing. \
-                 Install a new disk and run `bramble cluster replace {}`, or remove this member (bramble member remove {}) and \
-                 add it again",
-                self.config.name, own.id
-            )));
+            let why = format!(
+                "this member was already rebuilt {MAX_REPLACEMENTS} times within {RECENT_DAYS} days, so its disk is failing"
+            );
+            return Err(Obstacle::Refused(why, Remedy::ReplaceDisk(self.config.name.clone())));
         }
         self.damaged.discard()?;
         let new = Replacement { new_id: self.host.random.next_u64().max(1), is_learner: own.learner, stage: Stage::Requested };
@@ -193,21 +191,18 @@ impl Replacer<'_> {
     }
 
     /// Explains why the cluster has no member that both this directory and these flags stand for.
-    fn describe_mismatch(&self, members: &[Member], recorded: MemberId) -> String {
+    fn describe_mismatch(&self, members: &[Member], recorded: MemberId) -> Obstacle {
+        let Some(member) = members.iter().find(|member| member.id == recorded) else {
+            return Obstacle::Refused("this member is no longer in the cluster".into(), Remedy::Rejoin);
+        };
         let urls = self.config.initial_advertise_peer_urls.join(",");
-        let member_dir = self.config.dirs().member;
-        match members.iter().find(|member| member.id == recorded) {
-            Some(member) => format!(
-                "the data belongs to member {recorded} at {}, but --initial-advertise-peer-urls is {urls}. Correct the flag, or \
-                 move the data to the right machine",
-                member.peer_urls.join(",")
-            ),
-            None => format!(
-                "this member is no longer in the cluster. To add it again, run `sudo bramble cluster rejoin`, or move {} \
-                 away and run `bramble member add {} --peer-urls={urls}` on another member",
-                member_dir.display(),
-                self.config.name
-            ),
-        }
+        let listed = member.peer_urls.join(",");
+        Obstacle::Refused(
+            format!("the data belongs to member {recorded} at {listed}, but --initial-advertise-peer-urls is {urls}"),
+            Remedy::Text(format!(
+                "Correct the flag, or move the data to the right machine. If the member's address has changed, run `member update \
+                 {recorded} --peer-urls={urls}` with etcdctl or bramble"
+            )),
+        )
     }
 }

@@ -8,7 +8,7 @@
 use std::io;
 use std::path::Path;
 
-use super::{HeaderAt, Listing, REMEDY, check_chain, missing, missing_successor, open_segment};
+use super::{HeaderAt, Listing, check_chain, missing, missing_successor, open_segment};
 use crate::error::Fault;
 use crate::host::{Disk, File};
 use crate::raft::Index;
@@ -76,7 +76,7 @@ impl Scrub<'_> {
             _ if is_sealed => missing_successor(segment),
             Err(fault) => fault,
             Ok(_) if segment.was_synced_further() => {
-                Fault::corrupt_at(segment.path.clone(), segment.end, "a synced frame is missing here", REMEDY)
+                Fault::corrupt_file(&segment.path, segment.end, "a synced frame is missing here")
             }
             Ok(_) => return drop_cache(segment),
         };

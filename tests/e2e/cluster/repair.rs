@@ -103,7 +103,7 @@ fn repair_is_reported_keeps_the_files_and_is_limited() {
         "{status}"
     );
     kill_and_ruin_wal(&mut cluster, 2);
-    assert_is_refused(&mut cluster, 2, "its disk is failing. Install a new disk and run `bramble cluster replace m3`");
+    assert_is_refused(&mut cluster, 2, "its disk is failing. Install a new disk, and remove this member");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn nothing_changes_without_a_healthy_majority() {
     let mut cluster = cluster_with_value(&[]);
     cluster.kill(1);
     kill_and_ruin_wal(&mut cluster, 2);
-    assert_is_refused(&mut cluster, 2, "Start the other members, and then this one again");
+    assert_is_refused(&mut cluster, 2, "Start the other members");
     cluster.spawn(1);
     assert_is_replaced(&mut cluster, 2);
     cluster.wait_converged();

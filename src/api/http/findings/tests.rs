@@ -15,7 +15,7 @@ fn cluster(names: &[&str], dead: &[&str]) -> Health {
         own: 1,
         leader: Some(1),
         members: (1..).zip(names).map(member).collect(),
-        setup: Setup { is_service: true, is_managed: true, volatile: None },
+        setup: Setup { is_service: true, is_managed: true, ..Setup::default() },
         ..Health::default()
     }
 }

@@ -46,7 +46,7 @@ fn run(browser: &Path, home: &Path, size: &str, dark: bool, more: &[String], fil
 fn degraded_cluster() -> MemberStatus {
     let mut health = sample().health;
     health.leader = Some(1);
-    health.setup = Setup { is_service: true, is_managed: true, volatile: None };
+    health.setup = Setup { is_service: true, is_managed: true, ..Setup::default() };
     health.members = vec![member(1, "pi1"), member(2, "pi2"), member(3, "pi3")];
     health.members.iter_mut().for_each(|member| member.client_urls = vec![format!("https://{}.local:2379", member.name)]);
     health.members[2].contact.silence = Duration::from_secs(840);
