@@ -211,6 +211,16 @@ impl Wal {
         Ok(!Listing::read_if_exists(&*host.disk, dir)?.segments.is_empty())
     }
 
+    /// Whether a file with this name holds log entries: a segment, or its folded form.
+    pub(crate) fn is_segment_name(name: &str) -> bool {
+        matches!(Name::parse(name), Some(Name::Segment(_) | Name::Folded(_)))
+    }
+
+    /// Whether a file with this name is overwritten in place: a segment or a spare.
+    pub(crate) fn is_overwritten_name(name: &str) -> bool {
+        matches!(Name::parse(name), Some(Name::Segment(_) | Name::Spare(_)))
+    }
+
     /// Removes the segments, spares and notes in `dir`, and leaves other files alone.
     ///
     /// The removal is not atomic, so call this only for a WAL that no checkpoint refers to.

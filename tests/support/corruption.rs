@@ -10,10 +10,13 @@ pub fn db_path(data_dir: &Path) -> PathBuf {
     data_dir.join("member/snap/db")
 }
 
-/// The WAL segments below `wal_root`, without those that a repair has set aside.
+/// The plain and folded WAL segments below `wal_root`, without those that a repair has set aside.
 pub fn segments(wal_root: &Path) -> Vec<PathBuf> {
     let entries = ["", "1", "2"].into_iter().flat_map(|dir| fs::read_dir(wal_root.join(dir)).into_iter().flatten());
-    entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_some_and(|kind| kind == "wal")).collect()
+    entries
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|kind| kind == "wal" || kind == "fold"))
+        .collect()
 }
 
 /// Overwrites a whole file, and keeps its length.

@@ -178,5 +178,5 @@ fn lock(mut file: fs::File, path: &Path, kind: &str) -> Result<fs::File, Fault> 
 
 /// Whether a file name is that of the checkpoint, the copy of its head, a WAL segment or a spare segment.
 fn is_store_file(name: &str) -> bool {
-    matches!(name, "db" | "db.head") || name.ends_with(".wal") || name.ends_with(".spare")
+    matches!(name, "db" | "db.head") || Wal::is_overwritten_name(name)
 }

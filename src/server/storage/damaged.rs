@@ -34,7 +34,7 @@ impl<'a> DamagedFiles<'a> {
         for number in WAL_NUMBERS {
             let dir = wal_dir(&self.dirs.wal, number);
             if Wal::exists(self.host, &dir)? {
-                move_files(&*self.host.disk, &dir, &wal_dir(&self.kept.wal, number), is_segment)?;
+                move_files(&*self.host.disk, &dir, &wal_dir(&self.kept.wal, number), Wal::is_segment_name)?;
             }
             // Spares on a damaged disk are not worth reusing.
             Wal::remove(self.host, &dir)?;
@@ -69,11 +69,6 @@ impl<'a> DamagedFiles<'a> {
             _ => Ok(()),
         }
     }
-}
-
-/// etcd's segments, which a conversion leaves in the directory, have longer names.
-fn is_segment(name: &str) -> bool {
-    name.strip_suffix(".wal").is_some_and(|number| number.len() == 16)
 }
 
 /// The checkpoint and the files that accompany it, but not the database that etcd left.

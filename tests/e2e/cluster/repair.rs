@@ -10,7 +10,7 @@ use super::load::under_load;
 use super::{OPERATIONS, WORKLOAD};
 use crate::support::cluster::members::{Address, Cluster, until_slowly};
 use crate::support::cluster::net::Id;
-use crate::support::corruption::{corrupt_text, db_path, ruin, ruin_wal, store_files};
+use crate::support::corruption::{corrupt_text, db_path, ruin, ruin_wal, segments, store_files};
 use crate::support::http::get;
 use crate::support::random::Random;
 use crate::support::requests::{enable_auth, key, put};
@@ -87,6 +87,10 @@ fn ruined_database_and_ruined_wal_are_repaired_under_load() {
 fn repair_is_reported_keeps_the_files_and_is_limited() {
     let mut cluster = cluster_with_value(&[]);
     let data_dir = cluster.server(2).data_dir().to_owned();
+    let has_folded = || segments(&data_dir.join("member/wal")).iter().any(|path| path.extension().unwrap() == "fold");
+    while !has_folded() {
+        cluster.call_with_retry(2, &put("filler", ""));
+    }
     for count in 1..=3 {
         kill_and_ruin_wal(&mut cluster, 2);
         let damaged = store_files(&data_dir);
