@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,14 +17,14 @@ use super::replay::Replay;
 use super::{CheckpointBuilder, LEASE_CONFIG};
 use crate::backend::{Backend, Commit, DamagedFile, Proof, Salvaged, Table};
 use crate::data_dir::DataDir;
-use crate::error::Fault;
-use crate::host::Host;
+use crate::error::{Fault, FaultKind};
+use crate::host::{Host, free_bytes};
 use crate::mvcc::Revision;
 use crate::raft::Index;
 use crate::server::state::LoadedState;
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
-use crate::wal::{Checkpointed, Identity, Wal};
+use crate::wal::{Checkpointed, Identity, Recovered, Wal};
 
 /// How far the member is known to have come, from the traces in its checkpoint file.
 #[derive(Clone, Copy, Default)]
@@ -49,7 +50,7 @@ impl Reached {
 /// a `db` whose meta page was reverted counts as corrupt.
 ///
 /// # Errors
-/// A fault other than corruption, such as a missing permission.
+/// A fault other than corruption, such as a missing permission, or a lack of space for the repaired file.
 pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_fsync: bool) -> Result<Option<String>, Fault> {
     let db = DataDir::of_member(member).db;
     let Some(file) = unless_corrupt(DamagedFile::open(&db))?.flatten() else { return Ok(None) };
@@ -61,13 +62,25 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
     let commits = file.commits();
     // A WAL that belongs to another member must not replace this file, even if it goes back to the first entry.
     let mut owner = None;
+    let mut lack_of_space = None;
     // The last attempt starts from an empty store.
     for commit in commits.iter().map(Some).chain([None]) {
-        let Some(backend) = repair.copy(commit)? else { continue };
-        owner = owner.or(unless_corrupt(Stored::read(&backend))?.and_then(|stored| stored.identity));
-        let Some((applied, last)) = unless_corrupt(repair.check(&backend, owner))?.flatten() else { continue };
+        // Everything that can be checked without a copy of the rows comes first, to spare a failing card those writes.
+        let Some((stored, bytes)) = unless_corrupt(repair.survey(commit))? else { continue };
+        owner = owner.or(stored.identity);
+        let applied = stored.applied.index;
         // An intact checkpoint was not the cause of the failure, unless a later one has been lost.
         if intact.is_some_and(|index| applied <= index) {
+            continue;
+        }
+        let Some(wal) = unless_corrupt(repair.continuation(&stored, owner))?.flatten() else { continue };
+        if let Err(fault) = repair.check_space(bytes) {
+            lack_of_space = Some(fault);
+            continue;
+        }
+        let last = wal.last.index;
+        let Some(backend) = unless_corrupt(repair.copy(commit, bytes))? else { continue };
+        if unless_corrupt(repair.catches_up(&backend, stored, wal))? != Some(true) {
             continue;
         }
         backend.sync()?;
@@ -79,7 +92,7 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
             db.display()
         )));
     }
-    Ok(None)
+    lack_of_space.map_or(Ok(None), Err)
 }
 
 struct Repair<'a> {
@@ -92,25 +105,31 @@ struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Copies `commit` to a staged file, if it is complete and intact and the disk has space for it.
-    fn copy(&self, commit: Option<&Commit<'_>>) -> Result<Option<Arc<Backend>>, Fault> {
+    /// Verifies `commit`. Returns its metadata, and the size of its rows in bytes.
+    fn survey(&self, commit: Option<&Commit<'_>>) -> Result<(Stored, u64), Fault> {
+        let Some(commit) = commit else { return Ok((Stored::default(), 0)) };
         let mut bytes = 0;
-        if let Some(commit) = commit {
-            // The first pass spares the card the writes of a useless copy.
-            let scanned = scan_intact(commit, &mut |_, key, value| {
-                bytes += (key.len() + value.len()) as u64;
-                Ok(())
-            });
-            if unless_corrupt(scanned)?.is_none() {
-                return Ok(None);
-            }
-        }
-        let copied = self.write_copy(commit, bytes);
-        let warn = |fault: &Fault| log::warn!(error:% = fault.cause(); "cannot write a repaired checkpoint");
-        Ok(copied.inspect_err(warn).ok())
+        let mut tables = Vec::new();
+        scan_intact(commit, &mut |table, key, value| {
+            bytes += (key.len() + value.len()) as u64;
+            tables.extend((table != Table::Row).then(|| (table, key.to_vec(), value.to_vec())));
+            Ok(())
+        })?;
+        let mut builder = CheckpointBuilder::create_with(self.db, bytes, true)?;
+        builder.write(|writer| tables.iter().try_for_each(|(table, key, value)| writer.put(*table, key, value)))?;
+        Ok((Stored::read(&*builder.into_backend()?)?, bytes))
     }
 
-    fn write_copy(&self, commit: Option<&Commit<'_>>, bytes: u64) -> Result<Arc<Backend>, Fault> {
+    /// Fails if rows of this size certainly do not fit on the disk.
+    fn check_space(&self, bytes: u64) -> Result<(), Fault> {
+        let Some(free) = free_bytes(self.member).ok().filter(|free| *free < bytes) else { return Ok(()) };
+        let needed = fs::metadata(self.db).map_or(0, |file| file.len()).max(bytes).div_ceil(1_000_000);
+        let cause = format!("a repaired copy needs about {needed} MB of disk space, and {} MB are free", free / 1_000_000);
+        Err(Fault::of(FaultKind::NoSpace, cause))
+    }
+
+    /// Copies `commit` to a staged file.
+    fn copy(&self, commit: Option<&Commit<'_>>, bytes: u64) -> Result<Arc<Backend>, Fault> {
         // Small rows take up to four times their size in LMDB.
         let mut builder = CheckpointBuilder::create_with(self.db, bytes.saturating_mul(2), self.no_fsync)?;
         let mut tables = Vec::new();
@@ -127,10 +146,9 @@ impl Repair<'_> {
         builder.into_backend()
     }
 
-    /// Loads `backend` as startup would, and replays the WAL of `owner` on it. Returns its applied index and the
-    /// WAL's last index, unless the result is behind what the member had reached.
-    fn check(&self, backend: &Arc<Backend>, owner: Option<Identity>) -> Result<Option<(Index, Index)>, Fault> {
-        let Stored { identity, applied, log, kept, leases, tables } = Stored::read(backend)?;
+    /// The WAL of `owner` that continues `stored`, unless it ends before the index that the member had reached.
+    fn continuation(&self, stored: &Stored, owner: Option<Identity>) -> Result<Option<Recovered>, Fault> {
+        let Stored { identity, applied, log, kept, .. } = *stored;
         // Without a checkpoint to name the WAL, another one may be the successor of this one.
         for other in WAL_NUMBERS.into_iter().filter(|number| identity.is_none() && *number != log) {
             if Wal::exists(self.host, &wal_dir(self.wal_root, other))? {
@@ -139,12 +157,15 @@ impl Repair<'_> {
         }
         let checkpoint = Checkpointed { identity: owner, kept: kept.index, applied };
         let recovery = Wal::inspect(&*self.host.disk, &wal_dir(self.wal_root, log), checkpoint, Some(self.member))?;
-        let last = recovery.log.last.index;
-        let mut replay = Replay::new(LoadedState::load(backend.clone(), leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
-        replay.apply(recovery.log.entries)?;
-        let is_continued = last > Index(0) && replay.applied.index == last;
-        let has_caught_up = last >= self.reached.index && replay.state.store.current() >= self.reached.revision;
-        Ok((is_continued && has_caught_up).then_some((applied.index, last)))
+        Ok(Some(recovery.log).filter(|wal| wal.last.index >= self.reached.index.max(Index(1))))
+    }
+
+    /// Loads `backend` as startup would, and returns whether `wal` takes it to the revision that the member had reached.
+    fn catches_up(&self, backend: &Arc<Backend>, stored: Stored, wal: Recovered) -> Result<bool, Fault> {
+        let loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?.check_leases()?;
+        let mut replay = Replay::new(loaded, stored.applied);
+        replay.apply(wal.entries)?;
+        Ok(replay.applied.index == wal.last.index && replay.state.store.current() >= self.reached.revision)
     }
 }
 
