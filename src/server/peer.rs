@@ -18,6 +18,14 @@ pub enum NoResponse {
     Unknown,
 }
 
+/// Appended to a `PeerAnswer` that carries a hash. An earlier release neither sends nor reads it.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct HashOrigin {
+    /// The responder's state is a copy of another member's, and has not yet matched that of all voters.
+    #[prost(bool, tag = "110")]
+    pub is_copy: bool,
+}
+
 /// Defines both directions of the mapping from one list. The match on `Error` is exhaustive, so a new
 /// variant does not compile until it is listed here.
 macro_rules! error_codes {

@@ -54,6 +54,9 @@ pub(crate) struct Record {
     pub is_guarded: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<Abandoned>,
+    /// The state was copied from another member, and its hash has not matched that of all voters since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_copy: bool,
     #[serde(skip_serializing_if = "History::is_empty")]
     pub history: History,
 }

@@ -135,6 +135,7 @@ impl LeaderLoss {
 pub(super) struct Lifecycle {
     in_initial_check: AtomicBool,
     hash_mismatch: Mutex<Option<String>>,
+    incomparable: Mutex<Vec<MemberId>>,
     is_removed: AtomicBool,
     stopping: Receiver<Infallible>,
 }
@@ -144,7 +145,13 @@ impl Lifecycle {
     pub fn new() -> (Lifecycle, Sender<Infallible>) {
         let (sender, stopping) = channel::bounded(1);
         (
-            Lifecycle { in_initial_check: false.into(), hash_mismatch: Mutex::default(), is_removed: false.into(), stopping },
+            Lifecycle {
+                in_initial_check: false.into(),
+                hash_mismatch: Mutex::default(),
+                incomparable: Mutex::default(),
+                is_removed: false.into(),
+                stopping,
+            },
             sender,
         )
     }
@@ -165,6 +172,15 @@ impl Lifecycle {
 
     pub fn set_hash_mismatch(&self, mismatch: Option<String>) {
         *self.hash_mismatch.lock().expect("a panic aborts the process") = mismatch;
+    }
+
+    /// The members whose hashes could not be compared with this one's in several checks.
+    pub fn incomparable(&self) -> Vec<MemberId> {
+        self.incomparable.lock().expect("a panic aborts the process").clone()
+    }
+
+    pub fn set_incomparable(&self, members: Vec<MemberId>) {
+        *self.incomparable.lock().expect("a panic aborts the process") = members;
     }
 
     /// Whether the member has been removed from the cluster and is about to exit.

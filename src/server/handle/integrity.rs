@@ -17,6 +17,8 @@ pub(crate) struct Integrity {
     pub recent_repairs: usize,
     /// One sentence for each problem that persists.
     pub errors: Vec<String>,
+    /// The members whose hashes stay incomparable with this one's.
+    pub incomparable: Vec<u64>,
     /// One sentence about the recent repairs, if there were any.
     pub warning: Option<String>,
 }
@@ -48,6 +50,7 @@ impl Handle {
             last_repair: record.incidents.last().and_then(|incident| incident.repair.clone()),
             recent_repairs: repaired.len(),
             errors: unrepaired.into_iter().chain(self.shared.lifecycle.hash_mismatch()).collect(),
+            incomparable: self.shared.lifecycle.incomparable().iter().map(|member| member.0).collect(),
             warning,
         }
     }

@@ -15,7 +15,7 @@ use crate::pb::etcdserverpb::{
 use crate::raft::{Body, MemberId, Message, Term};
 use crate::server::health::HEALTH_QUESTION;
 use crate::server::message::{Acceptance, Input, Proposal};
-use crate::server::peer::{NoResponse, caller_of, denial, encode_response, error_code, voters_of};
+use crate::server::peer::{HashOrigin, NoResponse, caller_of, denial, encode_response, error_code, voters_of};
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
 use crate::server::state::request::Request;
@@ -50,7 +50,12 @@ impl Handle {
                 Err(Error::Timeout)
             }
         };
+        let has_hash = result.as_ref().is_ok_and(|response| response.hash.is_some());
         let bytes = encode_response(result);
+        if has_hash {
+            let origin = HashOrigin { is_copy: self.shared.repairs.record().is_copy };
+            return [&bytes[..], &origin.encode_to_vec()].concat().into();
+        }
         if bytes.len() <= MAX_PEER_RESPONSE_BYTES {
             return bytes;
         }

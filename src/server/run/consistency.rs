@@ -3,6 +3,9 @@
 //! agrees on another. No member acts on another's mismatch, so a faulty one cannot harm the rest. With
 //! `--on-corruption=stop`, only the leader compares, and raises the CORRUPT alarm, as in etcd.
 //!
+//! A member that has received a snapshot repeats any error of its sender. It therefore overrules no member until its hash has
+//! matched that of all voters. A member whose hash cannot be compared is asked again soon, and is reported if that persists.
+//!
 //! Depending on the flags, a starting member also compares before it serves. A member that was converted
 //! from etcd always does, and does not serve until a majority agrees with it.
 
@@ -12,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::forwarding::{Forwarding, PeerHash};
+use super::forwarding::{Forwarding, HashOutcome, PeerHash};
 use super::settings::{Checks, Settings};
 use crate::config::OnCorruption;
 use crate::data_dir::Marker;
@@ -27,6 +30,11 @@ use crate::server::peer::encode_request;
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
 
+/// The delay of the check that follows a snapshot or an incomparable hash. It doubles while hashes stay incomparable.
+const FOLLOW_UP_DELAY: Duration = Duration::from_secs(60);
+/// Consecutive checks without a comparable hash after which a member is reported. A compaction can overtake a single one.
+const MAX_INCOMPARABLE: u32 = 3;
+
 pub(super) struct ConsistencyCheck {
     shared: Arc<Shared>,
     checks: Checks,
@@ -36,6 +44,10 @@ pub(super) struct ConsistencyCheck {
     /// When the last check started.
     last: Duration,
     has_compacted: bool,
+    /// When to check ahead of the interval.
+    follow_up: Option<Duration>,
+    /// For each member, the consecutive checks in which it responded without a comparable hash.
+    incomparable: BTreeMap<MemberId, u32>,
     /// The members whose hashes were compared, while their mismatch is reported.
     mismatched: Vec<MemberId>,
     /// The file that marks this member as converted and not yet compared with the others, while it exists.
@@ -54,16 +66,21 @@ enum Stage {
         since: Duration,
         /// How long this member's hash took.
         took: Duration,
-        /// Members that the request did not reach. It is resent on the next tick.
+        /// Members that the request did not reach, or that were behind. It is resent on the next tick.
         unreached: BTreeSet<MemberId>,
         waiting: BTreeSet<MemberId>,
         hashes: BTreeMap<MemberId, HashKv>,
+        /// Members whose hash is that of an unconfirmed copy.
+        copies: BTreeSet<MemberId>,
+        /// Members whose last response had no comparable hash.
+        incomparable: BTreeSet<MemberId>,
     },
 }
 
 impl ConsistencyCheck {
     pub fn new(shared: Arc<Shared>, settings: &Settings, now: Duration) -> ConsistencyCheck {
         let Settings { checks, election_timeout, request_timeout, .. } = *settings;
+        let is_copy = shared.repairs.record().is_copy;
         ConsistencyCheck {
             unverified: Some(shared.storage.dirs().marker(Marker::Unverified)).filter(|marker| marker.exists()),
             shared,
@@ -73,6 +90,8 @@ impl ConsistencyCheck {
             stage: Stage::Idle,
             last: now,
             has_compacted: false,
+            follow_up: is_copy.then_some(now + FOLLOW_UP_DELAY),
+            incomparable: BTreeMap::new(),
             mismatched: Vec::new(),
         }
     }
@@ -80,6 +99,13 @@ impl ConsistencyCheck {
     /// Enables the check that follows a compaction.
     pub fn on_compacted(&mut self) {
         self.has_compacted = true;
+    }
+
+    /// Records that the state is now a copy of the leader's. The record is saved before the snapshot is committed.
+    pub fn on_snapshot_installed(&mut self, io: &Io) {
+        self.shared.repairs.record().is_copy = true;
+        io.checkpointer.submit(Job::SaveRepairLog);
+        self.follow_up = Some(self.shared.host.clock.now() + FOLLOW_UP_DELAY);
     }
 
     /// Starts the initial check, if it is enabled and there are other members.
@@ -108,7 +134,9 @@ impl ConsistencyCheck {
             }
             Stage::Idle => {
                 let is_due = |interval: Duration| !interval.is_zero() && now >= self.last + interval;
-                let due = is_due(self.checks.interval) || self.has_compacted && is_due(self.checks.after_compaction);
+                let follows_up = !self.checks.interval.is_zero() && self.follow_up.take_if(|at| now >= *at).is_some();
+                let due =
+                    follows_up || is_due(self.checks.interval) || self.has_compacted && is_due(self.checks.after_compaction);
                 if due && (core.is_leader() || self.checks.on_corruption == OnCorruption::Repair) {
                     (self.last, self.has_compacted) = (now, false);
                     if others(core).next().is_some() {
@@ -124,7 +152,7 @@ impl ConsistencyCheck {
                 let only_unreached = self.shared.lifecycle.in_initial_check() && waiting.is_empty();
                 let timeout = if only_unreached { self.election_timeout } else { self.request_timeout + *took * 4 };
                 if waiting.is_empty() && unreached.is_empty() || now >= *since + timeout {
-                    return self.conclude(core);
+                    return self.conclude(core, io);
                 }
                 let retry = std::mem::take(unreached);
                 self.request_hashes(retry, forwarding, io);
@@ -138,22 +166,35 @@ impl ConsistencyCheck {
         if matches!(self.stage, Stage::Hashing) {
             let since = self.shared.host.clock.now();
             let took = since.saturating_sub(self.last);
-            let (unreached, waiting, hashes) = Default::default();
-            self.stage = Stage::Comparing { own, since, took, unreached, waiting, hashes };
+            let (unreached, waiting, hashes, copies, incomparable) = Default::default();
+            self.stage = Stage::Comparing { own, since, took, unreached, waiting, hashes, copies, incomparable };
             self.request_hashes(others(core).collect(), forwarding, io);
         }
     }
 
     /// Records another member's hash, and concludes the check if it was the last.
-    pub fn on_peer_hash(&mut self, response: PeerHash, core: &Core) -> Result<(), Fault> {
-        let PeerHash { member, hash, delivered } = response;
-        let Stage::Comparing { unreached, waiting, hashes, .. } = &mut self.stage else { return Ok(()) };
+    pub fn on_peer_hash(&mut self, response: PeerHash, core: &Core, io: &Io) -> Result<(), Fault> {
+        let PeerHash { member, outcome } = response;
+        let Stage::Comparing { own, unreached, waiting, hashes, copies, incomparable, .. } = &mut self.stage else {
+            return Ok(());
+        };
         waiting.remove(&member);
-        if !delivered {
-            unreached.insert(member);
+        match outcome {
+            HashOutcome::Hashed { hash, is_copy } if is_comparable(&hash, own) => {
+                incomparable.remove(&member);
+                hashes.insert(member, hash);
+                copies.extend(is_copy.then_some(member));
+            }
+            // Under load, a healthy member is often a few entries behind.
+            HashOutcome::Behind if !self.shared.lifecycle.in_initial_check() => {
+                incomparable.insert(member);
+                unreached.insert(member);
+            }
+            HashOutcome::Hashed { .. } | HashOutcome::Behind | HashOutcome::Compacted => drop(incomparable.insert(member)),
+            HashOutcome::Unheard => drop(unreached.insert(member)),
+            HashOutcome::Failed => {}
         }
-        hashes.extend(hash.map(|hash| (member, hash)));
-        if waiting.is_empty() && unreached.is_empty() { self.conclude(core) } else { Ok(()) }
+        if waiting.is_empty() && unreached.is_empty() { self.conclude(core, io) } else { Ok(()) }
     }
 
     fn start(&mut self, io: &Io) {
@@ -173,10 +214,10 @@ impl ConsistencyCheck {
     }
 
     /// On a mismatch, stops this member if it is the corrupt one, and otherwise reports it.
-    fn conclude(&mut self, core: &Core) -> Result<(), Fault> {
+    fn conclude(&mut self, core: &Core, io: &Io) -> Result<(), Fault> {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         let is_initial = self.shared.lifecycle.in_initial_check();
-        let Stage::Comparing { own, mut hashes, unreached, waiting, .. } = stage else { return Ok(()) };
+        let Stage::Comparing { own, mut hashes, mut copies, incomparable, unreached, waiting, .. } = stage else { return Ok(()) };
         if self.unverified.is_some() {
             hashes.insert(core.id(), own);
             return self.conclude_conversion(core, &own, &hashes);
@@ -187,7 +228,11 @@ impl ConsistencyCheck {
         let (id, revision) = (core.id(), own.revision);
         hashes.insert(id, own);
         let corrupt = outliers(&own, &hashes);
-        let majority = majority_hash(core.conf(), &own, &hashes);
+        copies.extend(self.shared.repairs.record().is_copy.then_some(id));
+        let mut witnesses = hashes.clone();
+        witnesses.retain(|member, _| !copies.contains(member));
+        let majority = majority_hash(core.conf(), &own, &witnesses);
+        self.track_incomparable(&incomparable);
         let repairs = self.checks.on_corruption == OnCorruption::Repair;
         let cause = format!("{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs");
         if repairs && majority.is_some_and(|hash| hash != own.hash) {
@@ -197,7 +242,13 @@ impl ConsistencyCheck {
             return Err(Fault::new(cause).with_remedy(Remedy::Rejoin));
         }
         self.shared.lifecycle.set_in_initial_check(false);
-        if corrupt.is_empty() {
+        if corrupt.is_empty() && !incomparable.is_empty() {
+            log::info!(members:% = list(&incomparable), revision = revision; "corruption check: some hashes are not comparable");
+        } else if corrupt.is_empty() {
+            if copies.contains(&id) && core.conf().voters.iter().all(|voter| hashes.contains_key(voter)) {
+                self.shared.repairs.record().is_copy = false;
+                io.checkpointer.submit(Job::SaveRepairLog);
+            }
             let level = if is_initial { log::Level::Info } else { log::Level::Debug };
             log::log!(level, members = hashes.len(), revision = revision; "corruption check passed");
             self.shared.lifecycle.set_hash_mismatch(None);
@@ -210,6 +261,20 @@ impl ConsistencyCheck {
             self.report_mismatch(&corrupt, revision, core);
         }
         Ok(())
+    }
+
+    /// Schedules another check if `members` had no comparable hash, and reports those for which that persists.
+    fn track_incomparable(&mut self, members: &BTreeSet<MemberId>) {
+        let count = |member: &MemberId| self.incomparable.get(member).map_or(1, |count| count.saturating_add(1));
+        self.incomparable = members.iter().map(|member| (*member, count(member))).collect();
+        if let Some(count) = self.incomparable.values().min() {
+            self.follow_up = Some(self.shared.host.clock.now() + FOLLOW_UP_DELAY * 2_u32.saturating_pow(count - 1));
+        }
+        let persistent: Vec<MemberId> = members.iter().copied().filter(|id| self.incomparable[id] >= MAX_INCOMPARABLE).collect();
+        if !persistent.is_empty() {
+            log::warn!(members:% = list(&persistent); "hashes stay incomparable: those members lag, or have another history");
+        }
+        self.shared.lifecycle.set_incomparable(persistent);
     }
 
     /// Reports a mismatch that no member will repair.

@@ -248,6 +248,7 @@ impl EventLoop {
         self.shared.raft.set_applied(snapshot.last.index);
         self.proposals.on_snapshot_installed(snapshot.last.index);
         self.forwarding.on_snapshot_installed();
+        self.consistency.on_snapshot_installed(&self.io);
         self.checkpoints.on_snapshot_installed(snapshot.last, self.io.wal.written_bytes());
         let following = Unsynced { hard_state: Some(self.core.hard_state()), ..following };
         let wal_seq = self.io.wal.switch_to(wal, following);

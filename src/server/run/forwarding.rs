@@ -18,7 +18,7 @@ use crate::pb::etcdserverpb::{HashKvResponse, PeerAnswer, PeerQuestion};
 use crate::raft::{MemberId, Term};
 use crate::server::io::PeerIo;
 use crate::server::message::{Proposal, Responder, respond};
-use crate::server::peer::{NoResponse, decode_response, encode_request, error_from_code};
+use crate::server::peer::{HashOrigin, NoResponse, decode_response, encode_request, error_from_code};
 use crate::server::state::apply::Applied;
 
 /// A batch of forwarded proposals is closed once it has this many bytes.
@@ -84,10 +84,37 @@ enum InFlight {
 /// The outcome of [`Forwarding::request_hash`].
 pub(super) struct PeerHash {
     pub member: MemberId,
-    /// `None` if the member did not provide one, for example because it lags or has compacted further.
-    pub hash: Option<HashKv>,
-    /// False if the request certainly did not reach the member.
-    pub delivered: bool,
+    pub outcome: HashOutcome,
+}
+
+pub(super) enum HashOutcome {
+    /// With `is_copy`, the member's state is an unconfirmed copy of another's.
+    Hashed {
+        hash: HashKv,
+        is_copy: bool,
+    },
+    /// The member has not reached the revision.
+    Behind,
+    /// The member has compacted the revision.
+    Compacted,
+    /// The request certainly did not reach the member.
+    Unheard,
+    Failed,
+}
+
+impl HashOutcome {
+    fn of(response: Result<Bytes, NoResponse>) -> HashOutcome {
+        let is_copy = response.as_ref().is_ok_and(|bytes| HashOrigin::decode(&bytes[..]).is_ok_and(|origin| origin.is_copy));
+        match response.map(|bytes| decode_response(bytes).map(|response| response.hash)) {
+            Ok(Ok(Some(HashKvResponse { hash, compact_revision, hash_revision: revision, .. }))) => {
+                HashOutcome::Hashed { hash: HashKv { hash, compact_revision, revision, current: revision }, is_copy }
+            }
+            Ok(Err(Error::FutureRevision)) => HashOutcome::Behind,
+            Ok(Err(Error::Compacted)) => HashOutcome::Compacted,
+            Err(NoResponse::Unheard) => HashOutcome::Unheard,
+            Ok(_) | Err(NoResponse::Unknown) => HashOutcome::Failed,
+        }
+    }
 }
 
 impl Forwarding {
@@ -256,17 +283,7 @@ impl Forwarding {
     /// that is safe to retry is queued again, with a backoff until `retry_at`.
     pub fn on_response(&mut self, number: u64, response: Result<Bytes, NoResponse>, retry_at: Duration) -> Option<PeerHash> {
         match self.in_flight.remove(&number)? {
-            InFlight::Hash(member) => {
-                let delivered = response != Err(NoResponse::Unheard);
-                let response = response.ok().and_then(|response| decode_response(response).ok()?.hash);
-                let hash = response.map(|HashKvResponse { hash, compact_revision, hash_revision: revision, .. }| HashKv {
-                    hash,
-                    compact_revision,
-                    revision,
-                    current: revision,
-                });
-                return Some(PeerHash { member, hash, delivered });
-            }
+            InFlight::Hash(member) => return Some(PeerHash { member, outcome: HashOutcome::of(response) }),
             InFlight::Proposals(ids) => self.on_proposals_response(number, &ids, response, retry_at),
             InFlight::Peer(request) => {
                 respond(request.responder, response.map_or(Err(Error::TimeoutConnectionLost), decode_response));

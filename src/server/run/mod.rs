@@ -323,7 +323,7 @@ impl EventLoop {
             Input::PeerResponse(number, response) => {
                 let retry_at = self.now() + self.settings.tick;
                 if let Some(hash) = self.forwarding.on_response(number, response, retry_at) {
-                    self.consistency.on_peer_hash(hash, &self.core)?;
+                    self.consistency.on_peer_hash(hash, &self.core, &self.io)?;
                 }
             }
             Input::View(responder) => {

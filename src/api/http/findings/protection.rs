@@ -22,7 +22,16 @@ pub fn corruption(health: &Health) -> Vec<Finding> {
         let severity = if is_fresh || integrity.recent_repairs > 1 { Warning } else { Note };
         Finding::new("corruption-repaired", severity, format!("On this member, {warning}."))
     });
-    integrity.errors.iter().map(unrepaired).chain(repaired).map(|finding| finding.run(log_command(health))).collect()
+    let incomparable = health.members.iter().filter(|member| integrity.incomparable.contains(&member.id)).map(|member| {
+        let message = format!(
+            "This member's data could not be compared with that of member {} in several checks: one of them lags, or they have \
+             different histories.",
+            member.label()
+        );
+        Finding::new("hashes-incomparable", Warning, message).run(client_command(health, "endpoint hashkv --cluster"))
+    });
+    let own = integrity.errors.iter().map(unrepaired).chain(repaired).map(|finding| finding.run(log_command(health)));
+    own.chain(incomparable).collect()
 }
 
 /// `alarm disarm` clears all alarms, so it is printed only once every suspect member has left.
