@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::error::Fault;
+use crate::error::{Fault, Verdict};
 
 /// The name of the directory that holds the store.
 pub(crate) const MEMBER: &str = "member";
@@ -38,6 +38,8 @@ pub(crate) enum Marker {
     Recover,
     /// The member was converted from etcd, and must compare its hash with the others' before it serves.
     Unverified,
+    /// The member has stopped for this reason.
+    Verdict(Verdict),
 }
 
 impl DataDir {
@@ -111,11 +113,17 @@ impl DataDir {
             Marker::Restored => self.root.join(RESTORED),
             Marker::Recover => self.member.join("recover"),
             Marker::Unverified => self.snap.join("unverified"),
+            Marker::Verdict(verdict) => self.member.join(format!("verdict.{}", verdict.name())),
         }
     }
 
     pub fn has(&self, marker: Marker) -> bool {
         self.marker(marker).exists()
+    }
+
+    /// The recorded verdict with the highest precedence.
+    pub fn verdict(&self) -> Option<Verdict> {
+        Verdict::ALL.into_iter().find(|verdict| self.has(Marker::Verdict(*verdict)))
     }
 
     /// Durably creates `marker`, unless it exists.

@@ -3,12 +3,14 @@
 //! startup.
 
 mod remedy;
+mod verdict;
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
 pub(crate) use remedy::{Installation, Remedy};
+pub(crate) use verdict::Verdict;
 
 /// An error that is returned to a client. Every member must derive the same error from the same log
 /// entry, so it holds no local state.
@@ -114,8 +116,8 @@ pub(crate) enum FaultKind {
     Other,
     /// A file of the data directory fails verification.
     Corrupt,
-    /// The files pass verification, but the other members have proved them wrong or incomplete.
-    Diverged,
+    /// The files pass verification, but the other members have shown that they must not be served.
+    Verdict(Verdict),
     /// The disk is full.
     NoSpace,
     /// A snapshot file lacks its SHA-256.
@@ -184,6 +186,12 @@ impl Fault {
         fault
     }
 
+    /// Adds a sentence to the cause.
+    pub(crate) fn and(mut self, sentence: &str) -> Fault {
+        self.details.cause += &format!(". {sentence}");
+        self
+    }
+
     pub(crate) fn kind(&self) -> FaultKind {
         self.details.kind
     }
@@ -199,7 +207,7 @@ impl Fault {
 
     /// Whether the fault is corruption, as opposed to a missing permission, say.
     pub(crate) fn is_corruption(&self) -> bool {
-        matches!(self.kind(), FaultKind::Corrupt | FaultKind::Diverged)
+        self.kind() == FaultKind::Corrupt || matches!(self.kind(), FaultKind::Verdict(verdict) if verdict.is_repairable())
     }
 
     pub(crate) fn is_no_space(&self) -> bool {

@@ -30,8 +30,8 @@ use crate::net::tls::{TlsAcceptor, monitor_expiry, with_auto_certificate};
 use crate::rpc::conn::{
     ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, ProcessBudgets, Settings, raise_file_limit,
 };
-use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server, Setup, progress};
-use crate::transport::{Links, Network, PREFACE, TransportContext, refuse_while_starting};
+use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server, Setup, StartupHooks, progress};
+use crate::transport::{Links, Network, PREFACE, TransportContext, refuse_and_observe};
 use crate::wal::Metered;
 
 /// How long in-flight requests may run after shutdown begins.
@@ -154,9 +154,11 @@ fn start(
     let work = move || {
         let owned_config = &owned_config;
         let discover = extra.member_source.as_ref().map(|source| move || discover(owned_config, source));
-        let discover = discover.as_ref().map(|discover| discover as _);
+        let endpoints = acceptor.endpoints.clone();
+        let hooks =
+            StartupHooks { find_members: discover.as_ref().map(|discover| discover as _), status: Some(endpoints.wait_status()) };
         let started = migrate::prepare_data_dir(owned_config).and_then(|()| {
-            Server::start_with_extra(owned_config, &extra, discover, host, Arc::new(Metered), &transport_context, |own, links| {
+            Server::start_with_extra(owned_config, &extra, hooks, host, Arc::new(Metered), &transport_context, |own, links| {
                 // The data directory is locked by now.
                 host::claim_directories(&owned_config.data_dir, owned_config.wal_dir.as_deref());
                 Resolver::global().persist_in(&owned_config.dirs().member);
@@ -258,10 +260,15 @@ impl PeerAcceptor {
         let is_new = Arc::<AtomicBool>::default();
         let serve = {
             let (links, timers, is_new) = (links.clone(), timers.clone(), is_new.clone());
+            let endpoints = endpoints.clone();
             move |stream, from, is_known: MarkIdentified| -> BoxFuture<()> {
                 match links.get() {
                     Some(links) => links.serve_connection(stream, from, is_known),
-                    None => Box::pin(refuse_while_starting(stream, timers.clone(), is_new.load(Ordering::Relaxed))),
+                    None => {
+                        let endpoints = endpoints.clone();
+                        let on_dialed = move |identity| endpoints.wait_status().on_dialed(identity);
+                        Box::pin(refuse_and_observe(stream, timers.clone(), is_new.load(Ordering::Relaxed), on_dialed))
+                    }
                 }
             }
         };

@@ -1,5 +1,7 @@
 //! The steps that an operator takes after a fault, and their wording for each kind of installation.
 
+use std::path::PathBuf;
+
 /// How a member is run, which decides the commands that work there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Installation {
@@ -35,6 +37,10 @@ pub(crate) enum Remedy {
     ReplaceDisk(String),
     /// Decide which of two clusters continues.
     ChooseCluster,
+    /// The same, for a cluster of one that this marker file keeps from serving.
+    LiftVerdict(PathBuf),
+    /// Decide which of two histories of one cluster continues.
+    ChooseHistory,
 }
 
 impl Remedy {
@@ -61,6 +67,21 @@ impl Remedy {
                 format!("Install a new disk and run `bramble cluster replace {name}`")
             }
             Remedy::ReplaceDisk(_) => format!("Install a new disk, and {rejoin}"),
+            Remedy::LiftVerdict(marker) => {
+                let lift = match installation {
+                    Installation::ClusterService | Installation::Service => recover.to_owned(),
+                    Installation::StaticPod | Installation::BareBinary | Installation::Unknown => {
+                        format!("delete {}", marker.display())
+                    }
+                };
+                format!(
+                    "To continue with the others' data, {rejoin}. To continue with this member's, stop the others, and {lift}"
+                )
+            }
+            Remedy::ChooseHistory => format!(
+                "If other members have started without their disk or from an old copy, give them their data back. Otherwise, to \
+                 continue with their data, {rejoin}. To continue with this member's, stop the others, and {recover}"
+            ),
             Remedy::ChooseCluster => format!(
                 "To continue with their data, {rejoin}. To continue with this member's, stop the others and add them to it"
             ),
@@ -107,7 +128,17 @@ mod tests {
 
     #[test]
     fn commands_work_in_their_installation() {
-        for remedy in [RestoreOrRejoin, Rejoin, MountDisk, StartOthers, RejoinOrRecover, ReplaceDisk("a".into()), ChooseCluster] {
+        for remedy in [
+            RestoreOrRejoin,
+            Rejoin,
+            MountDisk,
+            StartOthers,
+            RejoinOrRecover,
+            ReplaceDisk("a".into()),
+            ChooseCluster,
+            ChooseHistory,
+            LiftVerdict("a".into()),
+        ] {
             let has = |installation, text: &str| remedy.describe(installation).contains(text);
             assert!(has(Installation::ClusterService, "bramble cluster "), "{remedy:?}");
             assert!(

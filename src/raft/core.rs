@@ -398,6 +398,11 @@ impl Core {
         self.log.last()
     }
 
+    /// The entry at `index`, if it is in memory.
+    pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
+        self.log.entry(index)
+    }
+
     /// The entry before the first one in memory.
     pub fn base(&self) -> LogId {
         self.log.base()

@@ -176,7 +176,7 @@ impl Core {
             Body::TimeoutNow => self.handle_timeout_now(from),
             Body::Snapshot { last, conf } => self.handle_snapshot(from, last, conf)?,
             Body::ReadIndex { number } => self.handle_read_index(from, number),
-            Body::ReadIndexResponse { number, index } => self.handle_read_index_response(from, number, index),
+            Body::ReadIndexResponse { number, index } => self.handle_read_index_response(from, number, index)?,
             Body::Removed { .. } => {}
         }
         Ok(())
@@ -225,6 +225,11 @@ impl Core {
         else {
             return;
         };
+        self.adopt_commit(*commit);
+    }
+
+    /// Commits the log up to `commit`, which another member knows to be committed, if the log holds that very entry.
+    pub(crate) fn adopt_commit(&mut self, commit: LogId) {
         if self.is_leader() || self.log.term_at(commit.index) != Some(commit.term) || !self.log.commit_to(commit.index) {
             return;
         }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind, Verdict};
 
 use super::core::PersistSeq;
 use super::types::{Entry, EntryKind, Index, LogId, Term};
@@ -125,7 +125,7 @@ impl Log {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        self.position(index).and_then(|position| self.entries.get(position)).map(|entry| entry.id.term)
+        self.entry(index).map(|entry| entry.id.term)
     }
 
     /// The last entry with an index of at most `index` and a term of at most `term`, or else the
@@ -183,17 +183,29 @@ impl Log {
     /// holds every committed entry (Leader Completeness, paper §5.4.3), so a conflict means that
     /// Raft's assumptions were violated.
     pub(super) fn check_history(&self, prev: LogId, entries: &[Entry]) -> Result<(), Fault> {
-        let ids = std::iter::once(prev).chain(entries.iter().map(|entry| entry.id));
-        let differs = |id: &LogId| self.term_at(id.index).is_some_and(|term| term != id.term);
-        match ids.take_while(|id| id.index <= self.committed).find(differs) {
-            None => Ok(()),
-            Some(id) => Err(Fault::new(format!(
-                "raft: the leader's entry {id} conflicts with the committed log (commit index {}). Two clusters are mixed up, or a \
-                 member has lost its disk and came back under its old id: find it, remove it, and add it again with an empty \
-                 data directory",
-                self.committed
-            ))),
-        }
+        let committed_term = self.term_at(self.committed).expect("the log reaches from its base to beyond the commit index");
+        // Terms never decrease along a log, which also shows a conflict outside the entries that are held.
+        let differs = |id: &LogId| match id.index > self.committed {
+            true => id.term < committed_term,
+            false => self.term_at(id.index).map_or(id.term > self.base.term, |term| term != id.term),
+        };
+        let ids = entries.iter().map(|entry| entry.id).take_while(|id| id.index <= self.committed);
+        std::iter::once(prev).chain(ids).find(differs).map_or(Ok(()), |id| Err(self.conflict(&format!("entry {id}"))))
+    }
+
+    /// The fault for a leader whose `evidence` shows that it lacks a committed entry.
+    pub(super) fn conflict(&self, evidence: &str) -> Fault {
+        let cause = format!(
+            "raft: the leader's {evidence} conflicts with the committed log (commit index {}). Two clusters are mixed up, or a \
+             member has lost its disk and came back under its old id",
+            self.committed
+        );
+        Fault::of(FaultKind::Verdict(Verdict::Conflict), cause)
+    }
+
+    /// The entry at `index`, unless that is the base or outside the log.
+    pub(super) fn entry(&self, index: Index) -> Option<&Entry> {
+        self.entries.get(self.position(index)?)
     }
 
     /// Removes the entries from `first` on, which must be uncommitted. Outstanding persists are

@@ -99,6 +99,8 @@ pub(super) struct Forwarded {
     number: u64,
     /// The reads that the outstanding request covers.
     in_flight: Vec<u64>,
+    /// The commit index when it was first sent.
+    committed: Index,
     ticks_since_sent: u32,
     /// Reads that arrived after it was sent. They need a request of their own, because its read
     /// index may predate them.
@@ -108,7 +110,7 @@ pub(super) struct Forwarded {
 impl Forwarded {
     /// `start` must be random, so that request numbers differ between restarts.
     pub(super) fn new(start: u64) -> Forwarded {
-        Forwarded { number: start, in_flight: Vec::new(), ticks_since_sent: 0, pending: Vec::new() }
+        Forwarded { number: start, in_flight: Vec::new(), committed: Index(0), ticks_since_sent: 0, pending: Vec::new() }
     }
 
     pub(super) fn add(&mut self, id: u64) {
@@ -116,11 +118,12 @@ impl Forwarded {
     }
 
     /// Starts a request and returns its number, if reads are pending and no request is outstanding.
-    pub(super) fn next_request(&mut self) -> Option<u64> {
+    pub(super) fn next_request(&mut self, committed: Index) -> Option<u64> {
         if self.pending.is_empty() || !self.in_flight.is_empty() {
             return None;
         }
         self.number = self.number.wrapping_add(1);
+        self.committed = committed;
         self.in_flight = std::mem::take(&mut self.pending);
         self.ticks_since_sent = 0;
         Some(self.number)
@@ -135,6 +138,11 @@ impl Forwarded {
         }
         self.ticks_since_sent = 0;
         Some(self.number)
+    }
+
+    /// Whether `index`, the response to request `number`, omits an entry that was committed before the request was sent.
+    pub(super) fn omits_committed(&self, number: u64, index: Index) -> bool {
+        number == self.number && !self.in_flight.is_empty() && index < self.committed
     }
 
     /// Appends the reads of request `number` to `out`. Ignores a stale response.

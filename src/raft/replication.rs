@@ -1,7 +1,7 @@
 //! Log replication, commitment, heartbeats and linearizable reads (paper §5.3, §5.4; thesis §6.4,
 //! §10.2.1).
 
-use crate::error::{Fault, FaultKind, Remedy};
+use crate::error::{Fault, FaultKind, Remedy, Verdict};
 
 use super::core::{Core, Leader, ReadState, Role};
 use super::failover::Failover;
@@ -209,7 +209,7 @@ impl Core {
     /// Sends one ReadIndex request for all reads that arrived since the previous request.
     pub(super) fn forward_reads(&mut self) {
         if let Role::Follower { leader: Some(leader) } = self.role
-            && let Some(number) = self.forwarded.next_request()
+            && let Some(number) = self.forwarded.next_request(self.log.committed())
         {
             self.send(leader, Body::ReadIndex { number });
         }
@@ -234,10 +234,16 @@ impl Core {
         }
     }
 
-    pub(super) fn handle_read_index_response(&mut self, from: MemberId, number: u64, index: Index) {
+    /// A leader that a quorum has confirmed knows every earlier commit (thesis §6.4). One that does not has another history,
+    /// even if its terms are the same, and this member must not serve the read from its own.
+    pub(super) fn handle_read_index_response(&mut self, from: MemberId, number: u64, index: Index) -> Result<(), Fault> {
         if self.leader() == Some(from) {
+            if self.forwarded.omits_committed(number, index) {
+                return Err(self.log.conflict(&format!("read index {index}")));
+            }
             self.forwarded.handle_response(number, index, &mut self.out.reads);
         }
+        Ok(())
     }
 
     /// Starts a heartbeat round for the reads that arrived since the previous round.
@@ -334,7 +340,7 @@ impl Core {
             "raft: this member has acknowledged entries up to {commit}, but its log ends with {last}: it has lost its disk, or its data \
              directory was replaced by an older one"
         );
-        Err(Fault::of(FaultKind::Diverged, message).with_remedy(Remedy::Rejoin))
+        Err(Fault::of(FaultKind::Verdict(Verdict::Outdated), message).with_remedy(Remedy::Rejoin))
     }
 
     /// Follows `from` as the leader of the current term and resets the election timer. Returns

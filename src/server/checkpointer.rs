@@ -69,7 +69,10 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Job::Defragment(responders) => return defragment(shared, responders),
         Job::TrimHeap => return host::trim_heap(),
         Job::Scrub(kept) => Ok(Some(Outcome::Scrubbed(scrub(shared, kept, &mut |_| true)))),
-        Job::Rewrite => rewrite(shared).map(|is_rewritten| Some(Outcome::Rewritten(is_rewritten))),
+        Job::Rewrite => Ok(Some(Outcome::Rewritten(rewrite(shared)))),
+        Job::ReadChunk(snapshot, offset, responder) => {
+            return respond(responder, snapshot.lock().expect("a panic aborts the process").read(offset));
+        }
         Job::SaveRepairLog => return shared.repairs.save_or_warn(),
     };
     match outcome {

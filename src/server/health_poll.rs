@@ -15,8 +15,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Timers>) {
+    let started = timers.now();
     loop {
         timers.sleep(INTERVAL).await;
+        let uptime = timers.now().saturating_sub(started);
         let (members, committed) = own.start_health_round();
         for member in members {
             // A question to a disconnected member would only add connection attempts.
@@ -28,6 +30,7 @@ pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Time
             let own = own.clone();
             let record = async move {
                 let answer = response.await.ok().and_then(|bytes| HealthAnswer::decode(bytes).ok());
+                answer.iter().for_each(|answer| own.check_is_not_a_clone(answer, uptime));
                 own.on_health_answer(member, answer, committed);
             };
             links.executor().spawn(record).detach();

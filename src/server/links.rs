@@ -33,15 +33,10 @@ impl PeerLinks {
         let timers = context.timers.clone();
         let links = Links::new(identity, context, Arc::new(Inbound(own.clone())));
         links.set_abandoned(&own.abandoned_members());
+        let dialed = own.clone();
+        links.observe_dials(Box::new(move |member| dialed.on_dialed(member)));
         let _health_poll = links.executor().spawn(poll_members(own.clone(), links.clone(), timers));
         PeerLinks { links, own: own.clone(), configured, _health_poll }
-    }
-
-    /// The URLs at which to dial `member`: the stored ones, then the configured ones. A configured URL that is outdated does
-    /// no harm, because the handshake checks the receiver's id.
-    fn urls(&self, member: &Member) -> Vec<String> {
-        let configured = self.configured.iter().filter(|(name, _)| *name == member.name).flat_map(|(_, urls)| urls);
-        member.peer_urls.iter().chain(configured.filter(|url| !member.peer_urls.contains(url))).cloned().collect()
     }
 
     /// The transport, which also serves inbound peer connections.
@@ -50,13 +45,21 @@ impl PeerLinks {
     }
 }
 
+/// The URLs at which to dial `member`: the stored ones, then the configured ones. A configured URL that is outdated does
+/// no harm, because the handshake checks the receiver's id.
+pub(super) fn dial_urls(member: &Member, configured: &[(String, Vec<String>)]) -> Vec<String> {
+    let configured = configured.iter().filter(|(name, _)| *name == member.name).flat_map(|(_, urls)| urls);
+    member.peer_urls.iter().chain(configured.filter(|url| !member.peer_urls.contains(url))).cloned().collect()
+}
+
 impl PeerIo for PeerLinks {
     fn send(&mut self, messages: Vec<Message>) {
         self.links.send(messages);
     }
 
     fn set_members(&mut self, members: &Membership) {
-        let urls: Vec<(MemberId, Vec<String>)> = members.list().iter().map(|member| (member.id, self.urls(member))).collect();
+        let urls: Vec<(MemberId, Vec<String>)> =
+            members.list().iter().map(|member| (member.id, dial_urls(member, &self.configured))).collect();
         self.links.set_members(&urls, &members.removed().collect::<Vec<_>>());
     }
 

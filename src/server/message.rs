@@ -1,17 +1,19 @@
 //! The messages that the event loop receives, and the jobs that it sends to the checkpoint thread.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
 
 use super::peer::NoResponse;
+use super::repair_protocol::{Chunk, ChunkRequest, LogQuery, LogReport};
 use super::state::StateView;
 use super::state::apply::Applied;
 use super::state::membership::Change;
 use super::state::request::Request;
 use super::storage::checkpoint::CheckpointBatch;
-use super::storage::snapshot::{ReceivedSnapshot, SnapshotCommit};
+use super::storage::snapshot::{ChunkedSnapshot, ReceivedSnapshot, SnapshotCommit};
 use crate::error::{Error, Fault};
 use crate::lease::LeaseId;
 use crate::mvcc::HashKv;
@@ -87,6 +89,12 @@ pub(super) enum Input {
     View(Responder<StateView>),
     /// Hash the history up to this revision.
     Hash(i64, Responder<HashKv>),
+    /// Describe the Raft log to this member, which waits at startup.
+    ReportLog(MemberId, LogQuery, Responder<LogReport>),
+    /// Send that member a chunk of the applied state.
+    SendChunk(MemberId, ChunkRequest, Responder<Chunk>),
+    /// This member of the same cluster has dialed this process, for whichever id.
+    Dialed(MemberId),
     /// Another member reports that this member has been removed.
     Removed,
     /// The connection to another member indicates that its process has exited.
@@ -123,6 +131,8 @@ pub(super) enum Job {
     /// Hash the history up to this revision (0 for the current one). Without a responder, the result
     /// goes to the event loop.
     Hash(i64, Option<Responder<HashKv>>),
+    /// Read the chunk at this offset.
+    ReadChunk(Arc<Mutex<ChunkedSnapshot>>, u64, Responder<Chunk>),
     /// Return free heap memory to the kernel, which takes too long for the event loop.
     TrimHeap,
     /// Verify the checkpoint, and the WAL after this entry. It runs beside the other jobs, because it takes minutes.
@@ -163,6 +173,6 @@ pub(super) enum Outcome {
     SnapshotCommitted(LogId),
     /// The corruption that a scrub found, or the reason why it could not run.
     Scrubbed(Result<Option<Damage>, Fault>),
-    /// A rewrite has finished; `false` if it lacked disk space or another resource.
-    Rewritten(bool),
+    /// A rewrite has finished; `false` if it lacked disk space or another resource. It fails if memory has no good copy.
+    Rewritten(Result<bool, Fault>),
 }

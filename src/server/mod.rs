@@ -20,6 +20,7 @@
 //! |---|---|
 //! | `state`, `peer`, `status` | Replicated state machine; peer request encoding; published Raft status |
 //! | `progress`, `wal_progress` | The phase of startup; whether writes make progress |
+//! | `verdict`, `waiting`, `repair_protocol` | Why a member stops or waits, and its requests meanwhile |
 //! | `repair_log` | The record of corruption, repairs and power cuts |
 //! | `health` | Measurements for the health checks |
 //! | `credentials` | Token keys, and the threads that hash passwords |
@@ -48,6 +49,7 @@ pub(crate) mod offline;
 mod peer;
 pub(crate) mod progress;
 mod repair_log;
+mod repair_protocol;
 mod run;
 mod scrub;
 mod shared;
@@ -58,6 +60,8 @@ pub mod stepped;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod verdict;
+mod waiting;
 mod wal_progress;
 
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
@@ -66,7 +70,7 @@ pub(crate) use health::{Contact, Figures, Setup, SyncCounts, VolatileStore};
 pub use peer::NoResponse;
 #[cfg(test)]
 pub(crate) use repair_log::PowerCut;
-pub(crate) use startup::MAX_32_BIT_QUOTA;
+pub(crate) use startup::{MAX_32_BIT_QUOTA, StartupHooks};
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
 pub use state::alarm::Alarms;
@@ -76,6 +80,7 @@ pub use state::membership::{Change, Member, cluster_id, member_id};
 pub(crate) use state::tables::Tables;
 pub(crate) use storage::revision_skip::{RESTORE_REVISION_BUMP, clock_revision};
 pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
+pub(crate) use waiting::{WaitState, WaitStatus};
 
 // Names from release 0.1.0.
 #[doc(hidden)]

@@ -44,10 +44,10 @@ pub(crate) struct Record {
     pub incident_count: u64,
     /// The latest incidents, oldest first.
     pub incidents: Vec<Incident>,
-    /// The files may pass verification, but the other members have shown them to be wrong.
+    /// The form in which release 0.3.0 records [`Verdict::Diverged`](crate::error::Verdict::Diverged).
     pub is_diverged: bool,
     pub replacement: Option<Replacement>,
-    /// When the recent replacements started, in Unix seconds.
+    /// When the recent repairs from the peers happened, in Unix seconds.
     pub replaced_at: Vec<u64>,
     /// This member was restored or forced into a new cluster, which has had no second voter since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -57,6 +57,15 @@ pub(crate) struct Record {
     /// The state was copied from another member, and its hash has not matched that of all voters since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_copy: bool,
+    /// The WAL was last found in a place that can be unmounted by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_separate_wal: bool,
+    /// The failure to rebuild the checkpoint from this member's files, if any since the last start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_rebuild: Option<FailedRepair>,
+    /// The same for storing a peer's state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_transfer: Option<FailedRepair>,
     #[serde(skip_serializing_if = "History::is_empty")]
     pub history: History,
 }
@@ -66,6 +75,17 @@ pub(crate) struct Record {
 pub(crate) struct Abandoned {
     pub id: u64,
     pub peer_urls: Vec<String>,
+}
+
+/// A repair that has failed, and the circumstances in which it would fail again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailedRepair {
+    /// A checksum of the release, the boot id, the corruption and the metadata of the store's files.
+    pub circumstances: u32,
+    /// The free disk space in bytes, if that was too little.
+    pub free_bytes: Option<u64>,
+    /// `None` if the files allow no such repair.
+    pub error: Option<String>,
 }
 
 /// One finding of corruption.

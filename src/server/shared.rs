@@ -14,6 +14,7 @@ use super::state::command::Command;
 use super::state::request::Request;
 use super::status::{Lifecycle, RaftStatus};
 use super::storage::Storage;
+use super::storage::snapshot::SnapshotReader;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Fault, Remedy};
 use crate::host::Host;
@@ -98,6 +99,13 @@ impl Shared {
             self.inbox.push(Input::Fail(fault.leading_to(fault.cause()).into_corruption()));
         }
         fault
+    }
+
+    /// Starts a snapshot of the applied state. Only the event loop may call this.
+    pub fn snapshot_reader(self: &Arc<Self>) -> SnapshotReader {
+        let shared = self.clone();
+        let tokens = self.state.auth.read().tokens.to_snapshot(self.host.clock.now());
+        SnapshotReader::new(self.state.view(), &tokens, Box::new(move |fault| shared.on_read_fault(fault)))
     }
 
     /// Proposes the NOSPACE alarm for this member.

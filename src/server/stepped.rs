@@ -2,6 +2,8 @@
 //! the WAL and the checkpointer make progress, and delivers the messages. Everything else is
 //! production code.
 
+mod network;
+
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,18 +19,20 @@ use super::io::{CheckpointIo, Io, PeerIo, WalIo};
 use super::message::{Input, Job};
 use super::run::{EventLoop, Next, Parts};
 use super::shared::Shared;
-use super::startup::{ClusterAccess, Opened, ReplacementIo, Tuning, open};
-use super::state::membership::{Member, Membership};
+use super::startup::{ClusterAccess, Guard, Opened, Tuning, open};
+use super::state::membership::Membership;
 use crate::config::{Config, ExtraConfig};
 use crate::error::Fault;
 use crate::host::Host;
 use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::{Core, Index, MemberId, Message, Unsynced};
 use crate::wal::{self, NoObserver};
+use network::{ChangesOnly, OneAttempt};
 
 pub use super::peer::{NoResponse, read_cluster};
 pub use super::startup::{Discovery, merge_cluster_views};
 pub use super::storage::snapshot::{SnapshotReader, SnapshotReceiver};
+pub use network::StartupNetwork;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
@@ -44,6 +48,7 @@ pub struct Stepped {
     queues: Queues,
     shared: Arc<Shared>,
     pending: Arc<PendingIo>,
+    guard: Option<Guard>,
     _stopping: smol::channel::Sender<Infallible>,
 }
 
@@ -112,9 +117,25 @@ impl Stepped {
         send: &dyn Fn(MemberId, PeerRequest),
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
+        Stepped::start_networked(config, host, tuning, scrub_interval, discovery, &ChangesOnly { discovery, send }, observe)
+    }
+
+    /// Like [`Stepped::start_repairing`], with every step of a real start. Where that would wait for the peers, this fails.
+    ///
+    /// # Errors
+    /// As for [`Stepped::start`].
+    #[doc(hidden)]
+    pub fn start_networked<T>(
+        config: &Config,
+        host: &Host,
+        tuning: Tuning,
+        scrub_interval: Duration,
+        discovery: Discovery<'_>,
+        network: &dyn StartupNetwork,
+        observe: impl FnOnce(&Handle) -> T,
+    ) -> Result<(Stepped, T), Fault> {
         let extra = ExtraConfig { scrub_interval, ..ExtraConfig::of(config) };
-        let cluster =
-            ClusterAccess { discovery, replacement: Some(&OneAttempt { discovery, send }), transport: None, find_members: None };
+        let cluster = ClusterAccess { io: Some(&OneAttempt(network)), ..discovery.into() };
         Stepped::start_with(config, &extra, host, tuning, cluster, observe)
     }
 
@@ -126,7 +147,7 @@ impl Stepped {
         cluster: ClusterAccess<'_>,
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
-        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard: _ } =
+        let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard } =
             open(config, extra, host, tuning, cluster)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
@@ -157,7 +178,7 @@ impl Stepped {
         });
         let observer = observe(&Handle::new(shared.clone()));
         run.start().map_err(|fault| run.on_fault(fault))?;
-        Ok((Stepped { run: Some(run), queues: Queues::default(), shared, pending, _stopping: stopping }, observer))
+        Ok((Stepped { run: Some(run), queues: Queues::default(), shared, pending, guard, _stopping: stopping }, observer))
     }
 
     /// The member's request API.
@@ -180,6 +201,18 @@ impl Stepped {
         Ok(false)
     }
 
+    /// Whether this member was restored or forced, and so needs [`Stepped::check_rivals`] about every second.
+    #[doc(hidden)]
+    pub fn is_guarded(&self) -> bool {
+        self.guard.is_some()
+    }
+
+    /// Makes the next turn fail if the other members' `views` show that this member's former cluster has a quorum.
+    #[doc(hidden)]
+    pub fn check_rivals(&mut self, views: &[ClusterState]) {
+        self.guard.take_if(|guard| !guard.on_views(&self.shared, views));
+    }
+
     /// Whether the event loop has queued input.
     pub fn has_input(&self) -> bool {
         self.shared.inbox.has_input()
@@ -198,6 +231,13 @@ impl Stepped {
     /// Runs one step of the WAL writer: writes and syncs one frame.
     pub fn step_wal(&self) {
         lock(&self.pending.log).step();
+    }
+
+    /// Like [`Stepped::step_wal`], with the group commit of a disk whose syncs take `sync_time`. Returns false if the writer only
+    /// waits for more entries.
+    #[doc(hidden)]
+    pub fn step_wal_grouped(&self, sync_time: Duration) -> bool {
+        lock(&self.pending.log).step_grouped(sync_time)
     }
 
     /// Runs one WAL file job, if there is any: prepares, recycles or removes a segment.
@@ -280,27 +320,6 @@ impl Drop for Stepped {
 impl PendingIo {
     fn work(&self, job: Option<Job>) {
         job.into_iter().for_each(|job| run_job(&self.shared, job));
-    }
-}
-
-/// Lets a start take one step of a replacement, without waiting for the network.
-struct OneAttempt<'a> {
-    discovery: Discovery<'a>,
-    send: &'a dyn Fn(MemberId, PeerRequest),
-}
-
-impl ReplacementIo for OneAttempt<'_> {
-    fn view(&self, urls: &[String]) -> Result<ClusterState, String> {
-        (self.discovery.ask)(urls).ok_or_else(|| "no member responds".into())
-    }
-
-    fn request(&self, from: wal::Identity, to: &Member, body: Bytes) -> Result<Bytes, String> {
-        (self.send)(MemberId(from.member_id), PeerRequest { to: to.id, number: 0, question: body });
-        Err("the request is on its way".into())
-    }
-
-    fn pause(&self) -> bool {
-        false
     }
 }
 

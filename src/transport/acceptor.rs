@@ -13,7 +13,7 @@ use super::handshake::{self, Hello, Lane, PREFACE, Refusal};
 use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
 use super::peer::{ENTRIES_QUEUE_BYTES, read_frame};
-use super::{Shared, WARN_INTERVAL, snapshot};
+use super::{Identity, Shared, WARN_INTERVAL, snapshot};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
 use crate::net::timers::{Timers, with_timeout};
@@ -32,9 +32,22 @@ const RESPONSE_QUEUE_BYTES: usize = 1 << 20;
 
 /// Refuses a peer that connects before this member has started. The peer may be starting too, and
 /// waiting for a response. `is_new` reports that this member has no state yet, as far as it knows.
-pub async fn refuse_while_starting(mut stream: Stream, timers: Arc<dyn Timers>, is_new: bool) {
+pub async fn refuse_while_starting(stream: Stream, timers: Arc<dyn Timers>, is_new: bool) {
+    refuse_and_observe(stream, timers, is_new, drop).await;
+}
+
+/// Like [`refuse_while_starting`]. `on_dialed` receives the member that the peer expects at this address.
+pub(crate) async fn refuse_and_observe(
+    mut stream: Stream,
+    timers: Arc<dyn Timers>,
+    is_new: bool,
+    on_dialed: impl FnOnce(Identity),
+) {
     let exchange = async {
-        read_hello(&mut stream).await.ok()?;
+        let hello = read_hello(&mut stream).await.ok()?;
+        if hello.lane == Lane::Urgent {
+            on_dialed(Identity { cluster: hello.from.cluster, member: hello.to });
+        }
         write_frame(&mut stream, handshake::REFUSED, &Refusal::Starting(is_new)).await.ok()
     };
     with_timeout(&*timers, HELLO_TIMEOUT, exchange).await;
@@ -48,6 +61,9 @@ impl Shared {
             Some(Err(why)) => return self.warn_throttled(&address, &format!("peer handshake failed: {why}")),
             None => return log::debug!(address:% = address; "peer handshake timed out"),
         };
+        if hello.lane == Lane::Urgent && hello.from.cluster == self.own.cluster {
+            self.dial_observer.get().inspect(|observer| observer(hello.from.member));
+        }
         if let Err(refusal) = self.check(&hello) {
             let reason = self.describe_refusal(&hello, refusal);
             self.warn_throttled(&address, &format!("refused a connection from member {}: {reason}", hello.from.member));

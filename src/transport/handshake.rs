@@ -187,7 +187,7 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Removed => f.write_str("this member has been removed from the cluster"),
             Refusal::Abandoned => f.write_str(
-                "the peer was forced into a new cluster without this member, and serves only while this cluster has no quorum. \
+                "the peer was forced into a new cluster without this member, and stops serving once this cluster has a quorum. \
                  To continue with the peer's data, run `sudo bramble cluster rejoin PEER` here",
             ),
             Refusal::Starting(_) => f.write_str("the peer is still starting"),

@@ -43,7 +43,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, Read};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,6 +55,7 @@ use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::raft::{Body, MemberId, Message};
 
+pub(crate) use acceptor::refuse_and_observe;
 pub use acceptor::refuse_while_starting;
 pub use dial::{Dial, Network};
 pub(crate) use discovery::request_as;
@@ -154,7 +155,10 @@ struct Shared {
     /// Notified when the set of removed members may have changed.
     removal: Event,
     throttle: LogThrottle,
+    dial_observer: OnceLock<DialObserver>,
 }
+
+type DialObserver = Box<dyn Fn(MemberId) + Send + Sync>;
 
 #[derive(Default)]
 struct Members {
@@ -204,7 +208,7 @@ impl Links {
     /// Creates a transport without peers. Add them with [`Links::set_members`].
     pub fn new(own: Identity, context: TransportContext, handler: Arc<dyn PeerHandler>) -> Links {
         let (members, removal, throttle) = Default::default();
-        Links(Arc::new(Shared { own, handler, context, members, removal, throttle }))
+        Links(Arc::new(Shared { own, handler, context, members, removal, throttle, dial_observer: OnceLock::new() }))
     }
 
     /// Sets the members with their peer URLs, and the ids of removed members, and opens and closes
@@ -226,6 +230,11 @@ impl Links {
     /// are not told that they were removed, because they may be a majority with newer data. Call it before any other method.
     pub(crate) fn set_abandoned(&self, abandoned: &[MemberId]) {
         self.0.members().abandoned = abandoned.iter().copied().collect();
+    }
+
+    /// Passes each member of this cluster that opens its urgent lane to `observer`, even if the handshake then refuses it.
+    pub(crate) fn observe_dials(&self, observer: DialObserver) {
+        self.0.dial_observer.get_or_init(|| observer);
     }
 
     /// Queues Raft messages without blocking. A message is dropped if its queue is full or there is

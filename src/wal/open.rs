@@ -1,7 +1,7 @@
 //! Creates a WAL, or opens one and prepares its end for the next append.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::error::Fault;
 use crate::host::Host;
@@ -61,7 +61,7 @@ pub(crate) struct Recovery {
 /// A WAL that has been read, and whose files are still unchanged.
 pub(crate) struct Unopened<'a> {
     host: &'a Host,
-    dir: &'a Path,
+    dir: PathBuf,
     checkpoint: Checkpointed,
     layout: Layout,
     listing: Listing,
@@ -73,7 +73,7 @@ impl<'a> Unopened<'a> {
     /// `may_repair`, it skips corruption that the checkpoint covers.
     pub(crate) fn read(
         host: &'a Host,
-        dir: &'a Path,
+        dir: &Path,
         checkpoint: Checkpointed,
         layout: Layout,
         marker: Option<&BootMarker>,
@@ -87,7 +87,7 @@ impl<'a> Unopened<'a> {
         let last_exit = marker.map(BootMarker::last_exit).transpose()?;
         let replay = if may_repair { recover::replay } else { recover::replay_intact };
         let replayed = replay(disk, dir, &listing, Wanted { checkpoint, last_exit })?;
-        Ok(Unopened { host, dir, checkpoint, layout: layout.normalized(), listing, replayed })
+        Ok(Unopened { host, dir: dir.to_owned(), checkpoint, layout: layout.normalized(), listing, replayed })
     }
 
     pub(crate) fn recovery(&self) -> &Recovery {
@@ -98,6 +98,7 @@ impl<'a> Unopened<'a> {
     /// the caller calls [`Wal::start_running`].
     pub(crate) fn open(self, marker: Option<&mut BootMarker>) -> Result<(Wal, Recovery), Fault> {
         let Unopened { host, dir, checkpoint, layout, listing, replayed } = self;
+        let dir = dir.as_path();
         let Replayed {
             recovery,
             base,

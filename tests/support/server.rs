@@ -363,6 +363,15 @@ impl Server {
         }
     }
 
+    /// Waits until the peer port reports a phase of startup that contains `text`, and returns that phase.
+    #[track_caller]
+    pub fn wait_for_phase(&self, text: &str) -> String {
+        super::cluster::members::until_slowly(text, || {
+            std::net::TcpStream::connect(("127.0.0.1", self.ports().peer)).ok()?;
+            Some(super::http::get_plain(self.ports().peer, "/status").body).filter(|phase| phase.contains(text))
+        })
+    }
+
     /// Whether the process has exited. [`Server::kill`] must still be called before the next start.
     pub fn has_exited(&mut self) -> bool {
         self.child.as_mut().is_none_or(|child| child.try_wait().unwrap().is_some())

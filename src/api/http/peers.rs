@@ -1,29 +1,48 @@
 //! The HTTP endpoints of peer listeners: `/members` and `/version`. Members themselves use the peer
-//! protocol on the same port.
+//! protocol on the same port. Until the member has started, they describe its startup instead.
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use serde::Serialize;
 
-use super::{error, only_get, path, respond, version};
+use super::{error, only_get, path, plain, respond, starting, version};
 use crate::json;
 use crate::net::BoxFuture;
 use crate::rpc::service::{Body, Endpoints, Peer};
-use crate::server::{Handle, Member};
+use crate::server::{Handle, Member, WaitStatus};
 
 /// The endpoints for `--listen-peer-urls`. Those listen before the server has started, and respond
 /// with 503 until [`PeerEndpoints::open`] is called.
 #[derive(Default)]
 pub struct PeerEndpoints {
     server: OnceLock<Handle>,
+    waiting: WaitStatus,
 }
 
 impl PeerEndpoints {
     /// Starts serving from `server`. Later calls have no effect.
     pub fn open(&self, server: Handle) {
         let _ = self.server.set(server);
+    }
+
+    pub(crate) fn wait_status(&self) -> &WaitStatus {
+        &self.waiting
+    }
+
+    /// The client listeners stay silent meanwhile, because a gRPC client would send requests to any that completes a handshake.
+    fn respond_while_starting(&self, request: &Request<Bytes>) -> Response<Body> {
+        match (path(request).as_ref(), self.waiting.report()) {
+            ("/status", _) => only_get(request, starting::phase),
+            // A browser sends no DELETE to another origin without that origin's consent.
+            ("/waiting", _) if request.method() == Method::DELETE && self.waiting.choose() => plain(StatusCode::OK, "ok\n"),
+            ("/waiting", Some(report)) => only_get(request, || {
+                let report = serde_json::json!({ "state": report.state.name(), "lastIndex": report.last_index, "text": report.to_string() });
+                respond(StatusCode::OK, Some("application/json"), json::to_string(&report) + "\n")
+            }),
+            _ => error(StatusCode::SERVICE_UNAVAILABLE, "the server is still starting"),
+        }
     }
 
     fn members(server: &Handle) -> Response<Body> {
@@ -41,7 +60,7 @@ impl Endpoints for PeerEndpoints {
     fn answer(self: Arc<Self>, _: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
         Box::pin(async move {
             let Some(server) = self.server.get() else {
-                return error(StatusCode::SERVICE_UNAVAILABLE, "the server is still starting");
+                return self.respond_while_starting(&request);
             };
             match path(&request).as_ref() {
                 "/members" => only_get(&request, || PeerEndpoints::members(server)),

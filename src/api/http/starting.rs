@@ -40,18 +40,22 @@ impl Endpoints for MetricsEndpoints {
     }
 }
 
+/// The response that names the phase of startup.
+pub(super) fn phase() -> Response<Body> {
+    error(StatusCode::SERVICE_UNAVAILABLE, &format!("starting: {}", progress::current()))
+}
+
 fn respond_while_starting(request: &Request<Bytes>) -> Response<Body> {
-    let starting = || error(StatusCode::SERVICE_UNAVAILABLE, &format!("starting: {}", progress::current()));
     match path(request).as_ref() {
         "/metrics" => respond(StatusCode::OK, Some(CONTENT_TYPE), metrics()),
-        "/status" => only_get(request, starting),
+        "/status" => only_get(request, phase),
         "/health" => only_get(request, || {
             let is_serializable = query::parse(request.uri().query().unwrap_or("")).first("serializable") == Some("true");
             health_response((!is_serializable).then_some("RAFT NO LEADER"))
         }),
         path => match Probe::find(path) {
             Some(probe) if probe.is_liveness() => only_get(request, || plain(StatusCode::OK, "ok\n")),
-            Some(_) => only_get(request, starting),
+            Some(_) => only_get(request, phase),
             None => not_found(),
         },
     }

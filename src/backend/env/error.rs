@@ -74,7 +74,7 @@ pub(super) fn fault(path: &Path, operation: &str, error: &heed::Error) -> Fault 
         _ if is_disk_error(error) && error.raw_os_error() != Some(libc::EIO) => return fault,
         _ => return fault.into_corruption(),
     };
-    fault.leading_to(format!("{}. {remedy}", fault.cause()))
+    fault.and(remedy)
 }
 
 /// Whether LMDB refuses all transactions because a meta page write failed.

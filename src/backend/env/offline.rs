@@ -51,6 +51,16 @@ impl Backend {
         }))
     }
 
+    /// Whether the copy of its head shows that the file at `path` has had a commit.
+    pub(crate) fn has_had_commit(path: &Path) -> bool {
+        Head::path(path).exists()
+    }
+
+    /// Whether the file is missing, empty or zeroed.
+    pub(crate) fn is_blank(path: &Path) -> Result<bool, Fault> {
+        Ok(!has_content(path)?)
+    }
+
     /// The applied index of a later commit that the file has lost entirely, if there is a record of one.
     pub(crate) fn lost_index(&self) -> Result<Option<u64>, Fault> {
         let Some(head) = Head::read(&self.path) else { return Ok(None) };

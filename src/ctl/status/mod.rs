@@ -223,7 +223,7 @@ fn diagnose_without_service(miss: &Miss) -> Option<Problem> {
         Miss::Silent => Some(Problem::critical(
             "service-unresponsive",
             "The server accepts connections, but is starting or hangs. Its log shows the progress, and so does this command \
-             with --endpoints set to its --listen-metrics-urls.",
+             with --endpoints set to its --listen-peer-urls or --listen-metrics-urls.",
             None,
         )),
         Miss::Unreachable(_) | Miss::BadSettings(_) | Miss::Rejected(_) | Miss::Answered(_) => None,

@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use super::Handle;
 use super::integrity::Integrity;
+use crate::error::Verdict;
 use crate::metrics::{BACKUPS, BackupStatus};
 use crate::mvcc::Usage;
 use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::raft::{Index, MemberId};
 use crate::server::health::{Contact, Figures, FreeSpace, HealthAnswer, Setup, SyncCounts};
+use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
+use crate::server::verdict;
 
 /// Longest wait for the [`Figures`]. With [`USAGE_PATIENCE`], it is well below a command's default timeout of 5 s.
 const FIGURES_PATIENCE: Duration = Duration::from_secs(2);
@@ -19,6 +22,8 @@ const FIGURES_PATIENCE: Duration = Duration::from_secs(2);
 const USAGE_PATIENCE: Duration = Duration::from_secs(1);
 /// The space by key prefix is measured again once the store's size has changed by one part in this many.
 const USAGE_TOLERANCE: u64 = 50;
+/// How long after the start of this process an answer of the previous one may still arrive.
+const MAX_ANSWER_DELAY: Duration = Duration::from_secs(1);
 
 /// Everything that the health checks read.
 #[derive(Clone, Debug, Default)]
@@ -136,9 +141,9 @@ impl Handle {
                 has_answered: true,
                 version: Some(own.version),
                 lag_entries: contact.lag_entries.or(Some(0)),
-                lag_time: contact.lag_time,
                 is_disk_stalled: own.is_disk_stalled,
                 is_disk_full: figures.is_disk_full,
+                ..contact
             };
         }
         MemberHealth { id: member.id.0, name: member.name, client_urls: member.client_urls, is_learner: member.learner, contact }
@@ -180,7 +185,7 @@ impl Handle {
         sampled.latest().filter(is_current).map(|(usage, _)| usage)
     }
 
-    /// This member's report to another. It takes no lock, because the network thread calls it.
+    /// This member's report to another. It waits for no I/O, because the network thread calls it.
     pub(super) fn health_answer(&self) -> HealthAnswer {
         let (committed, applied) = self.raft_indexes();
         HealthAnswer {
@@ -189,6 +194,17 @@ impl Handle {
             applied: applied.0,
             is_disk_stalled: self.disk_stall().is_some(),
             is_disk_full: self.shared.admission.was_disk_full(),
+            can_send_state: self.shared.repairs.record().unrepaired().is_none(),
+            asker_silence_ms: None,
+        }
+    }
+
+    /// Stops this member if `answer` shows that the peers reach another process under its id: that id has answered since this
+    /// process started, `uptime` ago, but this process has never been asked.
+    pub(in crate::server) fn check_is_not_a_clone(&self, answer: &HealthAnswer, uptime: Duration) {
+        let has_answered = answer.asker_silence_ms.is_some_and(|ms| Duration::from_millis(ms) + MAX_ANSWER_DELAY < uptime);
+        if has_answered && !self.shared.health.members.was_asked() {
+            self.shared.inbox.push(Input::Fail(verdict::fault(Verdict::Clone)));
         }
     }
 

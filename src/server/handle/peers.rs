@@ -13,13 +13,15 @@ use crate::pb::etcdserverpb::{
     PeerQuestion,
 };
 use crate::raft::{Body, MemberId, Message, Term};
-use crate::server::health::HEALTH_QUESTION;
+use crate::server::health::{HEALTH_QUESTION, HealthAnswer};
 use crate::server::message::{Acceptance, Input, Proposal};
 use crate::server::peer::{HashOrigin, NoResponse, caller_of, denial, encode_response, error_code, voters_of};
+use crate::server::repair_protocol::{RepairRequest, RepairResponse};
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
 use crate::server::state::request::Request;
 use crate::server::storage::snapshot::SnapshotReceiver;
+use crate::server::waiting::{WaitReport, WaitState};
 
 /// The largest peer response in bytes. Every member accepts this much regardless of its
 /// `--max-request-bytes`. Only the key list of a lease can exceed it.
@@ -36,7 +38,15 @@ impl Handle {
     /// `from` is 0 for a member that has no id yet.
     pub async fn handle_peer_request(&self, from: MemberId, request: Bytes) -> Bytes {
         if request == HEALTH_QUESTION && from.0 != 0 {
-            return self.health_answer().encode_to_vec().into();
+            let silence = self.shared.health.members.on_question(from, self.shared.host.clock.now());
+            let asker_silence_ms = silence.and_then(|silence| silence.as_millis().try_into().ok());
+            return HealthAnswer { asker_silence_ms, ..self.health_answer() }.encode_to_vec().into();
+        }
+        if let Some(request) =
+            RepairRequest::decode(&request[..]).ok().filter(|request| from.0 != 0 && *request != RepairRequest::default())
+        {
+            let response = self.handle_repair_request(from, request).await;
+            return response.map_or_else(|error| encode_response(Err(error)), |response| response.encode_to_vec().into());
         }
         let result = match PeerQuestion::decode(request) {
             // A sender that has not joined may only ask for the member list.
@@ -61,6 +71,24 @@ impl Handle {
         }
         log::warn!(from:% = from, bytes = bytes.len(); "peer response is too large: send this request to the leader");
         encode_response(Err(Error::RequestTooLarge))
+    }
+
+    async fn handle_repair_request(&self, from: MemberId, request: RepairRequest) -> Result<RepairResponse, Error> {
+        let mut response = RepairResponse::default();
+        if let Some(query) = request.log {
+            if let Some(state) = WaitState::parse(&query.state) {
+                let report = WaitReport { state, last_index: query.last_index };
+                self.shared.health.members.on_wait_report(from, report, self.shared.host.clock.now());
+            }
+            let (responder, report) = oneshot::channel();
+            self.shared.inbox.push(Input::ReportLog(from, query, responder));
+            response.log = Some(report.await.unwrap_or(Err(Error::Stopped))?);
+        } else if let Some(request) = request.chunk {
+            let (responder, chunk) = oneshot::channel();
+            self.shared.inbox.push(Input::SendChunk(from, request, responder));
+            response.chunk = Some(chunk.await.unwrap_or(Err(Error::Stopped))?);
+        }
+        Ok(response)
     }
 
     /// Describes the cluster to a member that has no id yet. That member may have just been added
@@ -199,6 +227,11 @@ impl Handle {
         self.shared.inbox.push(Input::PeerResponse(number, response));
     }
 
+    /// Reports that `member` of this cluster has dialed this process, for whichever id.
+    pub(in crate::server) fn on_dialed(&self, member: MemberId) {
+        self.shared.inbox.push(Input::Dialed(member));
+    }
+
     /// Reports that another member has rejected this one as removed.
     pub fn on_removed(&self) {
         self.shared.inbox.push(Input::Removed);
@@ -238,7 +271,7 @@ impl Handle {
         match &message.body {
             Body::Snapshot { last, conf } => {
                 let lease_config = self.shared.lessor().config().clone();
-                SnapshotReceiver::new(&self.shared.storage, *last, conf.clone(), lease_config)
+                SnapshotReceiver::new(&self.shared.storage, *last, Some(conf.clone()), lease_config)
             }
             _ => Err(Fault::new("the message announces no snapshot")),
         }

@@ -1,18 +1,22 @@
 //! Tracks each member's last contact, lag and version.
 //!
 //! Followers send each other no Raft messages, so every member asks every other one. The answers come from the network
-//! thread, and decide nothing but the status.
+//! thread, and never decide what is committed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use crate::raft::MemberId;
+use crate::server::waiting::WaitReport;
 
 /// A `PeerQuestion` with only field 100, set to true. An earlier release ignores the field, and responds with no fields.
 pub(crate) const HEALTH_QUESTION: &[u8] = &[0xa0, 0x06, 0x01];
 /// A member is unreachable after this long without an answer.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
+/// How long a waiting member's report stays valid. Between two reports, it may run into two timeouts of the transport.
+const WAIT_REPORT_TTL: Duration = Duration::from_secs(15);
 
 /// The response to [`HEALTH_QUESTION`]. Its field numbers are unused in `PeerAnswer`, a released struct that cannot grow.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -29,6 +33,12 @@ pub(crate) struct HealthAnswer {
     pub is_disk_stalled: bool,
     #[prost(bool, tag = "104")]
     pub is_disk_full: bool,
+    /// The responder supports state transfers, and knows of no corruption in its store.
+    #[prost(bool, tag = "105")]
+    pub can_send_state: bool,
+    /// The milliseconds since the asker's id last answered the responder's own question, if it ever has.
+    #[prost(uint64, optional, tag = "106")]
+    pub asker_silence_ms: Option<u64>,
 }
 
 /// This member's knowledge of one member, which may be itself.
@@ -46,11 +56,14 @@ pub(crate) struct Contact {
     pub lag_time: Duration,
     pub is_disk_stalled: bool,
     pub is_disk_full: bool,
+    pub can_send_state: bool,
+    /// Present while it waits at startup.
+    pub waiting: Option<WaitReport>,
 }
 
 impl Contact {
     pub fn is_reachable(&self) -> bool {
-        self.silence < UNREACHABLE_AFTER
+        self.silence < UNREACHABLE_AFTER && self.waiting.is_none()
     }
 
     /// Whether the member can help to commit a write.
@@ -61,7 +74,11 @@ impl Contact {
 
 /// The latest answers of the members. All times are monotonic.
 #[derive(Default)]
-pub(crate) struct MemberTracker(Mutex<BTreeMap<MemberId, Tracked>>);
+pub(crate) struct MemberTracker {
+    members: Mutex<BTreeMap<MemberId, Tracked>>,
+    /// Whether any member has sent this process the question.
+    was_asked: AtomicBool,
+}
 
 #[derive(Default)]
 struct Tracked {
@@ -69,6 +86,10 @@ struct Tracked {
     /// When it last answered, or was first asked.
     heard_at: Duration,
     is_asked: bool,
+    /// Whether the last question had a response.
+    is_answering: bool,
+    /// When `contact.waiting` was reported.
+    reported_at: Duration,
     /// The commit index in its last answer.
     committed: u64,
     /// A committed index that the member has yet to report as applied, and when that was noted.
@@ -100,6 +121,7 @@ impl MemberTracker {
         let mut members = self.lock();
         let Some(tracked) = members.get_mut(&member) else { return };
         tracked.is_asked = false;
+        tracked.is_answering = answer.is_some();
         let Some(answer) = answer else { return };
         let is_known = !answer.version.is_empty();
         if !is_known || answer.applied >= tracked.target.0 {
@@ -114,18 +136,42 @@ impl MemberTracker {
             lag_time: now.saturating_sub(tracked.target.1),
             is_disk_stalled: answer.is_disk_stalled,
             is_disk_full: answer.is_disk_full,
+            can_send_state: answer.can_send_state,
+            waiting: None,
             version: is_known.then_some(answer.version),
         };
     }
 
+    /// Records a question from `member`. Returns the time since that member last answered one itself.
+    pub fn on_question(&self, member: MemberId, now: Duration) -> Option<Duration> {
+        self.was_asked.store(true, Ordering::Relaxed);
+        Some(self.contact(member, now)).filter(|contact| contact.has_answered).map(|contact| contact.silence)
+    }
+
+    pub fn was_asked(&self) -> bool {
+        self.was_asked.load(Ordering::Relaxed)
+    }
+
+    /// Records that `member` waits at startup. If it answers questions meanwhile, the report is from a clone.
+    pub fn on_wait_report(&self, member: MemberId, report: WaitReport, now: Duration) {
+        if let Some(tracked) = self.lock().get_mut(&member).filter(|tracked| !tracked.is_answering) {
+            tracked.contact.waiting = Some(report);
+            tracked.reported_at = now;
+        }
+    }
+
     /// A member that is not tracked yet counts as just asked.
     pub fn contact(&self, member: MemberId, now: Duration) -> Contact {
-        let contact = |tracked: &Tracked| Contact { silence: now.saturating_sub(tracked.heard_at), ..tracked.contact.clone() };
+        let contact = |tracked: &Tracked| Contact {
+            silence: now.saturating_sub(tracked.heard_at),
+            waiting: tracked.contact.waiting.filter(|_| now < tracked.reported_at + WAIT_REPORT_TTL),
+            ..tracked.contact.clone()
+        };
         self.lock().get(&member).map(contact).unwrap_or_default()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberId, Tracked>> {
-        self.0.lock().expect("a panic aborts the process")
+        self.members.lock().expect("a panic aborts the process")
     }
 }
 
@@ -139,8 +185,19 @@ mod tests {
     #[test]
     fn messages_are_empty_to_an_earlier_release() {
         assert_eq!(PeerQuestion::decode(HEALTH_QUESTION), Ok(PeerQuestion::default()));
-        let answer = HealthAnswer { version: "1".into(), committed: 2, applied: 3, is_disk_stalled: true, is_disk_full: true };
-        assert_eq!(answer.encode_to_vec(), b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01");
+        let answer = HealthAnswer {
+            version: "1".into(),
+            committed: 2,
+            applied: 3,
+            is_disk_stalled: true,
+            is_disk_full: true,
+            can_send_state: true,
+            asker_silence_ms: Some(0),
+        };
+        assert_eq!(
+            answer.encode_to_vec(),
+            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00"
+        );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
     }
 

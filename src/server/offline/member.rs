@@ -123,6 +123,9 @@ impl StoppedMember {
         }
         if recovery.has_lost_synced_frames {
             notes.push("the WAL has lost its last synced frames, and with them possibly acknowledged writes".to_owned());
+            if replay.state.members().voters().count() > 1 {
+                notes.push("the member therefore starts only by being replaced, or by forcing a new cluster".to_owned());
+            }
         } else if recovery.is_tail_suspect {
             notes.push("a power cut or disk fault may have destroyed the last acknowledged writes".to_owned());
         }

@@ -17,7 +17,7 @@ pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
 pub(crate) use defrag::defragment;
 pub(crate) use member::{StoppedMember, Verified, read_checkpoint};
 pub(crate) use member_builder::{MemberBuilder, StagedMember};
-pub(crate) use repair::repair_checkpoint;
+pub(crate) use repair::{reached_index, repair_checkpoint};
 pub(crate) use running::{check_stopped, check_wal_dir_stopped, member_of_checkpoint};
 pub(crate) use salvage::Salvage;
 

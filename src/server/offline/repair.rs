@@ -40,6 +40,11 @@ impl Reached {
     }
 }
 
+/// The highest applied index of which the checkpoint `db` has a trace, however damaged it is.
+pub(crate) fn reached_index(db: &Path) -> Result<Index, Fault> {
+    Ok(unless_corrupt(DamagedFile::open(db))?.flatten().map_or(Index(0), |file| Reached::by(&file).index))
+}
+
 /// Repairs the checkpoint in the directory `member`, and returns a sentence on what it did. Returns
 /// `None`, and has changed nothing, if the checkpoint is intact or no repair is provably lossless.
 ///

@@ -19,7 +19,7 @@ use super::forwarding::{Forwarding, HashOutcome, PeerHash};
 use super::settings::{Checks, Settings};
 use crate::config::OnCorruption;
 use crate::data_dir::Marker;
-use crate::error::{Fault, FaultKind, Remedy};
+use crate::error::{Fault, FaultKind, Remedy, Verdict};
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, PeerQuestion};
@@ -236,7 +236,7 @@ impl ConsistencyCheck {
         let repairs = self.checks.on_corruption == OnCorruption::Repair;
         let cause = format!("{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs");
         if repairs && majority.is_some_and(|hash| hash != own.hash) {
-            return Err(Fault::of(FaultKind::Diverged, cause).with_remedy(Remedy::Rejoin));
+            return Err(Fault::of(FaultKind::Verdict(Verdict::Diverged), cause));
         }
         if is_initial && corrupt.iter().any(|member| *member == id || member.0 == 0) {
             return Err(Fault::new(cause).with_remedy(Remedy::Rejoin));

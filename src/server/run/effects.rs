@@ -13,7 +13,7 @@ use crate::raft::{Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, 
 use crate::server::message::{Responder, respond};
 use crate::server::state::apply::{Applied, Applier};
 use crate::server::state::request::Request;
-use crate::server::storage::snapshot::{ReceivedSnapshot, SnapshotReader};
+use crate::server::storage::snapshot::ReceivedSnapshot;
 
 /// Most entries applied under one store lock. This bounds how long a reader waits.
 const APPLY_BATCH_ENTRIES: usize = 128;
@@ -216,10 +216,7 @@ impl EventLoop {
         self.outgoing.on_started(to, self.applied.index);
         let body = Body::Snapshot { last: self.applied, conf: self.core.conf().clone() };
         let message = Message { from: self.core.id(), to, term: self.core.term(), body };
-        let shared = self.shared.clone();
-        let tokens = shared.state.auth.read().tokens.to_snapshot(shared.host.clock.now());
-        let reader = SnapshotReader::new(self.shared.state.view(), &tokens, Box::new(move |fault| shared.on_read_fault(fault)));
-        self.io.peers.send_snapshot(message, Box::new(reader));
+        self.io.peers.send_snapshot(message, Box::new(self.shared.snapshot_reader()));
     }
 
     /// Offers a received snapshot to Raft, which either installs or ignores it.

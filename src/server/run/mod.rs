@@ -15,6 +15,7 @@ mod consistency;
 mod contacts;
 mod disarm;
 mod disk_space;
+mod donor;
 mod effects;
 mod failover;
 mod forwarding;
@@ -41,12 +42,12 @@ use futures_channel::oneshot;
 use super::inbox::Queues;
 use super::io::Io;
 use super::message::{Input, Job, Outcome, Responder, respond};
-use super::progress;
 use super::shared::Shared;
 use super::state::apply::{Applied, Applier};
 use super::state::membership::Change;
+use super::{progress, verdict};
 use crate::config::OnCorruption;
-use crate::error::{Error, Fault, FaultKind, Remedy};
+use crate::error::{Error, Fault, Remedy};
 use crate::raft::{Body, Core, Event, Index, LogId, MemberId, Message, ProposeError};
 use crate::wal;
 use checkpoints::Checkpoints;
@@ -55,6 +56,7 @@ use consistency::ConsistencyCheck;
 use contacts::Contacts;
 use disarm::Disarm;
 use disk_space::DiskSpace;
+use donor::Donor;
 use failover::Failover;
 use forwarding::{Forwarding, PeerRequest};
 use heap_trim::HeapTrim;
@@ -95,6 +97,7 @@ pub(super) struct EventLoop {
     checkpoints: Checkpoints,
     incoming: IncomingSnapshot,
     outgoing: OutgoingSnapshots,
+    donor: Donor,
 
     // The cluster.
     leader: LeaderState,
@@ -154,6 +157,7 @@ impl EventLoop {
             checkpoints: Checkpoints::new(shared.clone(), settings.thresholds, applied, core.last().index, now),
             incoming: IncomingSnapshot::default(),
             outgoing: OutgoingSnapshots::default(),
+            donor: Donor::default(),
             leader: LeaderState::new(shared.clone(), settings.election_timeout),
             contacts: Contacts::new(shared.host.clock.clone(), settings.election_timeout),
             failover: Failover::new(&settings),
@@ -181,17 +185,14 @@ impl EventLoop {
         result
     }
 
-    /// Stops taking requests after a fault. If it is corruption, records it for the next start, which repairs it. Blocks on
-    /// the disk.
+    /// Stops taking requests after a fault. Records corruption or a verdict for the next start. Blocks on the disk.
     pub fn on_fault(&self, fault: Fault) -> Fault {
+        self.shared.inbox.close();
+        let fault = verdict::record(self.shared.storage.dirs(), fault);
         if !fault.is_corruption() {
             return fault;
         }
-        self.shared.inbox.close();
-        let mut record = self.shared.repairs.record();
-        record.on_detected(fault.cause(), self.shared.host.clock.unix_time());
-        record.is_diverged |= fault.kind() == FaultKind::Diverged;
-        drop(record);
+        self.shared.repairs.record().on_detected(fault.cause(), self.shared.host.clock.unix_time());
         self.shared.repairs.save_or_warn();
         match self.settings.checks.on_corruption {
             OnCorruption::Repair => fault.leading_to(fault.cause()).with_remedy(Remedy::Restart),
@@ -332,6 +333,16 @@ impl EventLoop {
                 respond(responder, view.ok_or(Error::NoLeader));
             }
             Input::Hash(revision, responder) => self.io.checkpointer.submit(Job::Hash(revision, Some(responder))),
+            Input::ReportLog(from, query, responder) => {
+                self.check_sender(from)?;
+                query.base.into_iter().for_each(|base| self.core.adopt_commit(base.id()));
+                self.process_effects()?;
+                respond(responder, Ok(donor::report_log(&self.core, &query)));
+            }
+            Input::SendChunk(to, request, responder) => {
+                self.donor.send_chunk(to, request, responder, &self.core, &self.shared, &self.io)
+            }
+            Input::Dialed(from) => self.check_sender(from)?,
             Input::Removed => self.presence.on_removed(true),
             Input::PeerDown(member) => self.on_peer_down(member)?,
             Input::PeerDiskFull(member) => self.disk_space.on_peer_full(member, self.now()),
@@ -355,10 +366,12 @@ impl EventLoop {
         Ok(())
     }
 
+    fn check_sender(&self, from: MemberId) -> Result<(), Fault> {
+        if self.is_single_member() { self.presence.check_sender_is_known(from) } else { Ok(()) }
+    }
+
     fn on_raft_message(&mut self, message: Message) -> Result<(), Fault> {
-        if self.is_single_member() {
-            self.presence.check_sender_is_known(message.from)?;
-        }
+        self.check_sender(message.from)?;
         self.contacts.record(message.from);
         self.failover.on_message(&message, || self.shared.host.clock.now());
         if self.failover.ignores(&message, &*self.io.peers) {
@@ -411,9 +424,9 @@ impl EventLoop {
             Outcome::Defragmented => self.checkpoints.remeasure(),
             Outcome::Hashed(own) => self.consistency.on_own_hash(own, &self.core, &mut self.forwarding, &mut self.io),
             Outcome::Scrubbed(result) => return self.scrubs.on_scrubbed(result, &self.core, &self.io),
-            Outcome::Rewritten(is_rewritten) => {
+            Outcome::Rewritten(result) => {
                 self.checkpoints.remeasure();
-                self.scrubs.on_rewritten(is_rewritten);
+                self.scrubs.on_rewritten(result, &self.core)?;
             }
             Outcome::SnapshotCommitted(applied) => {
                 self.checkpoints.on_snapshot_committed();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::leadership::LeaderState;
 use super::settings::Settings;
-use crate::error::{Fault, Remedy};
+use crate::error::{Fault, FaultKind, Verdict};
 use crate::pb::etcdserverpb::{ClusterVersionSetRequest, MemberAttrSetRequest, MemberAttributes};
 use crate::raft::{Body, Core, MemberId, Message, Term};
 use crate::server::io::Io;
@@ -99,7 +99,7 @@ impl Presence {
         pause.observe(message) && !(self.on_ready.is_none() && pause.is_safe(message.term, core))
     }
 
-    /// Checks the sender of a Raft message to a single-member cluster.
+    /// Checks the sender of a connection or a message to a single-member cluster.
     ///
     /// Such a member predates all others and knows every one of them. A message from an unknown member
     /// with the same cluster id therefore means that this member bootstrapped a second time.
@@ -108,11 +108,13 @@ impl Presence {
         if members.get(from).is_some() || members.is_removed(from) {
             return Ok(());
         }
-        Err(Fault::new(format!(
-            "received a message from {from}, which belongs to this cluster but is unknown here: this member has lost its disk \
+        Err(Fault::of(
+            FaultKind::Verdict(Verdict::SecondCluster),
+            format!(
+                "received a message from {from}, which belongs to this cluster but is unknown here: this member has lost its disk \
              or was restored from an older backup, and is running as a cluster of one"
+            ),
         ))
-        .with_remedy(Remedy::ChooseCluster))
     }
 
     /// Proposes this member's name and client URLs, and a new cluster's version, until they are

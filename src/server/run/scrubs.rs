@@ -2,7 +2,8 @@
 //!
 //! A corrupt checkpoint is rewritten from the page cache. A corrupt WAL is made unnecessary: the writer continues in a new
 //! segment, and a checkpoint covers the old ones. Another scrub confirms the repair. If it finds the same part corrupt, the
-//! member exits, and startup repairs it by other means.
+//! member exits, and startup repairs it by other means. While that would end the quorum for good, the member stays: every read
+//! verifies its data, so nothing corrupt is served.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use crate::config::OnCorruption;
 use crate::error::Fault;
 use crate::metrics;
 use crate::raft::{Core, Index};
+use crate::server::health::Contact;
 use crate::server::io::Io;
 use crate::server::message::{Damage, Job, Part};
 use crate::server::shared::Shared;
@@ -39,6 +41,8 @@ enum Stage {
     Running,
     /// The corrupt WAL is needed until a checkpoint covers this entry.
     CoveringWal(Index, Fault),
+    /// Only a restart can repair this, and the quorum cannot spare the member yet.
+    AwaitingExit(Damage),
 }
 
 impl Scrubs {
@@ -67,7 +71,10 @@ impl Scrubs {
                 core.compact(core.base().index.max(*last));
                 checkpoints.request_release(core.base().index);
             }
-            Stage::Waiting(_) | Stage::Running | Stage::CoveringWal(..) => {}
+            Stage::AwaitingExit(damage) if self.may_exit(damage.part, core) => {
+                return Err(damage.fault.leading_to(damage.fault.cause()).into_corruption());
+            }
+            Stage::Waiting(_) | Stage::Running | Stage::CoveringWal(..) | Stage::AwaitingExit(_) => {}
         }
         Ok(())
     }
@@ -88,13 +95,37 @@ impl Scrubs {
 
     /// Handles the end of a rewrite of the checkpoint. If it could not run, the page cache may hold the last good copy, so
     /// the member keeps running.
-    pub fn on_rewritten(&mut self, is_rewritten: bool) {
-        if is_rewritten {
-            self.stage = Stage::Waiting(Duration::ZERO);
-        } else {
-            self.repaired.retain(|part| *part != Part::Checkpoint);
-            self.retry_later();
+    pub fn on_rewritten(&mut self, result: Result<bool, Fault>, core: &Core) -> Result<(), Fault> {
+        match result {
+            Ok(true) => self.stage = Stage::Waiting(Duration::ZERO),
+            Ok(false) => {
+                self.repaired.retain(|part| *part != Part::Checkpoint);
+                self.retry_later();
+            }
+            Err(fault) if fault.is_corruption() => return self.exit_for(Damage { part: Part::Checkpoint, fault }, core),
+            Err(fault) => return Err(fault),
         }
+        Ok(())
+    }
+
+    /// Ends the process, so that startup repairs `damage`, as soon as the cluster allows it.
+    fn exit_for(&mut self, damage: Damage, core: &Core) -> Result<(), Fault> {
+        if self.on_corruption == OnCorruption::Stop || self.may_exit(damage.part, core) {
+            return Err(damage.fault);
+        }
+        log::warn!("postponing the repair of corrupt data: the quorum needs this member, and no peer could repair it now");
+        self.stage = Stage::AwaitingExit(damage);
+        Ok(())
+    }
+
+    /// Whether the other voters have a quorum, or one of them can supply the state that repairs `part`.
+    fn may_exit(&self, part: Part, core: &Core) -> bool {
+        let now = self.shared.host.clock.now();
+        let voters = &core.conf().voters;
+        let contacts = voters.iter().filter(|id| **id != core.id()).map(|id| self.shared.health.members.contact(*id, now));
+        let working: Vec<_> = contacts.filter(Contact::is_working).collect();
+        let has_donor = part == Part::Checkpoint && working.iter().any(|contact| contact.can_send_state);
+        voters.len() == 1 || 2 * working.len() > voters.len() || has_donor
     }
 
     fn on_passed(&mut self, io: &Io) {
@@ -119,7 +150,7 @@ impl Scrubs {
     fn repair(&mut self, Damage { part, fault }: Damage, core: &Core, io: &Io) -> Result<(), Fault> {
         // Even a member that is to stop first saves the entries that the WAL has lost.
         if self.repaired.contains(&part) || part == Part::Checkpoint && self.on_corruption == OnCorruption::Stop {
-            return Err(fault);
+            return self.exit_for(Damage { part, fault }, core);
         }
         self.repaired.push(part);
         self.shared.repairs.record().on_detected(fault.cause(), self.shared.host.clock.unix_time());

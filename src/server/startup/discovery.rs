@@ -1,6 +1,5 @@
 //! Talks to the other members before this member has any state, or any that it can use.
 
-use std::cell::OnceCell;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,23 +8,22 @@ use futures_util::future::join_all;
 use smol::block_on;
 
 use super::bootstrap::{describe_other_cluster, merge_cluster_views, new_cluster_id};
-use super::replace::ReplacementIo;
+use super::context::StartupIo;
 use crate::config::{Config, Url};
 use crate::net::reach::resolve;
+use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use crate::raft::MemberId;
+use crate::server::links::dial_urls;
 use crate::server::peer::{encode_request, read_cluster};
 use crate::server::state::membership::Member;
+use crate::server::waiting::WaitStatus;
 use crate::transport::{self, DiscoveryFailure, LogThrottle, TransportContext};
 use crate::wal::Identity;
 
 /// Initial delay between two attempts. It doubles up to the maximum.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
-/// Delay between two attempts to replace a corrupt member.
-const REPLACEMENT_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long a corrupt member waits for a healthy majority. It then exits, and the service manager tries again.
-const MAJORITY_WAIT: Duration = Duration::from_secs(30);
 /// How often the same reason for waiting is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -81,44 +79,56 @@ pub(super) async fn query_views(
     (responses.into_iter().filter_map(read_cluster).collect(), failure)
 }
 
-/// Implements [`ReplacementIo`] over the real transport.
-pub(super) struct ReplacementLinks<'a> {
-    context: &'a TransportContext,
-    /// When to stop waiting, once the wait has begun.
-    deadline: OnceCell<Duration>,
+/// Implements [`StartupIo`] over the real transport.
+pub(super) struct StartupLinks<'a> {
+    pub context: &'a TransportContext,
+    /// Further peer URLs by member name, from `--dial-initial-cluster`.
+    pub configured: &'a [(String, Vec<String>)],
+    /// `None` if an embedding program accepts the peers' connections, and tells nothing about them.
+    pub status: Option<&'a WaitStatus>,
 }
 
-impl ReplacementLinks<'_> {
-    pub fn new(context: &TransportContext) -> ReplacementLinks<'_> {
-        ReplacementLinks { context, deadline: OnceCell::new() }
-    }
-}
-
-impl ReplacementIo for ReplacementLinks<'_> {
-    fn view(&self, urls: &[String]) -> Result<ClusterState, String> {
-        wait_for_lookups(urls);
-        let (views, failure) = block_on(query_views(self.context, urls, |view| view.is_certain));
-        views.into_iter().max_by_key(|view| (view.is_certain, view.applied)).ok_or(failure.why)
-    }
-
-    fn request(&self, from: Identity, to: &Member, body: Bytes) -> Result<Bytes, String> {
-        let from = transport::Identity { cluster: from.cluster_id, member: MemberId(from.member_id) };
-        block_on(transport::request_as(self.context, from, to.id, &to.peer_urls, body))
-    }
-
-    fn pause(&self) -> bool {
-        let timers = &self.context.timers;
-        let is_in_time = timers.now() < *self.deadline.get_or_init(|| timers.now() + MAJORITY_WAIT);
-        if is_in_time {
-            block_on(timers.sleep(REPLACEMENT_RETRY_DELAY));
+impl StartupIo for StartupLinks<'_> {
+    fn views(
+        &self,
+        urls: &[String],
+        suffices: &dyn Fn(&ClusterState) -> bool,
+        limit: Option<Duration>,
+    ) -> (Vec<ClusterState>, DiscoveryFailure) {
+        let query = query_views(self.context, urls, suffices);
+        match limit {
+            Some(limit) => block_on(with_timeout(&*self.context.timers, limit, query)).unwrap_or_default(),
+            None => {
+                wait_for_lookups(urls);
+                block_on(query)
+            }
         }
-        is_in_time
     }
+
+    fn broadcast(&self, from: Identity, to: &[Member], body: Bytes) -> Vec<Result<Bytes, String>> {
+        let urls: Vec<_> = to.iter().map(|member| dial_urls(member, self.configured)).collect();
+        let requests =
+            to.iter().zip(&urls).map(|(to, urls)| transport::request_as(self.context, on_wire(from), to.id, urls, body.clone()));
+        block_on(join_all(requests))
+    }
+
+    fn is_dialed(&self, identity: Identity) -> bool {
+        self.status.is_none_or(|status| status.is_dialed(on_wire(identity)))
+    }
+
+    fn pause(&self, delay: Duration) -> bool {
+        block_on(self.context.timers.sleep(delay));
+        true
+    }
+}
+
+fn on_wire(identity: Identity) -> transport::Identity {
+    transport::Identity { cluster: identity.cluster_id, member: MemberId(identity.member_id) }
 }
 
 /// Waits for the lookups of the hosts in `urls`, so that slow DNS does not make a running member look unreachable.
 /// Dialing reports any failure.
-pub(super) fn wait_for_lookups(urls: &[String]) {
+fn wait_for_lookups(urls: &[String]) {
     let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| !url.scheme.unix()).collect();
     block_on(join_all(urls.iter().map(|url| resolve(&url.host))));
 }

@@ -9,23 +9,24 @@
 //! If it finds a *rival*, a cluster with another history and a quorum, it exits. It is always this side that yields: the
 //! peers may run a release that knows none of this, and they have done nothing that Raft does not allow. For the same reason
 //! they are never told that they were removed, which would make them exit. Peers that do not respond count as down.
+//! A sole voter records [`Verdict::Rival`], and so stays down when that quorum ends.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use smol::block_on;
-
-use super::discovery::{query_views, wait_for_lookups};
+use super::context::{Startup, StartupIo};
+use super::discovery::query_views;
+use super::plan::Mode;
 use super::recovery::{is_sole_voter, members_at};
 use crate::config::Config;
-use crate::data_dir::{DataDir, Marker};
-use crate::error::{Fault, Remedy};
-use crate::net::timers::with_timeout;
+use crate::data_dir::Marker;
+use crate::error::{Fault, FaultKind, Remedy, Verdict};
+use crate::host::Clock;
 use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::{Index, MemberId};
 use crate::server::message::Input;
 use crate::server::peer::voters_of;
-use crate::server::repair_log::{Abandoned, RepairLog};
+use crate::server::repair_log::Abandoned;
 use crate::server::shared::Shared;
 use crate::server::state::membership::Member;
 use crate::server::storage::FIRST_TERM;
@@ -60,14 +61,15 @@ pub(crate) struct Guard {
     peer_urls: Vec<String>,
     /// The peer URLs in the flags, including this member's.
     configured_urls: Vec<String>,
+    /// The commit index with which the member has started.
+    replayed: Index,
 }
 
 /// The check of a member whose data directory is locked.
 pub(super) struct StartCheck<'a> {
-    pub config: &'a Config,
-    pub dirs: &'a DataDir,
-    pub log: &'a RepairLog,
-    pub context: &'a TransportContext,
+    pub start: &'a Startup<'a>,
+    pub io: &'a dyn StartupIo,
+    pub mode: Mode,
 }
 
 impl StartCheck<'_> {
@@ -76,11 +78,9 @@ impl StartCheck<'_> {
     pub fn run(&self, stored: &Stored, wal: &Recovered) -> Result<Option<Guard>, Fault> {
         let Some((role, others)) = self.role(stored, wal)? else { return Ok(None) };
         let guard = self.guard(wal.identity, role, &others);
-        if let Err(fault) = guard.check_at_start(self.context) {
-            if matches!(role, Role::Forcing { .. }) {
-                // The request is answered. The next start is an ordinary one.
-                self.dirs.clear(Marker::Recover)?;
-            }
+        if let Err(fault) = guard.check_at_start(self.io, &*self.start.host.clock) {
+            // The request is answered. The next start is an ordinary one.
+            self.start.dirs.clear(Marker::Recover)?;
             return Err(fault);
         }
         let role = match role {
@@ -98,10 +98,10 @@ impl StartCheck<'_> {
         let own = MemberId(wal.identity.member_id);
         // A bootstrapped member has no name before its first leader, and no leader has the first term.
         let is_restored = wal.last.term == FIRST_TERM && stored.tables.membership.get(own).is_some_and(Member::has_started);
-        let is_first_start = is_restored || self.dirs.has(Marker::Restored);
-        let mut record = self.log.record();
+        let is_first_start = is_restored || self.start.dirs.has(Marker::Restored);
+        let mut record = self.start.repairs.record();
         let has_record = record.is_guarded || !record.abandoned.is_empty();
-        if !self.config.force_new_cluster && !is_first_start && !has_record {
+        if !self.mode.forces_new_cluster() && !is_first_start && !has_record {
             return Ok(None);
         }
         let members = members_at(stored, &wal.entries, Index(u64::MAX))?;
@@ -113,8 +113,8 @@ impl StartCheck<'_> {
         others.retain(|member| member.id != own);
         others.sort_by_key(|member| member.id);
         others.dedup_by_key(|member| member.id);
-        let role = if self.config.force_new_cluster && !others.is_empty() {
-            Some(Role::Forcing { is_recovery: self.dirs.has(Marker::Recover) })
+        let role = if self.mode.forces_new_cluster() && !others.is_empty() {
+            Some(Role::Forcing { is_recovery: self.mode == Mode::Recover })
         } else if is_sole_voter {
             (is_first_start || record.is_guarded).then_some(Role::SoleVoter { is_first_start })
         } else {
@@ -124,74 +124,82 @@ impl StartCheck<'_> {
     }
 
     fn guard(&self, identity: Identity, role: Role, others: &[Member]) -> Guard {
-        let Config { initial_cluster, initial_advertise_peer_urls: own_urls, name, .. } = self.config;
+        let Config { initial_cluster, initial_advertise_peer_urls: own_urls, name, .. } = self.start.config;
         let peers = initial_cluster.iter().filter(|(peer, _)| peer != name && initial_cluster.len() > 1);
         let mut peer_urls: Vec<String> = peers.flat_map(|(_, urls)| urls.clone()).collect();
         let configured_urls = [&peer_urls[..], own_urls].concat();
         peer_urls.extend(others.iter().flat_map(|member| member.peer_urls.clone()));
-        peer_urls.extend(self.log.record().abandoned.iter().flat_map(|member| member.peer_urls.clone()));
+        peer_urls.extend(self.start.repairs.record().abandoned.iter().flat_map(|member| member.peer_urls.clone()));
         peer_urls.retain(|url| !own_urls.contains(url));
         peer_urls.sort_unstable();
         peer_urls.dedup();
-        Guard { identity, role, peer_urls, configured_urls }
+        Guard { identity, role, peer_urls, configured_urls, replayed: Index(0) }
     }
 
     /// Records that the member is guarded, before the WAL shows that it has left its former cluster.
     fn record(&self, role: Role, others: Vec<Member>) -> Result<(), Fault> {
-        self.log.record().is_guarded = true;
+        self.start.repairs.record().is_guarded = true;
         if !matches!(role, Role::Forcing { .. }) {
-            self.log.save_or_warn();
+            self.start.repairs.save_or_warn();
             return Ok(());
         }
         let abandoned = others.into_iter().map(|member| Abandoned { id: member.id.0, peer_urls: member.peer_urls });
-        self.log.record().abandoned.extend(abandoned);
-        self.log.save()
+        self.start.repairs.record().abandoned.extend(abandoned);
+        self.start.repairs.save()
     }
 }
 
 impl Guard {
-    fn check_at_start(&self, context: &TransportContext) -> Result<(), Fault> {
+    fn check_at_start(&self, io: &dyn StartupIo, clock: &dyn Clock) -> Result<(), Fault> {
         if self.peer_urls.is_empty() {
             return Ok(());
         }
-        let timers = &*context.timers;
-        if self.role == (Role::SoleVoter { is_first_start: false }) {
-            return block_on(with_timeout(timers, RESTART_WAIT, self.query(context))).transpose().map(drop);
-        }
-        wait_for_lookups(&self.peer_urls);
-        let deadline = timers.now() + FIRST_START_WAIT;
+        let is_restart = self.role == Role::SoleVoter { is_first_start: false };
         // Restored members that start together would wait for each other.
-        let is_patient = !matches!(self.role, Role::Restored { .. });
-        while block_on(self.query(context))? && is_patient && timers.now() < deadline {
-            block_on(timers.sleep(QUERY_INTERVAL));
+        let is_patient = !is_restart && !matches!(self.role, Role::Restored { .. });
+        let deadline = clock.now() + FIRST_START_WAIT;
+        loop {
+            let (views, failure) = io.views(&self.peer_urls, &|view| self.is_rival(view), is_restart.then_some(RESTART_WAIT));
+            self.check(&views)?;
+            if !(failure.may_know && is_patient && clock.now() < deadline && io.pause(QUERY_INTERVAL)) {
+                return Ok(());
+            }
         }
-        Ok(())
     }
 
-    /// Queries the peers while the member runs, and makes it exit if it has a rival. Ends when it can no longer have one.
+    /// Queries the peers while the member runs, until it has a rival or can no longer have one.
     pub(super) async fn watch(self, shared: Arc<Shared>, context: TransportContext) {
-        let committed = shared.raft.committed();
-        let is_over = || match self.role {
-            Role::Restored { index, .. } => shared.raft.applied() > index,
-            // Until the log is replayed, the members may be those from before the forced removal.
-            _ => shared.raft.applied() >= committed && shared.state.members().voters().count() > 1,
-        };
-        while !is_over() {
-            // A voter that was added during the query may have responded as the leader.
-            if let Err(fault) = self.query(&context).await
-                && !is_over()
-            {
-                return shared.inbox.push(Input::Fail(fault));
+        loop {
+            let (views, _) = query_views(&context, &self.peer_urls, |view| self.is_rival(view)).await;
+            if !self.on_views(&shared, &views) {
+                return;
             }
             context.timers.sleep(QUERY_INTERVAL).await;
         }
     }
 
-    /// Asks the peers once, and fails if they are a rival. Returns whether a peer that did not respond may do so soon.
-    async fn query(&self, context: &TransportContext) -> Result<bool, Fault> {
-        let suffices = |view: &ClusterState| self.rival(std::slice::from_ref(view)).is_some();
-        let (views, failure) = query_views(context, &self.peer_urls, suffices).await;
-        self.rival(&views).map_or(Ok(failure.may_know), |rival| Err(self.refusal(rival)))
+    /// Makes the running member exit if `views` show a rival. Returns whether the peers must be asked again.
+    pub(in crate::server) fn on_views(&self, shared: &Shared, views: &[ClusterState]) -> bool {
+        let is_over = match self.role {
+            Role::Restored { index, .. } => shared.raft.applied() > index,
+            // Until the log is replayed, the members may be those from before the forced removal.
+            _ => shared.raft.applied() >= self.replayed && shared.state.members().voters().count() > 1,
+        };
+        !is_over && self.check(views).map_err(|fault| shared.inbox.push(Input::Fail(fault))).is_ok()
+    }
+
+    /// The guard of a member that starts with this commit index.
+    pub(super) fn replaying_to(self, replayed: Index) -> Guard {
+        Guard { replayed, ..self }
+    }
+
+    fn check(&self, views: &[ClusterState]) -> Result<(), Fault> {
+        self.rival(views).map_or(Ok(()), |rival| Err(self.refusal(rival)))
+    }
+
+    /// Whether `view` shows a rival by itself.
+    fn is_rival(&self, view: &ClusterState) -> bool {
+        self.rival(std::slice::from_ref(view)).is_some()
     }
 
     /// The view of a rival, if `views` show one.
@@ -231,16 +239,18 @@ impl Guard {
     fn refusal(&self, rival: &ClusterState) -> Fault {
         let urls: Vec<&str> = rival.members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str).collect();
         let cluster = format!("cluster {:x} at {}", rival.cluster_id, urls.join(","));
+        let second = format!(
+            "refusing to serve a second cluster: this member was restored or forced into a new cluster, but its peers run \
+             {cluster} with a quorum. Both sides keep their data"
+        );
         match self.role {
             Role::Forcing { .. } => Fault::new(format!(
                 "refusing to force a new cluster: {cluster} still has a quorum, and may have newer writes. The data is \
                  unchanged. Start this member without --force-new-cluster, or stop the other members to give up their data"
             )),
-            Role::SoleVoter { .. } | Role::Restored { .. } => Fault::new(format!(
-                "refusing to serve a second cluster: this member was restored or forced into a new cluster, but its peers run \
-                 {cluster} with a quorum. Both sides keep their data"
-            ))
-            .with_remedy(Remedy::ChooseCluster),
+            Role::SoleVoter { .. } => Fault::of(FaultKind::Verdict(Verdict::Rival), second),
+            // This member serves only once a majority has been restored, which ends the former cluster for good.
+            Role::Restored { .. } => Fault::new(second).with_remedy(Remedy::ChooseCluster),
         }
     }
 }
@@ -256,7 +266,7 @@ mod tests {
     fn has_rival(role: Role, views: &[ClusterState]) -> bool {
         let identity = Identity { cluster_id: 7, member_id: 1 };
         let configured_urls = ["1", "2", "3"].map(String::from).into();
-        Guard { identity, role, peer_urls: Vec::new(), configured_urls }.rival(views).is_some()
+        Guard { identity, role, peer_urls: Vec::new(), configured_urls, replayed: Index(0) }.rival(views).is_some()
     }
 
     fn view(cluster_id: u64, told_by: u64, voters: &[u64]) -> ClusterState {

@@ -1,14 +1,25 @@
 //! Starts a member: bootstraps or recovers its data directory, and spawns its threads.
+//!
+//! `inspect` gathers the facts, `plan` decides, and `execute` acts: through `recovery` if the member can start, and otherwise
+//! through `hold`, `fetch` or `replace`, which all poll the peers in `wait`.
 
 mod bootstrap;
+mod context;
 mod directories;
 mod discovery;
+mod execute;
+mod failures;
+mod fetch;
 mod guard;
+mod hold;
+mod inspect;
 mod open;
+mod own_log;
+mod plan;
 mod recovery;
-mod repair;
 mod replace;
 mod tuning;
+mod wait;
 
 use std::cell::OnceCell;
 use std::convert::Infallible;
@@ -34,13 +45,14 @@ use crate::net::reach::addresses;
 use crate::transport::{Links, TransportContext};
 use crate::wal;
 use bootstrap::FindMembers;
-use discovery::{ReplacementLinks, discover_cluster};
+use discovery::{StartupLinks, discover_cluster};
 
 pub use bootstrap::{Discovery, merge_cluster_views};
+pub(crate) use context::StartupHooks;
+pub(super) use context::{ClusterAccess, StartupIo};
+pub(super) use guard::Guard;
 pub(crate) use open::MAX_32_BIT_QUOTA;
 pub(super) use open::{Opened, open};
-pub(super) use repair::ClusterAccess;
-pub(super) use replace::ReplacementIo;
 pub use tuning::Tuning;
 
 /// A running member. Dropping it without [`Server::stop`] leaves it running.
@@ -68,37 +80,34 @@ impl Server {
         context: &TransportContext,
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
-        Server::start_with_extra(config, &ExtraConfig::of(config), None, host, observer, context, on_links)
+        Server::start_with_extra(config, &ExtraConfig::of(config), StartupHooks::default(), host, observer, context, on_links)
     }
 
     /// Like [`Server::start_linked`], with the settings that `config` lacks.
     pub(crate) fn start_with_extra(
         config: &Config,
         extra: &ExtraConfig,
-        find_members: Option<FindMembers<'_>>,
+        hooks: StartupHooks<'_>,
         host: Host,
         observer: Arc<dyn wal::Observer>,
         context: &TransportContext,
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
+        let configured = if extra.dial_initial_cluster { config.initial_cluster.clone() } else { Vec::new() };
         let connect = |own: &Handle| {
-            let configured = if extra.dial_initial_cluster { config.initial_cluster.clone() } else { Vec::new() };
-            let linked = PeerLinks::new(own, context.clone(), configured);
+            let linked = PeerLinks::new(own, context.clone(), configured.clone());
             on_links(own, linked.links());
             Ok(Box::new(linked) as Box<dyn PeerIo>)
         };
         // The peers' cluster id is compared with that of the discovered members.
         let discovered = &OnceCell::new();
-        let find = find_members.map(|find| move || find().map(|found| discovered.get_or_init(|| found).clone()));
+        let find = hooks.find_members.map(|find| move || find().map(|found| discovered.get_or_init(|| found).clone()));
         let find_members = find.as_ref().map(|find| find as FindMembers<'_>);
         let ask = |urls: &[String]| discover_cluster(context, urls, discovered.get().unwrap_or(config));
         let discovery = Discovery { ask: &ask, resolve: &addresses };
-        let cluster = ClusterAccess {
-            discovery,
-            replacement: Some(&ReplacementLinks::new(context)),
-            transport: Some(context),
-            find_members,
-        };
+        let io = StartupLinks { context, configured: &configured, status: hooks.status };
+        let cluster =
+            ClusterAccess { discovery, io: Some(&io), transport: Some(context), hooks: StartupHooks { find_members, ..hooks } };
         Server::start_tuned(config, extra, host, observer, Tuning::default(), cluster, connect)
     }
 

@@ -1,22 +1,20 @@
 //! Loads a member's state from its data directory and builds its components.
 
-use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::bootstrap::FirstStart;
-use super::guard::{Guard, StartCheck};
-use super::recovery::{RecoveredWal, WalOptions, open_wal, wal_layout};
-use super::repair::{ClusterAccess, Repair};
+use super::context::{ClusterAccess, Startup};
+use super::execute::Started;
+use super::guard::Guard;
+use super::recovery::{RecoveredWal, wal_layout};
 use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
-use crate::backend::{self, Backend};
+use crate::backend;
 use crate::config::{Config, ExtraConfig};
-use crate::data_dir::{DataDir, Marker};
+use crate::data_dir::Marker;
 use crate::error::Fault;
 use crate::host::Host;
 use crate::lease;
@@ -30,12 +28,12 @@ use crate::server::inbox::Inbox;
 use crate::server::repair_log::{PowerCut, RepairLog};
 use crate::server::run::{Checks, Compactor, Settings, Thresholds};
 use crate::server::shared::{RequestIds, Shared, removal_fault};
-use crate::server::state::{LoadedState, ReplicatedState};
+use crate::server::state::ReplicatedState;
 use crate::server::status::{Lifecycle, RaftStatus};
-use crate::server::storage::checkpoint::Stored;
+use crate::server::storage::Storage;
 use crate::server::storage::relaxed::RelaxedPolicy;
-use crate::server::storage::{Storage, WAL_NUMBERS, wal_dir};
-use crate::wal::{self, Wal};
+use crate::server::verdict;
+use crate::wal;
 
 /// A lease with a longer TTL than this has its remaining TTL logged this often (etcd's interval).
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
@@ -71,9 +69,7 @@ pub(crate) fn open(
 ) -> Result<Opened, Fault> {
     let credentials = Credentials::load(&config.auth)?;
     let dirs = config.dirs();
-    let forced = dirs.has(Marker::Recover).then(|| Config { force_new_cluster: true, ..config.clone() });
-    let config = forced.as_ref().unwrap_or(config);
-    let first = FirstStart::new(config, cluster.discovery).finding_members(cluster.find_members);
+    let first = FirstStart::new(config, cluster.discovery).finding_members(cluster.hooks.find_members);
     if !dirs.member.exists() {
         // Validate before creating anything, so that a rejected start leaves no files behind.
         if config.wal_dir.is_some() {
@@ -90,30 +86,21 @@ pub(crate) fn open(
     let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
     let wal_layout = wal_layout(config, tuning);
     let repairs = RepairLog::load(&dirs, config.unsafe_no_fsync);
-    let guard = Cell::new(None);
-    let check = |stored: &Stored, wal: &wal::Recovered| {
-        let Some(context) = cluster.transport else { return Ok(()) };
-        StartCheck { config, dirs: &dirs, log: &repairs, context }.run(stored, wal).map(|found| guard.set(found))
+    let start = Startup {
+        config,
+        on_corruption: extra.on_corruption,
+        host,
+        dirs: &dirs,
+        repairs: &repairs,
+        cluster,
+        db_options: options,
+        wal_layout,
+        lease_config: lease_config(config),
     };
-    let wal_options = WalOptions { layout: wal_layout, on_corruption: extra.on_corruption, check: &check };
-    let load = |first: &FirstStart<'_>| {
-        // The checkpoint is verified first, because the recovery of the WAL changes files.
-        crate::server::progress::report("reading the checkpoint");
-        let backend = Arc::new(open_backend(host, &dirs, options)?);
-        let mut stored = Stored::read(&backend)?;
-        let leases = std::mem::take(&mut stored.leases);
-        let loaded = LoadedState::load(backend.clone(), leases, stored.tables.clone(), lease_config(config))?.check_leases()?;
-        crate::server::progress::report("replaying the WAL");
-        let log = open_wal(config, host, &dirs, &stored, first, wal_options)?;
-        Ok((backend, stored, loaded, log))
-    };
-    let repair = Repair { config, on_corruption: extra.on_corruption, host, dirs: &dirs, log: &repairs, cluster };
-    let (backend, stored, mut loaded, mut log) = repair.load(&first, load)?;
-    let scrub_at_start = repair.finish(log.repaired.as_deref());
+    let Started { stored, state: mut loaded, mut log, guard, needs_scrub } =
+        start.run(&first).map_err(|fault| verdict::record(&dirs, fault))?;
     dirs.log_write_path(stored.log);
     log.wal.retain_released();
-    dirs.clear(Marker::Restored)?;
-    dirs.clear(Marker::Recover)?;
     let own = MemberId(log.identity.member_id);
     if stored.tables.membership.is_removed(own) {
         return Err(removal_fault(own, &dirs));
@@ -126,7 +113,7 @@ pub(crate) fn open(
     state.auth.set_tokens(SimpleTokens::new(config.auth.token_ttl));
     state.store.count_writes_after(i64::MAX);
     let size = state.store.size()?;
-    let quota_bytes = quota_bytes(config.quota_backend_bytes, backend.map_bytes()?);
+    let quota_bytes = quota_bytes(config.quota_backend_bytes, state.store.backend().map_bytes()?);
     let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.clone(), options, wal_layout, stored.log));
     let limits = Limits { quota_bytes, memory_bytes: config.memory_limit, request_bytes: config.max_request_bytes };
     let (lifecycle, stopping) = Lifecycle::new();
@@ -157,14 +144,14 @@ pub(crate) fn open(
         settings: Settings {
             may_have_voted: first.may_have_voted(),
             auto_disarm_nospace: extra.auto_disarm_nospace,
-            ..settings(config, tuning, checks(config, extra, scrub_at_start))
+            ..settings(config, tuning, checks(config, extra, needs_scrub))
         },
         compactor: Compactor::new(config.auto_compaction, host.clock.now()),
         applied: stored.applied,
         locks,
         shared,
         stopping,
-        guard: guard.into_inner(),
+        guard,
     })
 }
 
@@ -175,25 +162,6 @@ fn health_state(config: &Config, host: &Host, repairs: &RepairLog, power_cut: Op
         history.add_power_cut(power_cut);
     }
     HealthState::new(Setup::inspect(config), history, power_cut, host.clock.now())
-}
-
-/// Opens the checkpoint. That creates a directory entry, which can fail on a full disk. A spare WAL
-/// segment is then deleted, because only a running server can free more space.
-fn open_backend(host: &Host, dirs: &DataDir, options: backend::Options) -> Result<Backend, Fault> {
-    let opened = Backend::open(&dirs.db, options);
-    let is_full = |stat: rustix::fs::StatVfs| stat.f_blocks > 0 && stat.f_bavail == 0 || stat.f_files > 0 && stat.f_favail == 0;
-    let device = |dir: &Path| fs::metadata(dir).map(|meta| meta.dev()).ok();
-    let same_device = device(&dirs.snap) == device(&dirs.wal);
-    if opened.is_ok() || !same_device || !rustix::fs::statvfs(&dirs.snap).is_ok_and(is_full) {
-        return opened;
-    }
-    for number in WAL_NUMBERS {
-        if Wal::remove_spare(host, &wal_dir(&dirs.wal, number))? {
-            log::warn!("the disk is full: deleted a spare WAL segment in order to start");
-            return Backend::open(&dirs.db, options);
-        }
-    }
-    opened
 }
 
 /// The LMDB map size: the quota, plus space for the pages that copy-on-write needs while it frees others.

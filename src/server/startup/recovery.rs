@@ -1,12 +1,12 @@
-//! Opens the WAL at startup: creates it, or recovers it and checks it against the checkpoint.
-
-use std::path::PathBuf;
+//! Opens the WAL at startup: creates it, or recovers it and appends what the kind of start requires.
 
 use bytes::Bytes;
 
 use super::bootstrap::{FirstStart, Origin};
+use super::context::Startup;
+use super::plan::Mode;
 use super::tuning::Tuning;
-use crate::config::{AUTO_WAL_PAGE_SIZE, Config, OnCorruption};
+use crate::config::{AUTO_WAL_PAGE_SIZE, Config};
 use crate::data_dir::{DataDir, Marker};
 use crate::error::{Fault, Remedy};
 use crate::host::{Host, MIN_VALID_UNIX_TIME};
@@ -21,7 +21,7 @@ use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::relaxed::MAX_UNSYNCED;
 use crate::server::storage::revision_skip::{TailLoss, skip_after_restore};
 use crate::server::storage::{FIRST_TERM, WAL_NUMBERS, wal_dir};
-use crate::wal::{self, BootMarker, Checkpointed, MAX_LOST_TERMS, Recovery, Unopened, Wal};
+use crate::wal::{self, BootMarker, MAX_LOST_TERMS, Recovery, Unopened, Wal};
 
 /// The WAL, open for appending, and its contents.
 pub(super) struct RecoveredWal {
@@ -38,15 +38,6 @@ pub(super) struct RecoveredWal {
     pub power_cut: Option<PowerCut>,
 }
 
-/// How [`open_wal`] proceeds.
-#[derive(Clone, Copy)]
-pub(super) struct WalOptions<'a> {
-    pub layout: wal::Layout,
-    pub on_corruption: OnCorruption,
-    /// Sees an existing WAL before any file changes, and may refuse the start.
-    pub check: &'a dyn Fn(&Stored, &wal::Recovered) -> Result<(), Fault>,
-}
-
 /// The layout of new WAL segments.
 pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
     let options = wal::Options {
@@ -61,126 +52,58 @@ pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
     }
 }
 
-/// Recovers the WAL, or creates one if the checkpoint is empty.
-///
-/// # Errors
-/// A fault if the WAL is corrupt or does not match the checkpoint. No file has changed then.
-pub(super) fn open_wal(
-    config: &Config,
-    host: &Host,
-    dirs: &DataDir,
-    stored: &Stored,
-    first: &FirstStart<'_>,
-    options: WalOptions<'_>,
-) -> Result<RecoveredWal, Fault> {
-    let WalOptions { layout, on_corruption, check } = options;
+pub(super) fn boot_marker(Startup { config, host, dirs, .. }: &Startup<'_>) -> BootMarker {
     let trusts_syncs = config.wal_page_size != AUTO_WAL_PAGE_SIZE;
-    let mut marker = BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync).trusting_syncs(trusts_syncs);
-    let dir = wal_dir(&dirs.wal, stored.log);
-    let mut log = if Wal::exists(host, &dir)? {
-        let may_repair = on_corruption == OnCorruption::Repair;
-        let checkpoint = Checkpointed { identity: stored.identity, kept: stored.kept.index, applied: stored.applied };
-        let unopened = Unopened::read(host, &dir, checkpoint, layout, Some(&marker), may_repair)?;
-        check_covers_checkpoint(dirs, stored, unopened.recovery())?;
-        if may_repair && !config.force_new_cluster {
-            check_remembers_promises(config, dirs, stored, unopened.recovery())?;
+    BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync).trusting_syncs(trusts_syncs)
+}
+
+/// Recovers `wal`, which continues `stored`, or creates a WAL if there is none.
+pub(super) fn open_wal(
+    start: &Startup<'_>,
+    mode: Mode,
+    stored: &Stored,
+    wal: Option<Unopened<'_>>,
+    first: &FirstStart<'_>,
+) -> Result<RecoveredWal, Fault> {
+    let mut marker = boot_marker(start);
+    let mut log = match wal {
+        Some(unopened) => {
+            // These are left over from a snapshot installation that finished or was interrupted.
+            let mut others = WAL_NUMBERS.into_iter().filter(|number| *number != stored.log);
+            others.try_for_each(|number| Wal::remove(start.host, &wal_dir(&start.dirs.wal, number)))?;
+            let (wal, recovery) = unopened.open(Some(&mut marker))?;
+            resume(start, mode, stored, first, wal, recovery)?
         }
-        check(stored, &unopened.recovery().log)?;
-        // These are left over from a snapshot installation that finished or was interrupted.
-        other_wal_dirs(dirs, stored).try_for_each(|other| Wal::remove(host, &other))?;
-        let (wal, recovery) = unopened.open(Some(&mut marker))?;
-        resume(config, host, dirs, stored, first, wal, recovery)?
-    } else {
-        create(config, host, dirs, stored, first, layout)?
+        None => create(start, mode, first)?,
     };
     log.wal.start_running(marker)?;
     Ok(log)
 }
 
-/// The WAL directories that the checkpoint does not name.
-fn other_wal_dirs(dirs: &DataDir, stored: &Stored) -> impl Iterator<Item = PathBuf> {
-    WAL_NUMBERS.into_iter().filter(|number| *number != stored.log).map(|number| wal_dir(&dirs.wal, number))
-}
-
 /// Creates the WAL of a member that has no data.
-fn create(
-    config: &Config,
-    host: &Host,
-    dirs: &DataDir,
-    stored: &Stored,
-    first: &FirstStart<'_>,
-    layout: wal::Layout,
-) -> Result<RecoveredWal, Fault> {
-    let dir = wal_dir(&dirs.wal, stored.log);
-    if stored.identity.is_some() {
-        return Err(Fault::corrupt(format!(
-            "{} holds no WAL, but the checkpoint in {} requires one: writes may be missing. Put the WAL back (is \
-             --wal-dir right?)",
-            dir.display(),
-            dirs.snap.display()
-        )));
-    }
-    for other in other_wal_dirs(dirs, stored) {
-        if Wal::exists(host, &other)? {
-            return Err(Fault::corrupt(format!(
-                "{} holds a WAL that continues a checkpoint, but {} holds none: put the checkpoint back",
-                other.display(),
-                dirs.snap.display()
-            )));
-        }
-    }
-    if config.force_new_cluster {
+fn create(start: &Startup<'_>, mode: Mode, first: &FirstStart<'_>) -> Result<RecoveredWal, Fault> {
+    let Startup { config, host, dirs, wal_layout, .. } = *start;
+    if mode.forces_new_cluster() {
         log::warn!("--force-new-cluster has nothing to do: there is no data yet");
     }
     let origin = dirs.origin(first)?;
     if !config.unsafe_no_fsync {
         dirs.sync_ancestors(&*host.disk)?;
     }
-    let wal = Wal::create_with(host, &dir, origin.identity, LogId::default(), layout)?;
+    let wal = Wal::create_with(host, &dirs.wal, origin.identity, LogId::default(), wal_layout)?;
     bootstrap(config, wal, origin)
-}
-
-fn check_covers_checkpoint(dirs: &DataDir, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
-    let last = recovery.log.last;
-    if last.index >= stored.applied.index {
-        return Ok(());
-    }
-    Err(Fault::corrupt(format!(
-        "the WAL in {} ends at {last}, but the checkpoint in {} covers entries up to {}: the WAL is older than the checkpoint",
-        wal_dir(&dirs.wal, stored.log).display(),
-        dirs.snap.display(),
-        stored.applied
-    )))
-}
-
-/// Fails if the WAL has provably lost synced frames, and other members may rely on them. With a
-/// forgotten acknowledgement, this member could elect a leader that lacks a committed entry (Raft
-/// paper §5.4.1).
-fn check_remembers_promises(config: &Config, dirs: &DataDir, stored: &Stored, recovery: &Recovery) -> Result<(), Fault> {
-    let wal::Recovered { identity, hard_state, last, entries, .. } = &recovery.log;
-    let is_alone = || match last.index {
-        Index(0) => Ok(!config.join_existing && config.initial_cluster.len() == 1),
-        _ => is_sole_voter(stored, entries, hard_state.commit, *identity),
-    };
-    if !recovery.has_lost_synced_frames || is_alone()? {
-        return Ok(());
-    }
-    Err(Fault::corrupt(format!(
-        "the WAL in {} has lost synced writes after {last}: this member may have forgotten a vote or an acknowledged entry",
-        wal_dir(&dirs.wal, stored.log).display()
-    )))
 }
 
 /// Appends what must precede any new entry in a recovered WAL.
 fn resume(
-    config: &Config,
-    host: &Host,
-    dirs: &DataDir,
+    start: &Startup<'_>,
+    mode: Mode,
     stored: &Stored,
     first: &FirstStart<'_>,
     wal: Wal,
     recovery: Recovery,
 ) -> Result<RecoveredWal, Fault> {
+    let Startup { config, host, dirs, .. } = *start;
     let loss = TailLoss::of(&recovery);
     let Recovery { log: recovered, base, is_tail_suspect, is_after_power_cut, repaired, .. } = recovery;
     let power_cut = is_after_power_cut.then(|| PowerCut { time: host.clock.unix_time().as_secs(), skipped_revisions: 0 });
@@ -196,7 +119,7 @@ fn resume(
     let mut log = RecoveredWal { wal, identity, hard_state, base: base.unwrap_or(stored.kept), entries, repaired, power_cut };
     if last.index == Index(0) {
         log = resume_first_start(config, host, dirs, first, log)?;
-    } else if config.force_new_cluster {
+    } else if mode.forces_new_cluster() {
         log.force_new_cluster(stored)?;
     }
     if last.index > Index(0) || is_tail_suspect {

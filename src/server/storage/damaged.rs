@@ -1,10 +1,11 @@
-//! Keeps the files of a corrupt member that has been replaced, one generation of them.
+//! Keeps the files that a repair from the peers has superseded, one generation of them.
 //!
 //! `member/damaged` is laid out as a data directory, so `bramble verify` can read it. The files of a separate `--wal-dir`
 //! go to `damaged` within that directory, because it may be on another file system.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::{WAL_NUMBERS, wal_dir};
@@ -31,15 +32,34 @@ impl<'a> DamagedFiles<'a> {
 
     /// Durably moves the checkpoint and the WAL here. After an interruption, it moves the rest.
     pub fn set_aside(&self) -> Result<(), Fault> {
-        for number in WAL_NUMBERS {
-            let dir = wal_dir(&self.dirs.wal, number);
-            if Wal::exists(self.host, &dir)? {
-                move_files(&*self.host.disk, &dir, &wal_dir(&self.kept.wal, number), Wal::is_segment_name)?;
-            }
-            // Spares on a damaged disk are not worth reusing.
-            Wal::remove(self.host, &dir)?;
-        }
+        WAL_NUMBERS.into_iter().try_for_each(|number| self.set_wal_aside(number))?;
         move_files(&OsDisk, &self.dirs.snap, &self.kept.snap, is_checkpoint_file)
+    }
+
+    /// Durably moves the WAL with this number here.
+    pub fn set_wal_aside(&self, number: u64) -> Result<(), Fault> {
+        let dir = wal_dir(&self.dirs.wal, number);
+        if Wal::exists(self.host, &dir)? {
+            move_files(&*self.host.disk, &dir, &wal_dir(&self.kept.wal, number), Wal::is_segment_name)?;
+        }
+        // Spares on a damaged disk are not worth reusing.
+        Wal::remove(self.host, &dir)
+    }
+
+    /// Starts a new generation with the checkpoint, which is about to be replaced. A hard link leaves the file in its place, and
+    /// shows after an interruption that the generation has begun.
+    pub fn keep_checkpoint(&self) -> Result<(), Fault> {
+        let db = &self.dirs.db;
+        let inode = |path: &Path| fs::metadata(path).map(|file| file.ino()).ok();
+        if inode(db).is_none() || inode(db) == inode(&self.kept.db) {
+            return Ok(());
+        }
+        self.discard()?;
+        OsDisk.create_dir(&self.kept.snap).map_err(|error| Fault::io("create", &self.kept.snap, &error))?;
+        // Some file systems have no hard links.
+        let linked = fs::hard_link(db, &self.kept.db).or_else(|_| fs::rename(db, &self.kept.db));
+        linked.map_err(|error| Fault::io("keep", db, &error))?;
+        move_files(&OsDisk, &self.dirs.snap, &self.kept.snap, |name| name == "db.head")
     }
 
     /// Deletes the files if the disk could not hold a new checkpoint of the same size beside them.
@@ -61,7 +81,7 @@ impl<'a> DamagedFiles<'a> {
         self.discard()
     }
 
-    /// Deletes the files. A majority of the members holds everything that they held.
+    /// Deletes the files. The cluster has continued without them.
     pub fn discard(&self) -> Result<(), Fault> {
         WAL_NUMBERS.into_iter().try_for_each(|number| Wal::remove(self.host, &wal_dir(&self.kept.wal, number)))?;
         match fs::remove_dir_all(&self.kept.root) {

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use crate::backend;
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind};
 use crate::host::{DeviceMeter, DeviceWear, Host};
-use crate::raft::Term;
-use crate::wal::{self, Identity};
+use crate::raft::{LogId, Term};
+use crate::wal::{self, Identity, Wal};
 
 /// The term of a new cluster's first entries, which precede any election.
 pub(super) const FIRST_TERM: Term = Term(1);
@@ -36,7 +36,7 @@ pub(super) fn wal_dir(root: &Path, number: u64) -> PathBuf {
     if number == 0 { root.to_owned() } else { root.join(number.to_string()) }
 }
 
-fn next_wal_number(number: u64) -> u64 {
+pub(super) fn next_wal_number(number: u64) -> u64 {
     if number == 1 { 2 } else { 1 }
 }
 
@@ -127,6 +127,16 @@ impl Storage {
         DeviceMeter::start(&self.dirs.db).filter(|meter| self.device.as_ref().is_some_and(|wal| wal.is_same_device(meter)))
     }
 
+    /// Creates the empty WAL that follows a snapshot at `applied`.
+    pub fn create_next_wal(&self, applied: LogId) -> Result<Wal, Fault> {
+        let dir = wal_dir(&self.dirs.wal, next_wal_number(self.wal_number()));
+        // An earlier snapshot may have been abandoned at this point.
+        Wal::remove(&self.host, &dir)?;
+        let mut wal = Wal::create_with(&self.host, &dir, self.identity, applied, self.wal_layout)?;
+        wal.retain_released();
+        Ok(wal)
+    }
+
     fn set_wal_number(&self, number: u64) {
         self.wal_number.store(number, Ordering::Release);
     }
@@ -139,13 +149,22 @@ impl Storage {
         let permit = ReceivePermit(self.clone());
         let needs = *self.snapshot_needs.lock().expect("a panic aborts the process");
         if needs.is_some_and(|(bytes, at)| self.space_for_snapshot() < bytes && self.host.clock.now() < at + SNAPSHOT_NEEDS_TTL) {
-            return Err(Fault::new("still not enough disk space for the snapshot"));
+            return Err(Fault::of(FaultKind::NoSpace, "still not enough disk space for the snapshot"));
         }
         // Check this first. The WAL is created last, after the whole snapshot has been written.
-        if self.host.disk.free_bytes(&self.dirs.wal).is_ok_and(|free| free < self.wal_layout.options.segment_bytes) {
-            return Err(Fault::new(format!("not enough disk space in {} for the snapshot's WAL", self.dirs.wal.display())));
-        }
+        self.check_space_for_wal()?;
         Ok(permit)
+    }
+
+    /// Fails if the disk has no space for the WAL that follows a snapshot.
+    pub fn check_space_for_wal(&self) -> Result<(), Fault> {
+        if self.host.disk.free_bytes(&self.dirs.wal).is_ok_and(|free| free < self.wal_layout.options.segment_bytes) {
+            return Err(Fault::of(
+                FaultKind::NoSpace,
+                format!("not enough disk space in {} for the snapshot's WAL", self.dirs.wal.display()),
+            ));
+        }
+        Ok(())
     }
 
     /// Bytes that a snapshot may still use.

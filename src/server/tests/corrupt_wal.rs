@@ -86,7 +86,7 @@ impl Sample {
     #[track_caller]
     fn refused(&self, wal: &Files, what: &str) -> String {
         let fault = self.start(wal).err().unwrap_or_else(|| panic!("{what}: the start succeeded")).to_string();
-        assert!(fault.contains("/member/wal/") && fault.contains("Restore a backup"), "{what}: {fault}");
+        assert!(fault.contains("/member/wal/") && fault.to_lowercase().contains("restore a backup"), "{what}: {fault}");
         assert!(fault.contains(" is corrupt at byte ") || fault.contains(".wal is missing"), "{what}: {fault}");
         fault
     }

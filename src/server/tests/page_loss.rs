@@ -173,6 +173,8 @@ fn cluster_member_that_lost_a_synced_frame_does_not_start() {
     assert!(fault.is_corruption() && fault.cause().contains("may have forgotten a vote"), "{fault}");
     assert_eq!(rig.disk.counts().writes, before);
     rig.on_corruption = crate::config::OnCorruption::Stop;
+    assert!(rig.start().err().unwrap().is_corruption());
+    rig.set_flags(&["--force-new-cluster"]);
     stop(rig.start().unwrap());
 }
 

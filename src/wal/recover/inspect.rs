@@ -4,15 +4,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::{HeaderAt, Listing, Log, Wanted, open_segment, replay};
+use super::{HeaderAt, Listing, Log, Wanted, open_segment, replay, replay_intact};
 use crate::error::Fault;
 use crate::host::{Disk, ReadOnlyDisk};
-use crate::raft::{Entry, Index};
+use crate::raft::{Entry, Index, LogId};
 use crate::wal::boot::LastExit;
 use crate::wal::record::{self, Record};
 use crate::wal::segment::{Name, SECTOR, Segment};
 use crate::wal::tail::Window;
-use crate::wal::{Checkpointed, Identity, Recovery, Wal};
+use crate::wal::{Checkpointed, Identity, Recovered, Recovery, Wal};
 
 /// Returns what [`Wal::recover`](crate::wal::Wal::recover) would recover, or the error that it would
 /// report. `marker_dir` holds the boot marker.
@@ -32,6 +32,37 @@ impl Wal {
         Ok(replay(disk, dir, &Listing::read_if_exists(disk, dir)?, wanted)?.recovery)
     }
 
+    /// Reads as much of the end of the WAL in `dir` as is intact, without a checkpoint. Returns `None` if the newest segment is
+    /// corrupt or has lost synced frames, because the hard state and the last entry are then unknown.
+    pub(crate) fn intact_suffix(disk: &dyn Disk, dir: &Path, marker_dir: &Path) -> Result<Option<Suffix>, Fault> {
+        let listing = Listing::read_if_exists(disk, dir)?;
+        let last_exit = Some(LastExit::read(disk, marker_dir)?);
+        // No checkpoint makes up for a lost tail, and a chain may start anywhere.
+        let applied = LogId { index: Index(u64::MAX), ..LogId::default() };
+        for &sequence in &listing.segments {
+            let replayed =
+                open_segment(disk, Name::Segment(sequence).path(dir), sequence, None, HeaderAt::Start).and_then(|first| {
+                    let checkpoint = Checkpointed { identity: None, kept: first.header.base.index, applied };
+                    replay_intact(disk, dir, &listing, Wanted { checkpoint, last_exit })
+                });
+            let replayed = match replayed {
+                Err(fault) if fault.is_corruption() => continue,
+                replayed => replayed?,
+            };
+            let Recovery { log, has_lost_synced_frames, .. } = replayed.recovery;
+            if let Some(base) = replayed.base.filter(|base| base.index <= log.last.index && !has_lost_synced_frames) {
+                let is_used = replayed.last_run.is_some() || replayed.current.header.sequence > 1;
+                return Ok(Some(Suffix { base, log, is_used }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last index that an intact header or frame in `dir` mentions.
+    pub(crate) fn last_seen(dir: &Path) -> Index {
+        open_readable(dir, None).last().map_or(Index(0), last_index)
+    }
+
     /// Visits the entries of every valid frame in `dir`, whether or not the frames before it are intact.
     pub(crate) fn for_each_entry(dir: &Path, expected: Option<Identity>, each: &mut dyn FnMut(Entry)) {
         for segment in open_readable(dir, expected) {
@@ -42,6 +73,15 @@ impl Wal {
             });
         }
     }
+}
+
+/// The intact end of a WAL.
+pub(crate) struct Suffix {
+    /// The entry before `log.entries`.
+    pub base: LogId,
+    pub log: Recovered,
+    /// Whether anything has been appended since the WAL was created.
+    pub is_used: bool,
 }
 
 /// The usable part of a corrupt WAL.

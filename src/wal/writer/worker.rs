@@ -41,6 +41,8 @@ pub(super) struct Worker {
     group: GroupCommit,
     /// The delay that the last sync asked for.
     delay: Option<Delay>,
+    /// The time that a sync takes in a simulation, whose clock does not advance during a step.
+    simulated_sync: Option<Duration>,
 }
 
 /// Batches taken from the queue, to be written in as few frames as [`FRAME_BYTES`] allows.
@@ -91,6 +93,7 @@ impl Worker {
             slow_syncs: SlowSyncLog::default(),
             group: GroupCommit::default(),
             delay: None,
+            simulated_sync: None,
         };
         (worker, jobs_rx)
     }
@@ -111,14 +114,14 @@ impl Worker {
         }
     }
 
+    fn take_delay(&mut self) -> Option<Delay> {
+        self.delay.take().filter(|_| self.in_flight.is_none())
+    }
+
     /// Delays the next batch if the last sync asked for that.
     fn wait_for_group(&mut self) {
-        let Some(Delay { entries, timeout }) = self.delay.take().filter(|_| self.in_flight.is_none()) else { return };
-        let is_incomplete = |state: &mut State| {
-            let queue = &state.queue;
-            let is_relaxed = !queue.strict && !queue.entries.is_empty();
-            queue.entries.len() < entries && queue.bytes < FRAME_BYTES as u64 && !is_relaxed && !state.has_request()
-        };
+        let Some(Delay { entries, timeout }) = self.take_delay() else { return };
+        let is_incomplete = |state: &mut State| is_group_incomplete(state, entries);
         let waited = self.shared.wake.wait_timeout_while(self.shared.lock(), timeout, is_incomplete);
         self.group.on_delay_ended(waited.expect("panics abort the process").1.timed_out());
     }
@@ -267,7 +270,8 @@ impl Worker {
         let entries = last.saturating_sub(self.shared.synced_to.swap(last, Ordering::Relaxed));
         // Count the queue before the report, which brings the writers back.
         let queued = || self.shared.lock().queue.entries.len();
-        self.delay = self.group.on_synced(usize::try_from(entries).unwrap_or(0), appended.sync, queued);
+        self.delay =
+            self.group.on_synced(usize::try_from(entries).unwrap_or(0), self.simulated_sync.unwrap_or(appended.sync), queued);
         let bytes = std::mem::take(&mut self.unsynced_bytes);
         if bytes > 0 {
             self.observer.synced(bytes, appended.sync);
@@ -320,17 +324,35 @@ pub struct Stepped {
     jobs: Receiver<FileJob>,
     /// Whether the writer has stopped, after a fault or on request.
     stopped: bool,
+    /// The number of entries that the next sync waits for, and until when.
+    group: Option<(usize, Duration)>,
 }
 
 impl Stepped {
     pub(super) fn new(worker: Worker, jobs: Receiver<FileJob>) -> Stepped {
-        Stepped { worker, jobs, stopped: false }
+        Stepped { worker, jobs, stopped: false, group: None }
     }
 
     /// Writes one frame, or handles other pending requests. If the disk is full, the next step
     /// retries.
     pub fn step(&mut self) {
         self.stopped = self.stopped || self.worker.step() == Wait::Stopped;
+    }
+
+    /// Like [`Stepped::step`], with the group commit of a disk whose syncs take `sync_time`. Returns false if it only waits.
+    pub(crate) fn step_grouped(&mut self, sync_time: Duration) -> bool {
+        let now = self.worker.shared.clock.now();
+        if let Some((entries, until)) = self.group {
+            let is_incomplete = is_group_incomplete(&self.worker.shared.lock(), entries);
+            if is_incomplete && now < until {
+                return false;
+            }
+            self.worker.group.on_delay_ended(is_incomplete);
+        }
+        self.worker.simulated_sync = Some(sync_time);
+        self.step();
+        self.group = self.worker.take_delay().map(|delay| (delay.entries, now + delay.timeout));
+        true
     }
 
     /// Runs the pending file job, if there is one.
@@ -354,6 +376,13 @@ impl Stepped {
             self.run_file_job();
         }
     }
+}
+
+/// Whether the next sync should keep waiting for a group of `entries` entries.
+fn is_group_incomplete(state: &State, entries: usize) -> bool {
+    let queue = &state.queue;
+    let is_relaxed = !queue.strict && !queue.entries.is_empty();
+    queue.entries.len() < entries && queue.bytes < FRAME_BYTES as u64 && !is_relaxed && !state.has_request()
 }
 
 /// The number of entries for the next frame: all of them, or enough to reach [`FRAME_BYTES`].

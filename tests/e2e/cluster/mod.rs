@@ -17,6 +17,7 @@ mod membership;
 mod repair;
 mod scenarios;
 mod second_cluster;
+mod second_fault;
 pub mod setup;
 mod start_scripts;
 mod upgrade;

@@ -16,25 +16,33 @@ use crate::support::random::Random;
 use crate::support::requests::{enable_auth, key, put};
 use crate::support::{Server, under_test};
 
-const VALUE: &str = "a value that only one row has";
+pub const VALUE: &str = "a value that only one row has";
 
 /// Three members that have [`VALUE`] at revision 2.
-fn cluster_with_value(flags: &[&str]) -> Cluster {
+pub fn cluster_with_value(flags: &[&str]) -> Cluster {
     let cluster = Cluster::of(under_test(), 3, flags);
     cluster.call_with_retry(cluster.leader(), &put("k", VALUE));
     cluster.wait_converged();
     cluster
 }
 
+/// Gives the row of [`VALUE`] on a stopped member another value, with a valid checksum.
+pub fn falsify_value(cluster: &Cluster, member: Id) {
+    let backend =
+        Backend::open(&db_path(cluster.server(member).data_dir()), Options { map_bytes: 1 << 20, no_fsync: false }).unwrap();
+    let row = RowFields { key: b"k", create_revision: 2, mod_revision: 2, version: 1, value: b"wrong", lease: 0 };
+    backend.write(|writer| writer.put(Table::Row, &Revision::first_of(2).to_key(), &encode_row(&row))).unwrap();
+}
+
 /// Kills a member and overwrites its WAL.
-fn kill_and_ruin_wal(cluster: &mut Cluster, member: Id) {
+pub fn kill_and_ruin_wal(cluster: &mut Cluster, member: Id) {
     cluster.kill(member);
     ruin_wal(&cluster.server(member).data_dir().join("member/wal"));
 }
 
 /// Starts a corrupt member, and asserts that it serves again under a new id.
 #[track_caller]
-fn assert_is_replaced(cluster: &mut Cluster, member: Id) {
+pub fn assert_is_replaced(cluster: &mut Cluster, member: Id) {
     let old_id = cluster.id(member);
     cluster.spawn(member);
     cluster.wait_ready();
@@ -43,9 +51,20 @@ fn assert_is_replaced(cluster: &mut Cluster, member: Id) {
     assert_eq!(cluster.current_members().len(), cluster.size());
 }
 
+/// Starts these members, and asserts that all running members serve under their former ids.
+#[track_caller]
+pub fn assert_keeps_ids(cluster: &mut Cluster, members: &[Id]) {
+    let ids = |cluster: &Cluster| cluster.current_members().into_iter().map(|member| cluster.id(member)).collect::<Vec<_>>();
+    let before = ids(cluster);
+    members.iter().for_each(|member| cluster.spawn(*member));
+    cluster.wait_ready();
+    cluster.learn_ids();
+    assert_eq!(ids(cluster), before);
+}
+
 /// Starts a corrupt member, and asserts that it exits with `message` and leaves its files and the cluster as they were.
 #[track_caller]
-fn assert_is_refused(cluster: &mut Cluster, member: Id, message: &str) {
+pub fn assert_is_refused(cluster: &mut Cluster, member: Id, message: &str) {
     let members = |cluster: &Cluster| cluster.call_with_retry(cluster.running()[0], &MemberListRequest::default()).members;
     let before = (store_files(cluster.server(member).data_dir()), members(cluster));
     cluster.spawn(member);
@@ -71,7 +90,7 @@ fn ruined_database_and_ruined_wal_are_repaired_under_load() {
         }
         cluster.kill(follower);
         ruin(&db_path(cluster.server(follower).data_dir()));
-        assert_is_replaced(cluster, follower);
+        assert_keeps_ids(cluster, &[follower]);
         load.wait_for(OPERATIONS);
         load.settle(cluster);
 
@@ -115,7 +134,11 @@ fn nothing_changes_without_a_healthy_majority() {
     let mut cluster = cluster_with_value(&[]);
     cluster.kill(1);
     kill_and_ruin_wal(&mut cluster, 2);
-    assert_is_refused(&mut cluster, 2, "Start the other members");
+    let before = store_files(cluster.server(2).data_dir());
+    cluster.spawn(2);
+    cluster.server(2).wait_for_phase("It cannot be repaired without a healthy majority of the members. Start the other members");
+    cluster.kill(2);
+    assert!(before == store_files(cluster.server(2).data_dir()));
     cluster.spawn(1);
     assert_is_replaced(&mut cluster, 2);
     cluster.wait_converged();
@@ -177,11 +200,7 @@ fn learner_is_rebuilt_as_a_learner() {
 fn member_that_disagrees_with_the_majority_is_repaired() {
     let mut cluster = cluster_with_value(&["--corrupt-check-time=1s"]);
     cluster.terminate(2);
-    // A row with a valid checksum and the wrong value.
-    let backend = Backend::open(&db_path(cluster.server(2).data_dir()), Options { map_bytes: 1 << 20, no_fsync: false }).unwrap();
-    let row = RowFields { key: b"k", create_revision: 2, mod_revision: 2, version: 1, value: b"wrong", lease: 0 };
-    backend.write(|writer| writer.put(Table::Row, &Revision::first_of(2).to_key(), &encode_row(&row))).unwrap();
-    drop(backend);
+    falsify_value(&cluster, 2);
     cluster.spawn(2);
     cluster.wait_exited(2);
     assert!(cluster.server(2).log().contains("found data inconsistency with peers"));

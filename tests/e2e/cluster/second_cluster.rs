@@ -1,5 +1,6 @@
 //! A restored or forced member does not serve beside a majority of its former cluster, and does that majority no harm.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use bramble::pb::etcdserverpb::MemberListRequest;
@@ -54,7 +55,7 @@ fn assert_is_refused(cluster: &mut Cluster, message: &str) {
 }
 
 /// Member 0, without the key `lacked`, starts a cluster of its own while the others are down.
-/// It yields while they are back, and keeps its writes.
+/// It yields once they are back, and keeps its writes.
 fn check_majority_returns(cluster: &mut Cluster, lacked: &str) {
     cluster.running().into_iter().for_each(|member| cluster.kill(member));
     cluster.spawn(0);
@@ -64,11 +65,15 @@ fn check_majority_returns(cluster: &mut Cluster, lacked: &str) {
     cluster.call_with_retry(0, &put("beside a minority", ""));
     cluster.spawn(2);
     assert_yields(cluster, SECOND_CLUSTER);
-    cluster.add_flag(0, "--force-new-cluster=false");
-    cluster.spawn(0);
-    assert_yields(cluster, SECOND_CLUSTER);
 
+    // The end of that quorum is no choice of the operator, and neither is a flag that is still set.
     cluster.kill(2);
+    cluster.spawn(0);
+    let marker = cluster.server(0).data_dir().join("member/verdict.rival");
+    cluster.server(0).wait_for_phase(&format!("stop the others, and delete {}", marker.display()));
+    fs::remove_file(marker).unwrap();
+    cluster.wait_exited(0);
+    cluster.add_flag(0, "--force-new-cluster=false");
     cluster.spawn(0);
     assert_eq!(["older", lacked, "own"].map(|name| cluster.call_with_retry(0, &key(name)).count), [1, 0, 1]);
 }
@@ -106,6 +111,7 @@ fn restored_member_yields_to_the_majority() {
         restore(&mut cluster, &snapshot, flags);
         assert_is_refused(&mut cluster, SECOND_CLUSTER);
     }
+    fs::remove_file(cluster.server(0).data_dir().join("member/verdict.rival")).unwrap();
     check_majority_returns(&mut cluster, "newer");
 
     // With the old ids, it exits when the leader turns out to lack the restored index.
@@ -114,7 +120,13 @@ fn restored_member_yields_to_the_majority() {
     cluster.spawn(0);
     until_slowly("the start", || cluster.server(0).log().contains("starting member").then_some(()));
     [1, 2].into_iter().for_each(|member| cluster.spawn(member));
-    assert_yields(&mut cluster, SECOND_CLUSTER);
+    // Raft or the search for a rival may notice first.
+    assert_yields(&mut cluster, "continue with their data");
+    let has_conflict = cluster.server(0).data_dir().join("member/verdict.conflict").exists();
     cluster.spawn(0);
-    assert_yields(&mut cluster, SECOND_CLUSTER);
+    if has_conflict {
+        cluster.server(0).wait_for_phase("committed writes that the other members lack");
+    } else {
+        assert_yields(&mut cluster, SECOND_CLUSTER);
+    }
 }

@@ -87,10 +87,72 @@ fn member_never_goes_back_in_time() {
     server.kill();
     ruin(&db_path(server.data_dir()));
     let before = store_files(server.data_dir());
+    assert!(refusal(&mut server).contains("run `bramble verify --data-dir /"), "{}", server.log());
+    assert!(store_files(server.data_dir()) == before);
+}
+
+/// Starts a member that is to exit, and returns its last line.
+fn refusal(server: &mut Server) -> String {
     server.spawn();
     until("the server to exit", || server.has_exited().then_some(()));
-    assert!(server.log().lines().last().unwrap().contains("run `bramble verify --data-dir /"), "{}", server.log());
-    assert!(store_files(server.data_dir()) == before);
+    server.kill();
+    server.log().lines().last().unwrap().to_owned()
+}
+
+#[test]
+fn erased_checkpoint_is_reported_and_never_starts_empty() {
+    let mut server = Server::start();
+    fill(&server);
+    server.kill();
+    fs::write(db_path(server.data_dir()), [0; 8192]).unwrap();
+    server.restart();
+    assert_has_all_keys(&server);
+    wait_for_repair(&server, "replayed the WAL from its first entry");
+    server.terminate();
+
+    let member = server.data_dir().join("member");
+    let signs = ["repair.json", "boot", "snap/db.head"].map(|name| (name, fs::read(member.join(name)).unwrap()));
+    for (name, contents) in signs.into_iter().chain([("snap/db", vec![0; 1 << 20])]) {
+        fs::remove_dir_all(&member).and_then(|()| fs::create_dir_all(member.join("snap"))).unwrap();
+        fs::write(member.join(name), contents).unwrap();
+        assert!(refusal(&mut server).contains("holds no WAL"), "{name}");
+    }
+}
+
+#[test]
+fn failed_repair_is_repeated_only_after_a_change() {
+    let mut server = restored_member();
+    server.kill();
+    let db = db_path(server.data_dir());
+    let mut repairable = fs::read(&db).unwrap();
+    repairable[..4096].fill(0);
+    ruin(&db);
+    let attempts = |server: &Server| server.log().matches("rebuilding the checkpoint").count();
+    (0..3).for_each(|_| assert!(refusal(&mut server).contains("Restore a backup")));
+    assert_eq!(attempts(&server), 1);
+    fs::write(&db, repairable).unwrap();
+    server.restart();
+    assert_has_all_keys(&server);
+}
+
+#[test]
+fn system_repair_names_the_space_that_it_lacks() {
+    let Some(volume) = Volume::mount(64 << 20) else { return };
+    let mut server = Server::builder().data_dir(volume.path().join("data")).prepare();
+    let source = Server::start();
+    fill(&source);
+    (0..4).for_each(|n| _ = source.client().call(&put(format!("large{n}"), "v".repeat(1 << 20))));
+    Snapshot::of(&source).restore_with(&under_test(), &server, &[]).success();
+    server.restart();
+    server.terminate();
+    fs::File::options().write(true).open(db_path(server.data_dir())).unwrap().write_all_at(&[0; 4096], 0).unwrap();
+    let filler = volume.path().join("filler");
+    fs::write(&filler, vec![1; bramble::host::free_bytes(&volume.path().join("data")).unwrap() as usize - (1 << 20)]).unwrap();
+    let message = refusal(&mut server);
+    assert!(message.contains("MB of disk space") && !message.contains("Restore a backup"), "{message}");
+    fs::remove_file(filler).unwrap();
+    server.restart();
+    assert_has_all_keys(&server);
 }
 
 #[test]

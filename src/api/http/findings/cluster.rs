@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
 use super::{Finding, client_command, log_command, span};
-use crate::server::{Health, MemberHealth};
+use crate::error::Verdict;
+use crate::server::{Health, MemberHealth, WaitState};
 
 /// A member lags once it has been missing a committed entry for this long.
 const MAX_LAG: Duration = Duration::from_secs(5);
@@ -30,9 +31,17 @@ pub fn leader(health: &Health) -> Vec<Finding> {
 pub fn members(health: &Health) -> Vec<Finding> {
     let check = |member: &MemberHealth| match member.contact.is_reachable() {
         true => failing_disk(health, member).or_else(|| lag(health, member)),
-        false => Some(unreachable(health, member)),
+        false => waiting(health, member).or_else(|| Some(unreachable(health, member))),
     };
     health.members.iter().filter_map(check).collect()
+}
+
+/// A member with a second history is critical, because clients may miss writes that it has acknowledged.
+fn waiting(health: &Health, member: &MemberHealth) -> Option<Finding> {
+    let report = member.contact.waiting?;
+    let is_fork = matches!(report.state, WaitState::Verdict(Verdict::Rival | Verdict::Conflict));
+    let message = format!("Member {} {report}: see the status on that board.", member.label());
+    Some(Finding::new("member-waiting", if is_fork { Critical } else { Warning }, message).run(client_command(health, "status")))
 }
 
 fn unreachable(health: &Health, member: &MemberHealth) -> Finding {

@@ -65,6 +65,15 @@ struct Member<'a> {
     last_contact_seconds: Option<u64>,
     lag_entries: Option<u64>,
     version: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting: Option<Waiting>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Waiting {
+    state: &'static str,
+    last_index: u64,
 }
 
 #[derive(Serialize)]
@@ -138,6 +147,7 @@ pub fn write(status: &MemberStatus) -> String {
         last_contact_seconds: row.contact.has_answered.then_some(row.contact.silence.as_secs()),
         lag_entries: row.contact.lag_entries,
         version: row.contact.version.as_deref(),
+        waiting: row.contact.waiting.map(|report| Waiting { state: report.state.name(), last_index: report.last_index }),
     });
     let backups = status.health.backups.as_ref().map(|backups| Backups {
         interval_seconds: backups.interval.as_secs(),

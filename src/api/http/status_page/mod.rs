@@ -82,6 +82,9 @@ impl MemberStatus {
     /// A member's last contact and lag, in a few words.
     fn contact_summary(&self, member: &MemberHealth) -> String {
         let Contact { silence, has_answered, lag_entries, .. } = member.contact;
+        if let Some(report) = member.contact.waiting {
+            return format!("waiting at index {} ({})", report.last_index, report.state.name());
+        }
         let seen = match (member.contact.is_reachable(), has_answered) {
             _ if member.id == self.health.own => "this member".to_owned(),
             (true, true) => format!("seen {} ago", span(silence)),

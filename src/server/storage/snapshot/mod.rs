@@ -15,9 +15,11 @@
 //! end the stream. Integers are little-endian. The value of the row `auth` ends with the leader's simple tokens, in a
 //! protobuf field that readers of the checkpoint, and receivers before 0.3, skip.
 
+mod chunks;
 mod receive;
 mod send;
 
+pub(in crate::server) use chunks::ChunkedSnapshot;
 pub use receive::SnapshotReceiver;
 pub(crate) use receive::{ReceivedSnapshot, SnapshotCommit};
 pub use send::SnapshotReader;

@@ -8,7 +8,7 @@ use prost::Message as _;
 use super::{MAGIC, MAGIC_WITH_AUTH, ROW_HEADER_BYTES};
 use crate::auth::SnapshotTokens;
 use crate::backend::{self, Backend, Table, WriteError};
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind};
 use crate::host::crc32c::crc32c_append;
 use crate::lease;
 use crate::metrics;
@@ -29,7 +29,7 @@ const MAX_VALUE_BYTES: u32 = 1 << 30;
 pub struct SnapshotReceiver {
     storage: Arc<Storage>,
     announced: LogId,
-    conf: ConfState,
+    conf: Option<ConfState>,
     lease_config: lease::Config,
     backend: Backend,
     /// Received bytes that have not been decoded yet.
@@ -46,14 +46,14 @@ pub struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// Starts to receive a snapshot that ends at `announced`.
+    /// Starts to receive a snapshot that ends at `announced`, and has the members `conf` if those were announced too.
     ///
     /// # Errors
     /// Another snapshot is being received, or the disk is full.
     pub(crate) fn new(
         storage: &Arc<Storage>,
         announced: LogId,
-        conf: ConfState,
+        conf: Option<ConfState>,
         lease_config: lease::Config,
     ) -> Result<SnapshotReceiver, Fault> {
         let permit = storage.start_receiving()?;
@@ -161,7 +161,7 @@ impl SnapshotReceiver {
             let written = self.backend.size().map_or(0, |size| size.file);
             // A lower bound: the rest of the snapshot is of unknown size.
             self.storage.set_snapshot_needs(Some(available + written + BATCH_BYTES as u64));
-            return Err(Fault::new("not enough disk space for the snapshot"));
+            return Err(Fault::of(FaultKind::NoSpace, "not enough disk space for the snapshot"));
         }
         self.backend.write(fill).map_err(WriteError::into_fault)
     }
@@ -171,13 +171,21 @@ impl SnapshotReceiver {
     /// # Errors
     /// The stream is incomplete or does not match its announcement.
     pub(crate) fn finish(mut self) -> Result<Box<ReceivedSnapshot>, Fault> {
+        let storage = self.storage.clone();
+        let tokens = std::mem::take(&mut self.tokens);
+        let (state, commit) = self.verify(next_wal_number(storage.wal_number()))?;
+        let wal = storage.create_next_wal(commit.applied)?;
+        Ok(Box::new(ReceivedSnapshot { state, tokens, wal, commit }))
+    }
+
+    /// Syncs and verifies the snapshot, as a checkpoint that the WAL with the number `log` continues.
+    pub(crate) fn verify(mut self, log: u64) -> Result<(LoadedState, SnapshotCommit), Fault> {
         if !self.ended {
             return Err(invalid("is truncated"));
         }
         self.write_batch()?;
         let (storage, applied) = (self.storage, self.announced);
         let old_log = storage.wal_number();
-        let log = next_wal_number(old_log);
         let position = Position { identity: storage.identity, applied, log, kept: applied };
         let write_position = |writer: &mut backend::Writer<'_>| {
             let put = &mut |table, key: &[u8], value: &[u8]| writer.put(table, key, value);
@@ -191,21 +199,16 @@ impl SnapshotReceiver {
         metrics::SNAPSHOT_SAVE.observe(self.started.elapsed());
         let backend = Arc::new(self.backend);
         let stored = Stored::read(&backend)?;
-        if stored.tables.membership.conf_state() != self.conf {
+        if self.conf.is_some_and(|conf| stored.tables.membership.conf_state() != conf) {
             return Err(invalid("has different members than announced"));
         }
         let state = LoadedState::load(backend.clone(), stored.leases, stored.tables, self.lease_config)?;
         if !state.missing_leases.is_empty() {
             return Err(invalid("has keys attached to missing leases"));
         }
-        let dir = wal_dir(&storage.dirs.wal, log);
-        // An earlier snapshot may have been abandoned at this point.
-        Wal::remove(&storage.host, &dir)?;
-        let mut wal = Wal::create_with(&storage.host, &dir, storage.identity, applied, storage.wal_layout)?;
-        wal.retain_released();
         storage.set_snapshot_needs(None);
         let commit = SnapshotCommit { backend, applied, log, old_log, _permit: self.permit };
-        Ok(Box::new(ReceivedSnapshot { state, tokens: self.tokens, wal, commit }))
+        Ok((state, commit))
     }
 }
 
@@ -234,11 +237,13 @@ impl SnapshotCommit {
         self.applied
     }
 
-    /// Renames the snapshot over the checkpoint and deletes the old WAL.
+    /// Renames the snapshot over the checkpoint and deletes the old WAL, unless that continues it.
     pub fn run(self, storage: &Storage) -> Result<LogId, Fault> {
         self.backend.install()?;
         storage.set_wal_number(self.log);
-        if let Err(fault) = Wal::remove(&storage.host, &wal_dir(&storage.dirs.wal, self.old_log)) {
+        if self.old_log != self.log
+            && let Err(fault) = Wal::remove(&storage.host, &wal_dir(&storage.dirs.wal, self.old_log))
+        {
             log::warn!(error:% = fault; "cannot delete the old WAL: the next start will retry");
         }
         Ok(self.applied)
