@@ -157,8 +157,13 @@ impl Connection {
 
     /// Sends an HTTP GET with `accept` as its Accept header. Returns the status code and the body.
     pub async fn get(&mut self, path: &str, accept: &str) -> Result<(u16, Bytes), Failure> {
+        self.request("GET", path, accept).await
+    }
+
+    /// Like [`Connection::get`], for any method that needs no body.
+    pub(crate) async fn request(&mut self, method: &str, path: &str, accept: &str) -> Result<(u16, Bytes), Failure> {
         let headers =
-            [(":method", "GET"), (":scheme", self.scheme), (":path", path), (":authority", &self.authority), ("accept", accept)];
+            [(":method", method), (":scheme", self.scheme), (":path", path), (":authority", &self.authority), ("accept", accept)];
         let authorization = self.token.as_deref().map(|token| ("authorization", token));
         let stream = self.http2.open_stream(headers.into_iter().chain(authorization));
         self.http2.send(stream, Bytes::new(), true);

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 
-use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
+use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER};
 use super::probe::{self, Probe, Target};
 use super::roster::{Board, CLIENT_PORT, Roster};
 use super::service::{self, Service, systemctl};
@@ -125,6 +125,19 @@ impl Installed {
     /// Locks and reads the store of the stopped service.
     pub(super) fn inspect_store(&self) -> Result<Store, Exit> {
         Store::inspect_at(self.config.data_dir.clone(), self.config.wal_dir.clone())
+    }
+
+    /// The certificate that the members' peer listeners accept.
+    pub(super) fn peer_tls(&self) -> Tls {
+        match self.boards {
+            Some(_) => certificates::tls(Path::new(INSTALLED), MEMBER_CERT, MEMBER_KEY),
+            None => self.config.peer_tls.clone(),
+        }
+    }
+
+    /// The service's state once a start has ended. A member with a verdict may wait for ever, so its start is not awaited.
+    pub(super) fn settled_service(&self) -> Result<Service, Exit> {
+        if self.config.dirs().verdict().is_some() { Service::query() } else { Service::query_after_start() }
     }
 
     /// The member on this board.

@@ -66,6 +66,7 @@ mod settings;
 mod ssh;
 mod steps;
 mod store;
+mod waiting;
 mod workspace;
 
 use argh::{ArgsInfo, FromArgs};

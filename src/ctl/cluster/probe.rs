@@ -25,6 +25,8 @@ pub struct Probe {
     pub cluster_id: u64,
     pub member_id: u64,
     pub revision: i64,
+    /// A lower bound on the last index of its log.
+    pub index: u64,
     /// Empty for a learner, which does not list them.
     pub members: Vec<Member>,
     /// Whether the member has served a linearizable request.
@@ -39,22 +41,22 @@ impl Target {
 }
 
 /// Fails at once if nothing listens, where the client would retry until its deadline.
-fn connect(target: &Target, tls: &Tls) -> Result<Client, String> {
-    let url = Url::parse(&target.url)?;
+pub fn connect(endpoint: &str, tls: &Tls) -> Result<Client, String> {
+    let url = Url::parse(endpoint)?;
     match url.scheme.unix() || is_listening(&url.host)? {
-        true => Ok(client(&target.url, tls)),
+        true => Ok(client(endpoint, tls)),
         false => Err("its member is not running".into()),
     }
 }
 
 /// The status of one member.
 pub fn status(target: &Target, tls: &Tls) -> Result<StatusResponse, String> {
-    connect(target, tls)?.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)
+    connect(&target.url, tls)?.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)
 }
 
 /// Asks one member.
 pub fn one(target: &Target, tls: &Tls) -> Result<Probe, String> {
-    let mut client = connect(target, tls)?;
+    let mut client = connect(&target.url, tls)?;
     let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)?;
     let mut list = |linearizable| client.call_blocking(&MemberListRequest { linearizable }, REQUEST_TIMEOUT);
     let confirmed = if status.is_learner || status.leader == 0 { None } else { list(true).ok() };
@@ -70,6 +72,7 @@ pub fn one(target: &Target, tls: &Tls) -> Result<Probe, String> {
         cluster_id: header.cluster_id,
         member_id: header.member_id,
         revision: header.revision,
+        index: status.raft_index,
         members,
         has_quorum,
     })

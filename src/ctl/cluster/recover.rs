@@ -6,10 +6,12 @@
 
 use super::installed::{Installed, confirm};
 use super::probe::{self, Probe, Target};
-use super::service::{SEE_LOG, Service};
-use super::store::Contents;
+use super::service::{SEE_LOG, Service, systemctl};
+use super::store::{Contents, History};
+use super::waiting::Waiting;
 use crate::ctl::Exit;
 use crate::data_dir::Marker;
+use crate::pb::etcdserverpb::Member;
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
 
@@ -17,18 +19,37 @@ const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramb
 pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
     let installed = Installed::open("recover")?;
     installed.check_is_not_forced()?;
-    let service = Service::query_after_start()?;
-    let own = read_own_member(&installed, &service)?;
+    let service = installed.settled_service()?;
+    if installed.config.dirs().verdict().is_none() || service.is_stopped() {
+        return recover_member(&installed, &service, yes, dry_run);
+    }
+    // A member with a verdict serves nothing, but locks its store.
+    installed.stop()?;
+    let recovered = Service::query().and_then(|stopped| recover_member(&installed, &stopped, yes, dry_run));
+    recovered.and(systemctl("start --no-block bramble").map(drop))
+}
+
+fn recover_member(installed: &Installed, service: &Service, yes: bool, dry_run: bool) -> Result<(), Exit> {
+    let own = read_own_member(installed, service)?;
+    let verdict = installed.config.dirs().verdict();
+    let is_needed = own.members.len() > 1 || verdict.is_some();
     if own.has_quorum && own.members.len() > 1 {
         return Err(Exit::error("this board's cluster has a quorum, so there is nothing to recover. Nothing was changed"));
     }
-    let results = probe::all(&peers(&installed, &own), &installed.tls);
+    let waiting = waiting_members(installed, &own);
+    let mut targets = peers(installed, &own);
+    targets.retain(|target| waiting.iter().all(|(name, _)| *name != target.name));
+    let results = probe::all(&targets, &installed.tls);
     if own.members.len() > 1 {
         describe(&own, &results);
+        describe_waiting(&own, &waiting, service);
+    }
+    if let Some(verdict) = verdict {
+        println_escaped!("{} has stopped, because {}.", own.target.name, verdict.reason());
     }
     let others: Vec<Probe> = results.into_iter().flatten().collect();
-    check_quorum_is_lost(&own, &others)?;
-    if own.members.len() == 1 {
+    check_quorum_is_lost(&own, &others, verdict.is_some())?;
+    if !is_needed {
         println_escaped!("{} already is the only member of its cluster, so nothing is forced.", own.target.name);
     } else {
         describe_plan(&own, &others);
@@ -37,13 +58,13 @@ pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
         println_lossy!("Dry run: nothing was changed.");
         return Ok(());
     }
-    if own.members.len() > 1 {
+    if is_needed {
         confirm("Recover the cluster from this board?", yes)?;
         installed.stop()?;
         installed.config.dirs().set(Marker::Recover)?;
     }
     installed.start()?;
-    check_has_recovered(&installed)?;
+    check_has_recovered(installed)?;
     println_escaped!("{} serves alone. Restart k3s or the API servers, so that they list again.", own.target.name);
     installed.print_rejoin_step();
     Ok(())
@@ -64,8 +85,8 @@ fn read_own_member(installed: &Installed, service: &Service) -> Result<Probe, Ex
     let store = installed.inspect_store()?;
     let problem = match store.contents {
         Contents::Intact { cluster_id, member_id, .. } if store.history.members.iter().any(|member| member.id == member_id) => {
-            let revision = store.history.revision;
-            return Ok(Probe { target, cluster_id, member_id, revision, members: store.history.members, has_quorum: false });
+            let History { revision, last_index: index, members, .. } = store.history;
+            return Ok(Probe { target, cluster_id, member_id, revision, index, members, has_quorum: false });
         }
         Contents::Intact { .. } => "this board's member was removed from its cluster, or has not received its data".into(),
         Contents::Missing => "this board has no store".into(),
@@ -98,8 +119,41 @@ fn describe(own: &Probe, others: &[Result<Probe, String>]) {
     }
 }
 
+/// The other members that wait at startup, by name.
+fn waiting_members(installed: &Installed, own: &Probe) -> Vec<(String, Waiting)> {
+    let tls = installed.peer_tls();
+    let ask = |member: &Member| Some((member.name.clone(), member.peer_ur_ls.iter().find_map(|url| Waiting::at(url, &tls))?));
+    own.members.iter().filter(|member| member.id != own.member_id).filter_map(ask).collect()
+}
+
+fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], service: &Service) {
+    for (name, report) in waiting {
+        println_escaped!("{name}: {}", report.text);
+        if report.last_index > own.index {
+            println_escaped!(
+                "Warning: {name} has NEWER writes, which a recovery gives up: this board is at log index {}. To save them, stop \
+                 the service there and run `bramble verify` with --salvage.",
+                own.index
+            );
+        }
+    }
+    if !waiting.is_empty() && !service.is_running() {
+        println_lossy!(
+            "Waiting members may repair themselves from this board, without loss: try `sudo systemctl start bramble`."
+        );
+    }
+}
+
 /// Fails if the others have a quorum, or would have one with this member.
-fn check_quorum_is_lost(own: &Probe, others: &[Probe]) -> Result<(), Exit> {
+fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) -> Result<(), Exit> {
+    let completes_quorum = own.members.len() > 1 && probe::is_majority(own, others.iter().chain([own]));
+    if has_verdict && (completes_quorum || probe::include_quorum(others)) {
+        return Err(Exit::error(format!(
+            "the cluster still runs on {}. Nothing was changed. To continue with this board's data, first run `sudo systemctl \
+             stop bramble` there. To continue with theirs, run `sudo bramble cluster rejoin`",
+            probe::names(others)
+        )));
+    }
     if probe::include_quorum(others) {
         return Err(Exit::error(format!(
             "a cluster runs with a quorum on {}, so there is nothing to recover. Nothing was changed. If this board is no \
@@ -107,7 +161,7 @@ fn check_quorum_is_lost(own: &Probe, others: &[Probe]) -> Result<(), Exit> {
             probe::names(others)
         )));
     }
-    if own.members.len() > 1 && probe::is_majority(own, others.iter().chain([own])) {
+    if completes_quorum {
         return Err(Exit::error(format!(
             "this board and {} are a majority, so the cluster recovers by itself, without loss. Nothing was changed. Run `sudo \
              systemctl start bramble`, and if no leader appears, {SEE_LOG}",

@@ -13,10 +13,11 @@ use super::installed::{Installed, confirm};
 use super::membership::{self, Quorum};
 use super::probe::{self, Probe, Target};
 use super::roster::{Board, PEER_PORT, Roster};
-use super::service::{self, CHANGE_TIMEOUT, RETRY_DELAY, Service, systemctl};
+use super::service::{self, CHANGE_TIMEOUT, RETRY_DELAY, systemctl};
 use super::store::{Contents, History};
+use super::waiting::{self, Waiting};
 use crate::ctl::Exit;
-use crate::error::Fault;
+use crate::error::{Fault, Verdict};
 use crate::pb::etcdserverpb::Member;
 
 /// One run of the command.
@@ -48,7 +49,7 @@ pub fn rejoin(source: Option<&str>, yes: bool) -> Result<(), Exit> {
     };
     let sources = sources(&installed, board, source)?;
     let mut rejoiner = Rejoiner { installed: &installed, roster, board, sources, is_confirmed: yes };
-    let service = Service::query_after_start()?;
+    let service = installed.settled_service()?;
     let own = service.is_running().then(|| probe::one(&installed.local_target(), &installed.tls).ok()).flatten();
     let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| {
         if !service.is_stopped() {
@@ -82,19 +83,26 @@ impl Rejoiner<'_> {
         if let Some(own) = healthy {
             self.leave_quorum(own, is_source_named)?;
         }
-        let mut found = self.find()?;
+        let mut found = self.find(is_source_named)?;
         let running = own.filter(|_| healthy.is_none());
         if let Some(member) = running.and_then(|own| self.listed(&found.quorum, own.cluster_id, own.member_id)) {
             return check_is_learner(member).map(|()| found);
         }
         self.installed.stop()?;
         let store = self.installed.inspect_store()?;
-        if let Some(member) = self.member_of_store(&found.quorum, &store.contents, &store.history) {
+        let verdict = self.installed.config.dirs().verdict();
+        if verdict == Some(Verdict::Clone) {
+            return Err(Exit::error(format!(
+                "this board is a copy of {}, which a rejoin would evict. Nothing was changed",
+                self.board.name
+            )));
+        }
+        if let Some(member) = self.member_of_store(&found.quorum, &store.contents, &store.history).filter(|_| verdict.is_none()) {
             return check_is_learner(member).map(|()| found);
         }
         let was_alone = matches!(store.contents, Contents::Intact { is_alone: true, usage: Some(_), .. });
-        if was_alone || has_abandoned(&store.history, &found.quorum) {
-            println_lossy!("This board has run a cluster of its own, up to revision {}.", store.history.revision);
+        if was_alone || verdict == Some(Verdict::Conflict) || has_abandoned(&store.history, &found.quorum) {
+            println_lossy!("This board has a history of its own, up to revision {}.", store.history.revision);
             confirm(&format!("Give up its writes for the data of {}?", found.source), self.is_confirmed)?;
         }
         println_lossy!("Joining the cluster of {}.", found.source);
@@ -131,10 +139,15 @@ impl Rejoiner<'_> {
         self.installed.stop()
     }
 
-    /// Waits for a source with a quorum. A recovered board needs a restart to notice that its rival has ended.
-    fn find(&self) -> Result<Found, Exit> {
-        let start = Instant::now();
+    /// Waits for a source with a quorum.
+    fn find(&mut self, is_source_named: bool) -> Result<Found, Exit> {
+        let mut start = Instant::now();
+        let mut may_choose = is_source_named;
         loop {
+            if may_choose && self.choose_source()? {
+                may_choose = false;
+                start = Instant::now();
+            }
             let why = match self.find_once()? {
                 Ok(found) => return Ok(found),
                 Err(why) => why,
@@ -147,6 +160,20 @@ impl Rejoiner<'_> {
             }
             sleep(RETRY_DELAY);
         }
+    }
+
+    /// Lets the named source serve again, if it has yielded to its former cluster. Returns whether it has been told so.
+    fn choose_source(&mut self) -> Result<bool, Exit> {
+        let name = &self.sources[0].name;
+        let url = self.roster.get(name).expect("the sources are from the roster").url(PEER_PORT);
+        let tls = self.installed.peer_tls();
+        if !Waiting::at(&url, &tls).is_some_and(|report| report.has_rival()) {
+            return Ok(false);
+        }
+        println_lossy!("{name} has stopped, because its former cluster has had a quorum since it was recovered or restored.");
+        confirm(&format!("Give up that cluster's writes for the data of {name}?"), self.is_confirmed)?;
+        self.is_confirmed = true;
+        Ok(waiting::choose(&url, &tls))
     }
 
     /// The inner error says why no source has a quorum now.

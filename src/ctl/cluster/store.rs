@@ -34,6 +34,7 @@ pub enum Contents {
 #[derive(Default)]
 pub struct History {
     pub revision: i64,
+    pub last_index: u64,
     pub has_keys: bool,
     pub members: Vec<Member>,
     /// The ids of the removed members.
@@ -126,10 +127,11 @@ impl Store {
     }
 }
 
-fn history(Verified { stats, view, .. }: &Verified) -> History {
+fn history(Verified { stats, view, last_index, .. }: &Verified) -> History {
     let members = &view.tables.membership;
     History {
         revision: stats.current,
+        last_index: last_index.0,
         has_keys: stats.keys > 0,
         members: members.list().iter().map(Member::from).collect(),
         removed: members.removed().map(|id| id.0).collect(),

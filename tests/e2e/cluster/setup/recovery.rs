@@ -83,7 +83,7 @@ fn system_three_boards_recover_from_a_lost_quorum() {
 
     // Both lost boards come back, with a quorum of their own.
     boards.sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble").success();
-    until("pi1 to yield", || (boards.on(1, "grep \"a second cluster\" /run/service/log").code == Some(0)).then_some(()));
+    wait_for_log(&boards, 1, "a second cluster");
     put(&boards, 3, "unseen");
     boards.on(3, "bramble cluster rejoin --yes").failure(1, "name that board");
     boards.on(3, "bramble cluster rejoin pi1").failure(1, "add --yes");
@@ -121,7 +121,7 @@ fn system_recovered_board_can_return_to_the_majority() {
     put(&boards, 1, "mistaken");
     boards.sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble").success();
     put(&boards, 2, "majority");
-    until("pi1 to yield", || (boards.on(1, "grep \"a second cluster\" /run/service/log").code == Some(0)).then_some(()));
+    wait_for_log(&boards, 1, "a second cluster");
     boards.on(1, "bramble cluster rejoin --yes").success();
     assert_eq!(keys(&boards, 1), ["majority", "old"]);
     assert_eq!(boards.voters(1), THREE);
@@ -158,4 +158,63 @@ fn system_three_boards_recover_from_a_backup() {
     }
     boards.on(3, "bramble verify --data-dir /var/lib/bramble/member.old-1").success();
     assert_eq!(keys_moved_aside(&boards, 2), "Restored 2 keys\n");
+}
+
+fn wait_for_log(boards: &Boards, number: u8, text: &str) {
+    until(text, || (boards.on(number, &format!("grep \"{text}\" /run/service/log")).code == Some(0)).then_some(()));
+}
+
+#[test]
+fn system_recovery_names_the_newer_writes_of_waiting_members() {
+    let Some(boards) = three_boards() else { return };
+    boards.on(1, "systemctl stop bramble").success();
+    ["newer", "newest"].into_iter().for_each(|key| put(&boards, 2, key));
+    for number in [2, 3] {
+        boards
+            .on(number, "systemctl stop bramble; rm /var/lib/bramble/member/wal/*.wal; systemctl start --no-block bramble")
+            .success();
+        wait_for_log(&boards, number, "because its WAL is corrupt");
+    }
+    for start in ["true", "systemctl start bramble"] {
+        let plan = boards.on(1, &format!("{start}; bramble cluster recover --dry-run")).success();
+        assert!(plan.contains("pi3: waits at log index") && plan.contains("pi2 has NEWER writes"), "{plan}");
+    }
+    until("the finding", || boards.on(1, "bramble status").text().contains("Member pi2 waits at log index").then_some(()));
+}
+
+#[test]
+fn system_operator_chooses_between_two_histories() {
+    let Some(boards) = three_boards() else { return };
+    let store = "/var/lib/bramble/member";
+    boards.on(2, &format!("systemctl stop bramble; cp -a {store} /run/image; systemctl start bramble")).success();
+    boards.on(3, "systemctl stop bramble").success();
+    ["only-pi1"; 5].into_iter().for_each(|key| put(&boards, 1, key));
+    boards.on(2, &format!("systemctl stop bramble; rm -r {store}; cp -a /run/image {store}")).success();
+    boards.on(1, "systemctl stop bramble").success();
+    // Several elections take the second history to a later term.
+    for _ in 0..3 {
+        boards
+            .sh("for verb in stop 'start --no-block'; do for pi in pi2 pi3; do ssh $pi systemctl $verb bramble; done; done")
+            .success();
+        put(&boards, 2, "fork");
+    }
+    boards.on(1, "systemctl start --no-block bramble").success();
+    wait_for_log(&boards, 1, "committed writes that the other members lack");
+
+    let recover = "bramble cluster recover --yes";
+    boards.on(1, "bramble cluster rejoin").failure(1, "add --yes");
+    boards.on(1, recover).failure(1, "the cluster still runs on pi2 and pi3");
+    boards.sh("ssh pi2 systemctl stop bramble; ssh pi3 systemctl stop bramble").success();
+    boards.on(1, "bramble cluster recover --dry-run").success();
+    wait_for_log(&boards, 1, "committed writes that the other members lack");
+    interrupt(&boards, 1, recover, 4);
+    boards.on(1, recover).success();
+
+    // The other history comes back once more, and the same command chooses again.
+    boards.sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble").success();
+    wait_for_log(&boards, 1, "its former cluster has had a quorum");
+    boards.sh("ssh pi2 systemctl stop bramble; ssh pi3 systemctl stop bramble").success();
+    boards.on(1, &format!("{recover} && {recover}")).success();
+    boards.on(2, "bramble cluster rejoin pi1").success();
+    assert_eq!(keys(&boards, 2), ["old", "only-pi1"]);
 }
