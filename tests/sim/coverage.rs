@@ -181,14 +181,25 @@ pub const REQUIRED: &[&str] = &[
 
 /// Situations that a thousand runs of whole servers must reach: each fault, and each outcome of a
 /// request.
-pub const REQUIRED_OF_SERVERS: [&str; 70] = [
+pub const REQUIRED_OF_SERVERS: [&str; 81] = [
     "a leader is corrupted",
     "a member is corrupted during its repair",
     "a running member's row is corrupted",
     "a running member's WAL is corrupted",
     "a checkpoint and its WAL are lost",
     "a meta page is destroyed",
-    "a corrupt member waits for a majority",
+    "a corrupt member waits for its peers",
+    "a majority has corrupt checkpoints",
+    "the only intact member lags",
+    "no peer has a sufficient state",
+    "a WAL and another member's checkpoint are lost",
+    "a WAL disk is not mounted",
+    "a member boots from an old image",
+    "the power fails during a repair",
+    "a sync waits for its group",
+    "verdict: conflict",
+    "verdict: rival",
+    "repair: fetched the state from a peer",
     "repair: rebuilt the member from its peers",
     "repair: skipped WAL entries that the checkpoint covers",
     "repair: wrote a checkpoint that replaces the corrupt part of the WAL",

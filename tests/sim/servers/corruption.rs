@@ -1,13 +1,17 @@
-//! Corrupts checkpoints and WALs, and carries the requests with which a member has itself replaced.
+//! Corrupts checkpoints and WALs.
 //!
-//! A run's victims are a minority of its first members, so the cluster must repair them without help. Any member can also
-//! lose the start of its checkpoint at a power cut, which it must repair alone.
+//! In some runs the victims are a minority of the first members, and may lose any file. In others they are all members but one,
+//! and keep their WALs. Any member can also lose the start of its checkpoint at a power cut, which it must repair alone.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use bramble::host::Disk;
+use bramble::backend::{self, Backend, Table};
+use bramble::host::{Disk, Host};
+use bramble::raft::{Index, LogId};
+use bramble::wal::{Options, Wal};
 
 use super::clients::Operation;
 use super::machine::Machine;
@@ -33,6 +37,10 @@ impl World {
         let longest = if self.rng.permille(500) { ELECTION } else { 8 * ELECTION };
         let pause = self.rng.between(MILLI, longest);
         self.after(pause, SimEvent::Corrupt);
+        if let Some(witness) = self.plan.witness {
+            self.corrupt_all_but(witness);
+            return Ok(());
+        }
         let what = match self.pick_victim() {
             Some(id) if self.rng.permille(850) => Some((id, self.corrupt_victim(id))),
             _ => self.rng.pick(&self.running()).and_then(|id| Some((id, self.destroy_meta_pages(id)?))),
@@ -42,6 +50,96 @@ impl World {
             self.facts.coverage.hit(what);
         }
         Ok(())
+    }
+
+    /// Gives each machine a `--wal-dir`, and a WAL that soon stops reaching back to the first entry.
+    pub fn shorten_and_separate_wals(&mut self) {
+        let entries = self.rng.between(4, 20);
+        for machine in self.machines.values_mut() {
+            machine.separate_wal();
+            machine.config.snapshot_catchup_entries = entries;
+        }
+    }
+
+    /// Cuts the power of most machines other than `witness`, and corrupts their checkpoints.
+    fn corrupt_all_but(&mut self, witness: u64) {
+        for id in self.running() {
+            if id != witness && self.machine(id).corruptions < MAX_CORRUPTIONS && self.rng.permille(800) {
+                self.end(id, true);
+                self.corrupt_checkpoint(id);
+                let delay = self.rng.between(MILLI, 2 * ELECTION);
+                self.after(delay, SimEvent::Start(id));
+            }
+        }
+    }
+
+    /// Corrupts the checkpoint of a stopped member, in a way that the simulation can undo.
+    pub fn corrupt_checkpoint(&mut self, id: u64) {
+        if self.rng.permille(850) {
+            self.expire_released_segments(id);
+        }
+        let machine = self.machine(id);
+        machine.corruptions += 1;
+        machine.pristine = Some(machine.files("member/snap"));
+        let path = self.db_path(id);
+        match self.rng.below(4) {
+            0 => drop(self.corrupt_row(id)),
+            1 => drop(self.corrupt_pages(id)),
+            2 => fs::remove_file(path).unwrap(),
+            _ => fs::write(path, [0xa5; 8 * PAGE]).unwrap(),
+        }
+        self.note(|| format!("the checkpoint of {id} is corrupted"));
+        if 2 * self.machines.values().filter(|machine| machine.pristine.is_some()).count() > self.machines.len() {
+            self.facts.coverage.hit("a majority has corrupt checkpoints");
+        }
+    }
+
+    /// Removes the segments that the stopped member's checkpoint has released. A run is shorter than their retention.
+    fn expire_released_segments(&self, id: u64) {
+        let backend = Backend::open(&self.db_path(id), backend::Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
+        let number = |name: &str| {
+            Some(u64::from_be_bytes(*backend.reader().ok()?.get(Table::Meta, name.as_bytes()).ok()??.first_chunk()?))
+        };
+        let kept = Index(number("kept").or(number("applied_index")).unwrap_or(0));
+        let dir = &self.wal_dirs(id)[number("log").unwrap_or(0) as usize];
+        let segments: Vec<PathBuf> = self.segments(id).into_iter().filter(|path| path.parent() == Some(dir)).collect();
+        let machine = &self.machines[&id];
+        let is_enough = |removed: &usize| {
+            let disk = machine.disk.fork();
+            segments[..*removed].iter().for_each(|path| disk.remove(path).unwrap());
+            Wal::open(&Host { disk: Arc::new(disk), ..machine.host.clone() }, dir, None, kept, Options::default()).is_ok()
+        };
+        for path in &segments[..(1..segments.len()).rev().find(is_enough).unwrap_or(0)] {
+            machine.disk.remove(path).and_then(|()| machine.disk.sync_dir(dir)).unwrap();
+        }
+    }
+
+    /// If no running member's log reaches the start of any waiting member's WAL, no repair is possible. Their checkpoints then come
+    /// back, as after a reboot that cures the card, so that the run shows that the wait has erased nothing.
+    pub fn undo_corruption_if_no_state_suffices(&mut self) {
+        let (waiting, others): (Vec<u64>, Vec<u64>) = self.machines.keys().partition(|id| self.machines[id].pristine.is_some());
+        let last = |id: &u64| Some(self.machines[id].running.as_ref()?.server.raft()?.last());
+        let Some(lasts) = others.iter().map(last).collect::<Option<Vec<_>>>() else { return };
+        let is_continued = |id: &u64| lasts.iter().any(|last| self.wal_continues(*id, *last));
+        if !self.leaders().is_empty() || waiting.iter().any(is_continued) {
+            return;
+        }
+        for id in waiting {
+            let machine = self.machine(id);
+            let files = machine.pristine.take().expect("the member waits");
+            machine.set_files("member/snap", &files);
+            self.facts.coverage.hit("no peer has a sufficient state");
+        }
+    }
+
+    /// Whether a WAL of the stopped member holds every entry after `last`. An uncommitted entry of an old term does not count.
+    fn wal_continues(&self, id: u64, last: LogId) -> bool {
+        let machine = &self.machines[&id];
+        let host = Host { disk: Arc::new(machine.disk.fork()), ..machine.host.clone() };
+        self.wal_dirs(id).iter().any(|dir| {
+            let opened = Wal::open(&host, dir, None, Index(last.index.0.saturating_sub(1)), Options::default());
+            opened.is_ok_and(|(_, log)| log.entries.first().is_none_or(|entry| entry.id == last))
+        })
     }
 
     /// Picks a victim that may be corrupted once more. The first is often the leader.
@@ -127,7 +225,8 @@ impl World {
     /// Flips a bit in the header or in a frame of a segment. The last frames are spared, because after a power cut their
     /// corruption cannot be told from a torn write.
     fn corrupt_frame(&mut self, id: u64) -> &'static str {
-        let segments = self.segments(id);
+        let mut segments = self.segments(id);
+        segments.retain(|path| path.extension().is_some_and(|kind| kind == "wal"));
         if let Some(at) = self.rng.pick(&(0..segments.len()).collect::<Vec<_>>()) {
             let bytes = self.machines[&id].disk.bytes(&segments[at]);
             let is_frame = |at: &usize| bytes[*at..].starts_with(b"FRAM") && bytes[at + 8..][..8] == bytes[48..56];
@@ -171,15 +270,20 @@ impl World {
         Some("a meta page is destroyed")
     }
 
-    fn db_path(&self, id: u64) -> PathBuf {
+    pub fn db_path(&self, id: u64) -> PathBuf {
         self.machines[&id].config.data_dir.join("member/snap/db")
     }
 
-    fn segments(&self, id: u64) -> Vec<PathBuf> {
-        let machine = &self.machines[&id];
-        let root = machine.config.data_dir.join("member/wal");
-        let files = ["", "1", "2"].into_iter().flat_map(|dir| machine.disk.files(&root.join(dir)).into_keys());
-        files.filter(|path| path.extension().is_some_and(|kind| kind == "wal")).collect()
+    fn wal_dirs(&self, id: u64) -> [PathBuf; 3] {
+        let config = &self.machines[&id].config;
+        let root = config.wal_dir.clone().unwrap_or_else(|| config.data_dir.join("member/wal"));
+        [root.clone(), root.join("1"), root.join("2")]
+    }
+
+    /// The plain and the folded segments.
+    pub fn segments(&self, id: u64) -> Vec<PathBuf> {
+        let files = self.wal_dirs(id).into_iter().flat_map(|dir| self.machines[&id].disk.files(&dir).into_keys());
+        files.filter(|path| path.extension().is_some_and(|kind| kind == "wal" || kind == "fold")).collect()
     }
 
     /// Whether the machine's repair log names a replacement in progress. A real server accepts no client meanwhile.

@@ -1,6 +1,8 @@
 //! Fault injection. As in the core simulation's `faults.rs`, each run has its own mix, and faulty
 //! and calm periods alternate.
 
+use bramble::host::sim::SimDisk;
+
 use super::machine::{FASTEST, SLOWEST};
 use super::world::{ELECTION, FAULTS_END, MILLI, SimEvent, World};
 use crate::checker::CheckResult;
@@ -21,6 +23,10 @@ pub struct FaultPlan {
     pub changes: bool,
     /// Whether files are corrupted. No disk is lost in such a run.
     pub corrupts: bool,
+    /// If present, the checkpoints of all machines but this one may be corrupted at once, and no WAL is.
+    pub witness: Option<u64>,
+    /// Whether `outages.rs` drives the run.
+    pub is_scripted: bool,
     /// Bit mask of the enabled fault kinds.
     kinds: u64,
     /// Maximum time between two faults.
@@ -36,6 +42,8 @@ impl FaultPlan {
             late: some(rng, 60),
             jitter: if rng.permille(200) { 200 * MILLI } else { 0 },
             sync_time: 0,
+            witness: None,
+            is_scripted: false,
             changes: rng.permille(500),
             kinds: rng.next() | rng.next(),
             pause: rng.between(ELECTION / 4, 4 * ELECTION),
@@ -141,6 +149,14 @@ impl World {
                 // Its flags name no peer that could know that it ran before.
                 machine.gone = machine.others(id).is_empty();
                 "a disk is lost"
+            }
+            16 if self.plan.witness.is_some() && runs => {
+                self.end(id, true);
+                let disk = self.machine(id).swap_disk(SimDisk::new(changes));
+                let refusal = self.boot(id, &[]).expect_err("the member has no WAL");
+                assert!(refusal.contains("Mount its disk") || refusal.contains("the power has failed"), "{refusal}");
+                self.machine(id).swap_disk(disk);
+                "a WAL disk is not mounted"
             }
             14 | 15 => {
                 self.leaders().into_iter().for_each(|id| self.cut_off(id));

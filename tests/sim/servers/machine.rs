@@ -1,7 +1,8 @@
 //! A simulated machine: a disk, a clock, and a member that may be running.
 
-use std::cell::RefCell;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use bramble::host::{Disk, Host};
 use bramble::pb::etcdserverpb::ClusterState;
 use bramble::raft::MemberId;
 use bramble::server::Tuning;
-use bramble::server::stepped::{Discovery, PeerRequest, Stepped};
+use bramble::server::stepped::{Stepped, merge_cluster_views};
 
 use super::auth::Version;
 use super::clients::Request;
@@ -23,7 +24,9 @@ use super::world::{ELECTION, MILLI, NEVER};
 /// The range of clock rates, in thousandths of the true rate.
 pub const FASTEST: u64 = 1100;
 pub const SLOWEST: u64 = 900;
-const SCRUB_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The contents of files, by path.
+pub type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 /// The WAL is on the simulated disk. LMDB's file is on a real in-memory file system, and a crash
 /// leaves its last commit.
@@ -45,8 +48,12 @@ pub struct Machine {
     pub corruptions: u64,
     /// The peer URLs that its last start wanted to query for a repair.
     pub repair_urls: Vec<String>,
-    /// The requests of that start, which have yet to be sent.
-    pub repair_requests: Vec<PeerRequest>,
+    /// The checkpoint's files before their corruption, until the member starts again.
+    pub pristine: Option<Files>,
+    /// The member has forced a new cluster, so its transport exchanges no Raft messages with the others.
+    pub is_forced: bool,
+    /// Parts of the messages with which the member may exit. It is then started again.
+    pub expected: &'static [&'static str],
     /// The ids that its member had before it was replaced.
     pub former_ids: Vec<MemberId>,
     /// The bootstrap query in progress.
@@ -57,7 +64,7 @@ pub struct Machine {
     pub last_degraded: u64,
     /// The clock rate, in thousandths of the true rate.
     pub clock_rate: u64,
-    host: Host,
+    pub host: Host,
     clock: Arc<SimClock>,
     /// The simulated time at which the clock was last advanced.
     seen: u64,
@@ -118,7 +125,7 @@ impl Machine {
     pub fn new(id: u64, members: &[u64], joins: bool, seed: u64) -> Machine {
         let disk = SimDisk::new(seed);
         // With `--wal-page-size=0`, a destroyed page may lose a committed write, which no checker allows.
-        let page_size = if seed % 8 < 2 { 4096 } else { 0 };
+        let page_size = if seed % 8 < 2 { 0 } else { 4096 };
         disk.set_flash_pages((page_size > 0).then_some(FlashPages { size: page_size, shift: 0 }));
         let clock = Arc::new(SimClock::default());
         let random = Arc::new(SimRandom::new(seed ^ 0x5eed));
@@ -140,7 +147,7 @@ impl Machine {
             "--feature-gates=CompactHashCheck=true".to_owned(),
         ];
         // The other seeds use the default, which also folds segments.
-        flags.extend((seed % 8 != 1).then(|| format!("--wal-page-size={page_size}")));
+        flags.extend((seed % 8 < 3).then(|| format!("--wal-page-size={page_size}")));
         let config = match read(Program::Bramble, &flags, &[]) {
             Ok(Command::Serve(config)) => *config,
             other => panic!("{other:?}"),
@@ -156,7 +163,9 @@ impl Machine {
             has_state: false,
             corruptions: 0,
             repair_urls: Vec::new(),
-            repair_requests: Vec::new(),
+            pristine: None,
+            is_forced: false,
+            expected: &[],
             former_ids: Vec::new(),
             bootstrap_query: None,
             joined: (members.to_vec(), joins),
@@ -185,7 +194,8 @@ impl Machine {
     }
 
     /// Whether the peers' responses settle whether the member may bootstrap.
-    pub fn is_conclusive(&self, reported: Option<&ClusterState>) -> bool {
+    pub fn is_conclusive(&self, views: &[ClusterState]) -> bool {
+        let reported = merge_cluster_views(views.to_vec()).ok().flatten();
         let knows_it = |ids: &[u64]| self.member.is_some_and(|own| ids.contains(&own.0));
         reported.is_some_and(|cluster| cluster.is_certain || knows_it(&cluster.started) || knows_it(&cluster.removed))
     }
@@ -201,30 +211,52 @@ impl Machine {
         self.clock.advance(Duration::from_nanos(passed * self.clock_rate));
     }
 
-    /// Starts the member. Without usable state, it learns of its cluster from `reported`. Its watch of all keys resumes
-    /// at revision `next`.
-    pub fn start(&mut self, next: i64, reported: Option<ClusterState>) -> Result<(), String> {
-        let tuning = Tuning {
-            checkpoint_recent_bytes: 4 << 10,
+    pub fn tuning(&self) -> Tuning {
+        Tuning {
+            checkpoint_recent_bytes: if self.config.wal_dir.is_some() { 2 << 10 } else { 4 << 10 },
             checkpoint_wal_bytes: if self.config.wal_page_size > 0 { 144 << 10 } else { 24 << 10 },
             checkpoint_interval: Duration::from_secs(20),
-            wal_segment_bytes: if self.config.wal_page_size > 0 { 48 << 10 } else { 8 << 10 },
+            wal_segment_bytes: match self.config.wal_page_size {
+                0 => 8 << 10,
+                4096 => 48 << 10,
+                _ => 192 << 10,
+            },
             ..Tuning::default()
-        };
-        let asked = RefCell::new(Vec::new());
-        let ask = |urls: &[String]| {
-            asked.replace(urls.to_vec());
-            reported.clone()
-        };
-        let requests = RefCell::new(Vec::new());
-        let send = |_, request| requests.borrow_mut().push(request);
-        let discovery = Discovery { ask: &ask, ..Discovery::EMPTY };
-        // A write that was synced but not applied at a power cut is compacted right after its replay.
-        let watch = |handle: &_| Watcher::new(handle, "", next);
-        let started = Stepped::start_repairing(&self.config, &self.host, tuning, SCRUB_INTERVAL, discovery, &send, watch);
-        self.repair_urls = if self.has_state && started.is_err() { asked.take() } else { Vec::new() };
-        self.repair_requests = requests.take();
-        let (server, full_watch) = started.map_err(|fault| fault.to_string())?;
+        }
+    }
+
+    /// Gives a member that has not started yet a `--wal-dir`.
+    pub fn separate_wal(&mut self) {
+        let dir = self.dir.path().join("wal-disk");
+        // The member locks the real directory.
+        fs::create_dir(&dir).expect("the directory is writable");
+        self.config.wal_dir = Some(dir);
+    }
+
+    /// Gives the stopped member another disk for its WAL, and returns the previous one.
+    pub fn swap_disk(&mut self, disk: SimDisk) -> SimDisk {
+        self.host.disk = Arc::new(disk.clone());
+        std::mem::replace(&mut self.disk, disk)
+    }
+
+    /// The real files below `dir` in the data directory.
+    pub fn files(&self, dir: impl AsRef<Path>) -> Files {
+        let paths = fs::read_dir(self.dir.path().join(dir)).into_iter().flatten().map(|entry| entry.unwrap().path());
+        paths
+            .flat_map(|path| if path.is_dir() { self.files(path) } else { [(path.clone(), fs::read(path).unwrap())].into() })
+            .collect()
+    }
+
+    /// Replaces `dir` with the result of an earlier [`Machine::files`].
+    pub fn set_files(&self, dir: &str, files: &Files) {
+        fs::remove_dir_all(self.dir.path().join(dir)).unwrap();
+        for (path, bytes) in files {
+            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+        }
+    }
+
+    pub fn on_started(&mut self, server: Stepped, full_watch: Watcher) {
+        self.pristine = None;
         // The WAL's creation is synced, so a restart does not query the peers.
         self.has_state = true;
         let member = server.handle().member_id();
@@ -239,7 +271,6 @@ impl Machine {
             auth_seen: Version::default(),
         });
         self.incarnation += 1;
-        Ok(())
     }
 
     /// Kills the process, or with `power` cuts the power. Returns the unfinished client and peer

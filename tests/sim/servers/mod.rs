@@ -9,6 +9,7 @@
 //! | `clients.rs`, `watchers.rs`, `admin.rs` | The workload |
 //! | `auth.rs` | Users and roles: their changes and their checks |
 //! | `faults.rs`, `corruption.rs` | The injected faults |
+//! | `startup.rs`, `outages.rs` | A member's start; runs with old images, missing disks and forced clusters |
 //! | `timing.rs`, `failover.rs` | The members' timeouts; scripted runs that check them |
 //! | `history.rs`, `leases.rs` | The checks |
 
@@ -22,6 +23,8 @@ mod history;
 mod leases;
 mod machine;
 mod network;
+mod outages;
+mod startup;
 mod timing;
 mod watchers;
 mod world;

@@ -108,6 +108,9 @@ impl World {
         let from = self.number_of(message.from).or(former);
         let to = self.number_of(message.to);
         let (Some(handle), Some(to)) = (self.reach(from, to), to) else { return Ok(()) };
+        if self.machines[&to].is_forced || from.is_some_and(|from| self.machines[&from].is_forced) {
+            return Ok(());
+        }
         if self.machines[&to].running.as_ref().is_some_and(|running| running.server.rejects_as_removed(message.from)) {
             self.facts.coverage.hit("a removed member is refused");
             let from = from.expect("it was reached from there");
@@ -131,7 +134,7 @@ impl World {
     }
 
     /// The handle of the member on machine `to`, if it is running and reachable from `from`.
-    fn reach(&self, from: Option<u64>, to: Option<u64>) -> Option<Handle> {
+    pub fn reach(&self, from: Option<u64>, to: Option<u64>) -> Option<Handle> {
         let (from, to) = (from?, to?);
         if self.cuts.contains(&(from, to)) {
             return None;
@@ -152,7 +155,7 @@ impl World {
             self.at(self.machines[&to].paused_until, SimEvent::PeerRequest { by, to, number, question });
             return Ok(());
         }
-        let Some(handle) = self.reach(Some(by.id), Some(to)) else {
+        let Some(handle) = self.reach(Some(by.id), Some(to)).filter(|_| !self.machines[&to].is_forced) else {
             // A sender that is partitioned mid-request may not know whether the request arrived.
             let unheard = self.rng.permille(500);
             self.send_response(by, number, Err(if unheard { NoResponse::Unheard } else { NoResponse::Unknown }));
@@ -270,9 +273,8 @@ impl World {
         }
     }
 
-    /// Polls the query of a member without usable state. Resolves to `None` if no reachable peer
-    /// knows the cluster.
-    pub fn query_cluster(&mut self, id: u64) -> Poll<Option<ClusterState>> {
+    /// Polls the query of a member without usable state. Resolves to the views of the reachable peers.
+    pub fn query_cluster(&mut self, id: u64) -> Poll<Vec<ClusterState>> {
         if self.machines[&id].bootstrap_query.is_none() {
             let machine = &self.machines[&id];
             let urls = if machine.has_state { machine.repair_urls.clone() } else { machine.others(id) };
@@ -302,8 +304,8 @@ impl World {
             peer_requests.into_iter().for_each(|other| self.schedule_work(other));
             return Poll::Pending;
         }
-        machine.bootstrap_query = None;
-        reported.map_or(Poll::Pending, Poll::Ready)
+        let views = machine.bootstrap_query.take().expect("just used").reported;
+        if reported.is_ok() || machine.has_state { Poll::Ready(views) } else { Poll::Pending }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
+use std::time::Duration;
 
 use bramble::raft::{MemberId, Message};
 use bramble::server::stepped::NoResponse;
@@ -34,7 +35,7 @@ const CLIENTS: usize = 4;
 /// Queue slots reserved at each instant for events that must run before all others.
 const PRIORITY_SLOTS: u64 = 16;
 /// How often a member without state polls for its peers' bootstrap responses.
-const BOOTSTRAP_POLL: u64 = 20 * MILLI;
+pub const BOOTSTRAP_POLL: u64 = 20 * MILLI;
 /// Startup errors that permanently refuse a member that has lost its disk.
 const PERMANENT_REFUSALS: [&str; 3] = ["already been bootstrapped", "has been removed", "the cluster has no member at"];
 /// Errors after which a first start is retried: it needs reachable peers that know of it, and free
@@ -69,6 +70,8 @@ pub enum SimEvent {
     /// A snapshot transfer to that member succeeded or failed.
     SnapshotDone(Instance, MemberId, bool),
     Start(u64),
+    /// A forced member looks for its former cluster.
+    Guard(u64),
     Client(usize),
     /// A paused member resumes, and receives requests before it notices the pause.
     Wake(u64),
@@ -129,12 +132,24 @@ pub struct World {
 }
 
 impl World {
-    /// A run with random clients and faults.
+    /// A run with random clients and faults or, for every third seed, with a sequence of outages.
     pub fn new(seed: u64, traced: bool) -> World {
+        if seed.is_multiple_of(3) {
+            return World { trace: traced.then(Vec::new), ..World::for_outages(seed) };
+        }
         let mut rng = Rng::new(digest(&[seed, 0x5e12]));
         let members = [1, 3, 3, 3, 5][rng.below(5) as usize];
         let mut world = World::idle(seed, members, MIXES[rng.below(MIXES.len() as u64) as usize]);
         world.plan = FaultPlan::new(&mut rng);
+        if members > 1
+            && world.plan.corrupts
+            && !world.plan.changes
+            && !world.mix.contains(&Timing::FirstRelease)
+            && rng.permille(700)
+        {
+            world.plan.witness = Some(rng.between(1, members + 1));
+            world.shorten_and_separate_wals();
+        }
         world.facts.auth = Auth::new(&mut rng);
         world.trace = traced.then(Vec::new);
         (0..CLIENTS).for_each(|client| world.at(ELECTION + client as u64, SimEvent::Client(client)));
@@ -222,6 +237,9 @@ impl World {
 
     /// Runs to the end, or until a check fails.
     pub fn run(&mut self) -> CheckResult {
+        if self.plan.is_scripted {
+            return self.run_outages();
+        }
         let end = |world: &World| world.quiet() + 10 * SECOND + 2 * world.election_timeout();
         let mut reached = 0;
         while reached < end(self) {
@@ -281,6 +299,7 @@ impl World {
                 Ok(())
             }
             SimEvent::Start(id) => self.start(id),
+            SimEvent::Guard(id) => self.guard(id),
             SimEvent::Client(client) => self.client(client),
             SimEvent::Wake(id) => self.wake(id),
             SimEvent::Admin => self.admin(),
@@ -310,7 +329,7 @@ impl World {
         Some(machine)
     }
 
-    fn turn(&mut self, id: u64, incarnation: u64) -> CheckResult {
+    pub fn turn(&mut self, id: u64, incarnation: u64) -> CheckResult {
         if self.blocked_loop == Some(id) {
             return Ok(());
         }
@@ -360,7 +379,8 @@ impl World {
     fn faulted(&mut self, id: u64, why: &str) -> CheckResult {
         let machine = &self.machines[&id];
         let why = machine.redact(why);
-        if self.is_corruption(id, &why) && !machine.disk.has_crashed() {
+        if (self.is_corruption(id, &why) || machine.expected.iter().any(|part| why.contains(part))) && !machine.disk.has_crashed()
+        {
             self.note(|| format!("member {id} stopped: {why}"));
             self.end(id, false);
             self.after(ELECTION / 4, SimEvent::Start(id));
@@ -399,7 +419,7 @@ impl World {
                 .for_each(|bootstrap_query| bootstrap_query.peer_requests.retain(|(other, _)| *other != id));
         }
         self.note(|| format!("member {id} is down"));
-        if self.now >= FAULTS_END {
+        if self.now >= FAULTS_END && !self.plan.is_scripted {
             // A fault may take effect after the faults end. Restart the member, as a supervisor
             // would.
             self.after(SECOND, SimEvent::Start(id));
@@ -407,17 +427,16 @@ impl World {
     }
 
     fn start(&mut self, id: u64) -> CheckResult {
-        let next = self.facts.history.current() + 1;
         let machine = &self.machines[&id];
         let is_wiped = machine.wiped;
         if machine.running.is_some() || machine.gone {
             return Ok(());
         }
         let needs_peers = !machine.has_state || !machine.repair_urls.is_empty();
-        let reported = match if !needs_peers { Poll::Ready(None) } else { self.query_cluster(id) } {
+        let reported = match if !needs_peers { Poll::Ready(Vec::new()) } else { self.query_cluster(id) } {
             // With too few peers reachable, none can be sure that the member ran before. The
             // operator must then keep it from starting.
-            Poll::Ready(reported) if is_wiped && !self.machines[&id].is_conclusive(reported.as_ref()) => {
+            Poll::Ready(reported) if is_wiped && !self.machines[&id].is_conclusive(&reported) => {
                 let others = self.machines[&id].others(id);
                 let is_forgotten = self.machines.iter().all(|(other, machine)| machine.gone || !others.contains(&url(*other)));
                 // None of the peers in its flags is left.
@@ -435,9 +454,7 @@ impl World {
         let is_first_start = !machine.has_state;
         machine.advance_clock(self.now);
         self.timings.entry(id).or_insert(Timing::pick(self.mix, self.seed, id)).apply(&mut machine.config);
-        if let Err(why) = machine.start(next, reported) {
-            let by = Instance { id, incarnation: machine.incarnation };
-            std::mem::take(&mut machine.repair_requests).into_iter().for_each(|request| self.send_peer_request(by, request));
+        if let Err(why) = self.boot(id, &reported) {
             return self.not_started(id, &why);
         }
         if is_wiped {
@@ -467,13 +484,21 @@ impl World {
     fn not_started(&mut self, id: u64, why: &str) -> CheckResult {
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let why = &machine.redact(why);
-        if why.contains("permanently removed") && self.facts.removed.contains(&id) {
+        if machine.disk.has_crashed() {
+            self.after(ELECTION / 4, SimEvent::Start(id));
+            return self.faulted(id, why);
+        } else if self.plan.is_scripted {
+            return self.faulted(id, why);
+        } else if why.contains("permanently removed") && self.facts.removed.contains(&id) {
             machine.gone = true;
         } else if machine.wiped && PERMANENT_REFUSALS.iter().any(|reason| why.contains(reason)) {
             machine.gone = true;
             self.facts.coverage.hit("a member that has lost its disk is refused");
-        } else if machine.corruptions > 0 && why.contains("without a healthy majority") {
-            self.facts.coverage.hit("a corrupt member waits for a majority");
+        } else if machine.corruptions > 0 && why.contains("is corrupt. ") && why.contains("This member waits") {
+            self.facts.coverage.hit("a corrupt member waits for its peers");
+            if self.now > FAULTS_END + SECOND {
+                self.undo_corruption_if_no_state_suffices();
+            }
             self.after(ELECTION / 4, SimEvent::Start(id));
         } else if machine.corruptions > 0 && why.contains("no space") || why.contains("during recovery: the disk is full") {
             // These segments are too short to have the reserve that recovery uses on a full disk.
@@ -598,10 +623,11 @@ impl World {
         }
         let Some(running) = &mut machine.running else { return Ok(()) };
         running.due.log = false;
-        running.server.step_wal();
+        let has_waited = !running.server.step_wal_grouped(Duration::from_millis(4 * machine.slow));
         if run_file_job {
             running.server.run_file_job();
         }
+        self.facts.coverage.add("a sync waits for its group", has_waited.into());
         self.poll_member(id)
     }
 
