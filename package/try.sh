@@ -77,7 +77,7 @@ echo "ok: one command restores a destroyed store"
 inside sh -ec 'bramble snapshot save /root/backup.db >/dev/null
     systemctl stop bramble
     rm -r /var/lib/bramble/member
-    bramble snapshot restore /root/backup.db --data-dir /var/lib/bramble --bump-revision 1000000000 --mark-compacted
+    bramble snapshot restore /root/backup.db --data-dir /var/lib/bramble --bump-revision 50000000 --mark-compacted
     timeout 60 systemctl start bramble' || fail "the restore of a snapshot should succeed"
 until_true "the service starts from a snapshot that root restored" serves
 

@@ -97,6 +97,11 @@ impl DataDir {
         self.member.join("migrated")
     }
 
+    /// The revision of the last restore, in decimal. It outlives a replaced `member`.
+    pub fn restore_record(&self) -> PathBuf {
+        self.root.join("member.revision")
+    }
+
     /// `member` while a restore or a migration builds it. It is inside the data directory, which may be a mount point.
     pub fn staging(&self) -> PathBuf {
         self.root.join("member.restoring")

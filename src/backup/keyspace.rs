@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -16,6 +17,7 @@ use crate::bbolt::Database;
 use crate::error::Fault;
 use crate::mvcc::RowFields;
 use crate::pb::mvccpb::KeyValue;
+use crate::server::lease_renewal;
 
 /// A snapshot that is open for reading.
 pub struct Keyspace {
@@ -45,13 +47,15 @@ pub struct Contents {
 }
 
 impl Backup {
-    /// Checks every row, and counts the keys.
-    pub fn contents(&self, progress: Progress<'_>) -> Result<Contents, Fault> {
+    /// Checks every row, and counts the keys. Also returns the Unix time at which Kubernetes last renewed a Lease.
+    pub fn contents(&self, progress: Progress<'_>) -> Result<(Contents, Option<Duration>), Fault> {
         let mut live: BTreeSet<Box<[u8]>> = BTreeSet::new();
+        let mut last_renewal = None;
         let revision = check_rows(&self.database, progress, &mut |row| {
             _ = if row.is_tombstone() { live.remove(row.key) } else { live.insert(row.key.into()) };
+            last_renewal = last_renewal.max(lease_renewal(row));
         })?;
-        Ok(Contents { revision, keys: live.len() })
+        Ok((Contents { revision, keys: live.len() }, last_renewal))
     }
 }
 

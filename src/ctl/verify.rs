@@ -101,7 +101,6 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     if has_peers {
         println_escaped!("Note: this covers one member's files. The other members may have acknowledged later writes");
     }
-    let bump = backup::RESTORE_REVISION_BUMP;
-    println_escaped!("Next: bramble snapshot restore {path:?} --data-dir NEW_DIR --bump-revision {bump} --mark-compacted");
+    println_escaped!("Next: bramble snapshot restore {path:?} --data-dir NEW_DIR --bump-revision 50000000 --mark-compacted");
     Ok(())
 }

@@ -22,6 +22,7 @@
 //! | `progress`, `wal_progress` | The phase of startup; whether writes make progress |
 //! | `verdict`, `waiting`, `repair_protocol` | Why a member stops or waits, and its requests meanwhile |
 //! | `repair_log` | The record of corruption, repairs and power cuts |
+//! | `kubernetes` | The few fields of Kubernetes's objects that the server reads |
 //! | `health` | Measurements for the health checks |
 //! | `credentials` | Token keys, and the threads that hash passwords |
 //! | `storage` | Checkpoint format, Raft snapshots, relaxed durability |
@@ -43,6 +44,7 @@ mod health;
 mod health_poll;
 mod inbox;
 mod io;
+mod kubernetes;
 mod links;
 mod message;
 pub(crate) mod offline;
@@ -66,7 +68,8 @@ mod wal_progress;
 
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
-pub(crate) use health::{Contact, Figures, Setup, SyncCounts, VolatileStore};
+pub(crate) use health::{Contact, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore};
+pub(crate) use kubernetes::{REVISION_LIMIT_32_BIT, lease_renewal};
 pub use peer::NoResponse;
 #[cfg(test)]
 pub(crate) use repair_log::PowerCut;
@@ -78,7 +81,7 @@ pub use state::apply::Response;
 pub(crate) use state::membership::Membership;
 pub use state::membership::{Change, Member, cluster_id, member_id};
 pub(crate) use state::tables::Tables;
-pub(crate) use storage::revision_skip::{RESTORE_REVISION_BUMP, clock_revision};
+pub(crate) use storage::restore_revision::{DatedRevision, RESTORE_MARGIN, record_restore};
 pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
 pub(crate) use waiting::{WaitState, WaitStatus};
 

@@ -7,10 +7,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::backup::{BackupFile, Contents, RESTORE_REVISION_BUMP, is_far_behind};
+use crate::backup::{BackupFile, Contents, RESTORE_MARGIN, is_far_behind};
 
-/// The least amount by which a restore raises the revision.
-pub const REVISION_BUMP: i64 = RESTORE_REVISION_BUMP as i64;
+/// The least gap in revisions that indicates a restore. It is below the margin, because a recovered member may have lagged.
+const RESTORE_GAP: i64 = RESTORE_MARGIN as i64 / 10 * 9;
 /// A state counts as nearly empty if an earlier one has more than this many times its keys.
 const NEARLY_EMPTY_RATIO: usize = 4;
 
@@ -67,8 +67,8 @@ pub fn newest<'f, B, E>(
     let mut best: Option<(Choice<'f, B>, Contents)> = None;
     let mut seen_histories = BTreeSet::new();
     for (revision, file) in candidates {
-        // Only a restore makes such a gap, and a restored store is the successor of the others, however small it is.
-        if best.as_ref().is_some_and(|(_, best)| best.revision - REVISION_BUMP / 2 > revision) {
+        // Such a gap indicates a restore, and a restored store is the successor of the others, however small it is.
+        if best.as_ref().is_some_and(|(_, best)| best.revision - RESTORE_GAP > revision) {
             break;
         }
         let candidate = match file {
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn reinstalled_store_loses_to_the_lost_one() {
-        for (revision, keys) in [(2, 1), (400, 900), (1_000_001, 0), (1_000_400, 200)] {
+        for (revision, keys) in [(2, 1), (400, 900), (1_000_001, 0), (1_000_400, 200), (15_000_000, 0)] {
             let files = [file("pi1", 5, 10, 80_000, 1000), file("pi1", 10_001, 11, revision, keys as u64)];
             assert_eq!(choose(Some((revision, keys)), &files), "pi1-5", "{revision}");
         }
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn restored_store_wins_however_small() {
-        let files = [file("pi1", 5, 10, 80_000, 1000), file("pi1", 10_001, 11, REVISION_BUMP + 7, 1)];
+        let files = [file("pi1", 5, 10, 80_000, 1000), file("pi1", 10_001, 11, i64::from(RESTORE_MARGIN) + 7, 1)];
         assert_eq!(choose(None, &files), "pi1-10001");
     }
 

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::Path;
 
 use super::source::Source;
-use crate::backup::sync_dir;
+use crate::backup::{DatedRevision, sync_dir};
 use crate::ctl::Exit;
 use crate::ctl::cluster::folder;
 
@@ -26,22 +26,26 @@ pub const OTHER_FILES: &str = "/var/lib/bramble-restore/files";
 /// The record of the last restore.
 pub struct Journal {
     /// Its revision, or 0. Clients may have seen it, even if its store is now unreadable and the clock is wrong.
-    pub revision: i64,
+    pub last: DatedRevision,
     unfinished: Option<String>,
 }
 
 impl Journal {
     /// Reads the record. A damaged one counts as none, because the card may be failing.
     pub fn read() -> Journal {
-        let read = |path| fs::read_to_string(path).ok();
-        let revision = read(REVISION).and_then(|text| text.trim().parse().ok());
-        Journal { revision: revision.unwrap_or(0), unfinished: revision.and(read(UNFINISHED)) }
+        let last = DatedRevision::read(Path::new(REVISION));
+        Journal { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(UNFINISHED).ok()) }
     }
 
     /// Whether a store at `revision` is the result of an interrupted restore from `source`. After a reboot, it may hold new
     /// writes.
     pub fn has_restored(&self, source: &Source, revision: i64) -> bool {
-        self.unfinished == Some(source.to_string()) && revision >= self.revision
+        self.unfinished == Some(source.to_string()) && revision >= self.last.revision
+    }
+
+    /// Whether the last restore was interrupted or has failed.
+    pub fn is_unfinished(&self) -> bool {
+        self.unfinished.is_some()
     }
 }
 

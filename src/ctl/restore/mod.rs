@@ -7,6 +7,7 @@
 //! plan.rs     what will be restored, and the report of it
 //! files.rs    the Kubernetes files that a backup carries
 //! journal.rs  what a later run needs to know about this one
+//! revision.rs the revision at which the restored store continues
 //! replace.rs  the steps that change the board
 //! ```
 //!
@@ -18,6 +19,7 @@ mod journal;
 mod plan;
 mod present;
 mod replace;
+mod revision;
 mod source;
 
 use argh::{ArgsInfo, FromArgs};
@@ -33,6 +35,7 @@ use files::Files;
 use journal::Journal;
 use plan::Plan;
 use present::Present;
+use revision::Traces;
 use source::{Reader, Source};
 
 /// Restore this board's service from the newest good backup or salvage. Run it as root.
@@ -94,7 +97,9 @@ impl Restore {
         let Some(plan) = Plan::make(&source, &present, self.member.as_deref(), installed, reader)? else { return Ok(()) };
         let files = if self.no_files { Files::default() } else { Files::plan(plan.attachments())? };
         Staging::check_replaceable(&installed.config.data_dir)?;
+        let traces = Traces::gather(installed, &plan, &journal);
         plan.report(&present);
+        traces.report(&plan, &present);
         files.report();
         if self.dry_run {
             println_lossy!("This was a dry run: nothing was changed.");
@@ -103,6 +108,6 @@ impl Restore {
         confirm("Stop bramble.service and restore?", self.yes)?;
         // The answer may have taken long.
         installed.check_others_are_down()?;
-        replace::replace(installed, &source, plan, &files, &journal, reader)
+        replace::replace(installed, &source, plan, &files, &traces, reader)
     }
 }

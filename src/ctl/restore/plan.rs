@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::choice::{self, Choice};
 use super::present::Present;
 use super::source::{Checked, Reader, Source};
-use crate::backup::{Attachment, BackupFile, Contents, Destination, MemberState};
+use crate::backup::{Attachment, BackupFile, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT};
 use crate::ctl::Exit;
 use crate::ctl::cluster::Installed;
 use crate::ctl::progress::with_progress;
+use crate::data_dir::DataDir;
 
 /// The most backups that a report names beside the chosen one.
 const MAX_ALTERNATIVES: usize = 3;
@@ -19,8 +20,10 @@ const MAX_ALTERNATIVES: usize = 3;
 pub struct Plan {
     /// `None` for the salvage of the present store, which is taken once the service has stopped.
     pub backup: Option<Checked>,
-    /// The highest revision in the name of any related backup, damaged or not.
-    pub highest_listed: i64,
+    /// The revision and the time of the chosen state.
+    pub state: DatedRevision,
+    /// The same from the names of the related backups, damaged or not.
+    pub listed: Vec<DatedRevision>,
     /// The lines of the report that describe the chosen state.
     lines: Vec<String>,
 }
@@ -37,7 +40,7 @@ impl Plan {
         match source {
             Source::Newest(destination) => Plan::newest(destination, present, member, installed, reader),
             _ if member.is_some() => Err(Exit::bad_args("--member needs a directory or bucket of backups to choose from")),
-            Source::File(destination, name) => Plan::file(destination, name, present, reader).map(Some),
+            Source::File(destination, name) => Plan::file(destination, name, present, installed, reader).map(Some),
             Source::Store(dir) => Plan::other_store(dir, reader).map(Some),
             Source::Salvage(_) => Plan::present_store(present, installed),
         }
@@ -89,12 +92,18 @@ impl Plan {
             alternatives.iter().for_each(|line| println_escaped!("{line}"));
             return Ok(None);
         };
-        plan.highest_listed = files.first().map_or(0, |file| file.revision);
+        plan.listed = files.into_iter().map(dated).collect();
         plan.lines.append(&mut alternatives);
         Ok(Some(plan))
     }
 
-    fn file(destination: &Destination, name: &str, present: &Present, reader: &Reader) -> Result<Plan, Exit> {
+    fn file(
+        destination: &Destination,
+        name: &str,
+        present: &Present,
+        installed: &Installed,
+        reader: &Reader,
+    ) -> Result<Plan, Exit> {
         let location = destination.locate(name);
         let checked = reader.open(destination, name)?;
         let checked = checked.map_err(|fault| Exit::error(format!("cannot restore {location}: {}", fault.cause())))?;
@@ -104,7 +113,10 @@ impl Plan {
         let entry = listed.iter().find(|file| file.name == name);
         let modified = || crate::host::modified_time(&destination.local_path(name)?).ok();
         let mut plan = Plan::of_backup(checked, &location, entry.and_then(|file| file.time).or_else(modified));
-        plan.highest_listed = listed.iter().map(|file| file.revision).max().unwrap_or(0);
+        // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
+        let is_related = |file: &BackupFile| is_own(file, installed) || entry.is_some_and(|entry| entry.member == file.member);
+        plan.listed =
+            listed.iter().filter(|file| is_related(file) || file.revision < REVISION_LIMIT_32_BIT / 2).map(dated).collect();
         if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
             plan.lines.push("Note: a salvage of the present store is newer. To use it, name no file.".into());
         }
@@ -118,8 +130,10 @@ impl Plan {
         lines.extend(state.corruption.iter().map(|cause| format!("It is corrupt, and was salvaged: {cause}")));
         lines.extend(state.losses.iter().map(|loss| format!("Lost: {loss}")));
         lines.push("Lost: all writes that only the present store has".into());
-        let backup = with_progress(|progress| state.into_backup(&reader.scratch, progress))?;
-        Ok(Plan { backup: Some(Checked { backup, contents }), highest_listed: 0, lines })
+        let checked = with_progress(|progress| Checked::new(state.into_backup(&reader.scratch, progress)?, progress))?;
+        let db = DataDir::find(dir).db;
+        let state = DatedRevision::of_checkpoint(contents.revision, &db, checked.lease_renewal);
+        Ok(Plan { backup: Some(checked), state, listed: Vec::new(), lines })
     }
 
     fn present_store(present: &Present, installed: &Installed) -> Result<Option<Plan>, Exit> {
@@ -133,7 +147,7 @@ impl Plan {
         };
         let mut lines = vec![format!("Restoring: a salvage of the present store, {}", describe(contents))];
         lines.extend(losses.iter().map(|loss| format!("Lost: {loss}")));
-        Ok(Some(Plan { backup: None, highest_listed: 0, lines }))
+        Ok(Some(Plan { backup: None, state: DatedRevision::new(contents.revision, &[]), listed: Vec::new(), lines }))
     }
 
     fn of_backup(checked: Checked, location: &str, time: Option<SystemTime>) -> Plan {
@@ -142,7 +156,8 @@ impl Plan {
             "Lost: all writes since that backup".to_owned(),
         ];
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
-        Plan { backup: Some(checked), highest_listed: 0, lines }
+        let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
+        Plan { backup: Some(checked), state, listed: Vec::new(), lines }
     }
 }
 
@@ -155,19 +170,29 @@ fn own_backups<'l>(
 ) -> Result<Vec<&'l BackupFile>, Exit> {
     let members: BTreeSet<&str> = listed.iter().map(|file| file.member.as_str()).collect();
     let members = Vec::from_iter(members).join(", ");
-    let config = &installed.config;
     let files = match member {
         Some(name) => {
             let is_named = |file: &BackupFile| file.member == name || file.is_of(name);
             let files = choice::by_revision(listed.iter().filter(|file| is_named(file)).collect());
             (!files.is_empty() || listed.is_empty()).then_some(files)
         }
-        None => {
-            let names = || config.initial_cluster.iter().map(|(name, _)| name).chain([&config.name]);
-            choice::relevant(listed, |file| names().any(|name| file.is_of(name)))
-        }
+        None => choice::relevant(listed, |file| is_own(file, installed)),
     };
     files.ok_or_else(|| Exit::error(format!("{destination} has the backups of {members}. Choose one of them with --member NAME")))
+}
+
+/// Whether a member of this board's cluster wrote `file`.
+fn is_own(file: &BackupFile, installed: &Installed) -> bool {
+    let config = &installed.config;
+    config.initial_cluster.iter().map(|(name, _)| name).chain([&config.name]).any(|name| file.is_of(name))
+}
+
+fn dated(file: &BackupFile) -> DatedRevision {
+    DatedRevision::new(file.revision, &[unix_time(file.time)])
+}
+
+fn unix_time(time: Option<SystemTime>) -> Option<Duration> {
+    time?.duration_since(UNIX_EPOCH).ok()
 }
 
 /// One line for the newest backup of each history but that of `chosen`.

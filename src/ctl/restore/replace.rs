@@ -11,21 +11,19 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
 
-use super::choice::REVISION_BUMP;
 use super::files::Files;
-use super::journal::{self, Journal};
+use super::journal;
 use super::plan::Plan;
+use super::revision::Traces;
 use super::source::{Checked, Reader, Source};
-use crate::backup::{Encoding, RestoreOptions, SnapshotWriter, StoppedMember, Target, clock_revision, parent, save, sync_dir};
+use crate::backup::{
+    DatedRevision, Encoding, RestoreOptions, SnapshotWriter, StoppedMember, Target, parent, record_restore, save, sync_dir,
+};
 use crate::ctl::Exit;
 use crate::ctl::cluster::Installed;
 use crate::ctl::progress::with_progress;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
-use crate::host::unix_time;
-
-/// The highest revision that is believed of a file name, a peer or the clock. JavaScript clients cannot represent larger ones.
-const MAX_PLAUSIBLE_REVISION: i64 = 1 << 53;
 
 /// Stops the service, carries out `plan` and starts the service.
 pub fn replace(
@@ -33,16 +31,17 @@ pub fn replace(
     source: &Source,
     plan: Plan,
     files: &Files,
-    journal: &Journal,
+    traces: &Traces,
     reader: &Reader,
 ) -> Result<(), Exit> {
     let was_stopped = installed.is_stopped()?;
-    let hints = [plan.highest_listed, journal.revision, installed.highest_peer_revision().unwrap_or(0)];
     installed.stop()?;
     let prepare = || {
         journal::create()?;
+        let planned = plan.backup.is_some().then_some(plan.state);
         let (state, old_revision) = final_state(installed, plan.backup, reader)?;
-        let revision = new_revision(old_revision.max(state.contents.revision), &hints, clock_revision(unix_time()));
+        let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
+        let revision = traces.new_revision(dated, old_revision);
         files.put_back()?;
         journal::begin(source, revision)?;
         block_empty_start(&installed.config.data_dir)?;
@@ -61,6 +60,7 @@ pub fn replace(
         let kept = old_store.map(|dir| format!(" The old store is in {}.", dir.display())).unwrap_or_default();
         Exit::error(format!("cannot write the new store: {}.{kept} Remove the cause and run this command again", fault.cause()))
     })?;
+    record_restore(&installed.config.data_dir, revision);
     restored.warnings.iter().for_each(|warning| println_escaped!("Warning: {warning}"));
     println_lossy!("Restored {} keys at revision {}.", restored.keys, restored.revision);
     start(installed)
@@ -103,16 +103,6 @@ fn final_state(installed: &Installed, backup: Option<Checked>, reader: &Reader) 
     Ok((backup.map_or_else(|| reader.open_file(salvage), Ok)?, old_revision))
 }
 
-/// The revision of the restored store. Clients miss changes without an error unless it exceeds every revision that they have seen.
-///
-/// `known` is the highest revision of the old store and the backup, and `hints` are other traces of later ones. The clock covers
-/// the case without any trace: the same file is restored again on a new card.
-fn new_revision(known: i64, hints: &[i64], clock: i64) -> i64 {
-    let is_plausible = |revision: &i64| *revision <= MAX_PLAUSIBLE_REVISION;
-    let highest = hints.iter().copied().filter(is_plausible).fold(known, i64::max);
-    highest.saturating_add(REVISION_BUMP).max(Some(clock).filter(is_plausible).unwrap_or(0))
-}
-
 /// Creates the staging directory, so that a reboot does not start an empty store once the old one is gone.
 fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
     // systemd's link remains if the directory behind it was deleted.
@@ -128,19 +118,5 @@ fn kubernetes_restart() -> &'static str {
         "sudo systemctl restart k3s, or install k3s on a new card"
     } else {
         "restart kube-apiserver, kube-controller-manager, kube-scheduler and the kubelet, or any other clients"
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn revision_exceeds_every_plausible_trace() {
-        let now = 1_800_000_000_000_000;
-        assert_eq!(new_revision(7, &[9], now), now);
-        assert_eq!(new_revision(7, &[now], 61_000_000), now + REVISION_BUMP);
-        assert_eq!(new_revision(now + 5, &[], now), now + 5 + REVISION_BUMP);
-        assert_eq!(new_revision(7, &[i64::MAX], i64::MAX), 7 + REVISION_BUMP);
     }
 }

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::backup::{Backup, Contents, Destination, HashCheck, Identities, OpenError, ReadOptions, parent};
+use crate::backup::{Backup, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, parent};
 use crate::config::lossless;
 use crate::ctl::Exit;
 use crate::ctl::backup::{DEFAULT_DIR, SUBDIRECTORY, environment, installed_destination};
@@ -76,6 +77,16 @@ fn directory(path: &Path) -> Destination {
 pub struct Checked {
     pub backup: Backup,
     pub contents: Contents,
+    /// The Unix time at which Kubernetes last renewed a Lease.
+    pub lease_renewal: Option<Duration>,
+}
+
+impl Checked {
+    /// Checks the rows of `backup`.
+    pub fn new(backup: Backup, progress: Progress<'_>) -> Result<Checked, Fault> {
+        let (contents, lease_renewal) = backup.contents(progress)?;
+        Ok(Checked { backup, contents, lease_renewal })
+    }
 }
 
 /// Reads backups.
@@ -97,7 +108,7 @@ impl Reader {
                 None => Backup::from_reader(&mut destination.open(name)?, options, progress),
             };
             match opened {
-                Ok(backup) => Ok(backup.contents(progress).map(|contents| Checked { backup, contents })),
+                Ok(backup) => Ok(Checked::new(backup, progress)),
                 Err(OpenError::Unusable(fault)) => Ok(Err(fault)),
                 Err(other) => Err(Exit::error(format!("cannot read {location}: {}", other.into_fault().cause()))),
             }

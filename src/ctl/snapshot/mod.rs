@@ -36,7 +36,7 @@ pub const RESTORE: &[Flag] = &[
     flag("initial-cluster", Form::Text, "default=http://localhost:2380", "all members of the new cluster, as NAME=PEER_URL,..."),
     flag("initial-cluster-token", Form::Text, "etcd-cluster", "token from which the new cluster's ids are derived"),
     flag("initial-advertise-peer-urls", Form::Text, "http://localhost:2380", "peer URLs of this member"),
-    flag("bump-revision", Form::Number, "0", "raise the revision by this much; use 1000000000 for Kubernetes"),
+    flag("bump-revision", Form::Number, "0", "raise the revision by this much; use 50000000 for Kubernetes"),
     switch("mark-compacted", "compact all history, so that watchers re-list; required with --bump-revision"),
     switch("skip-hash-check", "accept a missing or wrong SHA-256, as in a db file copied from a data directory"),
     IDENTITY,

@@ -10,7 +10,8 @@ use crate::mvcc::Usage;
 use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::raft::{Index, MemberId};
-use crate::server::health::{Contact, Figures, FreeSpace, HealthAnswer, Setup, SyncCounts};
+use crate::server::health::{Contact, Figures, FreeSpace, HIGH_REVISION, HealthAnswer, Setup, SyncCounts};
+use crate::server::kubernetes::has_revision_limit;
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
@@ -154,6 +155,8 @@ impl Handle {
         let status = self.status().ok()?;
         let dirs = [self.shared.storage.data_dir(), self.shared.storage.wal_root()];
         let is_disk_full = self.shared.admission.is_disk_full();
+        let store = &self.shared.state.store;
+        let has_limit = if store.current() >= HIGH_REVISION { has_revision_limit(store) } else { Ok(None) };
         Some(Figures {
             store: self.store_stats(),
             db_bytes: status.db_bytes,
@@ -165,6 +168,7 @@ impl Handle {
             is_disk_full,
             is_memory_full: !is_disk_full && self.shared.admission.shortage().is_some(),
             written: self.written(),
+            has_revision_limit: has_limit.map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
         })
     }
 

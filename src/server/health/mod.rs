@@ -22,6 +22,9 @@ pub(crate) use setup::{Setup, VolatileStore};
 pub(super) use syncs::RecentSyncs;
 pub(crate) use syncs::SyncCounts;
 
+/// The revision from which status reports the approach of 2^31. An idle Kubernetes takes over a year for the rest.
+pub(crate) const HIGH_REVISION: i64 = 2_000_000_000;
+
 /// One member's measurements.
 pub(super) struct HealthState {
     pub setup: Setup,
@@ -64,6 +67,8 @@ pub(crate) struct Figures {
     /// Whether writes are rejected because of `--memory-limit`.
     pub is_memory_full: bool,
     pub written: WriteStats,
+    /// Whether Kubernetes's control plane fails from revision 2^31 on. `None` if that is unknown, or still far away.
+    pub has_revision_limit: Option<bool>,
 }
 
 /// The space in the file system of a directory.

@@ -144,7 +144,7 @@ impl Startup<'_> {
         let is_replacement = matches!(record.stage(), Some(Stage::SetAside | Stage::CatchingUp));
         let origin = Origin { identity: record.identity(), members: Vec::new(), may_have_voted: false };
         let as_replacement = FirstStart::with_origin(self.config, origin);
-        let log = open_wal(self, facts.mode, &stored, wal, if is_replacement { &as_replacement } else { first })?;
+        let log = open_wal(self, facts.mode, &stored, &state.store, wal, if is_replacement { &as_replacement } else { first })?;
         if facts.verdict.is_some() {
             self.clear_verdicts()?;
         }

@@ -11,6 +11,7 @@ use crate::data_dir::{DataDir, Marker};
 use crate::error::{Fault, Remedy};
 use crate::host::{Host, MIN_VALID_UNIX_TIME};
 use crate::metrics;
+use crate::mvcc::Store;
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{ConfState, Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 use crate::server::repair_log::PowerCut;
@@ -19,6 +20,7 @@ use crate::server::state::membership::{Change, Member, Membership};
 use crate::server::state::request::Request;
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::relaxed::MAX_UNSYNCED;
+use crate::server::storage::restore_revision::record_restore;
 use crate::server::storage::revision_skip::{TailLoss, skip_after_restore};
 use crate::server::storage::{FIRST_TERM, WAL_NUMBERS, wal_dir};
 use crate::wal::{self, BootMarker, MAX_LOST_TERMS, Recovery, Unopened, Wal};
@@ -62,6 +64,7 @@ pub(super) fn open_wal(
     start: &Startup<'_>,
     mode: Mode,
     stored: &Stored,
+    store: &Store,
     wal: Option<Unopened<'_>>,
     first: &FirstStart<'_>,
 ) -> Result<RecoveredWal, Fault> {
@@ -72,7 +75,7 @@ pub(super) fn open_wal(
             let mut others = WAL_NUMBERS.into_iter().filter(|number| *number != stored.log);
             others.try_for_each(|number| Wal::remove(start.host, &wal_dir(&start.dirs.wal, number)))?;
             let (wal, recovery) = unopened.open(Some(&mut marker))?;
-            resume(start, mode, stored, first, wal, recovery)?
+            resume(start, mode, stored, store, first, wal, recovery)?
         }
         None => create(start, mode, first)?,
     };
@@ -99,6 +102,7 @@ fn resume(
     start: &Startup<'_>,
     mode: Mode,
     stored: &Stored,
+    store: &Store,
     first: &FirstStart<'_>,
     wal: Wal,
     recovery: Recovery,
@@ -123,7 +127,7 @@ fn resume(
         log.force_new_cluster(stored)?;
     }
     if last.index > Index(0) || is_tail_suspect {
-        cover_lost_writes(config, host, dirs, stored, &mut log, loss)?;
+        cover_lost_writes(start, stored, store, &mut log, loss)?;
     }
     Ok(log)
 }
@@ -156,10 +160,9 @@ fn resume_first_start(
 /// Ensures that no revision or term is used again which clients or peers may have seen, but which
 /// the WAL lacks because of a restore or a power cut.
 fn cover_lost_writes(
-    config: &Config,
-    host: &Host,
-    dirs: &DataDir,
+    Startup { config, host, dirs, .. }: &Startup<'_>,
     stored: &Stored,
+    store: &Store,
     log: &mut RecoveredWal,
     loss: TailLoss,
 ) -> Result<(), Fault> {
@@ -180,7 +183,7 @@ fn cover_lost_writes(
     if dirs.has(Marker::Recover) && is_single_member {
         log::warn!("recovered from a lost quorum: revision bumped and history compacted; watchers must re-list");
         // An outage is no time to insist on a clock: one that is not set leaves the fixed bump.
-        return log.skip_revisions(stored, skip_after_restore(host.clock.unix_time()));
+        return log.skip_after_restore(dirs, stored, store, host);
     }
     if dirs.has(Marker::Restored) {
         if !is_single_member {
@@ -200,7 +203,7 @@ fn cover_lost_writes(
             )));
         }
         log::warn!("restored from backup: revision bumped and history compacted; watchers must re-list");
-        return log.skip_revisions(stored, skip_after_restore(now));
+        return log.skip_after_restore(dirs, stored, store, host);
     }
     cover_tail_loss(config, stored, log, loss, &conf)
 }
@@ -344,6 +347,14 @@ impl RecoveredWal {
         }
         self.hard_state = hard_state;
         self.entries.extend(entries);
+        Ok(())
+    }
+
+    /// Skips the revisions that clients may have seen before a restore or a recovery.
+    fn skip_after_restore(&mut self, dirs: &DataDir, stored: &Stored, store: &Store, host: &Host) -> Result<(), Fault> {
+        let skip = skip_after_restore(dirs, store, stored.applied.index, &self.entries, host.clock.unix_time())?;
+        self.skip_revisions(stored, skip)?;
+        record_restore(&dirs.root, skip.at_least);
         Ok(())
     }
 

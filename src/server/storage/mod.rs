@@ -3,6 +3,7 @@
 pub(super) mod checkpoint;
 pub(super) mod damaged;
 pub(super) mod relaxed;
+pub(super) mod restore_revision;
 pub(super) mod revision_skip;
 pub(super) mod snapshot;
 

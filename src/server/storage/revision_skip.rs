@@ -3,26 +3,51 @@
 
 use std::time::Duration;
 
+use super::restore_revision::{DatedRevision, RESTORE_MARGIN};
+use crate::data_dir::DataDir;
+use crate::error::Fault;
+use crate::mvcc::Store;
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
-use crate::raft::ConfState;
+use crate::raft::{ConfState, Entry, EntryKind, Index};
+use crate::server::kubernetes::last_lease_renewal;
+use crate::server::state::command::Command;
+use crate::server::state::request::Request;
 use crate::wal;
 
-/// The minimum revision bump after a restore from a backup. It covers 1000 writes per second for
-/// eleven days, and is the value that etcd recommends for `--bump-revision`.
+/// The skip after a restore or a recovery from a lost quorum. It compacts, so that watchers re-list.
 ///
-/// The same backup may be restored again, and the revisions used since the first restore must be
-/// skipped too. The revision is therefore also raised to [`clock_revision`]. The fixed bump covers
-/// a backup whose revision is already higher, because it was restored under a clock that was ahead.
-pub(crate) const RESTORE_REVISION_BUMP: u32 = 1_000_000_000;
-
-/// The Unix time in microseconds, which grows faster than any store's revision and still fits a JavaScript number.
-pub(crate) fn clock_revision(unix_time: Duration) -> i64 {
-    i64::try_from(unix_time.as_micros()).unwrap_or(0)
+/// `store` is the checkpoint, which covers the WAL's `entries` up to `applied`. Once the skip is in the WAL, the caller passes its
+/// `at_least` to [`record_restore`](super::restore_revision::record_restore).
+pub(in crate::server) fn skip_after_restore(
+    dirs: &DataDir,
+    store: &Store,
+    applied: Index,
+    entries: &[Entry],
+    now: Duration,
+) -> Result<SkipRevisionsRequest, Fault> {
+    // An upper bound, because an entry that is no skip creates at most one revision.
+    let mut revision = store.current();
+    let mut ends_with_restore = false;
+    for entry in entries.iter().filter(|entry| entry.id.index > applied) {
+        let skip = decode_skip(entry)?;
+        revision = skip.map_or(revision + 1, |skip| skip.at_least.max(revision + i64::from(skip.count)));
+        ends_with_restore = skip.is_some_and(|skip| skip.at_least > 0);
+    }
+    let last_restore = DatedRevision::of_last_restore(&dirs.root);
+    if ends_with_restore && last_restore.is_none_or(|last| last.revision <= revision) {
+        // The last start made the skip but never served. A restart loop must not use up the revisions.
+        return Ok(SkipRevisionsRequest { count: 1, compact: true, at_least: revision + 1 });
+    }
+    let state = DatedRevision::of_checkpoint(revision, &dirs.db, last_lease_renewal(store)?);
+    Ok(SkipRevisionsRequest { count: RESTORE_MARGIN, compact: true, at_least: state.after_restore(last_restore, now) })
 }
 
-/// The skip after a restore or a recovery from a lost quorum. It compacts, so that watchers re-list.
-pub(in crate::server) fn skip_after_restore(unix_time: Duration) -> SkipRevisionsRequest {
-    SkipRevisionsRequest { count: RESTORE_REVISION_BUMP, compact: true, at_least: clock_revision(unix_time) }
+fn decode_skip(entry: &Entry) -> Result<Option<SkipRevisionsRequest>, Fault> {
+    if entry.kind != EntryKind::Normal || entry.data.is_empty() {
+        return Ok(None);
+    }
+    let Command::SkipRevisions(skip) = Request::decode(entry.data.clone())?.0.command else { return Ok(None) };
+    Ok(Some(skip))
 }
 
 /// An upper bound on the acknowledged entries that a recovered WAL has lost from its end.

@@ -187,6 +187,20 @@ fn restored_marker_without_data_is_rejected() {
     open().unwrap();
 }
 
+#[test]
+fn restore_that_keeps_failing_before_it_serves_bumps_once() {
+    let dir = tempfile::tempdir().unwrap();
+    stop(start(dir.path(), &[]));
+    for _ in 0..5 {
+        std::fs::write(dir.path().join("restored"), "").unwrap();
+        drop(open_alone(dir.path(), &Host::real()).unwrap());
+    }
+    let server = start(dir.path(), &[]);
+    let revision = put(&server.handle(), "a", "1").unwrap();
+    assert!((20_000_000..40_000_000).contains(&revision), "{revision}");
+    stop(server);
+}
+
 /// Without the wall clock, restoring the same backup twice would reuse revisions.
 #[test]
 fn restore_requires_the_wall_clock() {
@@ -198,7 +212,7 @@ fn restore_requires_the_wall_clock() {
     let error = open_alone(dir.path(), &unset).err().unwrap().to_string();
     assert!(error.contains("timedatectl") && marker.exists(), "{error}");
     let server = start(dir.path(), &[]);
-    assert!(put(&server.handle(), "a", "1").unwrap() > 1_000_000_000_000_000 && !marker.exists());
+    assert!((20_000_000..1 << 31).contains(&put(&server.handle(), "a", "1").unwrap()) && !marker.exists());
     stop(server);
 }
 

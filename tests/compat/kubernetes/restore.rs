@@ -27,7 +27,7 @@ fn kubernetes_recovers_from_backup() {
     plane.stop_components();
     server.kill();
     std::fs::remove_dir_all(server.data_dir()).unwrap();
-    snapshot.restore_with(&under_test(), &server, &["--bump-revision=1000000000", "--mark-compacted"]).success();
+    snapshot.restore_with(&under_test(), &server, &["--bump-revision=50000000", "--mark-compacted"]).success();
     server.restart();
     plane.start_components(&(&server).into());
 

@@ -5,6 +5,7 @@ mod boards;
 mod cluster;
 mod disk;
 mod figures;
+mod revision;
 mod space;
 
 use std::path::Path;

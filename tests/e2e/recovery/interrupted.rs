@@ -79,9 +79,23 @@ fn system_killed_restore_continues() {
         };
         board.ok("bramble restore a.db.gz --yes");
         assert_eq!(board.keys(), expected);
+        assert!((20_000_000..60_000_000).contains(&board.revision()));
         assert_eq!(board.ok(&format!("cat {TOKEN} {TOKEN}.before-restore-1 | xargs")), "old new\n");
         board.prints("for dir in /var/lib/bramble.old-*; do bramble verify --data-dir $dir || true; done", &["2 keys"]);
     });
+}
+
+#[test]
+fn system_restore_that_keeps_failing_bumps_once() {
+    let Some(board) = Board::boot() else { return };
+    board.ok(
+        "bramble put a 1; bramble snapshot save a.db; systemctl stop bramble; mount -t tmpfs -o size=4k none /var/lib/bramble",
+    );
+    for _ in 0..3 {
+        board.run("bramble restore a.db --yes").failure(1, "cannot write the new store");
+    }
+    board.ok("mount -o remount,size=200m /var/lib/bramble; bramble restore a.db --yes");
+    assert!((20_000_000..40_000_000).contains(&board.revision()));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests `bramble restore`'s choice of a backup, and its refusals.
 
 use super::{Board, PUBLIC_KEY, TOKEN};
+use crate::support::kubernetes::objects::lease_renewed_days_ago;
 use crate::support::wait::DEADLINE;
 
 #[test]
@@ -47,6 +48,53 @@ fn system_restore_never_repeats_a_revision_and_can_be_undone() {
     board.ok("bramble restore /var/lib/bramble.old-1 --yes");
     assert_eq!(board.keys(), "a b c");
     board.ok("for n in 1 2 3; do bramble verify --data-dir /var/lib/bramble.old-$n; done");
+}
+
+#[test]
+fn system_restore_on_new_cards_never_repeats_a_revision() {
+    let Some(board) = Board::boot() else { return };
+    let lease: String = lease_renewed_days_ago(1).iter().map(|byte| format!("\\{byte:03o}")).collect();
+    board.ok("bramble put a 1; bramble snapshot save plain.db");
+    board.ok(&format!("printf \"{lease}\" | bramble put /registry/leases/a/b; bramble snapshot save kubernetes.db"));
+    let mut seen = board.revision();
+    // Only the Lease dates a copy that has lost its modification time.
+    for (copy, least) in [("cp -p plain.db", 20_000_000), ("cp kubernetes.db", 31_000_000)] {
+        for _ in 0..2 {
+            board.reinstall();
+            board.ok(&format!("{copy} copy.db; bramble restore copy.db --yes"));
+            assert!((seen.max(least) + 1..40_000_000).contains(&board.revision()), "{copy}: {seen}");
+            board.ok("bramble put b 1");
+            seen = board.revision();
+        }
+    }
+}
+
+#[test]
+fn system_restore_warns_of_a_wrong_clock_and_a_high_revision() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble snapshot save a.db; touch stranger-000001-20260601T000000Z-rev1798432540716661.db.gz");
+    assert!(!board.ok("bramble restore a.db --dry-run").contains("Warning"));
+    for (time, revision) in [("tomorrow", 20_000_002), ("1970-01-02", 40_000_002)] {
+        board.prints(&format!("touch -d {time} a.db; bramble restore a.db --yes"), &["age is unknown"]);
+        assert_eq!(board.revision(), revision);
+    }
+    // Release 0.3.0 has left this record.
+    board.ok("echo 1798432540716661 >/var/lib/bramble-restore/revision");
+    board.prints("bramble restore a.db --yes", &["--watch-cache=false"]);
+    assert!(board.revision() >= 1_798_432_560_716_661);
+}
+
+#[test]
+fn system_restore_and_the_restored_file_know_of_each_other() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble snapshot save a.db; systemctl stop bramble; cp -a /var/lib/bramble/member .");
+    let put_back = "cp -r member /var/lib/bramble; touch /var/lib/bramble/restored; systemctl start bramble";
+    let mut seen = 0;
+    for restore in [put_back, "bramble restore a.db --yes", put_back] {
+        board.ok(&format!("systemctl stop bramble; rm -r /var/lib/bramble/member; {restore}"));
+        assert!(board.revision() >= seen + 20_000_000, "{restore}");
+        seen = board.revision();
+    }
 }
 
 #[test]

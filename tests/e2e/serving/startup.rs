@@ -7,6 +7,8 @@ use std::path::Path;
 use bramble::pb::etcdserverpb::WatchCreateRequest;
 
 use super::failed_startup;
+use crate::support::corruption::db_path;
+use crate::support::kubernetes::objects;
 use crate::support::requests::{Watch, put, watch as watch_key};
 use crate::support::server::{Ports, free_port};
 use crate::support::wait::until;
@@ -181,8 +183,31 @@ fn restored_backup_never_reuses_revisions() {
         next + 1
     };
     let seen = restore(seen);
-    assert!(seen > 1_000_000_000, "{seen}");
+    assert!((20_000_000..40_000_000).contains(&seen), "{seen}");
     restore(seen);
+}
+
+#[test]
+fn restored_directory_with_new_file_times_is_dated_by_its_leases() {
+    let mut server = Server::start();
+    server.client().call(&put("/registry/leases/kube-system/a", objects::lease_renewed_days_ago(30)));
+    server.client().call(&put("/registry/leases/kube-system/abandoned", objects::lease_renewed_days_ago(900)));
+    server.client().call(&put("/registry/leases/kube-system/encrypted", "k8s:enc:aescbc:v1:"));
+    server.terminate();
+    fs::write(server.data_dir().join("restored"), "").unwrap();
+    server.restart();
+    assert_eq!(server.client().call(&put("a", "1")).header.unwrap().revision / 1_000_000, 103);
+}
+
+#[test]
+fn restored_directory_without_leases_is_dated_by_its_checkpoint() {
+    let mut server = Server::start();
+    server.terminate();
+    let month_ago = std::time::SystemTime::now() - std::time::Duration::from_hours(30 * 24);
+    fs::File::open(db_path(server.data_dir())).unwrap().set_modified(month_ago).unwrap();
+    fs::write(server.data_dir().join("restored"), "").unwrap();
+    server.restart();
+    assert_eq!(server.client().call(&put("a", "1")).header.unwrap().revision / 1_000_000, 103);
 }
 
 #[test]

@@ -3,4 +3,5 @@
 pub mod control_plane;
 pub mod kine;
 pub mod kubectl;
+pub mod objects;
 pub mod resources;

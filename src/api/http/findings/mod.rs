@@ -6,6 +6,7 @@
 mod cluster;
 mod disk;
 mod protection;
+mod revision;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ use crate::escape;
 use crate::server::Health;
 
 /// All checks. Findings of equal severity keep this order.
-const CHECKS: [fn(&Health) -> Vec<Finding>; 17] = [
+const CHECKS: [fn(&Health) -> Vec<Finding>; 18] = [
     disk::pending_sync,
     cluster::leader,
     protection::corruption,
@@ -29,6 +30,7 @@ const CHECKS: [fn(&Health) -> Vec<Finding>; 17] = [
     space::disk,
     space::quota,
     space::memory,
+    revision::size,
     disk::volatile_store,
     disk::slow_syncs,
     disk::power_cut,

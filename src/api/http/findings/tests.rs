@@ -78,7 +78,13 @@ fn power_cut_and_repair_become_history() {
 #[test]
 fn manual_lists_every_id() {
     let manual = include_str!("../../../../docs/status.md");
-    let sources = [include_str!("cluster.rs"), include_str!("disk.rs"), include_str!("protection.rs"), include_str!("space.rs")];
+    let sources = [
+        include_str!("cluster.rs"),
+        include_str!("disk.rs"),
+        include_str!("protection.rs"),
+        include_str!("revision.rs"),
+        include_str!("space.rs"),
+    ];
     let ids: Vec<&str> = sources
         .iter()
         .flat_map(|source| source.split("Finding::new(\"").skip(1))

@@ -72,7 +72,7 @@ fn system_three_boards_recover_from_a_lost_quorum() {
     interrupt(&boards, 1, recover, 5);
     assert!(boards.on(1, recover).success().contains("Next, on pi2 and pi3: sudo bramble cluster rejoin pi1"));
     let recovered = revision(&boards, 1);
-    assert!(recovered > 1_000_000_000);
+    assert!((20_000_000..40_000_000).contains(&recovered), "{recovered}");
     boards.on(1, "bramble get old --rev=2").failure(1, "compacted");
     boards.on(1, &format!("systemctl stop bramble; {recover}; {recover}")).success();
     assert_eq!(revision(&boards, 1), recovered, "it has acted again");

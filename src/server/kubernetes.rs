@@ -1,0 +1,113 @@
+//! Reads the few fields of Kubernetes's objects that the server itself uses. An encrypted or malformed object is ignored.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::error::Fault;
+use crate::mvcc::{RowFields, Store};
+use crate::pb::etcdserverpb::RangeRequest;
+
+const LEASES: &[u8] = b"/registry/leases/";
+const NODES: &[u8] = b"/registry/minions/";
+/// Most objects of one kind that are read from a store.
+const MAX_OBJECTS: i64 = 500;
+
+/// The lowest revision that kube-apiserver 1.31 to 1.36 cannot parse on a 32-bit system, because it uses Go's `int`.
+pub(crate) const REVISION_LIMIT_32_BIT: i64 = 1 << 31;
+
+/// `runtime.Unknown`, which wraps each object.
+#[derive(Message)]
+struct Envelope {
+    #[prost(bytes = "bytes", tag = "2")]
+    raw: Bytes,
+}
+
+#[derive(Message)]
+struct Lease {
+    #[prost(message, required, tag = "2")]
+    spec: LeaseSpec,
+}
+
+#[derive(Message)]
+struct LeaseSpec {
+    #[prost(message, tag = "4")]
+    renew_time: Option<Time>,
+}
+
+#[derive(Message)]
+struct Time {
+    #[prost(int64, tag = "1")]
+    seconds: i64,
+}
+
+#[derive(Message)]
+struct Node {
+    #[prost(message, required, tag = "1")]
+    metadata: Metadata,
+    #[prost(message, required, tag = "3")]
+    status: NodeStatus,
+}
+
+#[derive(Message)]
+struct Metadata {
+    #[prost(btree_map = "string, string", tag = "11")]
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Message)]
+struct NodeStatus {
+    #[prost(message, required, tag = "7")]
+    info: NodeInfo,
+}
+
+#[derive(Message)]
+struct NodeInfo {
+    #[prost(string, tag = "7")]
+    kubelet_version: String,
+    #[prost(string, tag = "10")]
+    architecture: String,
+}
+
+/// The Unix time at which the Lease in `row` was renewed. `None` for any other row.
+///
+/// Kubernetes renews Leases every few seconds, so the last renewal dates a state, however its files were copied.
+pub(crate) fn lease_renewal(row: &RowFields<'_>) -> Option<Duration> {
+    let lease: Lease = row.key.starts_with(LEASES).then(|| decode(row.value))??;
+    lease.spec.renew_time?.seconds.try_into().ok().map(Duration::from_secs)
+}
+
+/// The latest [`lease_renewal`] in `store`.
+pub(super) fn last_lease_renewal(store: &Store) -> Result<Option<Duration>, Fault> {
+    max_under(store, LEASES, lease_renewal)
+}
+
+/// Whether a control plane node is subject to [`REVISION_LIMIT_32_BIT`]. `None` if `store` has no such node.
+pub(super) fn has_revision_limit(store: &Store) -> Result<Option<bool>, Fault> {
+    max_under(store, NODES, |row| {
+        let Node { metadata, status: NodeStatus { info } } = decode(row.value)?;
+        // The API server's version is not stored. Its node's kubelet has the same, except during an upgrade.
+        let minor: u32 = info.kubelet_version.split('.').nth(1)?.parse().ok()?;
+        let has_limit = matches!(info.architecture.as_str(), "arm" | "386") && (31..=36).contains(&minor);
+        metadata.labels.contains_key("node-role.kubernetes.io/control-plane").then_some(has_limit)
+    })
+}
+
+fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {
+    M::decode(Envelope::decode(value.strip_prefix(b"k8s\0")?).ok()?.raw).ok()
+}
+
+/// The greatest result of `read` for the keys under `prefix`.
+fn max_under<T: Ord>(store: &Store, prefix: &'static [u8], read: fn(&RowFields<'_>) -> Option<T>) -> Result<Option<T>, Fault> {
+    let range_end = [prefix, b"\xff"].concat().into();
+    let request = RangeRequest { key: prefix.into(), range_end, limit: MAX_OBJECTS, ..RangeRequest::default() };
+    let Ok(mut result) = store.range(&request)? else { return Ok(None) };
+    let mut max = None;
+    result.rows.take_while(|row| {
+        max = max.take().max(RowFields::parse(row).as_ref().and_then(read));
+        true
+    })?;
+    Ok(max)
+}
