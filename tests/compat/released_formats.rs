@@ -1,11 +1,13 @@
 //! Data in released formats must keep opening with all its contents. This file tests the formats of 31b32ef; the
-//! submodules test those added in f171c9a.
+//! submodules test those added in f171c9a and 3f2e32f.
 
 mod backup;
 mod cluster_init;
 // LMDB's layout depends on the word size, and these fixtures are from a 64-bit binary.
 #[cfg(target_pointer_width = "64")]
 mod data_directories;
+#[cfg(target_pointer_width = "64")]
+mod markers;
 
 use std::fmt::Write as _;
 

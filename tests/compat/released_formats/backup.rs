@@ -1,4 +1,4 @@
-//! A scheduled backup of release f171c9a.
+//! Scheduled backups of releases f171c9a and 3f2e32f.
 
 use std::fs;
 use std::path::Path;
@@ -13,17 +13,21 @@ use crate::support::{Server, fixtures, released, under_test};
 
 /// An archive of the backup, because its file name is part of the format.
 const FIXTURE: &str = "f171c9a-scheduled-backup";
+const ENCRYPTED: &str = "3f2e32f-encrypted-backup";
+/// The paths and contents of the files that the encrypted backup carries.
+const FILES: [(&str, &str); 2] =
+    [("etc/kubernetes/pki/ca.key", "not a key\n"), ("var/lib/rancher/k3s/server/token", "throwaway\n")];
 
 /// The names of the finished backups, oldest first.
-fn backups(dir: &Path) -> Vec<String> {
+pub(super) fn backups(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut names: Vec<String> = entries.filter(|name| name.ends_with(".db.gz")).collect();
+    let mut names: Vec<String> = entries.filter(|name| name.trim_end_matches(".age").ends_with(".db.gz")).collect();
     names.sort();
     names
 }
 
 /// Waits for the backup with this sequence number, and for the pruning that leaves at most three.
-fn wait_for_backup(dir: &Path, sequence: u32) -> Vec<String> {
+pub(super) fn wait_for_backup(dir: &Path, sequence: u32) -> Vec<String> {
     let prefix = format!("m1-{sequence:06}-");
     let is_done = |names: &Vec<String>| names.len() <= 3 && names.last().is_some_and(|name| name.starts_with(&prefix));
     until("the next backup", || Some(backups(dir)).filter(is_done))
@@ -63,15 +67,52 @@ fn scheduled_backup_is_listed_and_outlives_another_store() {
 }
 
 #[test]
+fn encrypted_backup_restores_with_its_files() {
+    let dir = tempfile::tempdir().unwrap();
+    fixtures::unpack(ENCRYPTED, dir.path());
+    let path = dir.path().join(&backups(dir.path())[0]).display().to_string();
+    let identity = format!("--identity={}", fixtures::path("age-identity.txt").display());
+    let extracted = dir.path().join("files");
+    run(&under_test(), &["snapshot", "files", &path, &identity, "--extract", extracted.to_str().unwrap()]).success();
+    for (file, text) in FILES {
+        assert_eq!(fs::read_to_string(extracted.join(file)).unwrap(), text);
+    }
+    let mut server = Server::builder().prepare();
+    Snapshot { path, dir }.restore_with(&under_test(), &server, &[&identity]).success();
+    server.restart();
+    assert_eq!(contents(&server), fixtures::expected(ENCRYPTED));
+}
+
+#[test]
+#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
+fn write_encrypted_fixture() {
+    let dir = tempfile::tempdir().unwrap();
+    let identity = fs::read_to_string(fixtures::path("age-identity.txt")).unwrap();
+    let recipient = identity.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
+    let mut flags = vec![format!("--backup-recipient={recipient}")];
+    for (file, text) in FILES {
+        let source = dir.path().join(Path::new(file).file_name().unwrap());
+        fs::write(&source, text).unwrap();
+        flags.push(format!("--backup-include=/{file}={}", source.display()));
+    }
+    write_backup(ENCRYPTED, &flags);
+}
+
+#[test]
 #[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
 fn write_fixture() {
+    write_backup(FIXTURE, &[]);
+}
+
+fn write_backup(fixture: &str, flags: &[String]) {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::builder().binary(released()).flag("--bcrypt-cost=4").start();
     populate(&server.client());
     add_user(&enable_auth(&server.client()), "early");
-    fixtures::set_expected(FIXTURE, &contents(&server));
+    fixtures::set_expected(fixture, &contents(&server));
     server.terminate();
+    flags.iter().for_each(|flag| server.add_flag(flag));
     server.add_flag(format!("--backup-dir={}", dir.path().display()));
     server.restart();
-    fixtures::pack_entry(FIXTURE, dir.path(), &wait_for_backup(dir.path(), 1)[0]);
+    fixtures::pack_entry(fixture, dir.path(), &wait_for_backup(dir.path(), 1)[0]);
 }

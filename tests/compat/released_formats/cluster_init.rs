@@ -1,15 +1,17 @@
-//! A directory that `cluster init` of release f171c9a wrote. `cluster install` is not run, because it changes the system.
+//! Directories from `cluster init` of f171c9a and 3f2e32f. `cluster install` is not run, because it changes the system.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::command::{Running, run};
+use crate::support::command::{Output, Running, run};
 use crate::support::server::Ports;
 use crate::support::wait::until;
 use crate::support::{fixtures, released, under_test};
 
 const FIXTURE: &str = "f171c9a-cluster-init";
+/// It has the clients `app` and `lost`. `lost` and `pi2` are revoked, and copies of their old folders are beside the directory.
+const REVOKED: &str = "3f2e32f-cluster-revoked";
 /// The directory in the archive.
 const WORKSPACE: &str = "bramble-cluster";
 const BOARDS: [&str; 3] = ["pi1", "pi2=192.0.2.2,pi2.example", "pi3=2001:db8::3"];
@@ -32,7 +34,7 @@ fn serve(workspace: &Path, data_dir: &Path, ports: Ports) -> Running {
     command.envs(["ETCD_LISTEN_CLIENT_URLS", "ETCD_ADVERTISE_CLIENT_URLS"].map(|name| (name, &client_url)));
     command.envs(["ETCD_LISTEN_PEER_URLS", "ETCD_INITIAL_ADVERTISE_PEER_URLS"].map(|name| (name, &peer_url)));
     command.env("ETCD_INITIAL_CLUSTER", format!("pi1={peer_url}")).env("ETCD_INITIAL_CLUSTER_STATE", "new");
-    command.env("ETCD_DATA_DIR", data_dir);
+    command.env("ETCD_DATA_DIR", data_dir).env_remove("ETCD_LISTEN_METRICS_URLS");
     let running = Running::start(command, "");
     until("the server", || running.output_so_far().stderr.contains("ready to serve client requests").then_some(()));
     running
@@ -40,11 +42,15 @@ fn serve(workspace: &Path, data_dir: &Path, ports: Ports) -> Running {
 
 /// Asserts that the client certificate in a board's folder and the server accept each other.
 fn assert_connects(folder: &Path, ports: Ports) {
+    assert_eq!(put_from(folder, ports, "50s").success(), "OK\n");
+}
+
+fn put_from(folder: &Path, ports: Ports, timeout: &str) -> Output {
     let endpoint = format!("--endpoints=https://127.0.0.1:{}", ports.client);
     let [ca, cert, key] = [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")]
         .map(|(flag, file)| format!("--{flag}={}", folder.join(file).display()));
-    let args = [&endpoint, &ca, &cert, &key, "--dial-timeout=50s", "--command-timeout=50s", "put", "a", "b"];
-    assert_eq!(run(&under_test(), &args).success(), "OK\n");
+    let args = [&endpoint, &ca, &cert, &key, "--dial-timeout", timeout, "--command-timeout", timeout, "put", "a", "b"];
+    run(&under_test(), &args)
 }
 
 #[test]
@@ -76,6 +82,43 @@ fn directory_is_accepted_and_extended() {
             assert_connects(&folder, ports);
         }
     }
+}
+
+#[test]
+fn revocations_hold_before_and_after_a_renewal() {
+    for is_renewed in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        fixtures::unpack(REVOKED, dir.path());
+        let workspace = dir.path().join(WORKSPACE);
+        if is_renewed {
+            cluster(&under_test(), &workspace, &["renew"]);
+        }
+        let ports = Ports::free();
+        let server = serve(&workspace, &dir.path().join("data"), ports);
+        for folder in ["pi2", "pi3", "client_app"] {
+            assert_connects(&workspace.join(folder), ports);
+        }
+        for folder in ["pi2", "client_lost"] {
+            assert_ne!(put_from(&dir.path().join(folder), ports, "1s").code, Some(0), "{folder}");
+        }
+        until("the reason", || server.output_so_far().stderr.contains("revoked").then_some(()));
+    }
+}
+
+#[test]
+#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
+fn write_revoked_fixture() {
+    let dir = tempfile::tempdir().unwrap();
+    let workspace = dir.path().join(WORKSPACE);
+    let change = |args: &[&str]| cluster(&released(), &workspace, args);
+    change(&[&["init", "--days", "65535"], &BOARDS[..]].concat());
+    change(&["client", "app", "--days", "65535"]);
+    change(&["client", "lost", "--days", "65535"]);
+    let folders = ["pi2", "client_lost"].map(|folder| workspace.join(folder));
+    assert!(Command::new("cp").arg("-r").args(folders).arg(dir.path()).status().unwrap().success());
+    change(&["revoke", "lost", "--days", "65535"]);
+    change(&["revoke", "pi2", "--days", "65535"]);
+    fixtures::pack_entry(REVOKED, dir.path(), ".");
 }
 
 #[test]

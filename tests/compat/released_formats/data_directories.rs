@@ -1,5 +1,5 @@
 //! Data directories of release f171c9a (checkpoint format 2, WAL format 3 and the boot marker) and of 0.3.0 (the checkpoint's
-//! digest and `db.head`).
+//! digest, `db.head` and folded segments).
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -13,7 +13,7 @@ use crate::support::{Client, Server, fixtures, released};
 
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another boot id, so its directory
 /// looks as it does after a power cut. Without `wal3`, recovery then skips revisions.
-const CASES: [&str; 7] = [
+const CASES: [&str; 9] = [
     "f171c9a-64bit-wal3-clean",
     "f171c9a-64bit-wal3-killed",
     "f171c9a-64bit-auth-clean",
@@ -21,6 +21,8 @@ const CASES: [&str; 7] = [
     "f171c9a-64bit-auth-wal3-killed",
     "0.3.0-64bit-auth-clean",
     "0.3.0-64bit-auth-killed",
+    "3f2e32f-64bit-auth-clean",
+    "3f2e32f-64bit-folded-killed",
 ];
 
 fn administrator(server: &Server, case: &str) -> Client {
@@ -56,18 +58,19 @@ fn data_directories_open_intact() {
 /// The checkpoint's first flash page is destroyed, so the member starts only if it can still read `db.head` and the digest.
 #[test]
 fn stored_head_repairs_the_checkpoint() {
-    let case = "0.3.0-64bit-auth-clean";
-    let mut server = Server::builder().prepare();
-    fixtures::unpack(case, server.data_dir());
-    let db = fs::File::options().write(true).open(db_path(server.data_dir())).unwrap();
-    db.write_all_at(&[0xa5; 16 << 10], 0).unwrap();
-    server.restart();
-    assert_eq!(contents(&administrator(&server, case)), fixtures::expected(case));
+    for case in ["0.3.0-64bit-auth-clean", "3f2e32f-64bit-auth-clean"] {
+        let mut server = Server::builder().prepare();
+        fixtures::unpack(case, server.data_dir());
+        let db = fs::File::options().write(true).open(db_path(server.data_dir())).unwrap();
+        db.write_all_at(&[0xa5; 16 << 10], 0).unwrap();
+        server.restart();
+        assert_eq!(contents(&administrator(&server, case)), fixtures::expected(case));
+    }
 }
 
 /// Writes a script that runs the released binary in a mount namespace with a fixed boot id. A fixture with the real boot id
 /// would open differently before and after this machine's next reboot.
-fn released_under_another_boot_id(dir: &Path) -> PathBuf {
+pub(super) fn released_under_another_boot_id(dir: &Path) -> PathBuf {
     let boot_id = dir.join("boot_id");
     fs::write(&boot_id, "00000000-0000-4000-8000-000000000001\n").unwrap();
     let mount = format!("mount --bind {} /proc/sys/kernel/random/boot_id", boot_id.display());
@@ -86,6 +89,15 @@ fn populate_with_auth(server: &Server) {
     add_user(&root, "late").fail(&put("early/k", "denied"));
 }
 
+/// Writes until some entries exist only in a folded segment.
+fn write_until_folded(server: &Server) {
+    let client = server.client();
+    let is_folded = |path: PathBuf| path.extension().is_some_and(|kind| kind == "fold") && !path.with_extension("wal").exists();
+    while !fs::read_dir(server.data_dir().join("member/wal")).unwrap().any(|entry| is_folded(entry.unwrap().path())) {
+        client.call(&put("filler", "1"));
+    }
+}
+
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
@@ -99,6 +111,9 @@ fn write_fixtures() {
             populate_with_auth(&server)
         } else {
             populate(&server.client())
+        }
+        if case.contains("folded") {
+            write_until_folded(&server);
         }
         if case.ends_with("clean") {
             _ = server.terminate()
