@@ -70,6 +70,10 @@ cross-binaries: static arm64 armv7-dev
 armv7-dev: toolchain
 	if command -v qemu-arm >/dev/null; then cross/build.sh armv7-unknown-linux-musleabihf dev; fi
 
+.PHONY: test-upgrade
+test-upgrade: last-release ## Upgrade a cluster from the last release, and repair members of a mixed one
+	RELEASED_DIR=$(RELEASED_DIR) $(TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
+
 .PHONY: test-board
 test-board: arm64 ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
 	tests/board/run.sh $(ARM64) bookworm-small
@@ -212,23 +216,38 @@ oracle: toolchain-go
 oracle-kube: toolchain-go
 	tests/oracle/build.sh kube
 
-# Releases 0.1.0 and 0.2.0, built from this repository's history as $(RELEASED_DIR)/bramble-COMMIT.
-RELEASED := 31b32ef f171c9a
+# Releases 0.1.0 to 0.3.0, built from this repository's history as $(RELEASED_DIR)/bramble-COMMIT.
+RELEASED := 31b32ef f171c9a 3f2e32f
+LAST_RELEASE := $(lastword $(RELEASED))
 RELEASED_DIR = $(TARGET_DIR)/released
 released: $(addprefix $(RELEASED_DIR)/bramble-,$(RELEASED))
-# A directory below this one inherits .cargo/config.toml, whose flags name a function that the releases lack.
+define unpack-release
+@git cat-file -e '$(1)^{commit}' || { echo "release $(1) is not in this checkout's history: use a full clone, or run git fetch --unshallow"; exit 1; }
+mkdir -p $(RELEASED_DIR)/$(1) && git archive $(1) | tar -x -C $(RELEASED_DIR)/$(1)
+endef
+# A directory below this one inherits .cargo/config.toml, whose flags name a function that 0.1.0 and 0.2.0 lack.
 RELEASED_CFLAGS := HOST_CFLAGS= TARGET_CFLAGS=-DMDB_USE_ROBUST=0
 $(RELEASED_DIR)/bramble-%: | toolchain
-	mkdir -p $(RELEASED_DIR)/$* && git archive $* | tar -x -C $(RELEASED_DIR)/$*
+	$(call unpack-release,$*)
 	cd $(RELEASED_DIR)/$* && $(RELEASED_CFLAGS) $(CARGO) build --locked --target-dir target
 	cp $(RELEASED_DIR)/$*/target/debug/bramble $@
+
+# The last release reuses the tests' compiled dependencies, and `--examples` selects the same features of them. Its own
+# optimisation level is faster to build, and keeps its files apart from this checkout's.
+.PHONY: last-release
+last-release: $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
+$(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
+	$(call unpack-release,$(LAST_RELEASE))
+	cd $(RELEASED_DIR)/$(LAST_RELEASE) && CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --locked --target-dir target \
+		--profile test --config profile.test.package.bramble.opt-level=0 --bin bramble --examples
+	cp $(RELEASED_DIR)/$(LAST_RELEASE)/target/debug/bramble $@
 
 # The ARM64 package of release 0.2.0, made by that commit's own scripts. The ceiling hides this checkout's commit from them.
 RELEASED_PACKAGE = $(RELEASED_DIR)/bramble-f171c9a_arm64.deb
 .PHONY: released-package
 released-package: $(RELEASED_PACKAGE)
 $(RELEASED_DIR)/bramble-%_arm64.deb: | toolchain
-	mkdir -p $(RELEASED_DIR)/$* && git archive $* | tar -x -C $(RELEASED_DIR)/$*
+	$(call unpack-release,$*)
 	export SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct $*) GIT_CEILING_DIRECTORIES=$(RELEASED_DIR) && cd $(RELEASED_DIR)/$* && \
 		export $(RELEASED_CFLAGS) CARGO_TARGET_DIR=$$PWD/target CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_STRIP=true && \
 		cross/build.sh $(ARM64_TARGET) dev && package/pack.sh aarch64 target/$(ARM64_TARGET)/debug/bramble

@@ -2,6 +2,7 @@
 //! release and auth exclude each other.
 
 mod forced;
+mod repair;
 mod with_auth;
 
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use crate::support::{Code, Server, under_test};
 /// The commits of the releases. The first has no auth.
 const RELEASE_0_1: &str = "31b32ef";
 const RELEASE_0_2: &str = "f171c9a";
+const RELEASE_0_3: &str = "3f2e32f";
 
 /// With so short a log, a restarted member needs a Raft snapshot.
 const SHORT_LOG: &str = "--snapshot-catchup-entries=10";
@@ -43,8 +45,8 @@ impl Step {
     /// Upgrades three members from a release. Snapshots travel in both directions between the versions.
     fn all(commit: &str) -> Vec<Step> {
         let mut steps = vec![Step { member: 0, binary: under_test(), leader: 1 }];
-        // This makes the next step a rollback, which only the latest release has to support.
-        if commit == RELEASE_0_2 {
+        // This makes the next step a rollback, which the first release does not support.
+        if commit != RELEASE_0_1 {
             steps.push(Step { member: 1, binary: under_test(), leader: 0 });
         }
         steps.extend([
@@ -93,7 +95,8 @@ fn upgrade_one_at_a_time(commit: &str) {
             load.wait_for(OPERATIONS);
         }
     });
-    record.check(&format!("cluster-upgrade-{commit}"));
+    // Each restart leaves requests with an unknown outcome, on which a complete search can exhaust the memory.
+    record.check_best_effort(&format!("cluster-upgrade-{commit}"));
 }
 
 #[test]
@@ -106,6 +109,12 @@ fn members_upgrade_one_at_a_time_from_31b32ef() {
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_f171c9a() {
     upgrade_one_at_a_time(RELEASE_0_2);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_3f2e32f() {
+    upgrade_one_at_a_time(RELEASE_0_3);
 }
 
 /// Only upgraded members fail over early, and only they may send a forwarded proposal again.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bramble::pb::authpb::permission::Type;
 use bramble::pb::etcdserverpb::{AuthStatusRequest, HashKvRequest, MoveLeaderRequest, StatusRequest};
 
-use super::{OPERATIONS, RELEASE_0_2, SHORT_LOG, Step, released};
+use super::{OPERATIONS, RELEASE_0_2, RELEASE_0_3, SHORT_LOG, Step, released};
 use crate::support::cluster::directory::Directory;
 use crate::support::cluster::members::{Cluster, until_slowly};
 use crate::support::cluster::net::Id;
@@ -97,8 +97,8 @@ fn assert_permissions_apply(cluster: &Cluster, member: Id, user: &str) {
     assert_eq!(client.fail(&key("secret")).code, Code::PermissionDenied);
 }
 
-fn upgrade(cluster: &mut Cluster, writers: &Writers) {
-    for (number, step) in Step::all(RELEASE_0_2).into_iter().enumerate() {
+fn upgrade(cluster: &mut Cluster, writers: &Writers, commit: &str) {
+    for (number, step) in Step::all(commit).into_iter().enumerate() {
         let Step { member, leader, .. } = step;
         // The member learns of this user only from the snapshot.
         let user = format!("user{number}");
@@ -133,10 +133,8 @@ fn assert_nothing_is_lost(cluster: &Cluster, written: &[(String, i64)]) {
     assert_eq!(states, [states[0]; 3]);
 }
 
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_f171c9a() {
-    let mut cluster = Cluster::of(released(RELEASE_0_2), 3, &[SHORT_LOG, "--bcrypt-cost=4"]);
+fn upgrade_one_at_a_time(commit: &str) {
+    let mut cluster = Cluster::of(released(commit), 3, &[SHORT_LOG, "--bcrypt-cost=4"]);
     let root = enable_auth(&cluster.server(cluster.leader()).client());
     add_user_with_prefix(&root, USER, Type::Readwrite, &format!("{USER}/"));
     let writers = &Writers::default();
@@ -144,10 +142,22 @@ fn members_upgrade_one_at_a_time_from_f171c9a() {
     let written: Vec<_> = thread::scope(|scope| {
         let stop = StopOnDrop(writers);
         let threads: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || writers.run(writer, directory))).collect();
-        upgrade(&mut cluster, writers);
+        upgrade(&mut cluster, writers, commit);
         drop(stop);
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     assert_nothing_is_lost(&cluster, &written);
     println!("{} acknowledged writes", written.len());
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn members_upgrade_one_at_a_time_from_f171c9a() {
+    upgrade_one_at_a_time(RELEASE_0_2);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_3f2e32f() {
+    upgrade_one_at_a_time(RELEASE_0_3);
 }
