@@ -77,8 +77,8 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
     monitor_expiry();
     // Bind first, so that an address in use is reported before the slow opening of the store.
     let sockets = Sockets::bind(config)?;
-    progress::observe(systemd::status);
     progress::report(if is_new && config.initial_cluster.len() > 1 { "waiting for other members" } else { "opening the store" });
+    progress::observe(systemd::status);
     let timers: Arc<dyn Timers> = Arc::new(SystemTimers::new(host.clock.clone()));
     let executor = start_executor("peers")?;
     let budgets = ProcessBudgets::for_limit(config.memory_limit);
@@ -151,6 +151,7 @@ fn start(
         frame_limit: config.max_request_bytes.saturating_add(MAX_PEER_RESPONSE_BYTES),
         is_new: acceptor.is_new.clone(),
     };
+    let endpoints = acceptor.endpoints.clone();
     let work = move || {
         let owned_config = &owned_config;
         let discover = extra.member_source.as_ref().map(|source| move || discover(owned_config, source));
@@ -177,7 +178,8 @@ fn start(
             _ => future::pending().await,
         }
     };
-    match future::block_on(future::or(finished, signalled)) {
+    let waiting = systemd::release_dependents_while_waiting(endpoints.wait_status());
+    match future::block_on(future::or(future::or(finished, signalled), waiting)) {
         Ok(server) => server.map(Some),
         Err(signal) => {
             log::info!("received {} during startup: exiting immediately", name(signal));

@@ -9,18 +9,20 @@ use std::time::Duration;
 use std::{env, fs, io, thread};
 
 use async_io::Timer;
-use futures_lite::future;
+use futures_lite::{StreamExt as _, future};
 use sd_notify::NotifyState;
 use smol::Executor;
 
-use crate::ctl::{COMMAND_SEPARATOR, FAILED_STATUS};
+use crate::ctl::{COMMAND_SEPARATOR, FAILED_STATUS, STARTING_STATUS};
 use crate::error::Fault;
 use crate::escape;
-use crate::server::Handle;
+use crate::server::{Handle, WaitStatus, progress};
 
 const SERVING: &str = "serving clients";
 /// systemd drops a message of more than 4096 bytes.
 const MAX_STATUS_BYTES: usize = 3000;
+/// For how many seconds a waiting member delays the units that are ordered after it.
+const MAX_WAIT_SECS: usize = 10;
 
 /// Sets the text shown by `systemctl status`.
 pub(super) fn status(text: &str) {
@@ -42,6 +44,21 @@ pub(super) fn failed(cause: &str, command: &str) {
 /// Reports that clients are served, so that units ordered after this one may start.
 pub(super) fn ready() {
     notify(&[NotifyState::Ready, NotifyState::Status(SERVING)]);
+}
+
+/// Completes the unit's start job once the member has waited for some time, and feeds the watchdog from then on. Never resolves.
+///
+/// The wait may last until an operator comes. Meanwhile k3s on this board could use the other members, but it starts only after
+/// this unit, and `systemctl start` and package upgrades would hang.
+pub(super) async fn release_dependents_while_waiting<T>(waiting: &WaitStatus) -> T {
+    let mut seconds = Timer::interval(Duration::from_secs(1));
+    (&mut seconds).filter(|_| waiting.report().is_some()).nth(MAX_WAIT_SECS).await;
+    progress::observe(|phase| status(&format!("{STARTING_STATUS}{phase}")));
+    notify(&[NotifyState::Ready]);
+    loop {
+        notify(&[NotifyState::Watchdog]);
+        seconds.next().await;
+    }
 }
 
 /// Reports that shutdown has begun.

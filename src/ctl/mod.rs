@@ -90,6 +90,7 @@ use crate::client::Failure;
 use crate::error::Fault;
 use crate::escape;
 
+pub(crate) use cluster::service::STARTING_STATUS;
 pub(crate) use commands::first_word;
 pub use commands::{is_command, run};
 pub(crate) use status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};

@@ -11,9 +11,11 @@ struct Progress {
     observer: Option<fn(&str)>,
 }
 
-/// Passes each new phase to `observer`, until [`finish`].
+/// Passes the current phase and each new one to `observer`, until [`finish`].
 pub(crate) fn observe(observer: fn(&str)) {
-    lock().observer = Some(observer);
+    let mut progress = lock();
+    observer(&progress.phase);
+    progress.observer = Some(observer);
 }
 
 /// Sets the phase, such as "replaying the WAL". It may quote a peer's error.

@@ -19,6 +19,8 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(250);
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long an election or a refused change is waited for. A member counts as healthy five seconds after it connects.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The start of the status text of a server that systemd counts as running, although it still waits. The phase follows.
+pub const STARTING_STATUS: &str = "still starting: ";
 /// The directory whose lock excludes a second command.
 const UNIT_DIR: &str = "/etc/systemd/system";
 /// The properties that a [`Service`] has.
@@ -110,9 +112,9 @@ impl Service {
         !self.is_running() && !self.is_restarting() && !self.is_stopped()
     }
 
-    /// Whether the server has reported that it is ready.
+    /// Whether the server has reported that it serves clients.
     pub fn is_running(&self) -> bool {
-        self.property("SubState") == "running"
+        self.property("SubState") == "running" && !self.property("StatusText").starts_with(STARTING_STATUS)
     }
 
     /// Whether the server has exited, and systemd is going to start it again.

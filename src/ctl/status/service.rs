@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use super::problem::Problem;
 use super::{Miss, quotes_os_error};
 use crate::client::Endpoint;
-use crate::ctl::cluster::service::Service;
+use crate::ctl::cluster::service::{STARTING_STATUS, Service};
 
 /// The start of the status text of a server that exits with an error. The cause follows.
 pub(crate) const FAILED_STATUS: &str = "failed: ";
@@ -116,6 +116,7 @@ impl LocalService {
             return self.describe_failure();
         }
         let phase = Some(self.0.property("StatusText")).filter(|text| !text.is_empty()).unwrap_or("no progress reported yet");
+        let phase = phase.strip_prefix(STARTING_STATUS).unwrap_or(phase);
         let restarts = match self.0.property("NRestarts") {
             "" | "0" => String::new(),
             count => format!(". It has exited before (automatic restarts: {count}){}", quote_last_error()),

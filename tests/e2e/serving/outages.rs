@@ -132,6 +132,7 @@ fn service_is_described_only_for_its_own_endpoint() {
     for (properties, expected) in [
         ("SubState=dead\nJob=", "is stopped.\n          run: sudo systemctl start bramble"),
         ("SubState=dead\nJob=17", "is starting: waiting for the network or for its data disk"),
+        ("SubState=running\nStatusText=still starting: this member waits", "is starting: this member waits"),
         ("SubState=dead\nLoadState=masked", "systemctl unmask"),
         ("SubState=stop-sigterm\nStatusText=stopping", "is stopping"),
         ("SubState=auto-restart\nResult=oom-kill\nStatusText=serving clients", "is failing: the kernel killed it"),

@@ -88,6 +88,20 @@ fn ready_and_stopping_are_reported() {
 }
 
 #[test]
+fn waiting_member_does_not_hold_up_other_units() {
+    let dir = tempfile::tempdir().unwrap();
+    let (manager, server) = Manager::of(Server::builder(), dir.path());
+    let mut server = server.start();
+    manager.expect("READY=1");
+    server.kill();
+    std::fs::write(server.data_dir().join("member/verdict.rival"), "").unwrap();
+    server.spawn();
+    manager.status_starting_with("still starting: this member waits at log index");
+    manager.expect("READY=1");
+    manager.expect("WATCHDOG=1");
+}
+
+#[test]
 fn abstract_socket_is_notified() {
     let name = format!("bramble-test-{}-{}", std::process::id(), free_port());
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
