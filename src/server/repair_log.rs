@@ -259,6 +259,15 @@ mod tests {
     }
 
     #[test]
+    fn format_1_with_failed_repairs_is_read() {
+        let record =
+            read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/repair-log1-failures.json")).unwrap();
+        assert!(record.is_copy && record.has_separate_wal);
+        assert_eq!(record.failed_rebuild, Some(FailedRepair { circumstances: 3054189619, free_bytes: None, error: None }));
+        assert_eq!(record.failed_transfer.unwrap().free_bytes, Some(9 << 20));
+    }
+
+    #[test]
     fn saved_record_is_loaded_and_an_invalid_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let dirs = DataDir::of_member(dir.path());
