@@ -15,8 +15,8 @@ const LIBC_MESSAGES: [(&str, i32); 4] = [
     ("No space left on device", libc::ENOSPC),
     ("in use (os error 98)", libc::EADDRINUSE),
 ];
-/// The quotes that come from systemd.
-const FOREIGN_MESSAGES: [&str; 1] = ["Dependency failed"];
+/// The quotes that come from systemd and kube-apiserver.
+const FOREIGN_MESSAGES: [&str; 2] = ["Dependency failed", "strconv.Atoi: ... value out of range"];
 
 /// The quotes in the first column of a page's tables.
 fn quotes(page: &str) -> impl Iterator<Item = &str> {

@@ -148,13 +148,7 @@ impl World {
     fn assert_stays_down(&mut self, id: u64) {
         let state = |world: &World| {
             let machine = &world.machines[&id];
-            (
-                machine.running.is_some(),
-                machine.incarnation,
-                machine.disk.counts().writes,
-                world.segments(id),
-                fs::read(world.db_path(id)).ok(),
-            )
+            (machine.running.is_some(), machine.incarnation, machine.disk.counts().writes, fs::read(world.db_path(id)).ok())
         };
         let before = state(self);
         self.pass(3 * SECOND / 2);

@@ -171,7 +171,10 @@ fn system_recovery_names_the_newer_writes_of_waiting_members() {
     ["newer", "newest"].into_iter().for_each(|key| put(&boards, 2, key));
     for number in [2, 3] {
         boards
-            .on(number, "systemctl stop bramble; rm /var/lib/bramble/member/wal/*.wal; systemctl start --no-block bramble")
+            .on(
+                number,
+                "systemctl stop bramble; find /var/lib/bramble/member/wal -type f -delete; systemctl start --no-block bramble",
+            )
             .success();
         wait_for_log(&boards, number, "because its WAL is corrupt");
     }
