@@ -112,9 +112,10 @@ impl Startup<'_> {
         failure.filter(|failure| self.would_fail_again(failure, defect))
     }
 
-    /// A repair that only lacks space loses nothing, so that is no reason to recommend a restore.
+    /// A repair that only lacks space loses nothing, so that is no reason to recommend a restore. A disk error
+    /// already carries its advice.
     fn refusal(&self, cause: Fault) -> Fault {
-        let Some(failure) = self.failed_rebuild(&cause) else { return cause };
+        let Some(failure) = self.failed_rebuild(&cause).filter(|_| cause.errno().is_none()) else { return cause };
         let Some(error) = failure.describe() else { return cause };
         let cause = if failure.free_bytes.is_some() { Fault::of(FaultKind::NoSpace, cause.cause()) } else { cause };
         cause.and(&format!("Its repair has failed: {error}"))

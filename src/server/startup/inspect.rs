@@ -76,6 +76,7 @@ impl<'a> Startup<'a> {
         if has_lost_wal {
             return Err(missing_wal(&self.dirs.wal));
         }
+        progress::report("replaying the WAL");
         let wal = (has_wal || stored.identity.is_some()).then(|| self.read_wal(&stored)).transpose()?;
         Ok(Loaded { stored, state, wal, was_erased })
     }
@@ -91,7 +92,6 @@ impl<'a> Startup<'a> {
     }
 
     fn read_wal(&self, stored: &Stored) -> Result<Unopened<'a>, Fault> {
-        progress::report("replaying the WAL");
         let dir = wal_dir(&self.dirs.wal, stored.log);
         let snap = self.dirs.snap.display();
         if !Wal::exists(self.host, &dir)? {
