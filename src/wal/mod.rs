@@ -233,6 +233,10 @@ impl Wal {
         for path in segments.chain(spares).chain(unfinished).map(|name| name.path(dir)).chain(note) {
             spare::remove_if_exists(&*host.disk, &path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
+        // After a power cut, a part of this WAL would look like a corrupt WAL to a member that has lost its checkpoint.
+        if !listing.segments.is_empty() {
+            host.disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
+        }
         Ok(())
     }
 
