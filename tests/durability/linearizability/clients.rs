@@ -86,6 +86,8 @@ pub struct LoadClient<'a> {
     next_number: u64,
     /// The server process that receives the requests; see [`Operation::source`].
     source: usize,
+    /// Whether the last put that got a response was rejected for lack of space.
+    is_store_full: bool,
     /// Every operation this client has performed.
     pub history: Vec<Operation>,
 }
@@ -93,7 +95,16 @@ pub struct LoadClient<'a> {
 impl<'a> LoadClient<'a> {
     /// Creates a client. `id` must be unique within the run.
     pub fn new(id: usize, random: Random, shared: &'a RunState) -> LoadClient<'a> {
-        LoadClient { id, random, shared, known: HashMap::new(), next_number: 0, source: ONE_SERVER, history: Vec::new() }
+        LoadClient {
+            id,
+            random,
+            shared,
+            known: HashMap::new(),
+            next_number: 0,
+            source: ONE_SERVER,
+            is_store_full: false,
+            history: Vec::new(),
+        }
     }
 
     /// Sends requests until the stop flag is set or a request fails with an unknown outcome.
@@ -101,7 +112,8 @@ impl<'a> LoadClient<'a> {
         self.source = source;
         while !self.shared.stop.load(Ordering::Relaxed) {
             let request = self.request();
-            let is_abandoned = self.random.below(60) == 0 && !matches!(request, Request::Compact(_));
+            // On a full store, abandoned requests would pile up without an effect that lets the search place them.
+            let is_abandoned = self.random.below(60) == 0 && !self.is_store_full && !matches!(request, Request::Compact(_));
             if !self.execute(client, epoch, request, is_abandoned) && !is_abandoned {
                 return;
             }
@@ -140,7 +152,9 @@ impl<'a> LoadClient<'a> {
         } else {
             request.call(client)
         };
+        self.is_store_full &= !matches!(reply, Some(Reply::Put(_)));
         if matches!(&reply, Some(Reply::Rejected(message)) if message == NO_SPACE) {
+            self.is_store_full = true;
             // A rejected request has no effect, so the history omits it. If it did take effect, the
             // checkers report a revision that no request explains.
             self.shared.operations.fetch_add(1, Ordering::Relaxed);

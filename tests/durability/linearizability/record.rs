@@ -65,7 +65,10 @@ impl Record {
     fn check_within(&self, name: &str, steps: u64, must_finish: bool) {
         let start = Instant::now();
         // A violation often makes the search very slow, while the revision check finds it at once.
-        let violations = self.check_by_revisions().err().unwrap_or_else(|| self.check_by_search(steps, must_finish));
+        let violations = match self.check_by_revisions() {
+            Ok(timeline) => self.check_by_search(&timeline, steps, must_finish),
+            Err(violations) => violations,
+        };
         println!("{name}: {}, checked in {:.1?}", self.summary(), start.elapsed());
         if violations.is_empty() {
             return;
@@ -79,11 +82,16 @@ impl Record {
     }
 
     /// Searches for a linearization of each group and of the compactions, ignoring revisions.
-    fn check_by_search(&self, steps: u64, must_finish: bool) -> Vec<Violation> {
+    ///
+    /// Each write without a response multiplies the search until it is linearized, so those that never took effect are left out.
+    /// That only removes choices, and cannot hide a violation.
+    fn check_by_search(&self, timeline: &Timeline, steps: u64, must_finish: bool) -> Vec<Violation> {
         let writes = group::writes(&self.history);
         let operation = |action: &group::Action| action.operation().to_string();
         let of_group = |number| {
-            check_object(&Group::default(), &group::calls(&self.history, number, &writes), steps, must_finish, operation)
+            let mut calls = group::calls(&self.history, number, &writes);
+            calls.retain(|call| call.returned.is_some() || timeline.may_include(&call.action.operation().request));
+            check_object(&Group::default(), &calls, steps, must_finish, operation)
         };
         let of_compactions =
             check_object(&CompactedRevision::default(), &compactions::calls(&self.history), steps, must_finish, |operation| {
@@ -92,7 +100,7 @@ impl Record {
         (0..GROUPS).filter_map(of_group).chain(of_compactions).collect()
     }
 
-    fn check_by_revisions(&self) -> Result<(), Vec<Violation>> {
+    fn check_by_revisions(&self) -> Result<Timeline, Vec<Violation>> {
         let events =
             self.recorded.iter().flat_map(|watch| &watch.received).flat_map(|(_, response)| response.events.iter().cloned());
         let timeline = Timeline::new(events).map_err(|violation| vec![violation])?;
@@ -109,7 +117,7 @@ impl Record {
             let goal = (watch.is_last && watch.cancelled.is_none()).then_some(self.last_revision);
             violations.extend(watch_guarantees::check(watch, &timeline, &compactions, goal).err());
         }
-        if violations.is_empty() { Ok(()) } else { Err(violations) }
+        if violations.is_empty() { Ok(timeline) } else { Err(violations) }
     }
 
     /// All responses to the watchers, excluding the recorder.

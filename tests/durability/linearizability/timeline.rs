@@ -98,6 +98,23 @@ impl Timeline {
         self.events.range(revision..).map(|(revision, events)| (*revision, events.as_slice()))
     }
 
+    /// Whether `request` may have changed the store. It has not if each of its branches only reads, or puts a value that no event
+    /// carries.
+    pub fn may_include(&self, request: &Request) -> bool {
+        let has = |put: &PutRequest| {
+            self.keys.get(&put.key).into_iter().flatten().filter_map(|(_, kv)| kv.as_ref()).any(|kv| kv.value == put.value)
+        };
+        match request {
+            Request::Put(put) => has(put),
+            Request::Txn(txn) => [&txn.success, &txn.failure].into_iter().any(|branch| {
+                let ops = || branch.iter().filter_map(|op| op.request.as_ref());
+                ops().any(|op| !matches!(op, Op::RequestRange(_)))
+                    && !ops().any(|op| matches!(op, Op::RequestPut(put) if !has(put)))
+            }),
+            _ => true,
+        }
+    }
+
     /// The state of `key` at `revision`.
     pub fn at(&self, key: &Bytes, revision: i64) -> Option<&KeyValue> {
         let states = self.keys.get(key)?;
