@@ -62,7 +62,7 @@ use spare::{Closed, Form, Pool};
 pub(crate) use boot::BootMarker;
 pub(crate) use open::{Checkpointed, Layout, Recovery, Unopened};
 pub(crate) use page_loss::{MAX_LOST_ENTRIES, MAX_LOST_TERMS};
-pub(crate) use recover::inspect::{read_only, readable_prefix};
+pub(crate) use recover::inspect::{Suffix, read_only, readable_prefix};
 pub(crate) use recover::scrub::scrub;
 pub use spare::{FileJob, FileJobResult};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};

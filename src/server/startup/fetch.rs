@@ -16,6 +16,7 @@ use std::time::Duration;
 use prost::Message;
 
 use super::own_log::{Fit, OwnLog};
+use super::recovery::append_fault;
 use super::wait::{MAX_REPAIRS, Obstacle, Survey, Waiter};
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
 use crate::raft::{HardState, LogId, MemberId, Term};
@@ -25,7 +26,7 @@ use crate::server::storage::damaged::DamagedFiles;
 use crate::server::storage::snapshot::{SnapshotCommit, SnapshotReceiver};
 use crate::server::storage::{Storage, next_wal_number};
 use crate::server::{progress, verdict};
-use crate::wal::{AppendError, Wal};
+use crate::wal::Wal;
 
 /// The limit on recent repairs while the other members have no quorum, and so need even a failing disk.
 const MAX_REPAIRS_FOR_QUORUM: usize = 10;
@@ -234,10 +235,7 @@ impl Fetcher<'_> {
         let damaged = DamagedFiles::of(start.host, start.dirs);
         damaged.keep_checkpoint()?;
         if let Some(mut wal) = wal {
-            wal.append(Some(self.hard_state_after(commit.applied(), donor_term)), &[]).map_err(|error| match error {
-                AppendError::Full => Fault::new("cannot append to the WAL during recovery: the disk is full. Free some space"),
-                AppendError::Fault(fault) => fault,
-            })?;
+            wal.append(Some(self.hard_state_after(commit.applied(), donor_term)), &[]).map_err(append_fault)?;
             damaged.set_wal_aside(self.log.number)?;
         }
         commit.run(storage)?;

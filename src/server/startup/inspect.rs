@@ -94,7 +94,7 @@ impl<'a> Startup<'a> {
     fn read_wal(&self, stored: &Stored) -> Result<Unopened<'a>, Fault> {
         let dir = wal_dir(&self.dirs.wal, stored.log);
         let snap = self.dirs.snap.display();
-        if !Wal::exists(self.host, &dir)? || stored.identity.is_none() && self.has_used_wal_besides(stored.log)? {
+        if !Wal::exists(self.host, &dir)? || stored.identity.is_none() && OwnLog::follows_snapshot(self.host, self.dirs)? {
             let orphaned = format!(
                 "{} holds a WAL that continues a checkpoint, but {snap} holds none: put the checkpoint back",
                 dir.display()
@@ -114,18 +114,6 @@ impl<'a> Startup<'a> {
             )));
         }
         Ok(wal)
-    }
-
-    /// Whether another WAL has frames. It then continues an installed snapshot, and WAL `number` is a leftover.
-    fn has_used_wal_besides(&self, number: u64) -> Result<bool, Fault> {
-        for dir in WAL_NUMBERS.into_iter().filter(|other| *other != number).map(|other| wal_dir(&self.dirs.wal, other)) {
-            if Wal::exists(self.host, &dir)?
-                && Wal::intact_suffix(&*self.host.disk, &dir, &self.dirs.member)?.is_some_and(|suffix| suffix.is_used)
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// The defect of a WAL that has provably lost synced frames, if other members may rely on them. With a forgotten

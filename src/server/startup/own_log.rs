@@ -6,7 +6,7 @@ use crate::host::Host;
 use crate::raft::HardState;
 use crate::server::repair_protocol::{EntryDigest, LogReport};
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
-use crate::wal::{Identity, Wal};
+use crate::wal::{Identity, Suffix, Wal};
 
 /// The intact end of a member's WAL, without the entries' data.
 pub(super) struct OwnLog {
@@ -38,12 +38,8 @@ impl OwnLog {
     /// state over. From then on it holds every promise of the older one, and is at least as up to date.
     pub fn read(host: &Host, dirs: &DataDir) -> Result<Option<OwnLog>, Fault> {
         let mut logs = Vec::new();
-        for number in WAL_NUMBERS {
-            let dir = wal_dir(&dirs.wal, number);
-            if !Wal::exists(host, &dir)? {
-                continue;
-            }
-            let Some(suffix) = Wal::intact_suffix(&*host.disk, &dir, &dirs.member)? else { return Ok(None) };
+        for (number, suffix) in read_suffixes(host, dirs, &WAL_NUMBERS)? {
+            let Some(suffix) = suffix else { return Ok(None) };
             if suffix.is_used || number == 0 {
                 let entries =
                     [EntryDigest::compacted(suffix.base)].into_iter().chain(suffix.log.entries.iter().map(EntryDigest::of));
@@ -56,6 +52,14 @@ impl OwnLog {
             }
         }
         Ok(logs.into_iter().max_by_key(|log| (log.hard_state.term, log.hard_state.vote.is_some(), log.hard_state.commit)))
+    }
+
+    /// Whether a WAL that follows an installed snapshot has frames. The member's first WAL is then a leftover.
+    pub fn follows_snapshot(host: &Host, dirs: &DataDir) -> Result<bool, Fault> {
+        Ok(read_suffixes(host, dirs, &WAL_NUMBERS[1..])?
+            .into_iter()
+            .filter_map(|(_, suffix)| suffix)
+            .any(|suffix| suffix.is_used))
     }
 
     pub fn base(&self) -> EntryDigest {
@@ -97,6 +101,18 @@ impl OwnLog {
     pub fn shares_history_with(&self, peer: &LogReport) -> bool {
         self.holds(peer.last) || peer.at_last.is_some_and(|entry| entry.matches(self.last()))
     }
+}
+
+/// The number and the intact end of each of these WALs that exists.
+fn read_suffixes(host: &Host, dirs: &DataDir, numbers: &[u64]) -> Result<Vec<(u64, Option<Suffix>)>, Fault> {
+    let mut suffixes = Vec::new();
+    for &number in numbers {
+        let dir = wal_dir(&dirs.wal, number);
+        if Wal::exists(host, &dir)? {
+            suffixes.push((number, Wal::intact_suffix(&*host.disk, &dir, &dirs.member)?));
+        }
+    }
+    Ok(suffixes)
 }
 
 #[cfg(test)]

@@ -338,13 +338,7 @@ impl RecoveredWal {
     }
 
     fn append(&mut self, hard_state: HardState, entries: Vec<Entry>) -> Result<(), Fault> {
-        match self.wal.append_in_recovery(hard_state, &entries) {
-            Ok(_) => {}
-            Err(wal::AppendError::Full) => {
-                return Err(Fault::new("cannot append to the WAL during recovery: the disk is full. Free some space"));
-            }
-            Err(wal::AppendError::Fault(fault)) => return Err(fault),
-        }
+        self.wal.append_in_recovery(hard_state, &entries).map_err(append_fault)?;
         self.hard_state = hard_state;
         self.entries.extend(entries);
         Ok(())
@@ -406,5 +400,13 @@ fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<Recovered
             Err(Fault::new(format!("cannot write the first WAL entry: the disk of {} is full", config.data_dir.display())))
         }
         Err(wal::AppendError::Fault(fault)) => Err(fault),
+    }
+}
+
+/// The fault for an append that has failed before the member runs, when nothing can free space.
+pub(super) fn append_fault(error: wal::AppendError) -> Fault {
+    match error {
+        wal::AppendError::Full => Fault::new("cannot append to the WAL during recovery: the disk is full. Free some space"),
+        wal::AppendError::Fault(fault) => fault,
     }
 }
