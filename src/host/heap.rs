@@ -2,7 +2,7 @@
 //!
 //! Zig's libc, which `cross/build.sh` links for most targets, never frees blocks under 32 KiB and keeps each size
 //! class separate, so a burst would hold its memory forever. LMDB is written in C and still uses
-//! that allocator; it retains only what its largest checkpoint needed.
+//! that allocator; it retains at most the dirty pages that Cargo.toml allows it.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr;

@@ -50,18 +50,21 @@ impl Backend {
         let last_leaf = LastLeaf::new(stat.page_size as usize, stat.leaf_pages);
         let mut writer =
             Writer { txn, tree, guard, digest, has_changes: false, last_leaf, backend: self, key: Vec::new(), value: Vec::new() };
-        fill(&mut writer)?;
+        // LMDB spills the pages of a large batch to the file before the commit.
+        self.pace(|| fill(&mut writer))?;
         if !writer.has_changes {
             return Ok(false);
         }
         let seal = writer.seal()?;
         let started = Instant::now();
-        let commit = || in_lmdb(|| writer.txn.commit());
-        let committed = if self.options.no_fsync { commit() } else { paced(commit).0 };
-        committed.map_err(|e| self.write_error("write", e))?;
+        self.pace(|| in_lmdb(|| writer.txn.commit())).map_err(|e| self.write_error("write", e))?;
         metrics::BACKEND_COMMIT.observe(started.elapsed());
         generation.ledger.record_commit(seal).map_err(WriteError::Fault)?;
         Ok(true)
+    }
+
+    fn pace<T>(&self, write: impl FnOnce() -> T) -> T {
+        if self.options.no_fsync { write() } else { paced(write).0 }
     }
 }
 
