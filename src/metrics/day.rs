@@ -87,6 +87,11 @@ impl DailyWrites {
         self.with(Instant::now(), |hours| hours.count(keys));
     }
 
+    /// Like [`DailyWrites::count`], for keys that are not in memory together.
+    pub(crate) fn count_owned(&self, keys: impl Iterator<Item = Vec<u8>>) {
+        self.with(Instant::now(), |hours| keys.for_each(|key| hours.add(prefix(&key), 1)));
+    }
+
     /// Returns the statistics, including the `waiting` keys, which are not recorded yet.
     pub fn written<'k>(&self, waiting: impl Iterator<Item = &'k [u8]>) -> WriteStats {
         let now = Instant::now();

@@ -107,7 +107,7 @@ impl Hasher {
     /// continue from.
     fn step(&mut self, state: &State, from: Revision) -> Option<Revision> {
         let mut rows = state.recent.from(from);
-        rows.by_ref().take(STEP_ROWS).for_each(|(revision, row)| self.add(state, revision, row));
+        rows.by_ref().take(STEP_ROWS).for_each(|(revision, row)| self.add(state, revision, &row));
         rows.next().map(|(revision, _)| revision).filter(|next| next.main <= self.upto)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Revision;
+use super::bulk::EVENT_BYTES;
 use super::event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
 use super::row::encode_delete;
 use super::state::State;
@@ -30,25 +31,38 @@ struct Page<'a> {
     scanned_bytes: usize,
     /// The main revision of the last scanned row. A page ends only at a transaction boundary.
     last_main: i64,
+    /// The memory that the wanted delete events of transaction `last_main` take.
+    deleted_bytes: usize,
+    /// The page ends, without that transaction's events, once `deleted_bytes` exceeds this.
+    max_deleted_bytes: usize,
 }
 
 impl Page<'_> {
-    /// Scans one row and keeps it if its key is wanted. Returns false, without scanning the row, if
-    /// the page is full.
+    /// Scans one row and keeps it if its key is wanted. Returns false if the page has ended.
     fn scan_row(&mut self, revision: Revision, row: &[u8], copy: impl FnOnce() -> Bytes) -> bool {
         let full =
             self.bytes >= self.max_bytes || self.scanned_rows >= MAX_SCANNED_ROWS || self.scanned_bytes >= MAX_SCANNED_BYTES;
-        if full && revision.main != self.last_main {
-            return false;
+        if revision.main != self.last_main {
+            if full {
+                return false;
+            }
+            self.deleted_bytes = 0;
         }
         self.last_main = revision.main;
         self.scanned_rows += 1;
         self.scanned_bytes += row.len();
-        if (self.wanted)(super::read::parse_row(row).key) {
+        let fields = super::read::parse_row(row);
+        if (self.wanted)(fields.key) {
+            self.deleted_bytes += if fields.is_tombstone() { fields.key.len() + EVENT_BYTES } else { 0 };
             self.bytes += row.len();
             self.found.push((revision, copy()));
         }
-        true
+        self.bulk().is_none()
+    }
+
+    /// The revision of the bulk deletion that has ended the page.
+    fn bulk(&self) -> Option<i64> {
+        (self.deleted_bytes > self.max_deleted_bytes).then_some(self.last_main)
     }
 }
 
@@ -58,9 +72,49 @@ impl History for Store {
     }
 
     fn page(&self, from: i64, max_bytes: usize, wanted: &dyn Fn(&[u8]) -> bool) -> Result<HistoryPage, HistoryError> {
+        self.bounded_page(from, max_bytes, usize::MAX, wanted).map(|(page, _)| page)
+    }
+
+    fn prev_row(&self, event: &Event) -> Result<Option<Bytes>, Fault> {
+        self.read_prev_row(event, &mut None)
+    }
+
+    fn each_prev_row(&self, events: &[Arc<Event>], each: &mut dyn FnMut(Option<Bytes>) -> bool) -> Result<(), Fault> {
+        // Defragmentation waits for open readers, so each serves a bounded number of rows.
+        for step in events.chunks(STEP_ROWS) {
+            let mut reader = None;
+            for event in step {
+                if !each(self.read_prev_row(event, &mut reader)?) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Store {
+    /// Like [`History::page`], but the page ends with the first transaction whose delete events would exceed `max_deleted_bytes`.
+    /// It then lacks the events of that transaction, whose revision is returned.
+    pub(super) fn bounded_page(
+        &self,
+        from: i64,
+        max_bytes: usize,
+        max_deleted_bytes: usize,
+        wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<(HistoryPage, Option<i64>), HistoryError> {
         let start = Revision::first_of(from.max(0));
-        let mut page =
-            Page { wanted, found: Vec::new(), bytes: 0, max_bytes, scanned_rows: 0, scanned_bytes: 0, last_main: from };
+        let mut page = Page {
+            wanted,
+            found: Vec::new(),
+            bytes: 0,
+            max_bytes,
+            scanned_rows: 0,
+            scanned_bytes: 0,
+            last_main: from,
+            deleted_bytes: 0,
+            max_deleted_bytes,
+        };
         let mut done = true;
         let state = self.state();
         let current = state.current;
@@ -94,7 +148,7 @@ impl History for Store {
             return Ok(finish(&state, page, next.min(current + 1), state.current));
         }
         for (revision, row) in state.recent.from(start) {
-            done = page.scan_row(revision, row, || row.clone());
+            done = page.scan_row(revision, &row, || Bytes::clone(&row));
             if !done {
                 break;
             }
@@ -104,31 +158,17 @@ impl History for Store {
         Ok(finish(&state, page, next, current))
     }
 
-    fn prev_row(&self, event: &Event) -> Result<Option<Bytes>, Fault> {
-        self.read_prev_row(event, &mut None)
-    }
-
-    fn each_prev_row(&self, events: &[Arc<Event>], each: &mut dyn FnMut(Option<Bytes>) -> bool) -> Result<(), Fault> {
-        // Defragmentation waits for open readers, so each serves a bounded number of rows.
-        for step in events.chunks(STEP_ROWS) {
-            let mut reader = None;
-            for event in step {
-                if !each(self.read_prev_row(event, &mut reader)?) {
-                    return Ok(());
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Store {
     /// Reads the event's previous row. `reader` keeps a read transaction open between calls.
     fn read_prev_row(&self, event: &Event, reader: &mut Option<Reader>) -> Result<Option<Bytes>, Fault> {
         let Some(revision) = event.prev.revision else { return Ok(None) };
         if let Some(row) = &event.prev.row {
             return Ok(Some(row.clone()));
         }
+        self.read_row(revision, reader)
+    }
+
+    /// Reads a put. Returns `None` if a compaction has deleted it.
+    pub(super) fn read_row(&self, revision: Revision, reader: &mut Option<Reader>) -> Result<Option<Bytes>, Fault> {
         let read = |reader: &mut Reader| Ok(reader.get(Table::Row, &revision.to_key())?.map(Bytes::copy_from_slice));
         if let Some(open) = reader
             && let Some(row) = read(open)?
@@ -149,12 +189,18 @@ impl Store {
     }
 }
 
-fn finish(state: &State, page: Page<'_>, next: i64, current: i64) -> HistoryPage {
-    let events = page.found.into_iter().map(|(revision, row)| event(state, revision, row)).collect();
-    HistoryPage { events, next, current }
+fn finish(state: &State, page: Page<'_>, next: i64, current: i64) -> (HistoryPage, Option<i64>) {
+    let bulk = page.bulk();
+    let events = page
+        .found
+        .into_iter()
+        .filter(|(revision, _)| Some(revision.main) != bulk)
+        .map(|(revision, row)| event(state, revision, row))
+        .collect();
+    (HistoryPage { events, next, current }, bulk)
 }
 
-fn event(state: &State, revision: Revision, row: Bytes) -> Arc<Event> {
+pub(super) fn event(state: &State, revision: Revision, row: Bytes) -> Arc<Event> {
     let fields = super::read::parse_row(&row);
     let key = row.slice_ref(fields.key);
     // There is no prev_kv if this transaction created the key, even after deleting it first. Nor is

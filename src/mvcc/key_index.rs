@@ -4,9 +4,10 @@
 
 use super::Revision;
 
-/// One revision of a key, with a tombstone flag. Packed into 16 bytes, because every retained
+/// One revision of a key, with a tombstone flag. Packed into 12 bytes, because every retained
 /// revision has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C, packed(4))]
 pub struct IndexEntry {
     main: i64,
     sub_and_kind: u32,
@@ -134,6 +135,11 @@ impl KeyIndex {
     /// Whether the index contains `revision`.
     pub fn contains(&self, revision: Revision) -> bool {
         self.entries().binary_search_by_key(&revision, |entry| entry.revision()).is_ok()
+    }
+
+    /// The entries that transaction `main` has written.
+    pub fn written_at(&self, main: i64) -> &[IndexEntry] {
+        &self.entries()[self.older_than(main)..self.older_than(main + 1)]
     }
 
     fn older_than(&self, main: i64) -> usize {

@@ -9,13 +9,15 @@
 
 use std::ops::{ControlFlow, Range};
 use std::slice;
+use std::sync::Arc;
 
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
+use super::key_set::KeySet;
 use super::sorted_keys::{Key, SortedKeys, release, reserve};
 
 /// A node with more keys is split.
-const MAX_KEYS: usize = 64;
+const MAX_KEYS: usize = KeySet::CAPACITY;
 /// A node whose keys occupy more bytes is split too, so that an insertion moves few bytes.
 const MAX_BYTES: usize = 16 << 10;
 /// Fewest keys of a node that is split. Each half of a branch then has a key and two children.
@@ -38,7 +40,8 @@ pub struct KeyTree {
 
 #[derive(Default)]
 struct Node {
-    keys: SortedKeys,
+    /// Copied on write while a [`KeySet`] shares them.
+    keys: Arc<SortedKeys>,
     items: Items,
     /// The number of keys in this subtree whose newest revision is a put.
     live: usize,
@@ -74,6 +77,22 @@ impl KeyTree {
     /// had one revision.
     pub fn estimated_bytes(&self) -> u64 {
         self.live_keys() as u64 * KEY_OVERHEAD + self.live_key_bytes
+    }
+
+    /// The total length of the keys at the current revision.
+    pub fn live_key_bytes(&self) -> u64 {
+        self.live_key_bytes
+    }
+
+    /// The keys of `range` that exist, in key order, without copying them.
+    pub fn live_sets(&self, range: &KeyRange<'_>) -> Vec<KeySet> {
+        let mut sets = Vec::new();
+        let mut iter = self.range(range);
+        while let Some(first) = iter.positions.next().or_else(|| iter.next_leaf()) {
+            let live = [first].into_iter().chain(&mut iter.positions).filter(|at| iter.indexes[*at].live().is_some());
+            sets.extend(Some(KeySet::new(iter.keys.clone(), live)).filter(|set| set.len() > 0));
+        }
+        sets
     }
 
     /// The index of `key`.
@@ -160,7 +179,7 @@ struct Appended {
 
 impl Node {
     fn new(keys: SortedKeys, items: Items) -> Node {
-        let mut node = Node { keys, items, live: 0, newest: 0 };
+        let mut node = Node { keys: Arc::new(keys), items, live: 0, newest: 0 };
         node.recount();
         node
     }
@@ -184,7 +203,7 @@ impl Node {
         self.keys.len() < MAX_KEYS / 4 && self.keys.size() < MAX_BYTES / 4
     }
 
-    fn leaf_for(&self, key: &[u8]) -> (&SortedKeys, &[KeyIndex]) {
+    fn leaf_for(&self, key: &[u8]) -> (&Arc<SortedKeys>, &[KeyIndex]) {
         let mut node = self;
         loop {
             match &node.items {
@@ -224,7 +243,7 @@ impl Node {
                 }
                 Err(at) => {
                     let row = next_row(None);
-                    self.keys.insert(at, key);
+                    Arc::make_mut(&mut self.keys).insert(at, key);
                     reserve(indexes, 1);
                     indexes.insert(at, KeyIndex::new(row));
                     Appended { is_new: true, was_live: false, row }
@@ -262,7 +281,7 @@ impl Node {
                 let at = self.keys.search(key).expect("the key to remove must be in the tree");
                 assert!(indexes.remove(at).live().is_none(), "only a deleted key is removed");
                 release(indexes);
-                self.keys.remove(at);
+                Arc::make_mut(&mut self.keys).remove(at);
             }
             Items::Branch(children) => {
                 let at = child_for(&self.keys, key);
@@ -293,17 +312,17 @@ impl Node {
             }
             Items::Branch(children) => Node::new(left.keys.copy(middle + 1..len), Items::Branch(split_off(children, middle + 1))),
         };
-        left.keys = left.keys.copy(0..middle);
+        left.keys = Arc::new(left.keys.copy(0..middle));
         left.recount();
         reserve(children, 1);
         children.insert(at + 1, right);
-        self.keys.insert(at, &separator);
+        Arc::make_mut(&mut self.keys).insert(at, &separator);
     }
 
     /// Merges children `at` and `at + 1`, and splits the result again if it is too large.
     fn merge_children(&mut self, at: usize) {
         let separator = self.keys.get(at).to_vec();
-        self.keys.remove(at);
+        Arc::make_mut(&mut self.keys).remove(at);
         let children = self.children();
         let right = children.remove(at + 1);
         release(children);
@@ -311,13 +330,13 @@ impl Node {
         match (&mut left.items, right.items) {
             (Items::Leaf(indexes), Items::Leaf(more)) => extend(indexes, more),
             (Items::Branch(children), Items::Branch(more)) => {
-                left.keys.insert(left.keys.len(), &separator);
+                Arc::make_mut(&mut left.keys).push(&separator);
                 extend(children, more);
             }
             _ => unreachable!("all leaves are at the same depth"),
         }
         for at in 0..right.keys.len() {
-            left.keys.insert(left.keys.len(), &right.keys.get(at).to_vec());
+            Arc::make_mut(&mut left.keys).push(&right.keys.get(at).to_vec());
         }
         left.recount();
         if left.is_overfull() {
@@ -345,7 +364,7 @@ fn extend<T>(list: &mut Vec<T>, mut more: Vec<T>) {
 /// An iterator over the keys of a range and their indexes.
 pub struct Iter<'t, 'r> {
     /// The keys of the current leaf.
-    keys: &'t SortedKeys,
+    keys: &'t Arc<SortedKeys>,
     indexes: &'t [KeyIndex],
     /// The positions in the current leaf that are still to be returned.
     positions: Range<usize>,

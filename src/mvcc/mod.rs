@@ -15,6 +15,7 @@
 //! rows from disk.
 
 mod budget;
+mod bulk;
 mod compaction;
 mod event;
 mod hash;
@@ -22,6 +23,7 @@ mod hash_cache;
 mod history;
 mod key_index;
 mod key_range;
+mod key_set;
 mod key_tree;
 mod loader;
 mod read;
@@ -39,9 +41,11 @@ pub mod watch;
 mod write;
 
 pub use budget::{BudgetedResponse, DEFAULT_RESPONSE_BUDGET, ResponseReservation};
+pub(crate) use bulk::BulkEvents;
 pub use event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
 pub use hash_cache::HashKv;
 pub use key_range::KeyRange;
+pub(crate) use key_set::KeySet;
 pub use read::{RangeResult, Rows, StoreResult};
 pub use revision::Revision;
 pub use row::{RowFields, encode_delete, encode_row};

@@ -95,6 +95,11 @@ pub fn encode_row(fields: &RowFields<'_>) -> Bytes {
     row.into()
 }
 
+/// Encodes the tombstone of `key`.
+pub(super) fn encode_tombstone(key: &[u8]) -> Bytes {
+    encode_row(&RowFields { key, ..RowFields::default() })
+}
+
 /// Encodes the `kv` of a delete event: the key and the revision that deleted it.
 pub fn encode_delete(key: &[u8], mod_revision: i64) -> Bytes {
     encode_row(&RowFields { key, mod_revision, ..RowFields::default() })

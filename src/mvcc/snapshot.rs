@@ -124,7 +124,7 @@ impl StoreSnapshot {
                         break;
                     }
                     bytes += row.len();
-                    emit(&state, revision, row);
+                    emit(&state, revision, &row);
                 }
                 next
             } else {

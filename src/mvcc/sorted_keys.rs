@@ -11,7 +11,7 @@ use std::ops::Range;
 const MAX_PREFIX: usize = 256;
 
 /// A short list of distinct keys in ascending order.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct SortedKeys {
     /// The shared prefix, followed by the rest (the suffix) of each key.
     bytes: Vec<u8>,
@@ -35,9 +35,14 @@ pub struct Key<'k> {
 }
 
 impl Key<'_> {
+    /// The length in bytes.
+    pub fn len(self) -> usize {
+        self.keys.prefix_len + self.keys.suffix(self.at).len()
+    }
+
     /// Copies the key.
     pub fn to_vec(self) -> Vec<u8> {
-        let mut key = Vec::with_capacity(self.keys.prefix_len + self.keys.suffix(self.at).len());
+        let mut key = Vec::with_capacity(self.len());
         self.append_to(&mut key);
         key
     }
@@ -130,6 +135,11 @@ impl SortedKeys {
         self.slots[at..].iter_mut().for_each(|slot| slot.end += added);
         reserve(&mut self.slots, 1);
         self.slots.insert(at, Slot { head: head(suffix), end: offset(end) });
+    }
+
+    /// Appends `key`, which must be above all others.
+    pub fn push(&mut self, key: &[u8]) {
+        self.insert(self.len(), key);
     }
 
     /// Removes the key at position `at`.

@@ -11,9 +11,10 @@ use super::Revision;
 use super::hash_cache::{UnhashedCompaction, push_bounded};
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
+use super::key_set::KeySet;
 use super::key_tree::{Iter, KeyTree};
 use super::recent::Recent;
-use super::row::{RowFields, encode_row, key_in_row};
+use super::row::{RowFields, encode_row, encode_tombstone, key_in_row};
 use super::stored::RowSource;
 use crate::backend::Backend;
 use crate::error::Fault;
@@ -104,6 +105,13 @@ pub struct Change {
     pub prev: Option<Revision>,
 }
 
+impl Change {
+    fn deletion(revision: Revision, key: &[u8], prev: Option<Revision>) -> Change {
+        let row = encode_tombstone(key);
+        Change { revision, key: key_of(&row, key), row, lease: 0, deleted: true, prev }
+    }
+}
+
 impl State {
     pub fn new(backend: Arc<Backend>) -> State {
         State {
@@ -164,14 +172,31 @@ impl State {
 
     /// Deletes `key`, which must exist, at `revision`.
     pub fn delete(&mut self, revision: Revision, key: &[u8]) -> Change {
+        let change = Change::deletion(revision, key, self.index_tombstone(revision, key));
+        self.recent.push(revision, change.row.clone());
+        change
+    }
+
+    /// Deletes `keys`, which must exist, from revision `first` on. Appends the changes to `changes`, if they are wanted.
+    pub fn delete_set(&mut self, first: Revision, keys: &KeySet, mut changes: Option<&mut Vec<Change>>) {
+        for (sub, key) in (first.sub..).zip(keys.keys()) {
+            let revision = Revision { sub, ..first };
+            let prev = self.index_tombstone(revision, &key);
+            if let Some(changes) = &mut changes {
+                changes.push(Change::deletion(revision, &key, prev));
+            }
+        }
+        self.recent.push_tombstones(first, keys.clone());
+    }
+
+    /// Returns [`Change::prev`].
+    fn index_tombstone(&mut self, revision: Revision, key: &[u8]) -> Option<Revision> {
         let mut prev = None;
         self.index.append(key, &mut |index| {
             prev = index.filter(|index| index.live().is_some()).expect("the key to delete must exist").before(revision.main);
             KeyMetadata::tombstone(revision)
         });
-        let row = encode_row(&RowFields { key, ..RowFields::default() });
-        self.recent.push(revision, row.clone());
-        Change { revision, key: key_of(&row, key), row, lease: 0, deleted: true, prev }
+        prev
     }
 
     /// Records that the store is about to be compacted at `revision`.

@@ -12,7 +12,9 @@ use super::budget::DEFAULT_RESPONSE_BUDGET;
 use super::hash_cache::HashCache;
 use super::key_index::KeyMetadata;
 use super::key_range::KeyRange;
+use super::key_set::KeySet;
 use super::loader::Loader;
+use super::recent::Recent;
 use super::row::key_of;
 use super::state::{Garbage, Pruning, State};
 use super::stored::validate_row;
@@ -85,7 +87,7 @@ impl Drop for Pin {
 /// The store's changes for one checkpoint, captured atomically. [`Checkpoint::write`] may be
 /// retried.
 pub struct Checkpoint {
-    rows: Vec<(Revision, Bytes)>,
+    rows: Recent,
     removed: Vec<Revision>,
     current: i64,
     compacted: i64,
@@ -100,7 +102,7 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Whether there is nothing new to write.
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.removed.is_empty() && !self.revisions_changed
+        self.rows.first().is_none() && self.removed.is_empty() && !self.revisions_changed
     }
 
     /// Whether it removes compacted rows.
@@ -121,8 +123,8 @@ impl Checkpoint {
         for revision in &self.removed {
             writer.delete(Table::Row, &revision.to_key())?;
         }
-        for (revision, row) in &self.rows {
-            writer.append(Table::Row, &revision.to_key(), row)?;
+        for (revision, row) in self.rows.from(Revision::default()) {
+            writer.append(Table::Row, &revision.to_key(), &row)?;
         }
         writer.put(Table::Meta, REVISION, &self.current.to_be_bytes())?;
         writer.put(Table::Meta, COMPACTED, &self.compacted.to_be_bytes())
@@ -247,7 +249,7 @@ impl Store {
     /// Write statistics for the last 24 hours, including rows that are not yet checkpointed.
     pub fn written(&self) -> metrics::WriteStats {
         // Clone the row handles, so that the counting happens outside the lock.
-        let waiting: Vec<_> = self.state().recent.from(Revision::default()).map(|(at, row)| (at, row.clone())).collect();
+        let waiting = self.state().recent.pushed().clone();
         metrics::DAILY_WRITES.written(self.counted_keys(&waiting))
     }
 
@@ -266,6 +268,13 @@ impl Store {
     fn count_released(&self, rows: &[(Revision, Bytes)]) {
         if !rows.is_empty() {
             metrics::DAILY_WRITES.count(self.counted_keys(rows));
+        }
+    }
+
+    /// Adds a large deletion at revision `main` to the statistics of writes by key prefix.
+    pub(super) fn count_deleted(&self, main: i64, sets: &[KeySet]) {
+        if main > self.counted_after.load(Ordering::Relaxed) {
+            metrics::DAILY_WRITES.count_owned(sets.iter().flat_map(KeySet::keys));
         }
     }
 
@@ -306,7 +315,7 @@ impl Store {
         let state = RwLockWriteGuard::downgrade(guard);
         self.count_released(&released);
         Checkpoint {
-            rows: state.recent.from(Revision::default()).map(|(revision, row)| (revision, row.clone())).collect(),
+            rows: state.recent.clone(),
             leaves_garbage: removed.len() < state.garbage_len() || state.pruning != Pruning::Done && self.has_open_snapshot(),
             removed,
             current: state.current,
@@ -348,10 +357,7 @@ impl Store {
             // A compacted row that is still in memory need not be written. Delete it from disk
             // anyway: a write that reported failure may have stored it, and a put that outlives its
             // tombstone would resurrect the key.
-            if let Some(row) = state.recent.get(*revision) {
-                released.push((*revision, row.clone()));
-                state.recent.forget(*revision);
-            }
+            released.extend(state.recent.forget(*revision).map(|row| (*revision, row)));
         }
         (removed, released)
     }
@@ -369,7 +375,7 @@ impl Store {
         drop(state);
         // Freeing and counting thousands of rows is slow, so do it outside the lock.
         metrics::COMPACTED_KEYS.add(checkpoint.removed.len() as u64);
-        metrics::DAILY_WRITES.count(self.counted_keys(&written));
+        metrics::DAILY_WRITES.count(self.counted_keys(written.pushed()));
         drop((written, finished_passes));
     }
 }

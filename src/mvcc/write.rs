@@ -1,15 +1,17 @@
 //! Writes. A batch holds the write lock for several transactions, each of which creates at most one
 //! main revision.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockWriteGuard};
 
 use bytes::Bytes;
 
 use super::Revision;
 use super::budget::{ResponseMeter, ResponseReservation};
+use super::bulk::{BULK_BYTES, EVENT_BYTES};
 use super::event::{Event, EventKind, Prev};
 use super::key_range::KeyRange;
+use super::key_set::KeySet;
 use super::read::{StoreResult, key_value, parse_row, revision_header, select_rows};
 use super::row::encode_delete;
 use super::state::{Change, Pruning, State};
@@ -18,7 +20,6 @@ use super::stored::RowSource;
 use super::txn::{self, LeaseExists, Path, Step};
 use crate::backend::{Backend, Reader};
 use crate::error::Error;
-use crate::memory::Budget;
 use crate::metrics;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
@@ -27,17 +28,29 @@ use crate::pb::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 
+/// A deletion whose events take fewer bytes copies its keys. Sharing a leaf of the key tree makes the next insertion copy that leaf.
+const MIN_SHARED_BYTES: usize = if cfg!(test) { 2 * EVENT_BYTES } else { 32 * EVENT_BYTES };
+
 /// Exclusive access to the store. Dropping the batch releases the write lock.
 pub struct Batch<'s> {
     state: RwLockWriteGuard<'s, State>,
-    /// The store's lock-free copy of the current revision.
-    current_revision: &'s AtomicI64,
-    budget: &'s Arc<Budget>,
+    store: &'s Store,
+    deletions: Deletions,
     backend: Arc<Backend>,
     reader: Option<Reader>,
     /// Whether a client of this member is waiting for the responses; true by default. If false,
     /// `prev_kv` values and ranges are not read, because another member responds.
     pub is_heard: bool,
+}
+
+/// The deletions of many keys in a batch.
+#[derive(Default)]
+struct Deletions {
+    /// Whether a [bulk deletion](super::bulk) reports its keys in `unlisted` instead of as changes.
+    is_bounded: bool,
+    /// The memory that their events take, or would take.
+    event_bytes: usize,
+    unlisted: Vec<KeySet>,
 }
 
 /// The response to a write and the changes it made. A write without changes creates no revision.
@@ -58,14 +71,34 @@ impl Store {
     pub fn batch(&self) -> Batch<'_> {
         let state = self.state_mut();
         let backend = state.backend.clone();
-        Batch { state, current_revision: &self.current, budget: &self.budget, backend, reader: None, is_heard: true }
+        Batch { state, store: self, deletions: Deletions::default(), backend, reader: None, is_heard: true }
+    }
+
+    /// Like [`Store::batch`], but the changes of a [bulk deletion](super::bulk) are incomplete. The caller must end the batch once
+    /// it [is full](Batch::is_full), and take the other keys from [`Batch::take_unlisted`].
+    pub(crate) fn bounded_batch(&self) -> Batch<'_> {
+        Batch { deletions: Deletions { is_bounded: true, ..Deletions::default() }, ..self.batch() }
     }
 }
 
 impl Batch<'_> {
+    /// Whether the batch has deleted so many keys that its events should be published.
+    pub(crate) fn is_full(&self) -> bool {
+        self.deletions.event_bytes > BULK_BYTES
+    }
+
+    /// The keys that the last transaction has deleted without listing them among its changes.
+    pub(crate) fn take_unlisted(&mut self) -> Vec<KeySet> {
+        std::mem::take(&mut self.deletions.unlisted)
+    }
+
+    pub(crate) fn exists(&self, key: &[u8]) -> bool {
+        self.state.live(key).is_some()
+    }
+
     fn advance(&mut self, revision: i64) {
         self.state.current = revision;
-        self.current_revision.store(revision, Ordering::Release);
+        self.store.current.store(revision, Ordering::Release);
     }
 
     /// The newest main revision.
@@ -94,22 +127,30 @@ impl Batch<'_> {
 
     /// Deletes those of `keys` that exist, in the given order and in one revision.
     pub fn delete_keys(&mut self, keys: &[Bytes]) -> Vec<Change> {
-        let revision = self.state.current + 1;
-        let mut changes = Vec::new();
-        for key in keys {
-            if self.state.live(key).is_some() {
-                let sub = u32::try_from(changes.len()).expect("a transaction's write count fits in u32");
-                changes.push(self.state.delete(Revision { main: revision, sub }, key));
+        self.delete_many(keys.len(), |tx| {
+            for key in keys {
+                if tx.state.live(key).is_some() {
+                    tx.delete(key);
+                }
             }
-        }
-        metrics::MVCC_DELETES.add(keys.len() as u64);
-        if keys.len() > 1 {
-            metrics::MVCC_TXNS.inc();
-        }
-        if !changes.is_empty() {
-            self.advance(revision);
-        }
-        changes
+        })
+    }
+
+    /// Like [`Batch::delete_keys`] for distinct keys in ascending order, whose memory it reuses.
+    pub(crate) fn delete_sorted(&mut self, keys: Vec<Bytes>) -> Vec<Change> {
+        self.delete_many(keys.len(), |tx| {
+            tx.delete_sets(KeySet::pack(keys.into_iter().filter(|key| tx.state.live(key).is_some())))
+        })
+    }
+
+    fn delete_many(&mut self, count: usize, delete: impl FnOnce(&mut Transaction<'_>)) -> Vec<Change> {
+        metrics::MVCC_DELETES.add(count as u64);
+        let written = self.transaction(|tx| {
+            tx.ops = count;
+            delete(tx);
+            Ok(Ok(()))
+        });
+        written.ok().and_then(Result::ok).expect("the transaction cannot fail").changes
     }
 
     /// Compacts logically: reads below `revision` are rejected from now on. To reclaim space, the
@@ -174,25 +215,37 @@ impl Batch<'_> {
     fn transaction<R>(&mut self, run: impl FnOnce(&mut Transaction<'_>) -> StoreResult<R>) -> StoreResult<WriteResult<R>> {
         let source = RowSource { backend: &self.backend, reader: &mut self.reader };
         let start_revision = self.state.current;
-        let (is_heard, meter) = (self.is_heard, ResponseMeter::new(self.budget));
-        let mut transaction =
-            Transaction { state: &mut self.state, source, start_revision, changes: Vec::new(), ops: 0, is_heard, meter };
+        let (is_heard, meter) = (self.is_heard, ResponseMeter::new(&self.store.budget));
+        let mut transaction = Transaction {
+            store: self.store,
+            state: &mut self.state,
+            source,
+            start_revision,
+            changes: Vec::new(),
+            unlisted: 0,
+            event_bytes: 0,
+            deletions: &mut self.deletions,
+            ops: 0,
+            is_heard,
+            meter,
+        };
         let response = run(&mut transaction)?;
         if transaction.ops > 1 {
             metrics::MVCC_TXNS.inc();
         }
+        let has_written = transaction.revision() > start_revision;
         let (changes, check_fits, held) =
             (transaction.changes, transaction.meter.check_fits(), transaction.meter.into_reservation());
         match response {
             Ok(response) => {
                 let response = check_fits.map(|()| response);
-                if !changes.is_empty() {
+                if has_written {
                     self.advance(start_revision + 1);
                 }
                 Ok(Ok(WriteResult { response, held, changes }))
             }
             Err(error) => {
-                assert!(changes.is_empty(), "a transaction is validated before its first write");
+                assert!(!has_written, "a transaction is validated before its first write");
                 Ok(Err(error))
             }
         }
@@ -202,10 +255,16 @@ impl Batch<'_> {
 /// A transaction in progress. It writes at main revision `start_revision + 1` and reads its own
 /// writes.
 struct Transaction<'t> {
+    store: &'t Store,
     state: &'t mut State,
     source: RowSource<'t>,
     start_revision: i64,
     changes: Vec<Change>,
+    /// The number of writes that are not in `changes`.
+    unlisted: usize,
+    /// This transaction's part of [`Deletions::event_bytes`].
+    event_bytes: usize,
+    deletions: &'t mut Deletions,
     /// The number of puts, deletes and ranges so far.
     ops: usize,
     is_heard: bool,
@@ -215,11 +274,11 @@ struct Transaction<'t> {
 impl Transaction<'_> {
     /// The newest revision that the transaction itself sees.
     fn revision(&self) -> i64 {
-        self.start_revision + i64::from(!self.changes.is_empty())
+        self.start_revision + i64::from(self.changes.len() + self.unlisted > 0)
     }
 
     fn next(&self) -> Revision {
-        let sub = u32::try_from(self.changes.len()).expect("a transaction's write count fits in u32");
+        let sub = u32::try_from(self.changes.len() + self.unlisted).expect("a transaction's write count fits in u32");
         Revision { main: self.start_revision + 1, sub }
     }
 
@@ -266,24 +325,43 @@ impl Transaction<'_> {
         self.ops += 1;
         metrics::MVCC_DELETES.inc();
         let range = KeyRange::new(&request.key, &request.range_end);
-        let targets: Vec<(Vec<u8>, Revision)> =
-            self.state.keys(&range).filter_map(|(key, index)| Some((key.to_vec(), index.live()?.revision))).collect();
         let mut prev_kvs = Vec::new();
         if request.prev_kv && self.is_heard {
-            for (_, revision) in &targets {
-                let row = self.state.row(*revision, &mut self.source)?;
+            for live in self.state.keys(&range).filter_map(|(_, index)| index.live()) {
+                let row = self.state.row(live.revision, &mut self.source)?;
                 if !self.meter.try_charge(&row) {
                     break;
                 }
                 prev_kvs.push(key_value(row));
             }
         }
-        for (key, _) in &targets {
-            let change = self.state.delete(self.next(), key);
-            self.changes.push(change);
-        }
-        let deleted = i64::try_from(targets.len()).expect("the key count fits in i64");
+        let before = self.next().sub;
+        self.delete_sets(self.state.index.live_sets(&range));
+        let deleted = i64::from(self.next().sub - before);
         Ok(Ok(DeleteRangeResponse { header: revision_header(self.revision()), deleted, prev_kvs }))
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        let change = self.state.delete(self.next(), key);
+        self.changes.push(change);
+    }
+
+    fn delete_sets(&mut self, sets: Vec<KeySet>) {
+        let event_bytes: usize = sets.iter().map(|set| set.bytes(EVENT_BYTES)).sum();
+        self.event_bytes += event_bytes;
+        self.deletions.event_bytes += event_bytes;
+        let is_listed = !self.deletions.is_bounded || self.event_bytes <= BULK_BYTES;
+        if is_listed && event_bytes < MIN_SHARED_BYTES {
+            return sets.iter().flat_map(KeySet::keys).for_each(|key| self.delete(&key));
+        }
+        self.store.count_deleted(self.next().main, &sets);
+        for set in sets {
+            self.state.delete_set(self.next(), &set, is_listed.then_some(&mut self.changes));
+            if !is_listed {
+                self.unlisted += set.len();
+                self.deletions.unlisted.push(set);
+            }
+        }
     }
 
     fn range(&mut self, request: &RangeRequest) -> StoreResult<RangeResponse> {

@@ -138,7 +138,7 @@ fn heap_bytes(node: &Node) -> usize {
         Items::Leaf(indexes) => indexes.capacity() * size_of::<KeyIndex>(),
         Items::Branch(children) => children.capacity() * size_of::<Node>() + children.iter().map(heap_bytes).sum::<usize>(),
     };
-    items + node.keys.heap_bytes() + 3 * 16
+    items + size_of::<(SortedKeys, [usize; 2])>() + node.keys.heap_bytes() + 4 * 16
 }
 
 #[test]

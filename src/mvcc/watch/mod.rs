@@ -31,13 +31,14 @@ pub use queue::{Delivery, EventBatch, Refusal};
 pub use stream::{CatchUp, PageRead, WatchStream};
 pub use watchers::WatchedKeys;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
 use bytes::Bytes;
 
-use super::{Event, EventKind, History};
+use super::{Event, EventKind, History, KeySet};
 use crate::memory::{Budget, BudgetKind};
 use queue::Queue;
 use watchers::{Slot, Watchers};
@@ -75,6 +76,16 @@ pub struct WatchOptions {
     pub fragment: bool,
     /// Send periodic progress notifications while there are no events.
     pub progress_notify: bool,
+}
+
+impl WatchOptions {
+    /// Whether the filters let `event` through.
+    pub(crate) fn passes(&self, event: &Event) -> bool {
+        match event.kind {
+            EventKind::Put => !self.no_put,
+            EventKind::Delete => !self.no_delete,
+        }
+    }
 }
 
 /// The size, in bytes, up to which consecutive transactions are merged into one watch response. A
@@ -143,11 +154,7 @@ struct Watcher {
 
 impl Watcher {
     fn wants(&self, event: &Event) -> bool {
-        let filtered = match event.kind {
-            EventKind::Put => self.options.no_put,
-            EventKind::Delete => self.options.no_delete,
-        };
-        !filtered && event.revision.main >= self.next
+        self.options.passes(event) && event.revision.main >= self.next
     }
 }
 
@@ -237,16 +244,38 @@ impl WatchHub {
     /// published, so every watcher becomes unsynced: it reads them from history, or is canceled if
     /// they are compacted.
     pub fn on_snapshot_installed(&self, revision: i64) {
+        self.skip_to(revision, Watchers::slots);
+    }
+
+    /// Like [`WatchHub::publish`], for a batch that may end with a bulk deletion, whose `unlisted` keys have no events. The
+    /// watchers of that transaction become unsynced.
+    pub(crate) fn publish_bounded(&self, events: &[Arc<Event>], unlisted: &[KeySet], revision: i64) {
+        if unlisted.is_empty() {
+            return self.publish(events, revision);
+        }
+        let (earlier, listed) = events.split_at(events.partition_point(|event| event.revision.main < revision));
+        self.publish(earlier, revision - 1);
+        self.skip_to(revision, |synced| {
+            let mut slots = BTreeSet::new();
+            for key in unlisted.iter().flat_map(KeySet::keys).chain(listed.iter().map(|event| event.key.to_vec())) {
+                synced.matching(&key, &mut |slot, _| _ = slots.insert(slot));
+            }
+            slots.into_iter().collect()
+        });
+    }
+
+    /// Advances to `revision` without its events, which the `affected` watchers then read from history.
+    fn skip_to(&self, revision: i64, affected: impl FnOnce(&Watchers<Synced>) -> Vec<Slot>) {
         let mut wakers = Vec::new();
         let mut state = self.lock();
         let next = state.published + 1;
-        for slot in state.synced.slots() {
+        for slot in affected(&state.synced) {
             let (range, Synced { queue, mut watcher }) = state.synced.remove(slot);
             watcher.next = watcher.next.max(next);
             queue.demote(range, watcher, &mut wakers);
             self.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
         }
-        assert!(revision >= state.published, "snapshot revision {revision} is below published revision {}", state.published);
+        assert!(revision >= state.published, "revision {revision} is below published revision {}", state.published);
         state.published = revision;
         drop(state);
         wakers.into_iter().for_each(Waker::wake);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::watchers::WatchedKeys;
 use super::{Counters, Limits, WatchOptions, Watcher};
 use crate::memory::{Budget, Reservation};
-use crate::mvcc::Event;
+use crate::mvcc::{BulkEvents, Event};
 
 /// One watch response. The caller must send deliveries in the order it receives them.
 #[derive(Debug)]
@@ -85,12 +85,28 @@ pub struct EventBatch {
     last_main: i64,
     /// Whether the watch receives progress notifications while it has no events.
     pub(super) progress_notify: bool,
+    /// A bulk deletion and the watch's filters, in place of `events`. Only a stream that has asked for this gets one.
+    pub(crate) bulk: Option<Box<(BulkEvents, WatchOptions)>>,
 }
 
 impl EventBatch {
+    fn empty(watcher: &Watcher, revision: i64) -> EventBatch {
+        let WatchOptions { prev_kv, fragment, progress_notify, .. } = watcher.options;
+        EventBatch {
+            watch_id: watcher.id,
+            revision,
+            events: Vec::new(),
+            prev_kv,
+            fragment,
+            last_main: 0,
+            progress_notify,
+            bulk: None,
+        }
+    }
+
     /// Keeps the first `events` events and returns the rest as a new batch.
     pub fn split_off(&mut self, events: usize) -> EventBatch {
-        EventBatch { events: self.events.split_off(events), ..*self }
+        EventBatch { events: self.events.split_off(events), bulk: None, ..*self }
     }
 }
 
@@ -98,7 +114,7 @@ impl EventBatch {
 impl EventBatch {
     /// Builds a batch for tests of response encoding.
     pub(crate) fn of(watch_id: i64, revision: i64, events: Vec<Arc<Event>>, prev_kv: bool, fragment: bool) -> EventBatch {
-        EventBatch { watch_id, revision, events, prev_kv, fragment, last_main: revision, progress_notify: false }
+        EventBatch { watch_id, revision, events, prev_kv, fragment, last_main: revision, progress_notify: false, bulk: None }
     }
 }
 
@@ -212,6 +228,16 @@ impl Queue {
         state.push_events(watcher, events, cost, revision, limits, counters);
     }
 
+    /// Like [`Queue::push_history`] for a bulk deletion.
+    pub(super) fn push_bulk(&self, watcher: &mut Watcher, events: BulkEvents, revision: i64) {
+        // Later events must not join an earlier batch.
+        watcher.last_batch = None;
+        let batch = EventBatch { bulk: Some(Box::new((events, watcher.options))), ..EventBatch::empty(watcher, revision) };
+        let mut state = self.lock();
+        state.held.add(EVENT_OVERHEAD);
+        state.deliveries.push_back(QueueEntry { delivery: Delivery::Events(batch), cost: EVENT_OVERHEAD });
+    }
+
     /// Queues a control response, even if the queue is full. The caller bounds their number.
     pub(super) fn push(&self, delivery: Delivery) {
         let mut state = self.lock();
@@ -318,8 +344,7 @@ impl QueueState {
             return;
         }
         watcher.last_batch = Some(self.next_seq());
-        let WatchOptions { prev_kv, fragment, progress_notify, .. } = watcher.options;
-        let batch = EventBatch { watch_id: watcher.id, revision, events, prev_kv, fragment, last_main, progress_notify };
+        let batch = EventBatch { events, last_main, ..EventBatch::empty(watcher, revision) };
         self.deliveries.push_back(QueueEntry { delivery: Delivery::Events(batch), cost });
     }
 

@@ -10,7 +10,8 @@ use super::watchers::{Slot, WatchedKeys, Watchers};
 use super::{HubState, Matches, NewWatch, Synced, WATCH_OVERHEAD, WatchHub, Watcher};
 use crate::error::Fault;
 use crate::memory::Reservation;
-use crate::mvcc::{Event, History, HistoryError, HistoryPage};
+use crate::mvcc::bulk::BULK_BYTES;
+use crate::mvcc::{BulkEvents, Event, History, HistoryError, HistoryPage, Store};
 
 /// Maximum watchers moved or removed per acquisition of the hub's lock.
 const WATCHERS_PER_LOCK: usize = 256;
@@ -31,6 +32,8 @@ pub struct WatchStream {
     /// Whether the last page started at the most advanced unsynced watcher rather than the least
     /// advanced. Alternates.
     nearest_first: bool,
+    /// The hub's history, if bulk deletions are delivered as [`BulkEvents`].
+    store: Option<Arc<Store>>,
 }
 
 struct Watch {
@@ -59,10 +62,11 @@ pub struct CatchUp {
     unsynced: Arc<Watchers<Watcher>>,
     from: i64,
     max_bytes: usize,
+    store: Option<Arc<Store>>,
 }
 
 /// The result of [`CatchUp::read`], to be passed to [`WatchStream::finish_catch_up`].
-pub struct PageRead(Result<HistoryPage, HistoryError>);
+pub struct PageRead(Result<(HistoryPage, Option<i64>), HistoryError>);
 
 impl CatchUp {
     /// Reads the page. May block on disk I/O.
@@ -72,7 +76,10 @@ impl CatchUp {
             self.unsynced.matching(key, &mut |_, watcher| is_wanted |= watcher.in_page);
             is_wanted
         };
-        PageRead(self.history.page(self.from, self.max_bytes, &wanted))
+        PageRead(match &self.store {
+            Some(store) => store.bounded_page(self.from, self.max_bytes, BULK_BYTES, &wanted),
+            None => self.history.page(self.from, self.max_bytes, &wanted).map(|page| (page, None)),
+        })
     }
 }
 
@@ -88,7 +95,18 @@ impl WatchStream {
             unsynced: Arc::default(),
             is_reading: false,
             nearest_first: false,
+            store: None,
         }
+    }
+
+    /// Delivers bulk deletions as [`BulkEvents`] from now on. `store` must be the hub's history.
+    pub(crate) fn accept_bulk_events(&mut self, store: Arc<Store>) {
+        self.store = Some(store);
+    }
+
+    /// Adds events of a bulk deletion to the count of sent events.
+    pub(crate) fn count_bulk_events(&self, events: u64) {
+        self.hub.counters.events.fetch_add(events, Ordering::Relaxed);
     }
 
     /// The history that this stream reads from.
@@ -293,7 +311,7 @@ impl WatchStream {
         let (history, unsynced) = (self.hub.history.clone(), self.unsynced.clone());
         let limits = &self.hub.limits;
         let max_bytes = if self.hub.queues.has_capacity() { limits.page } else { limits.low_memory_page };
-        Some(CatchUp { history, unsynced, from, max_bytes })
+        Some(CatchUp { history, unsynced, from, max_bytes, store: self.store.clone() })
     }
 
     /// Picks the start revision of the next page, which serves every watcher at or past that
@@ -312,7 +330,7 @@ impl WatchStream {
     pub fn finish_catch_up(&mut self, read: PageRead) -> Result<(), Fault> {
         self.is_reading = false;
         match read.0 {
-            Ok(page) => self.deliver(&page),
+            Ok((page, bulk)) => self.deliver(&page, bulk),
             Err(HistoryError::Compacted(compact_revision)) => self.cancel_compacted(compact_revision),
             Err(HistoryError::Fault(fault)) => return Err(fault),
         }
@@ -320,7 +338,8 @@ impl WatchStream {
         Ok(())
     }
 
-    fn deliver(&mut self, page: &HistoryPage) {
+    /// `bulk` is the revision of the bulk deletion that ends the page.
+    fn deliver(&mut self, page: &HistoryPage, bulk: Option<i64>) {
         let limits = &self.hub.limits;
         let unsynced = Arc::make_mut(&mut self.unsynced);
         let mut matches = Matches::default();
@@ -340,6 +359,11 @@ impl WatchStream {
             }
         }
         for slot in unsynced.slots() {
+            let Watcher { in_page, next, .. } = *unsynced.get(slot);
+            if let Some((main, store)) = bulk.filter(|main| in_page && next <= *main).zip(self.store.as_ref()) {
+                let (start, end) = unsynced.keys(slot).bounds();
+                self.queue.push_bulk(unsynced.get_mut(slot), BulkEvents::new(store.clone(), main, start, end), page.current);
+            }
             let watcher = unsynced.get_mut(slot);
             if std::mem::take(&mut watcher.in_page) {
                 watcher.next = watcher.next.max(page.next);

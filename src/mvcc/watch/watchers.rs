@@ -32,6 +32,15 @@ impl WatchedKeys {
             KeyRange::Between(start, end) => WatchedKeys::Span(Interval { start: start.into(), end: End::Before(end.into()) }),
         })
     }
+
+    /// The first key, and the exclusive end if there is one.
+    pub(super) fn bounds(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        match self {
+            WatchedKeys::Key(key) => (key.to_vec(), Some([key, &[0][..]].concat())),
+            WatchedKeys::Span(Interval { start, end: End::Open }) => (start.to_vec(), None),
+            WatchedKeys::Span(Interval { start, end: End::Before(end) }) => (start.to_vec(), Some(end.to_vec())),
+        }
+    }
 }
 
 /// A handle to a watcher in [`Watchers`], valid until the watcher is removed.
@@ -108,6 +117,11 @@ impl<T> Watchers<T> {
     /// The watcher at a slot.
     pub fn get_mut(&mut self, slot: Slot) -> &mut T {
         &mut self.all[slot.0 as usize].watcher
+    }
+
+    /// The keys of the watcher at a slot.
+    pub fn keys(&self, slot: Slot) -> &WatchedKeys {
+        &self.all[slot.0 as usize].range
     }
 
     /// Calls `found` with every watcher of `key`.

@@ -383,6 +383,13 @@ impl Handle {
         self.shared.hub.open_stream()
     }
 
+    /// Opens a watch stream whose owner reads the events of bulk deletions in pages.
+    pub(crate) fn open_bulk_watch_stream(&self) -> WatchStream {
+        let mut stream = self.shared.hub.open_stream();
+        stream.accept_bulk_events(self.shared.state.store.clone());
+        stream
+    }
+
     /// Reports a fatal error. The event loop stops, and the process exits.
     pub fn fail(&self, fault: Fault) {
         self.shared.inbox.push(Input::Fail(fault));

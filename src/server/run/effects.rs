@@ -139,6 +139,7 @@ impl EventLoop {
         let mut entries = 0;
         let mut since = started;
         while entries < APPLY_BATCH_ENTRIES
+            && !batch.is_full()
             && let Some(entry) = rest.next_if(|entry| entry.kind == EntryKind::Normal)
         {
             entries += 1;
@@ -174,7 +175,7 @@ impl EventLoop {
         // An `rpc` thread then finds the events and all responses together, and sends them in one write.
         let wakeups = WakeBatch::open(Target::Pollers);
         // Publish the events and the applied index first: a client that has its response must see both.
-        shared.hub.publish(&outcome.events, outcome.revision);
+        shared.hub.publish_bounded(&outcome.events, &outcome.unlisted, outcome.revision);
         shared.raft.set_applied(self.applied.index);
         for (responder, result) in results {
             respond(responder, result);

@@ -18,7 +18,7 @@ use crate::error::{Error, Fault};
 use crate::host::Clock;
 use crate::lease::LeaseId;
 use crate::metrics;
-use crate::mvcc::{Batch, BudgetedResponse, Change, Event, StoreResult, WriteResult};
+use crate::mvcc::{Batch, BudgetedResponse, Change, Event, KeySet, StoreResult, WriteResult};
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType, DeleteRangeResponse, LeaseGrantRequest, PutResponse, TxnResponse};
 use crate::raft::{ConfState, Index, MemberId};
 
@@ -62,6 +62,7 @@ pub(crate) struct ApplyBatch<'a> {
     /// replayed from the WAL: its token may have expired long ago.
     pub token_index: Option<Index>,
     events: Vec<Arc<Event>>,
+    unlisted: Vec<KeySet>,
     prune: bool,
     alarm_applied: bool,
 }
@@ -70,6 +71,8 @@ pub(crate) struct ApplyBatch<'a> {
 pub(crate) struct BatchOutcome {
     /// The events to publish to the watch hub.
     pub events: Vec<Arc<Event>>,
+    /// The keys that the last entry has deleted without an event.
+    pub unlisted: Vec<KeySet>,
     /// The store's revision.
     pub revision: i64,
     /// A compaction was applied, so the key index needs pruning.
@@ -100,9 +103,10 @@ impl Applier {
             applier: self,
             state,
             clock,
-            batch: state.store.batch(),
+            batch: state.store.bounded_batch(),
             token_index: None,
             events: Vec::new(),
+            unlisted: Vec::new(),
             prune: false,
             alarm_applied: false,
         }
@@ -182,7 +186,7 @@ impl ApplyBatch<'_> {
                 let mut lessor = self.state.lessor();
                 // Keep the lessor locked, so that no client sees the lease gone at a revision that
                 // still has its keys.
-                let deleted = lessor.revoke(LeaseId(request.id)).map(|keys| self.batch.delete_keys(&keys));
+                let deleted = lessor.revoke(LeaseId(request.id)).map(|keys| self.batch.delete_sorted(keys));
                 drop(lessor);
                 Ok(deleted.map(|changes| {
                     metrics::LEASES_REVOKED.inc();
@@ -234,9 +238,20 @@ impl ApplyBatch<'_> {
         }
     }
 
+    /// Whether the batch must end, to bound the memory of its events.
+    pub fn is_full(&self) -> bool {
+        self.batch.is_full()
+    }
+
     /// Releases the store to readers.
     pub fn finish(self) -> BatchOutcome {
-        BatchOutcome { revision: self.batch.current(), events: self.events, prune: self.prune, alarm_applied: self.alarm_applied }
+        BatchOutcome {
+            revision: self.batch.current(),
+            events: self.events,
+            unlisted: self.unlisted,
+            prune: self.prune,
+            alarm_applied: self.alarm_applied,
+        }
     }
 
     fn check_alarms(&self, command: &Command) -> Result<(), Error> {
@@ -273,11 +288,19 @@ impl ApplyBatch<'_> {
         }
         drop(lessor);
         self.collect_events(&written.changes);
+        for set in &self.unlisted {
+            let mut lessor = self.state.lessor();
+            // The transaction may have put a key again after deleting it.
+            set.keys().filter(|key| !self.batch.exists(key)).for_each(|key| _ = lessor.detach(&key));
+        }
         let held = written.held;
         written.response.map(|body| response(BudgetedResponse { response: body, held }))
     }
 
     fn collect_events(&mut self, changes: &[Change]) {
         self.events.extend(changes.iter().map(|change| self.batch.event(change)));
+        if self.is_full() {
+            self.unlisted = self.batch.take_unlisted();
+        }
     }
 }
