@@ -6,6 +6,7 @@
 //! may wait for the disk runs on the blocking pool.
 
 mod access;
+mod long_response;
 mod response;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,7 @@ use crate::grpc::{Code, Status};
 use crate::host::Random;
 use crate::metrics::Rejection;
 use crate::mvcc::watch::{Delivery, EventBatch, MAX_BATCH_BYTES, NewWatch, PageRead, Refusal, WatchOptions, WatchStream};
-use crate::mvcc::{Event, History};
+use crate::mvcc::{Event, History, HistoryError};
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::pb::etcdserverpb::watch_create_request::FilterType;
@@ -39,6 +40,7 @@ use crate::rpc::conn::GRPC_OVERHEAD;
 use crate::rpc::intake::reject;
 use crate::rpc::stream::{ClientGone, Inbound, Outbound};
 use access::WatchAccess;
+use long_response::{LongResponse, Piece};
 use response::Encoded;
 
 /// The watch id of a response that concerns no watch, or all watches of the stream.
@@ -55,6 +57,9 @@ const TURNS_IN_A_ROW: usize = 8;
 
 /// The largest message that grpc-go sends.
 const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
+
+/// Most bytes of one transaction's previous rows that are read into memory together.
+const MAX_LOOKUP_BYTES: usize = 4 << 20;
 
 /// Most concurrent disk reads of each kind, over all streams. A read's result is charged only once
 /// it exists, so thousands started together would all see the same free capacity.
@@ -113,7 +118,8 @@ pub(super) async fn watch(
     // Verify the token now, because creating a watch cannot wait. An invalid one fails each creation.
     let _ = api.identify(ctx).await;
     let access = Some(WatchAccess::new(&api.server, ctx));
-    match api.watches.serve_checked(api.server.open_watch_stream(), access, requests, responses).await {
+    let watches = if responses.takes_pieces() { api.server.open_bulk_watch_stream() } else { api.server.open_watch_stream() };
+    match api.watches.serve_checked(watches, access, requests, responses).await {
         Ok(status) => Err(status),
         Err(fault) => {
             api.server.fail(fault);
@@ -168,6 +174,8 @@ impl WatchServer {
             reading: None,
             looking_up: None,
             deferred: None,
+            long: None,
+            encoding: None,
             unsent: VecDeque::new(),
             header: response::Header::default(),
             tick: self.timers.sleep(interval),
@@ -236,6 +244,10 @@ struct Session<'a, I, O> {
     /// Events that did not fit into the last response with their previous rows, or that wait for a
     /// lookup permit. They precede any new delivery.
     deferred: Option<EventBatch>,
+    /// A long response whose next piece waits for the client or for a lookup permit. It precedes `deferred`.
+    long: Option<Box<LongResponse>>,
+    /// The piece of a long response that is being encoded.
+    encoding: Option<Read<EncodedPiece>>,
     /// The unsent messages of the last delivery, of which there are several if it was fragmented.
     unsent: VecDeque<Encoded>,
     header: response::Header,
@@ -311,7 +323,7 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
         let Some(reading) = &mut self.reading else { return Poll::Pending };
         let (page, permit) = ready!(Pin::new(reading).poll(cx)).expect("offloaded work always runs");
         self.reading = None;
-        if self.looking_up.is_none() {
+        if self.looking_up.is_none() && self.encoding.is_none() {
             // Reuse the permit for the lookup. Otherwise pages would pile up while their streams
             // wait for lookup permits.
             self.lookup_permit = Some(Box::pin(async { permit }));
@@ -333,6 +345,11 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     /// Sends one message: the next fragment of the last delivery, or the start of the next
     /// delivery.
     fn poll_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
+        if let Some(encoding) = &mut self.encoding {
+            let (piece, _permit) = ready!(Pin::new(encoding).poll(cx)).expect("offloaded work always runs");
+            self.encoding = None;
+            return Poll::Ready(self.send_piece(piece));
+        }
         if let Some((_, found)) = &mut self.looking_up {
             // Capacity was checked before the lookup. Waiting again would leave its result uncharged.
             let (prev_rows, _permit) = ready!(Pin::new(found).poll(cx)).expect("offloaded work always runs");
@@ -346,7 +363,8 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             self.lookup_permit = None;
             // Deferred events need their previous rows from the disk. Other events share their rows.
             let responses = &mut self.responses;
-            ready!(if self.deferred.is_some() { responses.poll_ready_for_bulk(cx) } else { responses.poll_ready(cx) })?;
+            let reads_disk = self.deferred.is_some() || self.long.is_some();
+            ready!(if reads_disk { responses.poll_ready_for_bulk(cx) } else { responses.poll_ready(cx) })?;
             if self.unsent.is_empty() {
                 ready!(self.poll_messages(cx, permit))?;
             }
@@ -362,6 +380,10 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     /// Encodes the next delivery or starts its lookup, for which `permit` is used. If there is no
     /// delivery, requests history for watchers that are behind.
     fn poll_messages(&mut self, cx: &mut Context<'_>, permit: Option<Permit>) -> Poll<Result<(), End>> {
+        if self.long.is_some() {
+            self.encode_piece(permit);
+            return Poll::Ready(Ok(()));
+        }
         if let Some(batch) = self.deferred.take() {
             return Poll::Ready(self.deliver(batch, permit));
         }
@@ -395,12 +417,16 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     /// Encodes a batch of events, after looking up their previous rows if the watch has `prev_kv`.
     fn deliver(&mut self, batch: EventBatch, permit: Option<Permit>) -> Result<(), End> {
         self.access.iter().try_for_each(WatchAccess::check_may_deliver)?;
+        if batch.bulk.is_some() {
+            self.start_long_response(batch);
+            return Ok(());
+        }
         if !batch.prev_kv {
             return self.encode(&batch, &[]);
         }
         let history = self.watches.history().clone();
         if batch.events.iter().all(|event| history.prev_is_at_hand(event)) {
-            let prev_rows = look_up(&*history, &batch.events)?;
+            let prev_rows = look_up(&*history, &batch.events, usize::MAX)?;
             return self.encode_first(batch, &prev_rows);
         }
         let Some(permit) = permit else {
@@ -408,15 +434,56 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             return Ok(());
         };
         let events = batch.events.clone();
-        let found = self.offload(permit, move || look_up(&*history, &events));
+        let max_bytes = if self.responses.takes_pieces() { MAX_LOOKUP_BYTES } else { usize::MAX };
+        let found = self.offload(permit, move || look_up(&*history, &events, max_bytes));
         self.looking_up = Some((batch, found));
         Ok(())
     }
 
-    /// Encodes the events that `prev_rows` covers, and defers the rest.
+    /// Encodes the transactions that `prev_rows` reaches, and defers the rest.
     fn encode_first(&mut self, mut batch: EventBatch, prev_rows: &[Option<Bytes>]) -> Result<(), End> {
-        self.deferred = Some(batch.split_off(prev_rows.len())).filter(|rest| !rest.events.is_empty());
-        self.encode(&batch, prev_rows)
+        let last = batch.events[prev_rows.len() - 1].revision.main;
+        let unread = batch.events[prev_rows.len()..].partition_point(|event| event.revision.main == last);
+        self.deferred = Some(batch.split_off(prev_rows.len() + unread)).filter(|rest| !rest.events.is_empty());
+        if unread == 0 {
+            return self.encode(&batch, prev_rows);
+        }
+        self.start_long_response(batch);
+        Ok(())
+    }
+
+    fn start_long_response(&mut self, batch: EventBatch) {
+        let header = self.header.encode((self.server.header)(batch.revision)).to_vec();
+        self.long =
+            Some(Box::new(LongResponse::new(batch, self.watches.history().clone(), header, self.server.max_fragment_bytes)));
+    }
+
+    fn encode_piece(&mut self, permit: Option<Permit>) {
+        match permit {
+            Some(permit) => {
+                self.encoding = self.long.take().map(|mut long| self.offload(permit, move || (long.next_piece(), long)))
+            }
+            None => self.lookup_permit = Some(self.server.lookups.acquire()),
+        }
+    }
+
+    fn send_piece(&mut self, (piece, rest): EncodedPiece) -> Result<(), End> {
+        match piece {
+            Ok(Some(Piece { length, data, bulk_events })) => {
+                check_length(length.unwrap_or(0))?;
+                self.long = Some(rest);
+                self.watches.count_bulk_events(bulk_events);
+                Ok(self.responses.send_piece(length, data)?)
+            }
+            Ok(None) => Ok(()),
+            // Clients resume their watches after this code, and then learn of the compaction.
+            Err(HistoryError::Compacted(_)) => Err(Status::new(
+                Code::Unavailable,
+                "bramble: a large deletion was compacted while it was being sent: watch again",
+            )
+            .into()),
+            Err(HistoryError::Fault(fault)) => Err(fault.into()),
+        }
     }
 
     fn encode(&mut self, batch: &EventBatch, prev_rows: &[Option<Bytes>]) -> Result<(), End> {
@@ -426,11 +493,7 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             longest = longest.max(message.parts().iter().map(Bytes::len).sum());
             self.unsent.push_back(message);
         });
-        if longest > MAX_MESSAGE_BYTES {
-            let text = format!("grpc: trying to send message larger than max ({longest} vs. {MAX_MESSAGE_BYTES})");
-            return Err(Status::new(Code::ResourceExhausted, text).into());
-        }
-        Ok(())
+        Ok(check_length(longest)?)
     }
 
     /// Builds the response for a delivery other than events.
@@ -453,18 +516,30 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     }
 }
 
+fn check_length(bytes: usize) -> Result<(), Status> {
+    if bytes > MAX_MESSAGE_BYTES {
+        let text = format!("grpc: trying to send message larger than max ({bytes} vs. {MAX_MESSAGE_BYTES})");
+        return Err(Status::new(Code::ResourceExhausted, text));
+    }
+    Ok(())
+}
+
+/// The result of [`LongResponse::next_piece`], and the rest of the response.
+type EncodedPiece = (Result<Option<Piece>, HistoryError>, Box<LongResponse>);
+
 /// The previous row of each of a batch's first events.
 type PrevRows = Vec<Option<Bytes>>;
 
 /// Looks up the previous rows of as many whole transactions as fit into one response. The size is
-/// known only now, and most clients reject messages above 4 MiB.
-fn look_up(history: &dyn History, events: &[Arc<Event>]) -> Result<PrevRows, Fault> {
+/// known only now, and most clients reject messages above 4 MiB. It stops within a transaction at `max_bytes`.
+fn look_up(history: &dyn History, events: &[Arc<Event>], max_bytes: usize) -> Result<PrevRows, Fault> {
     let (mut prev_rows, mut bytes) = (Vec::new(), 0);
     history.each_prev_row(events, &mut |row| {
         let event = &events[prev_rows.len()];
         bytes += event.kv.len() + row.as_ref().map_or(0, Bytes::len);
         prev_rows.push(row);
-        bytes < MAX_BATCH_BYTES || events.get(prev_rows.len()).is_some_and(|next| next.revision.main == event.revision.main)
+        bytes < MAX_BATCH_BYTES
+            || bytes < max_bytes && events.get(prev_rows.len()).is_some_and(|next| next.revision.main == event.revision.main)
     })?;
     Ok(prev_rows)
 }

@@ -107,6 +107,18 @@ impl Outbound for ResponseSender {
         self.queue.push(self.start_message(message.len(), message), std::iter::empty())
     }
 
+    fn takes_pieces(&self) -> bool {
+        true
+    }
+
+    fn send_piece(&mut self, length: Option<usize>, piece: Bytes) -> Result<(), ClientGone> {
+        let segment = match length {
+            Some(length) => self.start_message(length, piece),
+            None => Segment::plain(piece),
+        };
+        self.queue.push(segment, std::iter::empty())
+    }
+
     fn reserve_message(&mut self, bytes: usize) -> (Option<Reservation>, usize) {
         let (reservation, target) = self.charge(bytes);
         (Some(reservation), target)

@@ -58,6 +58,21 @@ pub trait Outbound {
         self.send(vec![message])
     }
 
+    /// Whether the transport implements [`Outbound::send_piece`].
+    #[doc(hidden)]
+    fn takes_pieces(&self) -> bool {
+        false
+    }
+
+    /// Like [`Outbound::send_whole`] for the next piece of a long message. The first piece comes with the message's `length`.
+    ///
+    /// # Errors
+    /// The client is gone.
+    #[doc(hidden)]
+    fn send_piece(&mut self, _length: Option<usize>, _piece: Bytes) -> Result<(), ClientGone> {
+        Err(ClientGone)
+    }
+
     /// Reserves `bytes` for a message that is about to be built, and returns the size to aim for,
     /// which is smaller while memory is scarce. The default is for transports without a budget.
     fn reserve_message(&mut self, bytes: usize) -> (Option<Reservation>, usize) {

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_channel::mpsc::{self, UnboundedSender};
+use futures_channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use futures_lite::future;
 use futures_util::{StreamExt, stream};
 
@@ -128,8 +128,13 @@ impl Call {
         let executor = self.resources.executor.clone();
         let task = executor.spawn(async move {
             let budget = self.resources.streamed.child(MAX_QUEUED_BYTES, 0);
-            let responses =
-                ResponseQueue { sender: &sender, capacity: CapacityWaiter::of(&budget), budget, method: route.method };
+            let responses = ResponseQueue {
+                sender: &sender,
+                capacity: CapacityWaiter::of(&budget),
+                budget,
+                method: route.method,
+                pieces: None,
+            };
             let ctx = self.context(&self.resources.streamed, &self.resources.streamed_lists);
             if let Err(status) = self.supervise(self.api.call_stream(route.method, &ctx, requests, responses)).await {
                 // The only error is that the client is gone.
@@ -179,14 +184,16 @@ impl Call {
 /// The JSON of one response of a stream, or of the error that ends it.
 fn line(route: &Route, response: Result<Queued, Status>, retained_budget: &Arc<Budget>) -> Chunks {
     let whole = |json| stream::iter([Ok(json)]).boxed();
-    let Queued { parts, length, reservation } = match response {
-        Ok(queued) => queued,
+    let (length, pieces) = match response {
+        Ok(Queued::Whole { parts, length, .. }) if length <= BATCH_BYTES => {
+            return whole(to_json(&route.response, Bytes::from(parts.concat()), Envelope::RESULT));
+        }
+        Ok(Queued::Whole { parts, length, reservation }) => {
+            (length, stream::iter(parts).inspect(move |_| _ = &reservation).boxed())
+        }
+        Ok(Queued::Pieces { length, receiver }) => (length, receiver.map(|(piece, _)| piece).boxed()),
         Err(status) => return whole(errors::line(&status)),
     };
-    if length <= BATCH_BYTES {
-        return whole(to_json(&route.response, Bytes::from(parts.concat()), Envelope::RESULT));
-    }
-    let pieces = stream::iter(parts).inspect(move |_| _ = &reservation).boxed();
     // Waiting for the stream budget here could deadlock, because this message may be what fills it.
     Transcoder::new(route.response.clone(), length, pieces, Envelope::RESULT, retained_budget).into_chunks(None).boxed()
 }
@@ -277,10 +284,17 @@ impl Outbound for SingleResponse<'_> {
 }
 
 /// An encoded response that waits to be transcoded.
-struct Queued {
-    parts: Vec<Bytes>,
-    length: usize,
-    reservation: Reservation,
+enum Queued {
+    Whole {
+        parts: Vec<Bytes>,
+        length: usize,
+        reservation: Reservation,
+    },
+    /// A long response, which the handler encodes as the client reads.
+    Pieces {
+        length: usize,
+        receiver: UnboundedReceiver<(Bytes, Reservation)>,
+    },
 }
 
 /// The handler's end of a response stream. `budget` bounds the channel.
@@ -288,6 +302,8 @@ struct ResponseQueue<'a> {
     sender: &'a UnboundedSender<Result<Queued, Status>>,
     budget: Arc<Budget>,
     capacity: CapacityWaiter,
+    /// Continues the last [`Queued::Pieces`].
+    pieces: Option<UnboundedSender<(Bytes, Reservation)>>,
     method: Rpc,
 }
 
@@ -305,7 +321,22 @@ impl Outbound for ResponseQueue<'_> {
         let length = parts.iter().map(Bytes::len).sum();
         metrics::sent(self.method, length as u64);
         let reservation = self.budget.charge(length + QUEUED_OVERHEAD);
-        self.sender.unbounded_send(Ok(Queued { parts, length, reservation })).map_err(|_| ClientGone)
+        self.sender.unbounded_send(Ok(Queued::Whole { parts, length, reservation })).map_err(|_| ClientGone)
+    }
+
+    fn takes_pieces(&self) -> bool {
+        true
+    }
+
+    fn send_piece(&mut self, length: Option<usize>, piece: Bytes) -> Result<(), ClientGone> {
+        if let Some(length) = length {
+            metrics::sent(self.method, length as u64);
+            let (pieces, receiver) = mpsc::unbounded();
+            self.pieces = Some(pieces);
+            self.sender.unbounded_send(Ok(Queued::Pieces { length, receiver })).map_err(|_| ClientGone)?;
+        }
+        let reservation = self.budget.charge(piece.len() + QUEUED_OVERHEAD);
+        self.pieces.as_ref().expect("the first piece has a length").unbounded_send((piece, reservation)).map_err(|_| ClientGone)
     }
 
     fn reserve_message(&mut self, bytes: usize) -> (Option<Reservation>, usize) {

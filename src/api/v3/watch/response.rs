@@ -36,7 +36,7 @@ pub struct Header {
 }
 
 impl Header {
-    fn encode(&mut self, header: ResponseHeader) -> &[u8] {
+    pub fn encode(&mut self, header: ResponseHeader) -> &[u8] {
         if self.field.is_empty() || self.of != header {
             self.of = header;
             self.field.clear();
@@ -117,19 +117,19 @@ fn encode_message<'a>(preamble: &Preamble<'_>, events: impl Iterator<Item = Enco
 }
 
 /// The fields that precede the events.
-struct Preamble<'a> {
-    header: &'a [u8],
-    watch_id: i64,
-    fragment: bool,
+pub struct Preamble<'a> {
+    pub header: &'a [u8],
+    pub watch_id: i64,
+    pub fragment: bool,
 }
 
 impl Preamble<'_> {
-    fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         let watch_id = if self.watch_id == 0 { 0 } else { 1 + encoded_len_varint(self.watch_id.cast_unsigned()) };
         self.header.len() + watch_id + if self.fragment { 2 } else { 0 }
     }
 
-    fn put(&self, parts: &mut Parts) {
+    pub fn put(&self, parts: &mut Parts) {
         parts.copied.extend_from_slice(self.header);
         if self.watch_id != 0 {
             put_number(&mut parts.copied, WATCH_ID, self.watch_id.cast_unsigned());
@@ -140,14 +140,14 @@ impl Preamble<'_> {
     }
 }
 
-struct EncodedEvent<'a> {
+pub struct EncodedEvent<'a> {
     is_delete: bool,
     kv: &'a Bytes,
     prev_kv: Option<&'a Bytes>,
 }
 
 impl<'a> EncodedEvent<'a> {
-    fn new(event: &'a Event, prev_kv: Option<&'a Bytes>) -> EncodedEvent<'a> {
+    pub fn new(event: &'a Event, prev_kv: Option<&'a Bytes>) -> EncodedEvent<'a> {
         EncodedEvent { is_delete: event.kind == EventKind::Delete, kv: &event.kv, prev_kv }
     }
 
@@ -156,7 +156,7 @@ impl<'a> EncodedEvent<'a> {
         kind + field_len(self.kv.len()) + self.prev_kv.map_or(0, |row| field_len(row.len()))
     }
 
-    fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         field_len(self.body_len())
     }
 
@@ -166,7 +166,7 @@ impl<'a> EncodedEvent<'a> {
         self.len() - uncopied(self.kv) - self.prev_kv.map_or(0, uncopied)
     }
 
-    fn put(&self, parts: &mut Parts) {
+    pub fn put(&self, parts: &mut Parts) {
         put_length(&mut parts.copied, EVENTS, self.body_len());
         if self.is_delete {
             put_number(&mut parts.copied, TYPE, 1);
@@ -186,7 +186,8 @@ fn field_len(len: usize) -> usize {
 }
 
 /// A message under construction.
-struct Parts {
+#[derive(Default)]
+pub struct Parts {
     /// Everything but the large rows.
     copied: Vec<u8>,
     /// Each large row, with the offset in `copied` at which it belongs.
@@ -202,7 +203,7 @@ impl Parts {
         }
     }
 
-    fn finish(self) -> Encoded {
+    pub fn finish(self) -> Encoded {
         let mut rest = Bytes::from(self.copied);
         if self.large_rows.is_empty() {
             return Encoded::Whole(rest);
