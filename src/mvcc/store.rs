@@ -14,7 +14,7 @@ use super::key_index::KeyMetadata;
 use super::key_range::KeyRange;
 use super::key_set::KeySet;
 use super::loader::Loader;
-use super::recent::Recent;
+use super::recent::{ROW_OVERHEAD, Recent};
 use super::row::key_of;
 use super::state::{Garbage, Pruning, State};
 use super::stored::validate_row;
@@ -244,6 +244,13 @@ impl Store {
     /// a compaction keeps the tombstones at its own revision, and only a further write lets the next one remove them.
     pub(crate) fn index_bytes(&self) -> u64 {
         self.state().index.estimated_bytes()
+    }
+
+    /// [`Stats::recent_bytes`], and an upper bound on the checkpoint space that deleting every key would add.
+    pub(crate) fn unwritten_bytes(&self) -> (u64, u64) {
+        let state = self.state();
+        // The eighth covers partly filled pages and branch pages.
+        (state.recent.bytes() as u64, state.index.live_key_bytes() / 8 * 9 + state.index.live_keys() as u64 * ROW_OVERHEAD as u64)
     }
 
     /// Write statistics for the last 24 hours, including rows that are not yet checkpointed.

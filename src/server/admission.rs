@@ -14,7 +14,7 @@ use crate::host::{self, Clock, Host};
 use crate::memory::BudgetKind;
 use crate::mvcc::Store;
 
-/// Free space reserved on the checkpoint's disk. Deleting and compacting need space before they
+/// Free space reserved on the checkpoint's disk, besides a tombstone for every key. Deleting and compacting need space before they
 /// release any.
 const RESERVED_BYTES: u64 = 16 << 20;
 /// Free space reserved on the WAL's disk. Segments are recycled, so this only has to cover one more
@@ -23,6 +23,8 @@ const WAL_RESERVED_BYTES: u64 = 6 << 20;
 /// A command above this size needs free space of its own, once in the WAL and once in the checkpoint.
 /// If it were admitted without, it would block every later entry.
 const LARGE_COMMAND_BYTES: u64 = 1 << 20;
+/// A row above this size needs adjacent pages, which the file's free pages may not offer.
+const MULTI_PAGE_BYTES: u64 = 8 << 10;
 /// How often free disk space and memory use are sampled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Approximate index memory per additional revision of a key.
@@ -36,6 +38,8 @@ pub(super) struct Limits {
     pub memory_bytes: Option<u64>,
     /// `--max-request-bytes`.
     pub request_bytes: usize,
+    /// A checkpoint is due when this many bytes of rows are only in memory.
+    pub checkpoint_bytes: u64,
 }
 
 /// Tracks this member's resource use against its [`Limits`].
@@ -59,8 +63,12 @@ pub(super) struct Admission {
 #[derive(Default)]
 struct DiskState {
     check: Throttle,
-    /// The last sample of [`Admission::available_bytes`].
+    /// Bytes that checkpoints can use: free disk space plus free pages in the file. Zero if the WAL is short of space.
     available_bytes: AtomicU64,
+    /// The part of it that is outside the checkpoint file.
+    free_bytes: AtomicU64,
+    /// The checkpoint space that deleting every key would take.
+    tombstone_bytes: AtomicU64,
     /// Whether the last sample was below the reserve. Used to log only transitions.
     is_low: AtomicBool,
     /// The last checkpoint failed for lack of space.
@@ -107,7 +115,7 @@ impl Admission {
             used_bytes: used_bytes.into(),
             recent_bytes: AtomicU64::new(0),
             alarm_proposal: Throttle::default(),
-            disk: DiskState { available_bytes: u64::MAX.into(), ..DiskState::default() },
+            disk: DiskState { available_bytes: u64::MAX.into(), free_bytes: u64::MAX.into(), ..DiskState::default() },
             memory: MemoryState::default(),
         }
     }
@@ -150,9 +158,20 @@ impl Admission {
         }
         // The leader decides for the cluster, because it knows which members have space. A follower
         // rejects only if its own WAL is full: it could not apply the entry, so it could never respond.
-        let cluster_is_full = is_leader() && (self.disk.quorum_full.load(Ordering::Relaxed) || self.is_disk_full());
+        let is_leader = is_leader();
+        let cluster_is_full = is_leader && (self.disk.quorum_full.load(Ordering::Relaxed) || self.is_disk_full());
         if cluster_is_full || self.disk.wal_full.load(Ordering::Relaxed) || self.is_memory_low() {
             return Err(Error::NoSpace);
+        }
+        self.check_checkpoint(cost, is_leader)
+    }
+
+    /// Checks that the next checkpoint can take `cost` more bytes.
+    fn check_checkpoint(&self, cost: u64, is_leader: bool) -> Result<(), Error> {
+        let recent = self.recent_bytes();
+        if is_leader && cost > MULTI_PAGE_BYTES && self.disk.free_bytes.load(Ordering::Relaxed) < recent + cost {
+            // The file may have to grow by all these rows. If a checkpoint is due, it will show whether it does.
+            return Err(if recent >= self.limits.checkpoint_bytes { Error::TooManyRequests } else { Error::NoSpace });
         }
         if self.is_backlogged() { Err(Error::TooManyRequests) } else { Ok(()) }
     }
@@ -196,7 +215,8 @@ impl Admission {
 
     /// Accounts for newly applied rows. Only the event loop may call this.
     pub fn on_applied(&self) {
-        let recent = self.store.stats().recent_bytes as u64;
+        let (recent, tombstones) = self.store.unwritten_bytes();
+        self.disk.tombstone_bytes.store(tombstones, Ordering::Relaxed);
         let before = self.recent_bytes.swap(recent, Ordering::Relaxed);
         self.used_bytes.store((self.used_bytes.load(Ordering::Relaxed) + recent).saturating_sub(before), Ordering::Relaxed);
     }
@@ -208,6 +228,8 @@ impl Admission {
     pub fn remeasure(&self) -> Result<(), Fault> {
         let measured = self.store.size().map(|size| self.used_bytes.store(size.in_use, Ordering::Relaxed));
         self.recent_bytes.store(self.store.stats().recent_bytes as u64, Ordering::Relaxed);
+        // The last sample lacks the rows that have just left `recent_bytes`.
+        self.disk.check.reset();
         measured
     }
 
@@ -238,14 +260,11 @@ impl Admission {
     }
 
     fn is_disk_low(&self) -> bool {
-        let sampled = self.disk.check.try_claim(&*self.host.clock);
-        if sampled {
-            self.disk.available_bytes.store(self.available_bytes(), Ordering::Relaxed);
+        if self.disk.check.try_claim(&*self.host.clock) {
+            self.sample_disk();
         }
-        // Admitted rows will need space in the checkpoint, and many can arrive between two samples.
-        let needed = self.recent_bytes().saturating_add(RESERVED_BYTES);
-        let low = self.disk.available_bytes.load(Ordering::Relaxed) < needed;
-        if sampled && self.disk.is_low.swap(low, Ordering::Relaxed) != low {
+        let low = self.unclaimed_disk_bytes() < RESERVED_BYTES;
+        if self.disk.is_low.load(Ordering::Relaxed) != low && self.disk.is_low.swap(low, Ordering::Relaxed) != low {
             let path = self.storage.data_dir().display();
             match low {
                 true => {
@@ -257,15 +276,21 @@ impl Admission {
         low
     }
 
-    /// Bytes that checkpoints can use: free disk space plus free pages in the file. Zero if the WAL's
-    /// reserve is used up. A disk that cannot report its free space counts as unlimited.
-    fn available_bytes(&self) -> u64 {
+    /// The space that remains once the admitted rows, and a tombstone for every key, are in the checkpoint.
+    fn unclaimed_disk_bytes(&self) -> u64 {
+        let claimed = self.recent_bytes() + self.disk.tombstone_bytes.load(Ordering::Relaxed);
+        self.disk.available_bytes.load(Ordering::Relaxed).saturating_sub(claimed)
+    }
+
+    /// A disk that cannot report its free space counts as unlimited.
+    fn sample_disk(&self) {
         let free = |dir: &Path| self.host.disk.free_bytes(dir).unwrap_or(u64::MAX);
-        if free(self.storage.wal_root()) < WAL_RESERVED_BYTES {
-            return 0;
-        }
+        let free_bytes = free(self.storage.data_dir());
         let free_pages = self.store.size().map_or(0, |size| size.file - size.in_use);
-        free(self.storage.data_dir()).saturating_add(free_pages)
+        let wal_has_space =
+            free(self.storage.wal_root()) >= WAL_RESERVED_BYTES || free_pages >= RESERVED_BYTES && self.storage.can_recycle_wal();
+        self.disk.free_bytes.store(free_bytes, Ordering::Relaxed);
+        self.disk.available_bytes.store(if wal_has_space { free_bytes.saturating_add(free_pages) } else { 0 }, Ordering::Relaxed);
     }
 
     /// Whether the process is over its memory limit because of the key index. If the index uses less

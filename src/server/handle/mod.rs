@@ -359,8 +359,7 @@ impl Handle {
 
     /// Total size of the WAL's files in bytes, including spare segments. Reads the directory.
     pub fn wal_bytes(&self) -> u64 {
-        let files = std::fs::read_dir(self.shared.storage.current_wal_dir()).into_iter().flatten();
-        files.filter_map(|entry| entry.ok()?.metadata().ok()).map(|file| file.len()).sum()
+        self.shared.storage.wal_bytes()
     }
 
     /// The writes to the WAL's device since startup, if the kernel reports them. Reads `/sys` and `/proc`.

@@ -344,7 +344,7 @@ impl Checkpoints {
     /// Whether deleting compacted rows justifies a checkpoint now, because a request waits for it or
     /// space is short. Otherwise the next regular checkpoint deletes them.
     fn is_urgent(&self) -> bool {
-        self.garbage && self.shared.admission.exceeds_half_of_quota()
+        self.garbage && (self.shared.admission.exceeds_half_of_quota() || self.shared.admission.was_disk_full())
             || self.shared.state.store.has_compaction_backlog()
             || !self.compactions.is_empty()
             || !self.defragments.is_empty()

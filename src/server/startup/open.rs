@@ -115,7 +115,12 @@ pub(crate) fn open(
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, state.store.backend().map_bytes()?);
     let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.clone(), options, wal_layout, stored.log));
-    let limits = Limits { quota_bytes, memory_bytes: config.memory_limit, request_bytes: config.max_request_bytes };
+    let limits = Limits {
+        quota_bytes,
+        memory_bytes: config.memory_limit,
+        request_bytes: config.max_request_bytes,
+        checkpoint_bytes: tuning.checkpoint_recent_bytes,
+    };
     let (lifecycle, stopping) = Lifecycle::new();
     let applied = stored.applied.index;
     let shared = Arc::new(Shared {

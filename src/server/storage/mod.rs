@@ -118,6 +118,17 @@ impl Storage {
         wal_dir(&self.dirs.wal, self.wal_number())
     }
 
+    /// The size of the WAL's files.
+    pub fn wal_bytes(&self) -> u64 {
+        let files = std::fs::read_dir(self.current_wal_dir()).into_iter().flatten();
+        files.filter_map(|entry| entry.ok()?.metadata().ok()).map(|file| file.len()).sum()
+    }
+
+    /// Whether the WAL can continue without free space, by reusing the segments that checkpoints release.
+    pub fn can_recycle_wal(&self) -> bool {
+        self.wal_bytes() >= 2 * self.wal_layout.options.segment_bytes
+    }
+
     /// The writes to the WAL's device since startup, if the kernel reports them.
     pub fn device_wear(&self) -> Option<DeviceWear> {
         self.device.as_ref()?.read()
