@@ -5,12 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::error::Fault;
 use crate::mvcc::{RowFields, Store};
-use crate::pb::etcdserverpb::RangeRequest;
+use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 
 const LEASES: &[u8] = b"/registry/leases/";
+/// The key that kube-apiserver writes before each compaction. Its value is a revision.
+pub(super) const COMPACTION_KEY: &[u8] = b"compact_rev_key";
+const MAX_REVISION_DIGITS: usize = 19;
+/// The largest Lease whose renewal counts as [`Cleanup`]. Those of Kubernetes's own components take under 1 kB.
+const MAX_LEASE_BYTES: usize = 4 << 10;
 const NODES: &[u8] = b"/registry/minions/";
 /// Most objects of one kind that are read from a store.
 const MAX_OBJECTS: i64 = 500;
@@ -69,6 +78,76 @@ struct NodeInfo {
     kubelet_version: String,
     #[prost(string, tag = "10")]
     architecture: String,
+}
+
+/// Any built-in object.
+#[derive(Message)]
+struct Object {
+    #[prost(message, required, tag = "1")]
+    metadata: DeletionMetadata,
+}
+
+#[derive(Message)]
+struct DeletionMetadata {
+    #[prost(message, tag = "9")]
+    deletion_timestamp: Option<Time>,
+}
+
+/// A custom resource, which is stored as JSON.
+#[derive(Deserialize)]
+struct CustomObject {
+    metadata: CustomMetadata,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CustomMetadata {
+    deletion_timestamp: Option<IgnoredAny>,
+}
+
+/// A put that Kubernetes needs in order to free space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cleanup {
+    /// It precedes a compaction.
+    Compaction,
+    /// It updates an object that is being deleted, such as a Pod in its grace period.
+    Deletion,
+    /// It renews a Lease. The controllers that delete dependent objects exit without theirs, and so does k3s.
+    Renewal,
+}
+
+impl Cleanup {
+    /// Classifies a transaction. Only that of the compaction can create a key.
+    pub fn of(txn: &TxnRequest) -> Option<Cleanup> {
+        let [RequestOp { request: Some(Request::RequestPut(put)) }] = &txn.success[..] else { return None };
+        if put.ignore_value || !txn.failure.iter().all(|op| matches!(op.request, Some(Request::RequestRange(_)))) {
+            return None;
+        }
+        if put.key == COMPACTION_KEY {
+            return (put.value.len() <= MAX_REVISION_DIGITS).then_some(Cleanup::Compaction);
+        }
+        let proves_existence = |compare: &Compare| {
+            compare.key == put.key
+                && compare.range_end.is_empty()
+                && compare.result == CompareResult::Equal as i32
+                && compare.target == CompareTarget::Mod as i32
+                && matches!(compare.target_union, Some(TargetUnion::ModRevision(1..)))
+        };
+        if !txn.compare.iter().any(proves_existence) {
+            None
+        } else if put.key.starts_with(LEASES) && put.value.len() <= MAX_LEASE_BYTES {
+            Some(Cleanup::Renewal)
+        } else {
+            is_being_deleted(&put.value).then_some(Cleanup::Deletion)
+        }
+    }
+}
+
+fn is_being_deleted(value: &[u8]) -> bool {
+    match decode::<Object>(value) {
+        Some(object) => object.metadata.deletion_timestamp.is_some(),
+        None => serde_json::from_slice::<CustomObject>(value).is_ok_and(|object| object.metadata.deletion_timestamp.is_some()),
+    }
 }
 
 /// The Unix time at which the Lease in `row` was renewed. `None` for any other row.

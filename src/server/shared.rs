@@ -5,8 +5,9 @@ use std::sync::{Arc, MutexGuard};
 
 use super::admission::Admission;
 use super::credentials::Credentials;
-use super::health::HealthState;
+use super::health::{Contact, HealthState};
 use super::inbox::Inbox;
+use super::kubernetes::Cleanup;
 use super::message::{Input, Proposal};
 use super::repair_log::RepairLog;
 use super::state::ReplicatedState;
@@ -89,8 +90,34 @@ impl Shared {
             self.raise_no_space();
             return Err(Error::NoSpace);
         }
-        let is_leader = || self.raft.leader().map_or_else(|| self.is_single_member(), |leader| leader == self.member_id());
-        self.admission.check_resources(cost, is_leader)
+        self.admission.check_resources(cost, || self.is_leader())
+    }
+
+    /// Like [`Shared::admit`], but a [`Cleanup`] put may use the reserve. Returns [`Request::bypasses_alarm`].
+    pub fn admit_command(&self, command: &Command) -> Result<bool, Error> {
+        let growth = command.growth();
+        let admitted = self.admit(growth);
+        if self.admission.admits_cleanup()
+            && let (Command::Txn(txn), Some(cost)) = (command, growth)
+            && let meets_alarm = (self.admission.exceeds_quota(cost) || self.state.alarms().is_active(AlarmType::Nospace))
+            && (meets_alarm || admitted == Err(Error::NoSpace))
+            && let Some(cleanup) = Cleanup::of(txn)
+            && (!meets_alarm || self.peer_contacts().iter().all(|(_, peer)| peer.applies_cleanup))
+        {
+            return self.admission.charge_cleanup(cleanup, cost, self.is_leader()).map(|()| meets_alarm);
+        }
+        admitted.map(|()| false)
+    }
+
+    /// The last report of every other member.
+    pub fn peer_contacts(&self) -> Vec<(MemberId, Contact)> {
+        let conf = self.state.members().conf_state();
+        let now = self.host.clock.now();
+        conf.members().filter(|id| *id != self.member_id()).map(|id| (id, self.health.members.contact(id, now))).collect()
+    }
+
+    fn is_leader(&self) -> bool {
+        self.raft.leader().map_or_else(|| self.is_single_member(), |leader| leader == self.member_id())
     }
 
     /// Stops the member if `fault`, from a read of its store, is corruption. Returns it for the caller's own error.

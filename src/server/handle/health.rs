@@ -200,6 +200,7 @@ impl Handle {
             is_disk_full: self.shared.admission.was_disk_full(),
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
             asker_silence_ms: None,
+            applies_cleanup: true,
         }
     }
 

@@ -210,7 +210,7 @@ impl Handle {
             // The sender has checked nothing: it runs an older release, or has missed that auth was enabled.
             return Err(Error::Unhealthy);
         }
-        self.shared.admit(request.command.growth())?;
+        self.shared.admit_command(&request.command)?;
         let (responder, result) = oneshot::channel();
         self.shared.inbox.propose(Proposal {
             id,

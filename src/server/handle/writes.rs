@@ -153,11 +153,11 @@ impl Handle {
     /// # Errors
     /// `RequestTooLarge`, `TooManyRequests`, `NoSpace`, `NoLeader`, `Stopped`, a denial, or a
     /// timeout, after which the outcome is unknown.
-    pub(super) async fn submit(&self, request: Request) -> Result<Response, RequestError> {
+    pub(super) async fn submit(&self, mut request: Request) -> Result<Response, RequestError> {
         if self.lacks_credentials(&request.caller) && request.needs_caller() {
             Box::pin(self.deny_anonymous()).await?;
         }
-        self.shared.admit(request.command.growth())?;
+        request.bypasses_alarm = self.shared.admit_command(&request.command)?;
         let id = self.shared.request_ids.next();
         let data = request.encode(id);
         if data.len() > self.shared.admission.max_request_bytes() {

@@ -39,6 +39,9 @@ pub(crate) struct HealthAnswer {
     /// The milliseconds since the asker's id last answered the responder's own question, if it ever has.
     #[prost(uint64, optional, tag = "106")]
     pub asker_silence_ms: Option<u64>,
+    /// The responder knows the log entry that bypasses the NOSPACE alarm.
+    #[prost(bool, tag = "107")]
+    pub applies_cleanup: bool,
 }
 
 /// This member's knowledge of one member, which may be itself.
@@ -57,6 +60,7 @@ pub(crate) struct Contact {
     pub is_disk_stalled: bool,
     pub is_disk_full: bool,
     pub can_send_state: bool,
+    pub applies_cleanup: bool,
     /// Present while it waits at startup.
     pub waiting: Option<WaitReport>,
 }
@@ -137,6 +141,7 @@ impl MemberTracker {
             is_disk_stalled: answer.is_disk_stalled,
             is_disk_full: answer.is_disk_full,
             can_send_state: answer.can_send_state,
+            applies_cleanup: answer.applies_cleanup,
             waiting: None,
             version: is_known.then_some(answer.version),
         };
@@ -193,10 +198,11 @@ mod tests {
             is_disk_full: true,
             can_send_state: true,
             asker_silence_ms: Some(0),
+            applies_cleanup: true,
         };
         assert_eq!(
             answer.encode_to_vec(),
-            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00"
+            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
     }

@@ -182,6 +182,7 @@ impl EventLoop {
         }
         drop(wakeups);
         if outcome.prune {
+            shared.admission.on_compacted();
             self.consistency.on_compacted();
             self.checkpoints.on_compacted(&self.io);
         }

@@ -120,6 +120,7 @@ pub(crate) fn open(
         memory_bytes: config.memory_limit,
         request_bytes: config.max_request_bytes,
         checkpoint_bytes: tuning.checkpoint_recent_bytes,
+        admits_cleanup: extra.auto_disarm_nospace,
     };
     let (lifecycle, stopping) = Lifecycle::new();
     let applied = stored.applied.index;

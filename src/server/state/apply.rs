@@ -131,7 +131,7 @@ impl ApplyBatch<'_> {
     /// Applies one request. `has_waiter` is set if a client of this member needs the response.
     pub fn apply(&mut self, request: Request, has_waiter: bool) -> StoreResult<Applied> {
         self.batch.is_heard = has_waiter;
-        if let Err(error) = self.check_alarms(&request.command) {
+        if let Err(error) = self.check_alarms(&request) {
             return Ok(Err(error));
         }
         let outcome = match &request.command {
@@ -254,11 +254,11 @@ impl ApplyBatch<'_> {
         }
     }
 
-    fn check_alarms(&self, command: &Command) -> Result<(), Error> {
+    fn check_alarms(&self, Request { command, bypasses_alarm, .. }: &Request) -> Result<(), Error> {
         let alarms = self.state.alarms();
         if command.touches_data() && alarms.is_active(AlarmType::Corrupt) {
             Err(Error::Corrupt)
-        } else if command.grows() && alarms.is_active(AlarmType::Nospace) {
+        } else if command.grows() && alarms.is_active(AlarmType::Nospace) && !bypasses_alarm {
             Err(Error::NoSpace)
         } else {
             Ok(())

@@ -8,7 +8,7 @@ use prost::encoding::{WireType, encode_key, encoded_len_varint, key_len};
 use super::command::Command;
 use crate::auth::{AuthChange, Caller};
 use crate::error::Fault;
-use crate::pb::etcdserverpb::{InternalRaftRequest, MemberUpdateRequest, RequestHeader};
+use crate::pb::etcdserverpb::{InternalRaftRequest, MemberUpdateRequest, RequestHeader, TxnRequest};
 use crate::pb::field::write_varint;
 use crate::raft::MemberId;
 
@@ -26,6 +26,7 @@ const CLUSTER_VERSION: u32 = 1300;
 const MEMBER_ATTRIBUTES: u32 = 1301;
 const MEMBER_UPDATE: u32 = 2000;
 const SKIP_REVISIONS: u32 = 2001;
+const CLEANUP_TXN: u32 = 2002;
 /// Field number of `RequestHeader.username`.
 const USERNAME: u32 = 2;
 
@@ -40,6 +41,16 @@ pub(crate) struct Request {
     pub requires_root: bool,
     /// The entry is synced even if its keys have relaxed durability. Only the proposer knows this.
     pub is_strict: bool,
+    /// The command is a transaction that is applied despite the NOSPACE alarm.
+    pub bypasses_alarm: bool,
+}
+
+/// The entry of [`Request::bypasses_alarm`]. It is a command of its own, on which an earlier release stops. That release would
+/// ignore a flag in the header, and diverge.
+#[derive(Message)]
+struct CleanupEntry {
+    #[prost(message, tag = "2002")]
+    txn: Option<TxnRequest>,
 }
 
 /// The auth fields of etcd's `InternalRaftRequest`. They are decoded separately, which keeps the
@@ -53,7 +64,7 @@ struct AuthEntry {
 impl Request {
     /// A command of a client.
     pub fn new(command: Command, caller: Caller) -> Request {
-        Request { command, caller, requires_root: false, is_strict: false }
+        Request { command, caller, requires_root: false, is_strict: false, bypasses_alarm: false }
     }
 
     /// A command that the server itself decided on.
@@ -75,7 +86,7 @@ impl Request {
         match &self.command {
             Command::Put(m) => self.encode_with(id, PUT, m),
             Command::DeleteRange(m) => self.encode_with(id, DELETE_RANGE, m),
-            Command::Txn(m) => self.encode_with(id, TXN, m),
+            Command::Txn(m) => self.encode_with(id, if self.bypasses_alarm { CLEANUP_TXN } else { TXN }, m),
             Command::Compaction(m) => self.encode_with(id, COMPACTION, m),
             Command::LeaseGrant(m) => self.encode_with(id, LEASE_GRANT, m),
             Command::LeaseRevoke(m) => self.encode_with(id, LEASE_REVOKE, m),
@@ -125,6 +136,7 @@ impl Request {
             |why: &str| Fault::new(format!("cannot decode a log entry ({why}): it may have been written by a newer bramble"));
         let entry = InternalRaftRequest::decode(data.clone()).map_err(|e| unreadable(&e.to_string()))?;
         let RequestHeader { id, username, auth_revision, requires_root } = entry.header.unwrap_or_default();
+        let mut bypasses_alarm = false;
         let command = entry
             .put
             .map(Command::Put)
@@ -139,9 +151,19 @@ impl Request {
             .or_else(|| entry.member_attr_set.map(Command::MemberAttributes))
             .or_else(|| entry.member_update.map(|m| Command::MemberUpdate(MemberId(m.id), m.peer_ur_ls)))
             .or_else(|| entry.skip_revisions.map(Command::SkipRevisions))
+            .or_else(|| CleanupEntry::decode(data.clone()).ok()?.txn.inspect(|_| bypasses_alarm = true).map(Command::Txn))
             .or_else(|| AuthEntry::decode(data).ok()?.change.map(|change| Command::Auth(Box::new(change))))
             .ok_or_else(|| unreadable("unknown command"))?;
-        Ok((Request { command, caller: Caller::from_header(&username, auth_revision), requires_root, is_strict: false }, id))
+        Ok((
+            Request {
+                command,
+                caller: Caller::from_header(&username, auth_revision),
+                requires_root,
+                is_strict: false,
+                bypasses_alarm,
+            },
+            id,
+        ))
     }
 
     /// Whether an entry is a [`Command::MemberUpdate`]. Only the first tag is decoded, which is the
@@ -165,6 +187,16 @@ fn start_field(field: u32, len: usize, data: &mut BytesMut) {
 mod tests {
     use super::*;
     use crate::pb::etcdserverpb::*;
+
+    #[test]
+    fn cleanup_entry_keeps_its_format() {
+        const FIXTURE: &[u8] = b"\x92\x7d\x07\x12\x05\x12\x03\x0a\x01k\xa2\x06\x02\x08\x09";
+        let put = request_op::Request::RequestPut(PutRequest { key: "k".into(), ..PutRequest::default() });
+        let txn = TxnRequest { success: vec![RequestOp { request: Some(put) }], ..TxnRequest::default() };
+        let request = Request { bypasses_alarm: true, ..Request::new(Command::Txn(txn), Caller::anonymous()) };
+        assert_eq!(request.encode(9), FIXTURE);
+        assert_eq!(Request::decode(FIXTURE.into()).unwrap(), (request, 9));
+    }
 
     #[test]
     fn requests_round_trip() {
