@@ -229,6 +229,11 @@ impl Store {
         self.current.load(Ordering::Acquire)
     }
 
+    /// Whether `key` exists. It never waits for the disk.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.state().live(key).is_some()
+    }
+
     /// Sizes and counts.
     pub fn stats(&self) -> Stats {
         let state = self.state();

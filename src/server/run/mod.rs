@@ -28,6 +28,7 @@ mod presence;
 mod proposals;
 mod reads;
 mod reconfig;
+mod rescue;
 mod scrubs;
 mod settings;
 mod snapshots;
@@ -68,6 +69,7 @@ use presence::Presence;
 use proposals::{Proposals, rejection};
 use reads::Reads;
 use reconfig::Reconfig;
+use rescue::Rescue;
 use scrubs::Scrubs;
 pub(super) use settings::{Checks, Settings, Thresholds};
 use snapshots::{IncomingSnapshot, OutgoingSnapshots};
@@ -114,6 +116,7 @@ pub(super) struct EventLoop {
     scrubs: Scrubs,
     stalls: Stalls,
     disarm: Disarm,
+    rescue: Rescue,
     history: HistoryRecorder,
 }
 
@@ -169,6 +172,7 @@ impl EventLoop {
             heap_trim: HeapTrim::default(),
             stalls: Stalls::default(),
             disarm: Disarm::default(),
+            rescue: Rescue::default(),
             scrubs: Scrubs::new(shared.clone(), &settings, core.base().index, now),
             history: HistoryRecorder::new(shared.clone(), now),
             shared,

@@ -56,7 +56,9 @@ impl EventLoop {
         self.outgoing.report_finished(now, &mut self.core)?;
         self.offer_snapshot()?;
         self.check_disk_space(now)?;
+        let mut rescue = None;
         if self.settings.auto_disarm_nospace {
+            rescue = self.rescue.tick(now, &self.shared, self.core.is_leader());
             self.disarm.tick(now, &self.shared, &self.core, &self.contacts);
         }
         self.stalls.tick(now, &self.core, &self.shared.wal_progress, self.settings.request_timeout);
@@ -71,7 +73,7 @@ impl EventLoop {
             for command in leases::due_commands(&self.shared, now) {
                 self.proposals.propose_as_leader(&mut self.core, self.applied.index, command);
             }
-            if let Some(revision) = compaction {
+            if let Some(revision) = rescue.or(compaction) {
                 log::info!(revision = revision; "starting auto-compaction");
                 let command = Command::Compaction(CompactionRequest { revision, physical: false });
                 self.proposals.propose_as_leader(&mut self.core, self.applied.index, command);
