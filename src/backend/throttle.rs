@@ -16,11 +16,16 @@ use crate::host::{WRITE_BACK_BYTES as CHUNK_BYTES, write_back};
 /// for as long as the chunk took. The caller must still sync the file, which is then cheap.
 ///
 /// # Errors
-/// Returns any read or write error.
-pub(super) fn write(mut from: impl Read, to: &mut File, has_other_writers: &dyn Fn() -> bool) -> io::Result<()> {
+/// Returns any read or write error, or `Interrupted` once `is_cancelled` returns true.
+pub(super) fn write(
+    mut from: impl Read,
+    to: &mut File,
+    has_other_writers: &dyn Fn() -> bool,
+    is_cancelled: &dyn Fn() -> bool,
+) -> io::Result<()> {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     let mut at = 0;
-    loop {
+    while !is_cancelled() {
         chunk.clear();
         from.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
         if chunk.is_empty() {
@@ -34,6 +39,7 @@ pub(super) fn write(mut from: impl Read, to: &mut File, has_other_writers: &dyn 
             thread::sleep(started.elapsed());
         }
     }
+    Err(io::ErrorKind::Interrupted.into())
 }
 
 /// Returns a callback for a sequence of reads. While `has_other_writers` returns true, it sleeps for
@@ -98,7 +104,7 @@ mod tests {
                 calls.set(calls.get() + 1);
                 true
             };
-            write(&bytes[..], file.as_file_mut(), &has_other_writers).unwrap();
+            write(&bytes[..], file.as_file_mut(), &has_other_writers, &|| false).unwrap();
             assert!(std::fs::read(file.path()).unwrap() == bytes, "{len} bytes");
             assert_eq!(calls.get(), len.div_ceil(CHUNK_BYTES), "one pause per chunk");
         }

@@ -43,6 +43,8 @@ pub(crate) struct ExtraConfig {
     pub hash_check_interval: Duration,
     /// `--auto-disarm-nospace`
     pub auto_disarm_nospace: bool,
+    /// `--auto-defrag`
+    pub auto_defrag: bool,
     /// `--dial-initial-cluster`
     pub dial_initial_cluster: bool,
     /// The `--discovery-*` flags. If set, [`Config::initial_cluster`] is empty.
@@ -56,6 +58,7 @@ impl ExtraConfig {
         ExtraConfig {
             on_corruption: OnCorruption::Repair,
             auto_disarm_nospace: false,
+            auto_defrag: false,
             dial_initial_cluster: false,
             member_source: None,
             scrub_interval: DEFAULT_SCRUB_INTERVAL,
@@ -77,6 +80,7 @@ impl ExtraConfig {
         Ok(ExtraConfig {
             on_corruption,
             auto_disarm_nospace: raw.auto_disarm_nospace.unwrap_or(false),
+            auto_defrag: raw.auto_defrag.unwrap_or(false),
             scrub_interval: scrub_interval.map_or(DEFAULT_SCRUB_INTERVAL, Nanos::to_duration),
             dial_initial_cluster: raw.dial_initial_cluster.unwrap_or(false),
             member_source: MemberSource::from_flags(raw),
@@ -87,7 +91,7 @@ impl ExtraConfig {
     /// Warns in `config` if these settings are not the defaults, because the caller is about to drop them.
     pub(crate) fn discard(self, config: &mut Config) {
         if self != ExtraConfig::of(config) {
-            let message = "this program ignores --on-corruption, --scrub-interval, --auto-disarm-nospace, \
+            let message = "this program ignores --on-corruption, --scrub-interval, --auto-disarm-nospace, --auto-defrag, \
                            --dial-initial-cluster, --discovery-* and --corrupt-check-time=0: it must call cli::main";
             config.notices.push(Notice::warn(message));
         }

@@ -319,7 +319,7 @@ flags! {
         "downgrade-check-time" downgrade_check_time: Nanos = "5s", "interval of the downgrade status check.", no_effect "downgrades are not supported";
         "watch-progress-notify-interval" watch_progress_notify_interval: Nanos = "10m0s", "interval of progress notifications for idle watches that request them, at least 100ms.";
         "default-watch-progress-notify-interval" default_watch_progress_notify_interval: Nanos = "10m0s", "interval to use if --watch-progress-notify-interval is not set. The packaged service sets it to 5s, as k3s and kubeadm do. Not in etcd.";
-        "bootstrap-defrag-threshold-megabytes" bootstrap_defrag_threshold_megabytes: u64 = "0", "defragment at startup if that frees at least this many megabytes.", no_effect "space is reclaimed while the server runs";
+        "bootstrap-defrag-threshold-megabytes" bootstrap_defrag_threshold_megabytes: u64 = "0", "defragment at startup if that frees at least this many megabytes.", no_effect "use --auto-defrag, which works while the server runs";
         "max-learners" max_learners: i64 = "1", "maximum number of learners (non-voting members) in the cluster.";
     }
     "Scheduled backups (not in etcd)" {
@@ -335,7 +335,8 @@ flags! {
         "backup-include" backup_include: List = "", "comma-separated files or directories that each backup carries, such as k3s's token. PATH=SOURCE reads PATH from another place, or from the systemd credential called SOURCE. May be repeated.";
     }
     "Quota (not in etcd)" {
-        "auto-disarm-nospace" auto_disarm_nospace: bool = "false", "clear the NOSPACE alarm once the database is below 90% of --quota-backend-bytes. The packaged service sets it.";
+        "auto-disarm-nospace" auto_disarm_nospace: bool = "false", "recover from a full store: admit the writes that Kubernetes needs to delete and compact, compact its history early, and clear the NOSPACE alarm below 90% of --quota-backend-bytes. The packaged service sets it.";
+        "auto-defrag" auto_defrag: bool = "false", "defragment in the background when most of the database file is free. The packaged service sets it.";
     }
     "Memory (not in etcd)" {
         "memory-limit" memory_limit: Size = "0", "memory use at which writes are rejected, in bytes or with a unit, such as 256M. It is also divided among connections, requests, responses and watches. 0 means half of the machine's or container's memory (at most 512 MiB for a 32-bit binary); a negative value disables the limit. The minimum is 67108864 (64 MiB).";

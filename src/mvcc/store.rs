@@ -317,6 +317,15 @@ impl Store {
         self.state().garbage_len() > MAX_GARBAGE_ROWS
     }
 
+    /// Whether the file has more compacted rows than the next regular checkpoint deletes, or consists mostly of them. Neither is the
+    /// case under an idle Kubernetes.
+    pub(crate) fn has_much_garbage(&self) -> bool {
+        let state = self.state();
+        let stored: usize = state.garbage.iter().map(|pass| pass.left().partition_point(|row| !state.recent.covers(*row))).sum();
+        let retained = state.index.live_keys() as u64 + state.current.abs_diff(state.compacted);
+        stored > MAX_DELETES_PER_CHECKPOINT || stored as u64 / 4 > retained
+    }
+
     /// Captures the changes for the next checkpoint. Only one may be in progress: call
     /// [`Store::on_checkpoint_durable`] before capturing another.
     pub fn checkpoint(&self) -> Checkpoint {

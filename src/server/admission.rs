@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::kubernetes::Cleanup;
 use super::storage::Storage;
+use crate::backend::Size;
 use crate::error::{Error, Fault};
 use crate::host::{self, Clock, Host};
 use crate::memory::BudgetKind;
@@ -58,6 +59,8 @@ pub(super) struct Admission {
     store: Arc<Store>,
     /// Bytes that count towards the quota: checkpoint pages in use, plus rows not yet checkpointed.
     used_bytes: AtomicU64,
+    /// The free pages in the checkpoint file.
+    free_page_bytes: AtomicU64,
     /// Bytes of rows not yet checkpointed.
     recent_bytes: AtomicU64,
     /// The budget for those rows. Reaching it means that checkpoints cannot keep up.
@@ -114,15 +117,16 @@ impl Throttle {
 }
 
 impl Admission {
-    /// `used_bytes` is the size of the checkpoint's pages in use.
-    pub fn new(limits: Limits, host: Host, storage: Arc<Storage>, store: Arc<Store>, used_bytes: u64) -> Admission {
+    /// `size` is that of the checkpoint.
+    pub fn new(limits: Limits, host: Host, storage: Arc<Storage>, store: Arc<Store>, size: Size) -> Admission {
         Admission {
             max_recent_bytes: BudgetKind::RecentRows.bytes(limits.memory_bytes) as u64,
             limits,
             host,
             storage,
             store,
-            used_bytes: used_bytes.into(),
+            used_bytes: size.in_use.into(),
+            free_page_bytes: (size.file - size.in_use).into(),
             recent_bytes: AtomicU64::new(0),
             alarm_proposal: Throttle::default(),
             cleanup_bytes: AtomicU64::new(0),
@@ -142,6 +146,22 @@ impl Admission {
     /// The bytes that count towards the quota.
     pub fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn free_page_bytes(&self) -> u64 {
+        self.free_page_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The free space on the checkpoint's disk at the last sample.
+    pub fn free_disk_bytes(&self) -> u64 {
+        self.disk.free_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a copy of the checkpoint would leave writes as possible as they are now. May wait for the disk.
+    pub fn has_space_for_copy(&self) -> bool {
+        self.is_disk_full()
+            || self.free_disk_bytes() < WAL_RESERVED_BYTES
+            || self.free_disk_bytes() >= self.used_bytes() + WAL_RESERVED_BYTES
     }
 
     pub fn max_request_bytes(&self) -> usize {
@@ -253,6 +273,11 @@ impl Admission {
         self.recent_bytes() > self.max_recent_bytes
     }
 
+    /// Whether writes will soon be slowed down unless a checkpoint is written.
+    pub fn is_nearly_backlogged(&self) -> bool {
+        self.recent_bytes() > self.max_recent_bytes / 4 * 3
+    }
+
     /// Whether checkpoint work should yield the disk to WAL syncs: clients have written recently, but
     /// not so much that the next checkpoint is urgent.
     pub fn should_yield_to_writes(&self) -> bool {
@@ -272,7 +297,10 @@ impl Admission {
     /// # Errors
     /// A fault if the size cannot be read.
     pub fn remeasure(&self) -> Result<(), Fault> {
-        let measured = self.store.size().map(|size| self.used_bytes.store(size.in_use, Ordering::Relaxed));
+        let measured = self.store.size().map(|size| {
+            self.used_bytes.store(size.in_use, Ordering::Relaxed);
+            self.free_page_bytes.store(size.file - size.in_use, Ordering::Relaxed);
+        });
         self.recent_bytes.store(self.store.stats().recent_bytes as u64, Ordering::Relaxed);
         // The last sample lacks the rows that have just left `recent_bytes`.
         self.disk.check.reset();

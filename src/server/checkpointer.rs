@@ -1,6 +1,7 @@
 //! The checkpoint thread, which is the only writer of the checkpoint file. It runs the event loop's
 //! [`Job`]s in order and sends their [`Outcome`]s to the inbox.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle, Scope};
@@ -67,6 +68,7 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Job::Hash(revision, responder) => hash(shared, revision, responder),
         Job::CommitSnapshot(commit) => commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied))),
         Job::Defragment(responders) => return defragment(shared, responders),
+        Job::AutoDefragment => auto_defragment(shared).map(|is_done| Some(Outcome::AutoDefragmented(is_done))),
         Job::TrimHeap => return host::trim_heap(),
         Job::Scrub(kept) => Ok(Some(Outcome::Scrubbed(scrub(shared, kept, &mut |_| true)))),
         Job::Rewrite => Ok(Some(Outcome::Rewritten(rewrite(shared)))),
@@ -147,6 +149,32 @@ fn defragment(shared: &Shared, responders: Vec<Responder<()>>) {
     for responder in responders {
         respond(responder, result.clone());
     }
+}
+
+/// Returns false if the file stays as it is.
+fn auto_defragment(shared: &Shared) -> Result<bool, Fault> {
+    let admission = &shared.admission;
+    if !admission.has_space_for_copy() {
+        log::warn!(needed_bytes = admission.used_bytes(); "cannot defragment: the disk has no space for a copy of the store; will retry");
+        return Ok(false);
+    }
+    let record = |is_running| {
+        shared.repairs.record().is_defragmenting = is_running;
+        shared.repairs.save_or_warn();
+    };
+    log::info!(free_bytes = admission.free_page_bytes(); "defragmenting: most of the checkpoint file is free");
+    record(true);
+    let must_cancel = || admission.is_nearly_backlogged() || shared.inbox.is_closed();
+    let result = shared.state.store.backend().defragment_unless(&|| admission.should_yield_to_writes(), &must_cancel)?;
+    record(false);
+    match &result {
+        Ok(()) => log::info!("finished defragmenting"),
+        Err(error) if error.kind() == ErrorKind::Interrupted => {
+            log::info!("postponed defragmenting: a checkpoint is needed first")
+        }
+        Err(error) => log::warn!(error:% = error; "cannot defragment; will retry"),
+    }
+    Ok(result.is_ok())
 }
 
 /// Rewrites the checkpoint from the page cache. Returns false if that has to be tried again later.

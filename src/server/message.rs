@@ -126,6 +126,8 @@ pub(super) enum Job {
     Prune,
     /// Rewrite the file without free pages, once for all these callers.
     Defragment(Vec<Responder<()>>),
+    /// Like `Defragment`, but give up instead of delaying writes.
+    AutoDefragment,
     /// Replace the checkpoint and the WAL with those of an installed snapshot.
     CommitSnapshot(SnapshotCommit),
     /// Hash the history up to this revision (0 for the current one). Without a responder, the result
@@ -167,6 +169,8 @@ pub(super) enum Outcome {
     Pruned,
     /// Defragmentation has finished or failed.
     Defragmented,
+    /// Whether an automatic defragmentation has replaced the file.
+    AutoDefragmented(bool),
     /// The hash that the event loop requested.
     Hashed(HashKv),
     /// The snapshot that ends at this entry is now the durable checkpoint.

@@ -57,6 +57,9 @@ pub(crate) struct Record {
     /// The state was copied from another member, and its hash has not matched that of all voters since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_copy: bool,
+    /// An automatic defragmentation has begun and not ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_defragmenting: bool,
     /// The WAL was last found in a place that can be unmounted by itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_separate_wal: bool,

@@ -1,5 +1,6 @@
 //! Defragmentation: rewrites the checkpoint file without its free pages.
 
+use std::cell::Cell;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -37,6 +38,21 @@ impl Backend {
     /// the old file stays in use. A fault means that the old file is corrupt, the disk failed, or
     /// the swap failed.
     pub fn defragment(&self, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
+        self.defragment_unless(has_other_writers, &|| false)
+    }
+
+    /// Like [`Backend::defragment`], but gives up with `Interrupted` once `must_cancel` returns true.
+    pub(crate) fn defragment_unless(
+        &self,
+        has_other_writers: &dyn Fn() -> bool,
+        must_cancel: &dyn Fn() -> bool,
+    ) -> Result<io::Result<()>, Fault> {
+        // A cancelled verification is incomplete, so the cancellation must last.
+        let cancelled = Cell::new(false);
+        let is_cancelled = || {
+            cancelled.set(cancelled.get() || must_cancel());
+            cancelled.get()
+        };
         let _write_lock = self.writer.lock().expect("a writer panicked");
         if self.staging_path.lock().expect("a writer panicked").is_some() {
             // A staged file was just written, and its final path still belongs to another file.
@@ -46,7 +62,7 @@ impl Backend {
         let _inflight = metrics::DEFRAGS_INFLIGHT.hold();
         let started = Instant::now();
         let copy = unique_sibling(&self.path, "compact");
-        let copied = self.verified_copy(&copy, has_other_writers);
+        let copied = self.verified_copy(&copy, has_other_writers, &is_cancelled);
         if !matches!(copied, Ok(Ok(_))) {
             // Free the partial file's space. Best effort: the next startup also removes it.
             let _ = fs::remove_file(&copy);
@@ -68,28 +84,43 @@ impl Backend {
 
     /// Writes a compacted copy, verifies that the device holds the same entries in it, and returns its
     /// ledger.
-    fn verified_copy(&self, copy: &Path, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<Ledger>, Fault> {
+    fn verified_copy(
+        &self,
+        copy: &Path,
+        has_other_writers: &dyn Fn() -> bool,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<io::Result<Ledger>, Fault> {
+        let pace = || {
+            let mut pace = throttle::pace(has_other_writers);
+            move |bytes| pace(bytes) && !is_cancelled()
+        };
         let old = self.ledger()?;
         old.verified_digest()?;
         // LMDB's copy trusts every page. These reads also fill the page cache for it.
-        old.compare_pages(old.file(), &mut throttle::pace(has_other_writers))?;
-        if let Err(error) = self.copy_to(copy, has_other_writers)? {
+        old.compare_pages(old.file(), &mut pace())?;
+        if let Err(error) = self.copy_to(copy, has_other_writers, is_cancelled)? {
             return Ok(Err(error));
         }
         let verified = match fs::File::open(copy) {
             Ok(file) => old.verify_copy(file),
             Err(error) => return Ok(Err(error)),
         };
-        let verified = verified.and_then(|new| new.compare_device(copy, &mut throttle::pace(has_other_writers)).map(|()| new));
+        let verified = verified.and_then(|new| new.compare_device(copy, &mut pace()).map(|()| new));
         let describe = |fault: Fault| {
             fault.leading_to(format!("the copy {} fails verification: {}", copy.display(), fault.cause())).into_corruption()
         };
-        verified.map(Ok).map_err(describe)
+        let new = verified.map_err(describe)?;
+        Ok(if is_cancelled() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(new) })
     }
 
     /// Writes and syncs a compacted copy. Checks the free space first, because filling the disk
     /// would affect other processes too.
-    fn copy_to(&self, copy: &Path, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
+    fn copy_to(
+        &self,
+        copy: &Path,
+        has_other_writers: &dyn Fn() -> bool,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<io::Result<()>, Fault> {
         let needed = self.size()?.in_use + MIN_FREE_BYTES;
         if free_bytes(&self.path).is_ok_and(|free| free < needed) {
             let why = format!("not enough free disk space: the defragmented file needs {needed} bytes");
@@ -107,13 +138,17 @@ impl Backend {
                 move || sigbus::in_lmdb(|| env.copy_to_file(&mut fs::File::from(OwnedFd::from(sink)), CompactionOption::Enabled));
             let copier = thread::Builder::new().name("copy".into()).spawn_scoped(scope, into)?;
             // Report a write error from this side: LMDB would only see a broken pipe.
-            throttle::write(pages, &mut file, has_other_writers)?;
+            throttle::write(pages, &mut file, has_other_writers, is_cancelled)?;
             copier.join().expect("panics abort the process")?;
             Ok(file.sync_all()?)
         });
         match copied {
             Ok(()) => Ok(Ok(())),
-            Err(heed::Error::Io(error)) if is_no_space(&error) || is_resource_denied(&error) => Ok(Err(error)),
+            Err(heed::Error::Io(error))
+                if is_no_space(&error) || is_resource_denied(&error) || error.kind() == io::ErrorKind::Interrupted =>
+            {
+                Ok(Err(error))
+            }
             // Any other I/O error is fatal. It concerns the new file, because the old one is read
             // through its map.
             Err(heed::Error::Io(error)) => Err(Fault::io("write", copy, &error)),

@@ -1,5 +1,6 @@
 //! Collects the input of the health checks, and exchanges health reports with the other members.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Handle;
@@ -201,6 +202,7 @@ impl Handle {
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
             asker_silence_ms: None,
             applies_cleanup: true,
+            defrag: self.shared.health.defrag.load(Ordering::Relaxed),
         }
     }
 

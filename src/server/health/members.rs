@@ -42,6 +42,18 @@ pub(crate) struct HealthAnswer {
     /// The responder knows the log entry that bypasses the NOSPACE alarm.
     #[prost(bool, tag = "107")]
     pub applies_cleanup: bool,
+    #[prost(enumeration = "DefragPhase", tag = "108")]
+    pub defrag: i32,
+}
+
+/// How far a member is with an automatic defragmentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum DefragPhase {
+    Idle = 0,
+    /// It waits for its turn.
+    Announced = 1,
+    Running = 2,
 }
 
 /// This member's knowledge of one member, which may be itself.
@@ -61,6 +73,7 @@ pub(crate) struct Contact {
     pub is_disk_full: bool,
     pub can_send_state: bool,
     pub applies_cleanup: bool,
+    pub defrag: DefragPhase,
     /// Present while it waits at startup.
     pub waiting: Option<WaitReport>,
 }
@@ -142,6 +155,7 @@ impl MemberTracker {
             is_disk_full: answer.is_disk_full,
             can_send_state: answer.can_send_state,
             applies_cleanup: answer.applies_cleanup,
+            defrag: answer.defrag(),
             waiting: None,
             version: is_known.then_some(answer.version),
         };
@@ -199,10 +213,11 @@ mod tests {
             can_send_state: true,
             asker_silence_ms: Some(0),
             applies_cleanup: true,
+            defrag: DefragPhase::Running.into(),
         };
         assert_eq!(
             answer.encode_to_vec(),
-            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01"
+            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
     }

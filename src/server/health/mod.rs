@@ -8,6 +8,7 @@ mod setup;
 mod syncs;
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicI32;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
 
 pub(crate) use members::Contact;
-pub(super) use members::{HEALTH_QUESTION, HealthAnswer, MemberTracker};
+pub(super) use members::{DefragPhase, HEALTH_QUESTION, HealthAnswer, MemberTracker};
 pub(super) use sampled::Sampled;
 pub(crate) use setup::{Setup, VolatileStore};
 pub(super) use syncs::RecentSyncs;
@@ -35,6 +36,8 @@ pub(super) struct HealthState {
     pub figures: Sampled<Figures>,
     /// The space by key prefix, and the figures from before it was measured.
     pub usage: Sampled<(Usage, Figures)>,
+    /// This member's [`DefragPhase`].
+    pub defrag: AtomicI32,
     scrubs: Mutex<ScrubResults>,
 }
 
@@ -88,6 +91,7 @@ impl HealthState {
             syncs: RecentSyncs::default(),
             figures: Sampled::default(),
             usage: Sampled::default(),
+            defrag: AtomicI32::default(),
             scrubs: Mutex::new(ScrubResults { last_passed: history.last_scrub, error: None }),
         }
     }

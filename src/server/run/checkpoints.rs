@@ -138,6 +138,13 @@ impl Checkpoints {
         self.requested |= base > self.kept;
     }
 
+    /// Requests a checkpoint if it would delete many compacted rows. Returns whether it would.
+    pub fn request_reclaim(&mut self) -> bool {
+        let is_worthwhile = self.garbage && self.shared.state.store.has_much_garbage();
+        self.requested |= is_worthwhile && !self.running;
+        is_worthwhile
+    }
+
     /// The index after which the checkpoint on disk needs the WAL, if this process wrote it.
     pub fn written_kept(&self) -> Option<Index> {
         self.written_kept

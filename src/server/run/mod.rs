@@ -9,6 +9,7 @@
 //! [`EventLoop`] only coordinates. Its methods are in this file, `effects` and `tick`. Every other file
 //! defines a component that owns its state and does not depend on the loop.
 
+mod auto_defrag;
 mod checkpoints;
 mod compactor;
 mod consistency;
@@ -51,6 +52,7 @@ use crate::config::OnCorruption;
 use crate::error::{Error, Fault, Remedy};
 use crate::raft::{Body, Core, Event, Index, LogId, MemberId, Message, ProposeError};
 use crate::wal;
+use auto_defrag::AutoDefrag;
 use checkpoints::Checkpoints;
 pub(super) use compactor::Compactor;
 use consistency::ConsistencyCheck;
@@ -117,6 +119,7 @@ pub(super) struct EventLoop {
     stalls: Stalls,
     disarm: Disarm,
     rescue: Rescue,
+    auto_defrag: AutoDefrag,
     history: HistoryRecorder,
 }
 
@@ -146,6 +149,7 @@ impl EventLoop {
     pub fn new(parts: Parts) -> EventLoop {
         let Parts { shared, settings, core, io, compactor, applied, ready } = parts;
         let now = shared.host.clock.now();
+        let was_defragmenting = shared.repairs.record().is_defragmenting;
         EventLoop {
             applier: Applier::default(),
             applied,
@@ -173,6 +177,7 @@ impl EventLoop {
             stalls: Stalls::default(),
             disarm: Disarm::default(),
             rescue: Rescue::default(),
+            auto_defrag: AutoDefrag::new(was_defragmenting, now, core.last().index.0),
             scrubs: Scrubs::new(shared.clone(), &settings, core.base().index, now),
             history: HistoryRecorder::new(shared.clone(), now),
             shared,
@@ -426,6 +431,10 @@ impl EventLoop {
             Outcome::Full(batch) => self.checkpoints.on_disk_full(*batch, &mut self.applier, &self.io),
             Outcome::Pruned => self.checkpoints.on_pruned(&self.io),
             Outcome::Defragmented => self.checkpoints.remeasure(),
+            Outcome::AutoDefragmented(is_done) => {
+                self.checkpoints.remeasure();
+                self.auto_defrag.on_finished(is_done);
+            }
             Outcome::Hashed(own) => self.consistency.on_own_hash(own, &self.core, &mut self.forwarding, &mut self.io),
             Outcome::Scrubbed(result) => return self.scrubs.on_scrubbed(result, &self.core, &self.io),
             Outcome::Rewritten(result) => {

@@ -36,6 +36,8 @@ pub(crate) struct Settings {
     pub may_have_voted: bool,
     /// `--auto-disarm-nospace`
     pub auto_disarm_nospace: bool,
+    /// `--auto-defrag`
+    pub auto_defrag: bool,
     pub checks: Checks,
 }
 

@@ -61,6 +61,9 @@ impl EventLoop {
             rescue = self.rescue.tick(now, &self.shared, self.core.is_leader());
             self.disarm.tick(now, &self.shared, &self.core, &self.contacts);
         }
+        if self.settings.auto_defrag {
+            self.auto_defrag.tick(now, &self.shared, &mut self.checkpoints, &self.io);
+        }
         self.stalls.tick(now, &self.core, &self.shared.wal_progress, self.settings.request_timeout);
         self.sync_relaxed_writes();
         if self.heap_trim.poll(now, self.applied.index.0, || host::anonymous_memory().unwrap_or(0)) {

@@ -127,7 +127,7 @@ pub(crate) fn open(
     let shared = Arc::new(Shared {
         host: host.clone(),
         hub: WatchHub::for_limit(config.memory_limit, state.store.clone(), state.store.current()),
-        admission: Admission::new(limits, host.clone(), storage.clone(), state.store.clone(), size.in_use),
+        admission: Admission::new(limits, host.clone(), storage.clone(), state.store.clone(), size),
         storage,
         state,
         inbox: Inbox::new(config.memory_limit),
@@ -150,6 +150,7 @@ pub(crate) fn open(
         settings: Settings {
             may_have_voted: first.may_have_voted(),
             auto_disarm_nospace: extra.auto_disarm_nospace,
+            auto_defrag: extra.auto_defrag,
             ..settings(config, tuning, checks(config, extra, needs_scrub))
         },
         compactor: Compactor::new(config.auto_compaction, host.clock.now()),
@@ -247,6 +248,7 @@ fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
         max_learners: config.max_learners,
         may_have_voted: false,
         auto_disarm_nospace: false,
+        auto_defrag: false,
         checks,
     }
 }
