@@ -45,6 +45,8 @@ pub struct BackupJob {
     is_joining: bool,
     /// Whether the last attempt on the empty store succeeded, so that the next need not probe the destination.
     is_probed: bool,
+    /// Whether the last attempt ran out of space while it was writing.
+    has_outgrown_estimate: bool,
     /// The warnings of the last survey.
     warnings: Vec<String>,
 }
@@ -78,6 +80,7 @@ impl BackupJob {
             store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
             is_joining: config.join_existing,
             is_probed: false,
+            has_outgrown_estimate: false,
             warnings: Vec::new(),
         })
     }
@@ -114,16 +117,16 @@ impl BackupJob {
             }
             "is intact and up to date"
         } else {
-            let backup = self.write_backup(&survey)?;
+            let store_bytes = self.server.used_bytes();
+            self.make_room(&mut survey, store_bytes)?;
+            let backup = self.write_backup(&survey, store_bytes)?;
             survey.own.push(backup);
             "is saved and verified"
         };
         let newest = survey.own.last().expect("a backup was found or written");
         BACKUPS.succeeded(newest.revision, Some(Duration::ZERO));
         for expired in retention::expired(&survey.own, self.settings.retention, self.settings.periods) {
-            self.transfer.destination.remove(&expired.name)?;
-            self.ledger.forget(&expired.name);
-            self.transfer.watchdog.note_progress();
+            self.remove(expired)?;
         }
         Ok(self.report(format!("{} {outcome}", self.transfer.destination.locate(&newest.name)), false))
     }
@@ -213,11 +216,39 @@ impl BackupJob {
         Ok(view)
     }
 
+    fn remove(&mut self, backup: &BackupFile) -> Result<(), Fault> {
+        self.transfer.destination.remove(&backup.name)?;
+        self.ledger.forget(&backup.name);
+        self.transfer.watchdog.note_progress();
+        Ok(())
+    }
+
+    /// Deletes the oldest backups if the next one fits only then. The newest stays, and must first prove intact.
+    ///
+    /// Fails if the next one would not fit, because the attempt would only wear the card.
+    fn make_room(&mut self, survey: &mut Survey, store_bytes: u64) -> Result<(), Fault> {
+        let Some((newest, older)) = survey.own.split_last() else { return survey.reserve.check(0) };
+        let record = self.ledger.last.as_ref().filter(|last| last.name == newest.name);
+        let expected = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
+        // An estimate that was too low would otherwise be repeated for ever.
+        let wanted = if std::mem::take(&mut self.has_outgrown_estimate) { store_bytes } else { expected };
+        let removable: u64 = older.iter().map(|backup| backup.bytes).sum();
+        if survey.reserve.shortfall(wanted) > 0
+            && survey.reserve.shortfall(expected) < removable
+            && record.is_some_and(|record| self.transfer.check(&record.name, &record.file).is_ok())
+        {
+            while survey.own.len() > 1 && survey.reserve.shortfall(wanted) > 0 {
+                let oldest = survey.own.remove(0);
+                log::warn!(path:% = self.transfer.destination.locate(&oldest.name); "deleting an old backup to make room for a new one");
+                self.remove(&oldest)?;
+            }
+        }
+        survey.reserve.check(expected)
+    }
+
     /// Writes, verifies and commits a backup.
-    fn write_backup(&mut self, survey: &Survey) -> Result<BackupFile, Fault> {
+    fn write_backup(&mut self, survey: &Survey, store_bytes: u64) -> Result<BackupFile, Fault> {
         let previous = survey.own.last();
-        // An attempt that is bound to run out of space would only wear the card.
-        survey.reserve.check(previous.map_or(0, |previous| previous.bytes))?;
         let view = self.transfer.watchdog.suspended(|| self.view())?;
         let revision = view.keyspace.revision();
         let sequence = next_sequence(previous, &survey.all);
@@ -227,7 +258,7 @@ impl BackupJob {
             Destination::Bucket(_) => SnapshotStream::with_stall_timeout(view, s3::REQUEST_TIMEOUT)?,
         };
         let mut next_chunk = || {
-            survey.reserve.check(0)?;
+            survey.reserve.check(0).inspect_err(|_| self.has_outgrown_estimate = true)?;
             let chunk = self.transfer.watchdog.suspended(|| block_on(stream.next()));
             Ok(chunk.map_err(|fault| self.server.on_read_fault(fault))?.map(|chunk| chunk.bytes))
         };
@@ -241,6 +272,7 @@ impl BackupJob {
             file: encoded.file_digest.clone(),
             snapshot: encoded.snapshot_digest.clone(),
             encoding: fingerprint(&survey.encoding),
+            store_bytes: Some(store_bytes),
         };
         self.ledger.add(written, &survey.own);
         self.ledger.save();
@@ -254,6 +286,12 @@ impl BackupJob {
         }
         Ok(backup)
     }
+}
+
+/// The size of a backup of `store_bytes`, if it compresses as well as the last one did.
+fn expected_bytes(last_backup_bytes: u64, last_store_bytes: Option<u64>, store_bytes: u64) -> u64 {
+    let scaled = last_store_bytes.map(|then| (last_backup_bytes as f64 / then as f64 * store_bytes as f64) as u64);
+    scaled.unwrap_or(last_backup_bytes).min(store_bytes)
 }
 
 /// A digest of the recipients and the attached files. A change to them calls for a new backup.

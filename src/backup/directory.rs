@@ -65,17 +65,21 @@ impl Reserve {
         Reserve(Some((dir.to_owned(), tenth.clamp(RESERVED_BYTES, MAX_DEFAULT_RESERVED_BYTES))))
     }
 
+    /// The space to free before `bytes` more can be written.
+    pub fn shortfall(&self, bytes: u64) -> u64 {
+        let Some((dir, reserved)) = &self.0 else { return 0 };
+        free_bytes(dir).map_or(0, |free| reserved.saturating_add(bytes).saturating_sub(free))
+    }
+
     /// Fails if writing `bytes` more would take reserved space.
     pub fn check(&self, bytes: u64) -> Result<(), Fault> {
         match &self.0 {
-            Some((dir, reserved)) if free_bytes(dir).is_ok_and(|free| free < reserved.saturating_add(bytes)) => {
-                Err(Fault::new(format!(
-                    "cannot write a backup to {}: the last {} of its disk are reserved for the member's data. Free some space, or \
+            Some((dir, reserved)) if self.shortfall(bytes) > 0 => Err(Fault::new(format!(
+                "cannot write a backup to {}: the last {} of its disk are reserved for the member's data. Free some space, or \
                  back up to another disk",
-                    dir.display(),
-                    format_bytes(*reserved)
-                )))
-            }
+                dir.display(),
+                format_bytes(*reserved)
+            ))),
             _ => Ok(()),
         }
     }

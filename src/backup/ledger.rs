@@ -41,6 +41,9 @@ pub struct Written {
     pub snapshot: String,
     /// Of the recipients and the attached files.
     pub encoding: String,
+    /// The store's bytes in use at the time. Release 0.3.0 did not record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_bytes: Option<u64>,
 }
 
 /// Identifies a multipart upload.
@@ -129,7 +132,7 @@ mod tests {
     }
 
     fn written(backup: &BackupFile) -> Written {
-        Written { name: backup.name.clone(), file: "f".into(), snapshot: "s".into(), encoding: "e".into() }
+        Written { name: backup.name.clone(), file: "f".into(), snapshot: "s".into(), encoding: "e".into(), store_bytes: None }
     }
 
     fn ledger_of(backups: &[BackupFile]) -> Ledger {

@@ -1,10 +1,15 @@
-//! The progress of WAL writes. These methods wait for neither the disk nor the event loop.
+//! The store's size and the progress of WAL writes. These methods wait for neither the disk nor the event loop.
 
 use std::time::Duration;
 
 use super::Handle;
 
 impl Handle {
+    /// The bytes that count towards the quota.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.shared.admission.used_bytes()
+    }
+
     /// How long the current WAL write or sync has been pending. Zero if there is none, or if the disk is full.
     pub(crate) fn sync_pending_for(&self) -> Duration {
         self.shared.wal_progress.pending_for()
