@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::Revision;
+use super::bulk::BULK_BYTES;
+use super::event::HistoryError;
 use super::key_index::KeyIndex;
 use super::key_range::KeyRange;
 use super::store::Store;
@@ -17,6 +19,11 @@ const MAX_PREFIXES: usize = 256;
 /// Most rows whose size is read, for each prefix's current rows and for its history.
 const MAX_SAMPLES: usize = 64;
 
+/// The number of recent revisions from which the busiest writer is found.
+const RECENT_REVISIONS: i64 = 100;
+/// Longest key or directory that is named, in bytes.
+const MAX_NAME_BYTES: usize = 400;
+
 /// The estimated size of the store's rows.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
@@ -24,6 +31,8 @@ pub(crate) struct Usage {
     pub prefixes: Vec<(String, u64)>,
     /// The part that a compaction at the current revision would free, in percent.
     pub history_percent: u64,
+    /// The largest directory of current keys under the largest prefix, and its bytes. For Kubernetes, it is a namespace.
+    pub largest_directory: Option<(String, u64)>,
 }
 
 /// Counts rows, and keeps an evenly spaced sample of them.
@@ -72,25 +81,62 @@ impl Store {
     pub(crate) fn usage(&self) -> Result<Usage, Fault> {
         let mut prefixes = Vec::new();
         let mut history_bytes = 0;
-        for (prefix, rows) in self.rows_by_prefix() {
+        for (prefix, rows) in self.rows_by_group(b"", key_prefix) {
             let history = self.estimate_bytes(&rows.history)?;
             history_bytes += history;
             prefixes.push((String::from_utf8_lossy(&prefix).into_owned(), history + self.estimate_bytes(&rows.current)?));
         }
         prefixes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         let all_bytes: u64 = prefixes.iter().map(|(_, bytes)| bytes).sum();
-        Ok(Usage { prefixes, history_percent: history_bytes * 100 / all_bytes.max(1) })
+        let largest_directory = self.largest_directory(prefixes.first().map_or(b"", |(prefix, _)| prefix.as_bytes()))?;
+        Ok(Usage { prefixes, history_percent: history_bytes * 100 / all_bytes.max(1), largest_directory })
     }
 
-    fn rows_by_prefix(&self) -> BTreeMap<Vec<u8>, PrefixRows> {
+    fn largest_directory(&self, prefix: &[u8]) -> Result<Option<(String, u64)>, Fault> {
+        let mut largest = (0, Vec::new());
+        for (directory, rows) in self.rows_by_group(prefix, directory_of) {
+            largest = largest.max((self.estimate_bytes(&rows.current)?, directory));
+        }
+        let (bytes, directory) = largest;
+        Ok(String::from_utf8(directory).ok().filter(|directory| bytes > 0 && !directory.is_empty()).zip(Some(bytes)))
+    }
+
+    /// The key, or else the directory or the prefix, that has received most of the recently written bytes. Blocks on the disk.
+    ///
+    /// # Errors
+    /// A fault if the checkpoint cannot be read.
+    pub(crate) fn busiest_writer(&self) -> Result<Option<String>, Fault> {
+        let stats = self.stats();
+        let events =
+            match self.bounded_page((stats.current - RECENT_REVISIONS).max(stats.compacted), usize::MAX, BULK_BYTES, &|_| true) {
+                Ok((page, _)) => page.events,
+                Err(HistoryError::Compacted(_)) => return Ok(None),
+                Err(HistoryError::Fault(fault)) => return Err(fault),
+            };
+        let total: usize = events.iter().map(|event| event.kv.len()).sum();
+        let groupings: [Grouping; 3] = [|key| key, directory_of, key_prefix];
+        Ok(groupings.into_iter().find_map(|group_of| {
+            let mut groups = BTreeMap::<_, usize>::new();
+            events.iter().for_each(|event| *groups.entry(group_of(&event.key)).or_default() += event.kv.len());
+            let (name, _) =
+                groups.into_iter().find(|(name, bytes)| *bytes > total / 2 && (1..=MAX_NAME_BYTES).contains(&name.len()))?;
+            String::from_utf8(name.to_vec()).ok()
+        }))
+    }
+
+    /// Samples the rows of the keys that start with `under`.
+    fn rows_by_group(&self, under: &[u8], group_of: Grouping) -> BTreeMap<Vec<u8>, PrefixRows> {
         let mut prefixes: BTreeMap<Vec<u8>, PrefixRows> = BTreeMap::new();
-        let mut next = Some(Vec::new());
+        let mut next = Some(under.to_vec());
         while let Some(from) = next.take() {
             let state = self.state();
             let mut keys = state.keys(&KeyRange::From(&from));
             for (key, index) in keys.by_ref().take(STEP_ROWS) {
                 let key = key.to_vec();
-                let prefix = key_prefix(&key);
+                if !key.starts_with(under) {
+                    return prefixes;
+                }
+                let prefix = group_of(&key);
                 let is_measured = prefixes.len() < MAX_PREFIXES || prefixes.contains_key(prefix);
                 prefixes.entry(if is_measured { prefix.to_vec() } else { Vec::new() }).or_default().add(index);
             }
@@ -111,6 +157,14 @@ impl Store {
         }
         Ok(bytes * sample.rows / sample.kept.len().max(1) as u64)
     }
+}
+
+/// Maps a key to a prefix of it.
+type Grouping = fn(&[u8]) -> &[u8];
+
+/// `key` up to its last slash.
+fn directory_of(key: &[u8]) -> &[u8] {
+    &key[..key.iter().take(MAX_NAME_BYTES).rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)]
 }
 
 #[cfg(test)]

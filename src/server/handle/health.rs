@@ -11,7 +11,7 @@ use crate::mvcc::Usage;
 use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::raft::{Index, MemberId};
-use crate::server::health::{Contact, Figures, FreeSpace, HIGH_REVISION, HealthAnswer, Setup, SyncCounts};
+use crate::server::health::{Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, Setup, SyncCounts, kept_files};
 use crate::server::kubernetes::has_revision_limit;
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
@@ -24,6 +24,8 @@ const FIGURES_PATIENCE: Duration = Duration::from_secs(2);
 const USAGE_PATIENCE: Duration = Duration::from_secs(1);
 /// The space by key prefix is measured again once the store's size has changed by one part in this many.
 const USAGE_TOLERANCE: u64 = 50;
+/// A growing store is reported if it would be full within this time.
+const FILLING_HORIZON: Duration = Duration::from_secs(2 * 3600);
 /// How long after the start of this process an answer of the previous one may still arrive.
 const MAX_ANSWER_DELAY: Duration = Duration::from_secs(1);
 
@@ -158,7 +160,7 @@ impl Handle {
         let is_disk_full = self.shared.admission.is_disk_full();
         let store = &self.shared.state.store;
         let has_limit = if store.current() >= HIGH_REVISION { has_revision_limit(store) } else { Ok(None) };
-        Some(Figures {
+        let mut figures = Figures {
             store: self.store_stats(),
             db_bytes: status.db_bytes,
             db_in_use_bytes: status.db_in_use_bytes,
@@ -168,9 +170,32 @@ impl Handle {
             disk: dirs.into_iter().filter_map(|dir| FreeSpace::of(dir.to_owned())).min_by_key(|disk| disk.free_bytes),
             is_disk_full,
             is_memory_full: !is_disk_full && self.shared.admission.shortage().is_some(),
+            filling: self.filling(),
+            kept_files: Vec::new(),
             written: self.written(),
             has_revision_limit: has_limit.map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
-        })
+        };
+        if let Some(disk) = figures.disk.as_ref().filter(|_| figures.is_disk_low()) {
+            // A directory on another device may be a network mount that hangs.
+            let backups = self
+                .shared
+                .health
+                .setup
+                .backup_dir
+                .as_deref()
+                .filter(|_| BACKUPS.status().is_some_and(|status| status.shares_device));
+            figures.kept_files = kept_files(self.shared.storage.dirs(), backups, &disk.dir);
+        }
+        Some(figures)
+    }
+
+    /// May block on the disk.
+    fn filling(&self) -> Option<Filling> {
+        let rate = self.shared.health.growth.rate();
+        let (time_left, limit) =
+            self.shared.admission.time_left(rate).filter(|(left, _)| !left.is_zero() && *left < FILLING_HORIZON)?;
+        let writer = self.shared.state.store.busiest_writer().map_err(|fault| self.shared.on_read_fault(fault)).ok()?;
+        Some(Filling { bytes_per_sec: rate.stored, limit, time_left, writer })
     }
 
     /// The space by key prefix, unless it is outdated and cannot be measured in time.

@@ -2,6 +2,8 @@
 //!
 //! They are kept where a reader needs neither the event loop nor the disk, because they matter most when those are stuck.
 
+mod growth;
+mod kept_files;
 mod members;
 mod sampled;
 mod setup;
@@ -16,6 +18,8 @@ use super::repair_log::{History, PowerCut};
 use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
 
+pub(super) use growth::{Footprint, Growth};
+pub(super) use kept_files::{KeptFiles, kept_files};
 pub(crate) use members::Contact;
 pub(super) use members::{DefragPhase, HEALTH_QUESTION, HealthAnswer, MemberTracker};
 pub(super) use sampled::Sampled;
@@ -33,6 +37,7 @@ pub(super) struct HealthState {
     pub power_cut: Option<(PowerCut, Duration)>,
     pub members: MemberTracker,
     pub syncs: RecentSyncs,
+    pub growth: Growth,
     pub figures: Sampled<Figures>,
     /// The space by key prefix, and the figures from before it was measured.
     pub usage: Sampled<(Usage, Figures)>,
@@ -69,9 +74,24 @@ pub(crate) struct Figures {
     pub is_disk_full: bool,
     /// Whether writes are rejected because of `--memory-limit`.
     pub is_memory_full: bool,
+    /// Present while a writer is filling the store.
+    pub filling: Option<Filling>,
+    /// Measured only while the disk is low.
+    pub kept_files: Vec<KeptFiles>,
     pub written: WriteStats,
     /// Whether Kubernetes's control plane fails from revision 2^31 on. `None` if that is unknown, or still far away.
     pub has_revision_limit: Option<bool>,
+}
+
+/// A forecast from the recent [`Growth`].
+#[derive(Clone, Debug)]
+pub(crate) struct Filling {
+    pub bytes_per_sec: u64,
+    /// The name of the limit that is reached first.
+    pub limit: &'static str,
+    pub time_left: Duration,
+    /// The key or the directory that receives most of the writes.
+    pub writer: Option<String>,
 }
 
 /// The space in the file system of a directory.
@@ -89,6 +109,7 @@ impl HealthState {
             power_cut: power_cut.map(|power_cut| (power_cut, now)),
             members: MemberTracker::default(),
             syncs: RecentSyncs::default(),
+            growth: Growth::default(),
             figures: Sampled::default(),
             usage: Sampled::default(),
             defrag: AtomicI32::default(),

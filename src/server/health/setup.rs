@@ -21,6 +21,8 @@ pub(crate) struct Setup {
     /// The member has kubeadm's certificates.
     pub is_kubeadm: bool,
     pub volatile: Option<VolatileStore>,
+    /// The directory of the scheduled backups, if they go to one.
+    pub backup_dir: Option<PathBuf>,
 }
 
 /// A directory of the store that does not survive a reboot.
@@ -50,6 +52,7 @@ impl Setup {
             is_managed: has_certificate_in(CLUSTER_DIR),
             is_kubeadm: has_certificate_in(KUBEADM_CERTIFICATES),
             volatile: None,
+            backup_dir: config.backups.as_ref().filter(|backups| backups.bucket.is_none()).map(|backups| backups.dir.clone()),
         }
     }
 

@@ -64,6 +64,7 @@ impl EventLoop {
         if self.settings.auto_defrag {
             self.auto_defrag.tick(now, &self.shared, &mut self.checkpoints, &self.io);
         }
+        self.shared.health.growth.sample(now, || self.shared.admission.footprint());
         self.stalls.tick(now, &self.core, &self.shared.wal_progress, self.settings.request_timeout);
         self.sync_relaxed_writes();
         if self.heap_trim.poll(now, self.applied.index.0, || host::anonymous_memory().unwrap_or(0)) {

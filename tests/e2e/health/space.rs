@@ -23,10 +23,12 @@ fn quota_names_the_largest_prefixes_and_its_remedies_work() {
     assert_eq!(status(&server)["health"], "healthy");
     (0..22).for_each(|n| drop(write(&format!("/sessions/s3cret/{n}")).unwrap()));
     let finding = expect(&server, "quota", "warning", "(about 6.0 MB in /registry/configmaps/, 2.2 MB in /sessions/s3cret/)");
-    assert_eq!(finding["command"], "bramble registry top");
+    assert_eq!(finding["command"], "bramble registry ls");
+    expect(&server, "quota", "warning", "6.0 MB of configmaps in namespace default");
     assert!(run_remedy(&server, &finding).contains("configmaps"));
     let public = http::get_plain(ports.metrics, "/status").body;
     assert!(public.contains("/registry/configmaps/, 2.2 MB in other keys") && !public.contains("s3cret"), "{public}");
+    assert!(!public.contains("namespace default"), "{public}");
 
     until("the quota to be exceeded", || write("/registry/leases/kube-system/busy").err());
     expect(&server, "alarm-nospace", "critical", "free some of the quota first");

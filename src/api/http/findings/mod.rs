@@ -20,7 +20,7 @@ use crate::escape;
 use crate::server::Health;
 
 /// All checks. Findings of equal severity keep this order.
-const CHECKS: [fn(&Health) -> Vec<Finding>; 18] = [
+const CHECKS: [fn(&Health) -> Vec<Finding>; 19] = [
     disk::pending_sync,
     cluster::leader,
     protection::corruption,
@@ -30,6 +30,7 @@ const CHECKS: [fn(&Health) -> Vec<Finding>; 18] = [
     space::disk,
     space::quota,
     space::memory,
+    space::filling,
     revision::size,
     disk::volatile_store,
     disk::slow_syncs,

@@ -1,7 +1,7 @@
 //! Checks the quota, the disk's free space, the memory limit and the NOSPACE alarm.
 
 use super::Severity::{Critical, Warning};
-use super::{Finding, client_command, shell_word};
+use super::{Finding, client_command, shell_word, span};
 use crate::go::format_bytes;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::server::Health;
@@ -10,6 +10,12 @@ use crate::server::Health;
 const PREFIXES: usize = 3;
 /// The share of old revisions, in percent, from which a compaction is the remedy.
 const MIN_HISTORY_PERCENT: u64 = 10;
+/// The fewest bytes that are worth naming as the cause of a low disk.
+const MIN_CAUSE_BYTES: u64 = 16 << 20;
+/// A cause must also take one part in this many of the disk.
+const MIN_CAUSE_SHARE: u64 = 100;
+/// The free space that a defragmentation needs besides the bytes in use, rounded up.
+const DEFRAG_MARGIN_BYTES: u64 = 2 << 20;
 /// The use of the quota, in percent, below which the NOSPACE alarm would not return at once.
 const DISARM_BELOW_PERCENT: u64 = 90;
 
@@ -18,7 +24,7 @@ pub fn quota(health: &Health) -> Vec<Finding> {
     if !figures.is_near_quota() {
         return Vec::new();
     }
-    let (advice, command) = shrink(health, "--quota-backend-bytes");
+    let (advice, command) = shrink(health, "raise --quota-backend-bytes");
     let quota = format_bytes(figures.quota_bytes);
     let message = format!("The store uses {}% of its quota of {quota}{}: {advice}.", figures.quota_percent(), largest(health));
     vec![Finding::new("quota", Warning, message).run(command)]
@@ -28,7 +34,7 @@ pub fn memory(health: &Health) -> Vec<Finding> {
     if !health.figures.is_memory_full {
         return Vec::new();
     }
-    let (advice, command) = shrink(health, "--memory-limit");
+    let (advice, command) = shrink(health, "raise --memory-limit");
     let message = format!("Writes fail because the key index has outgrown the memory limit{}: {advice}.", largest(health));
     vec![Finding::new("memory-limit", Critical, message).run(command)]
 }
@@ -45,9 +51,66 @@ pub fn disk(health: &Health) -> Vec<Finding> {
         _ => (Critical, "This member cannot store writes because its disk is full".to_owned()),
     };
     let used = format_bytes(figures.db_bytes + figures.wal_bytes);
-    let message = format!("{state}, and the store takes {used}{}: delete other files, or grow the volume.", largest(health));
-    let dir = figures.disk.as_ref().and_then(|disk| shell_word(&disk.dir));
-    vec![Finding::new("disk-space", severity, message).run(dir.map(|dir| format!("sudo df -h {dir}")))]
+    let (advice, command) = free_disk(health);
+    let message = format!("{state}, and the store takes {used}{}: {advice}.", largest(health));
+    vec![Finding::new("disk-space", severity, message).run(command)]
+}
+
+/// The advice and the command for a low disk. Remedies that lose nothing come first, and deleting keys comes last.
+fn free_disk(health: &Health) -> (String, Option<String>) {
+    let figures = &health.figures;
+    let Some(disk) = &figures.disk else { return ("delete other files, or grow the volume".to_owned(), None) };
+    let matters = |bytes: u64| bytes >= MIN_CAUSE_BYTES.max(disk.total_bytes / MIN_CAUSE_SHARE);
+    let in_use = figures.db_in_use_bytes;
+    let free_pages = figures.db_bytes.saturating_sub(in_use);
+    let lacking = (in_use + DEFRAG_MARGIN_BYTES).saturating_sub(disk.free_bytes);
+    if matters(free_pages) && lacking == 0 {
+        return (format!("defragment it, which returns {}", format_bytes(free_pages)), Some(client_command(health, "defrag")));
+    }
+    let kept_bytes = figures.kept_files.iter().map(|kept| kept.bytes).sum();
+    if let Some(largest) = figures.kept_files.first().filter(|_| matters(kept_bytes)) {
+        let kind = if largest.is_backups { "the backups in" } else { "the old store" };
+        let advice = format!(
+            "Bramble keeps {} of earlier data here, so move {kind} {} to another disk",
+            format_bytes(kept_bytes),
+            largest.path.display()
+        );
+        let paths: Option<Vec<String>> = figures.kept_files.iter().map(|kept| shell_word(&kept.path)).collect();
+        return (advice, paths.map(|paths| format!("sudo du -shH {}", paths.join(" "))));
+    }
+    let other_bytes = disk.total_bytes.saturating_sub(disk.free_bytes + figures.db_bytes + figures.wal_bytes);
+    let history_percent = health.usage.as_ref().map_or(0, |usage| usage.history_percent);
+    if matters(in_use) && in_use > other_bytes
+        || history_percent >= MIN_HISTORY_PERCENT && matters(in_use / 100 * history_percent)
+    {
+        return shrink(health, "grow the volume");
+    }
+    let advice = if matters(free_pages) {
+        format!(
+            "delete {} of other files, so that a defragmentation can return {}",
+            format_bytes(lacking),
+            format_bytes(free_pages)
+        )
+    } else if health.setup.is_service {
+        // The service's sandbox hides these.
+        "delete other files, such as any old store in /var/lib/private/bramble.old-*, or grow the volume".to_owned()
+    } else {
+        "delete other files, or grow the volume".to_owned()
+    };
+    (advice, shell_word(&disk.dir).map(|dir| format!("sudo df -h {dir}")))
+}
+
+pub fn filling(health: &Health) -> Vec<Finding> {
+    let Some(filling) = &health.figures.filling else { return Vec::new() };
+    let message = format!(
+        "The store grows by {} a minute, and will fill its {} in about {}: stop the client that writes {}.",
+        format_bytes(filling.bytes_per_sec * 60),
+        filling.limit,
+        span(filling.time_left),
+        filling.writer.as_deref().unwrap_or("the most")
+    );
+    let may_be_kubernetes = filling.writer.as_ref().is_none_or(|writer| writer.starts_with("/registry/"));
+    vec![Finding::new("store-filling", Warning, message).run(may_be_kubernetes.then(|| client_command(health, "registry top")))]
 }
 
 pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
@@ -56,7 +119,7 @@ pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
         return Vec::new();
     }
     let (advice, command) = if health.figures.quota_percent() >= DISARM_BELOW_PERCENT {
-        ("free some of the quota first", shrink(health, "--quota-backend-bytes").1)
+        ("free some of the quota first", shrink(health, "raise --quota-backend-bytes").1)
     } else if is_raised(AlarmType::Corrupt) {
         // `alarm disarm` clears all alarms.
         ("resolve the CORRUPT alarm first", None)
@@ -66,8 +129,8 @@ pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
     vec![Finding::new("alarm-nospace", Critical, format!("Writes fail because of the NOSPACE alarm: {advice}.")).run(command)]
 }
 
-/// The advice and the command for a store that is too large for the flag `limit`.
-fn shrink(health: &Health, limit: &str) -> (String, Option<String>) {
+/// The advice and the command for a store that is too large. `alternative` says how to give it more space.
+fn shrink(health: &Health, alternative: &str) -> (String, Option<String>) {
     let usage = health.usage.as_ref();
     if let Some(percent) = usage.map(|usage| usage.history_percent).filter(|percent| *percent >= MIN_HISTORY_PERCENT) {
         let arguments = format!("compaction --physical --command-timeout=10m {}", health.figures.store.current);
@@ -77,8 +140,19 @@ fn shrink(health: &Health, limit: &str) -> (String, Option<String>) {
         );
     }
     let may_be_kubernetes = usage.is_none_or(|usage| usage.prefixes.iter().any(|(prefix, _)| prefix.starts_with("/registry/")));
-    let command = may_be_kubernetes.then(|| client_command(health, "registry top"));
-    (format!("delete the keys that you do not need, or raise {limit}"), command)
+    let command = may_be_kubernetes.then(|| client_command(health, "registry ls"));
+    let largest = usage.and_then(|usage| usage.largest_directory.as_ref());
+    let hint = largest.map(|(directory, bytes)| format!(", starting with {} of {}", format_bytes(*bytes), describe(directory)));
+    (format!("delete the keys that you do not need{}, or {alternative}", hint.unwrap_or_default()), command)
+}
+
+/// Names the keys in `directory`, as a resource and a namespace if they are Kubernetes's.
+fn describe(directory: &str) -> String {
+    match directory.strip_prefix("/registry/").unwrap_or_default().split_terminator('/').collect::<Vec<_>>()[..] {
+        [group, resource, namespace] if group.contains('.') => format!("{resource}.{group} in namespace {namespace}"),
+        [resource, namespace] if !resource.contains('.') => format!("{resource} in namespace {namespace}"),
+        _ => format!("keys under {directory}"),
+    }
 }
 
 /// A parenthesis with the largest key prefixes, if they are known.

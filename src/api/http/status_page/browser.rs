@@ -54,8 +54,11 @@ fn degraded_cluster() -> MemberStatus {
     health.figures.db_in_use_bytes = 1_830_000_000;
     let prefixes =
         [("/registry/configmaps/", 1_200_000_000), ("/registry/secrets/", 410_000_000), ("/registry/pods/", 96_000_000)];
-    health.usage =
-        Some(Usage { prefixes: prefixes.map(|(prefix, bytes)| (prefix.to_owned(), bytes)).to_vec(), history_percent: 62 });
+    health.usage = Some(Usage {
+        prefixes: prefixes.map(|(prefix, bytes)| (prefix.to_owned(), bytes)).to_vec(),
+        history_percent: 62,
+        largest_directory: None,
+    });
     health.backups.as_mut().unwrap().destination = "/mnt/usb".into();
     let megabytes = [24, 25, 23, 26, 24, 61, 30, 25, 24, 23, 25, 24, 26, 25, 24, 38, 25, 24, 23, 11];
     let writes = [

@@ -62,6 +62,10 @@ impl MemberStatus {
         prefixes::hide_unreadable(&mut self.health.figures.written.writes, may_read);
         if let Some(usage) = &mut self.health.usage {
             prefixes::hide_unreadable(&mut usage.prefixes, may_read);
+            usage.largest_directory.take_if(|(directory, _)| !prefixes::is_readable(directory, may_read));
+        }
+        if let Some(filling) = &mut self.health.figures.filling {
+            filling.writer.take_if(|writer| !prefixes::is_readable(writer, may_read));
         }
     }
 
