@@ -9,7 +9,7 @@ use std::sync::{Arc, RwLockReadGuard};
 use bytes::Bytes;
 
 use super::Revision;
-use super::event::{Event, HistoryError};
+use super::event::{EVENT_BYTES, Event, HistoryError};
 use super::history::event;
 use super::key_range::KeyRange;
 use super::row::encode_tombstone;
@@ -17,8 +17,6 @@ use super::state::State;
 use super::store::Store;
 use super::stored::STEP_ROWS;
 
-/// The memory of a delete event besides its key, in bytes.
-pub(super) const EVENT_BYTES: usize = 320;
 /// A deletion is a bulk deletion if its events take more bytes than this: about 2,500 Kubernetes keys.
 pub(super) const BULK_BYTES: usize = 1 << 20;
 /// The memory of one page of events, in bytes.

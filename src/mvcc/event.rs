@@ -7,6 +7,9 @@ use bytes::Bytes;
 use super::Revision;
 use crate::error::Fault;
 
+/// The memory of a delete event besides its key, in bytes.
+pub(super) const EVENT_BYTES: usize = 320;
+
 /// The type of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EventKind {

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Revision;
-use super::bulk::EVENT_BYTES;
-use super::event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
+use super::event::{EVENT_BYTES, Event, EventKind, History, HistoryError, HistoryPage, Prev};
 use super::row::encode_delete;
 use super::state::State;
 use super::store::Store;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::Revision;
 use super::budget::{ResponseMeter, ResponseReservation};
-use super::bulk::{BULK_BYTES, EVENT_BYTES};
-use super::event::{Event, EventKind, Prev};
+use super::bulk::BULK_BYTES;
+use super::event::{EVENT_BYTES, Event, EventKind, Prev};
 use super::key_range::KeyRange;
 use super::key_set::KeySet;
 use super::read::{StoreResult, key_value, parse_row, revision_header, select_rows};

@@ -172,3 +172,28 @@ impl Backend {
         self.save_head()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::{Options, Table};
+
+    #[test]
+    fn cancellation_at_any_step_keeps_the_old_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let backend = Backend::open(&dir.path().join("db"), Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
+        backend.write(|writer| (0..20_u8).try_for_each(|n| writer.put(Table::Row, &[n], &[n; 100_000]))).unwrap();
+        backend.write(|writer| (0..10).try_for_each(|n| writer.delete(Table::Row, &[n]))).unwrap();
+        let state = || (backend.size().unwrap().file, fs::read_dir(dir.path()).unwrap().count());
+        let before = state();
+        let completes = |step: u32| {
+            assert_eq!(state(), before);
+            let calls = Cell::new(0);
+            let result = backend.defragment_unless(&|| false, &|| calls.replace(calls.get() + 1) == step).unwrap();
+            assert_eq!(result.is_ok(), calls.get() <= step);
+            result.is_ok()
+        };
+        assert!((0..).position(completes).unwrap() > 3);
+        assert!(state().0 < before.0);
+    }
+}
