@@ -48,7 +48,8 @@ async fn run_stream(shared: &CallResources, open_call: OpenCall) -> Result<(), C
         }
         Err(CallError::Failed(status)) => {
             report.code = status.code;
-            sender.finish(Err(&status));
+            // Trailers cannot follow half a message.
+            if queue.is_within_message() { sender.reset() } else { sender.finish(Err(&status)) }
         }
         Err(CallError::ClientGone) => return Err(ClientGone),
     }

@@ -112,6 +112,9 @@ impl Outbound for ResponseSender {
     }
 
     fn send_piece(&mut self, length: Option<usize>, piece: Bytes) -> Result<(), ClientGone> {
+        let mut state = self.queue.lock();
+        state.missing_bytes = length.unwrap_or(state.missing_bytes) - piece.len();
+        drop(state);
         let segment = match length {
             Some(length) => self.start_message(length, piece),
             None => Segment::plain(piece),
@@ -139,6 +142,8 @@ pub struct ResponseQueue {
 #[derive(Default)]
 struct QueueState {
     segments: VecDeque<Segment>,
+    /// The part of the last message that the handler has yet to queue.
+    missing_bytes: usize,
     /// The handler has returned, so no more messages will be queued.
     finished: bool,
     /// The client is gone.
@@ -163,6 +168,11 @@ impl ResponseQueue {
         let mut state = self.lock();
         state.finished = true;
         wake(&mut state.sender);
+    }
+
+    /// Whether the handler has begun a message and not completed it.
+    pub(crate) fn is_within_message(&self) -> bool {
+        self.lock().missing_bytes > 0
     }
 
     /// Discards the queued messages and makes further sends fail.
