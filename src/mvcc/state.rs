@@ -255,6 +255,10 @@ impl State {
             removed -= taken;
             if garbage.left().is_empty() {
                 finished.extend(self.garbage.pop_front());
+            } else if garbage.removed > garbage.left().len() {
+                // The last rows of a large pass may wait an hour for their checkpoint.
+                garbage.revisions = garbage.left().to_vec();
+                garbage.removed = 0;
             }
         }
         finished

@@ -21,6 +21,12 @@ pub(super) struct HeapTrim {
 }
 
 impl HeapTrim {
+    /// Makes a trim due, because memory that was in use at the last one has been freed.
+    pub fn on_freed(&mut self) {
+        self.baseline = 0;
+        self.just_trimmed = false;
+    }
+
     /// Returns true if the heap should be trimmed now. `applied` is the applied index, and `own`
     /// measures the process's memory in bytes.
     pub fn poll(&mut self, now: Duration, applied: u64, own: impl FnOnce() -> u64) -> bool {
@@ -57,6 +63,14 @@ mod tests {
     #[test]
     fn trims_after_a_burst() {
         play(&[(5, 10, 6, false), (10, 9_000, 40, false), (15, 9_100, 40, true), (20, 9_100, 7, false), (25, 9_100, 7, false)]);
+    }
+
+    #[test]
+    fn trims_once_after_a_large_compaction() {
+        let mut trim = HeapTrim::default();
+        assert!(trim.poll(INTERVAL, 0, || 40 << 20));
+        trim.on_freed();
+        assert_eq!([2, 3].map(|n| trim.poll(n * INTERVAL, 0, || 40 << 20)), [true, false]);
     }
 
     #[test]

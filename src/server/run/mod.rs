@@ -426,6 +426,9 @@ impl EventLoop {
     }
 
     fn on_checkpoint_outcome(&mut self, outcome: Outcome) -> Result<(), Fault> {
+        if self.shared.state.store.has_compaction_backlog() {
+            self.heap_trim.on_freed();
+        }
         match outcome {
             Outcome::Written { applied, took, blocked } => self.checkpoints.on_written(applied, took, blocked, &self.io),
             Outcome::Full(batch) => self.checkpoints.on_disk_full(*batch, &mut self.applier, &self.io),
