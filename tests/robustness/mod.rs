@@ -1,5 +1,6 @@
 //! Malformed input, misbehaving clients, resource limits and the cost of a request.
 
+mod ageing;
 mod costs;
 pub mod fuzz;
 mod hostile;

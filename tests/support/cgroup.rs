@@ -24,12 +24,17 @@ pub struct Cgroup {
 impl Cgroup {
     /// Creates an empty cgroup. Reports the test as skipped and returns `None` if that is not possible.
     pub fn create(controller: Controller) -> Option<Cgroup> {
+        Cgroup::named(controller, "test")
+    }
+
+    /// Like [`Cgroup::create`], for one of several cgroups that exist at the same time.
+    pub fn named(controller: Controller, name: &str) -> Option<Cgroup> {
         let Some((parent, is_v1)) = parent(controller) else {
             skipped(&format!("the cgroup controller {} is not enabled", controller.1));
             return None;
         };
         // In version 2, a process has one cgroup for all controllers, so the directory may exist.
-        let dir = parent.join(format!("bramble-test-{}", std::process::id()));
+        let dir = parent.join(format!("bramble-{name}-{}", std::process::id()));
         if let Err(error) = fs::create_dir_all(&dir) {
             skipped(&format!("cannot create the cgroup {}: {error}; run as root", dir.display()));
             return None;

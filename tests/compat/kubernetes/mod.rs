@@ -11,6 +11,7 @@ mod members;
 mod new_pod;
 mod objects;
 mod restore;
+mod runaway;
 mod scenario;
 mod switch;
 mod tutorial;

@@ -321,6 +321,58 @@ fn system_backups_leave_room_on_the_stores_disk() {
 }
 
 #[test]
+fn system_old_backups_make_room_but_the_last_good_one_stays() {
+    let Some(volume) = Volume::mount(160 << 20) else { return };
+    let dir = volume.path().join("backups");
+    fs::create_dir(&dir).unwrap();
+    let mut server =
+        Server::builder().data_dir(volume.path().join("data")).flag(format!("--backup-dir={}", text(&dir))).prepare();
+    start_on_request(&mut server);
+    let client = server.client();
+    let mut random = crate::support::random::Random::from_seed(1);
+    let mut grow = |name| client.call(&put(name, (0..1_000_000).map(|_| random.next() as u8).collect::<Vec<u8>>()));
+    grow("key1");
+    take_backups(&server, 3);
+    let filler = fs::File::create(volume.path().join("filler")).unwrap();
+    let leave_half_a_megabyte = || {
+        filler.set_len(0).unwrap();
+        let stat = rustix::fs::statvfs(&dir).unwrap();
+        rustix::fs::fallocate(
+            &filler,
+            rustix::fs::FallocateFlags::empty(),
+            0,
+            stat.f_bavail * stat.f_frsize - (64 << 20) - 500_000,
+        )
+        .unwrap();
+    };
+    let assert_refused = || {
+        let before = files(&dir);
+        client.call(&put("a", "1"));
+        leave_half_a_megabyte();
+        assert!(request(&server).unwrap_err().contains("reserved"));
+        assert_eq!(files(&dir), before);
+    };
+    let before = files(&dir);
+    let newest = before.last().unwrap();
+    let intact = fs::read(newest).unwrap();
+    fs::write(newest, vec![0; intact.len()]).unwrap();
+    assert_refused();
+    fs::write(newest, intact).unwrap();
+    take_backups(&server, 1);
+    assert!(files(&dir).starts_with(&before[1..]));
+    // Deleting all the older ones would not be enough.
+    ["key2", "key3", "key4", "key5"].into_iter().for_each(|name| drop(grow(name)));
+    client.call(&CompactionRequest { revision: 2, physical: true });
+    assert_refused();
+    let revision = client.call(&delete_range("key", "key9")).revision();
+    client.call(&CompactionRequest { revision, physical: true });
+    leave_half_a_megabyte();
+    let before = files(&dir);
+    take_backups(&server, 1);
+    assert!(files(&dir).starts_with(&before));
+}
+
+#[test]
 fn list_shows_every_member_and_changes_nothing() {
     let dir = TempDir::new().unwrap();
     assert!(bramble(&["snapshot", "list", text(dir.path())]).stderr.contains("has no scheduled backups"));

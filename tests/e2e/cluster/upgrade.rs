@@ -3,6 +3,7 @@
 
 mod forced;
 mod repair;
+mod space;
 mod with_auth;
 
 use std::path::PathBuf;

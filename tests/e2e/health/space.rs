@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest};
 
-use super::{expect, expect_cleared, expect_healthy, run_remedy, status};
+use super::{POLL_INTERVAL, expect, expect_cleared, expect_healthy, find, run_remedy, status};
 use crate::support::requests::{Revision, delete_range, prefix_end, put};
 use crate::support::server::Ports;
 use crate::support::volume::Volume;
-use crate::support::wait::until;
+use crate::support::wait::{DEADLINE, until, until_within};
 use crate::support::{Server, http};
 
 #[test]
@@ -87,4 +87,41 @@ fn system_disk_gets_low_and_then_full() {
     expect(&server, "disk-space", "critical", "its disk is full");
     [other, filler].iter().for_each(|file| fs::remove_file(file).unwrap());
     expect_healthy(&server);
+}
+
+#[test]
+fn filling_store_names_the_key_and_the_time_left() {
+    const KEY: &str = "/registry/configmaps/default/s3cret";
+    let ports = Ports::free();
+    let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics);
+    let server = Server::builder().ports(ports).flag(metrics).flag("--quota-backend-bytes=50000000").start();
+    let client = server.client();
+    let finding = until_within("the warning", 3 * DEADLINE, 4 * POLL_INTERVAL, || {
+        client.call(&put(KEY, vec![b'x'; 20_000]));
+        find(&server, "store-filling")
+    });
+    let message = finding["message"].as_str().unwrap();
+    assert!(message.contains("will fill its quota in about") && message.contains(KEY), "{message}");
+    assert!(!http::get_plain(ports.metrics, "/status").body.contains("s3cret"));
+    assert!(run_remedy(&server, &finding).contains("s3cret"));
+}
+
+#[test]
+fn system_advice_for_a_low_disk_follows_the_cause() {
+    let Some(volume) = Volume::mount(160 << 20) else { return };
+    let server = Server::builder().data_dir(volume.path().join("data")).start();
+    let client = server.client();
+    let expect_advice = |part| expect(&server, "disk-space", "warning", part);
+    let old = volume.path().join("data.old-1/member");
+    fs::create_dir_all(&old).unwrap();
+    rustix::fs::fallocate(File::create(old.join("db")).unwrap(), rustix::fs::FallocateFlags::empty(), 0, 90 << 20).unwrap();
+    assert!(run_remedy(&server, &expect_advice("move the old store")).contains("data.old-1"));
+    fs::remove_dir_all(old).unwrap();
+    expect_cleared(&server, "disk-space");
+    (0..160).for_each(|n| drop(client.call(&put(format!("/registry/example.com/reports/ci/{n}"), vec![b'x'; 500_000]))));
+    expect_advice("80 MB of reports.example.com in namespace ci");
+    client.call(&delete_range("/registry/", prefix_end("/registry/")));
+    run_remedy(&server, &expect_advice("discard the old revisions"));
+    run_remedy(&server, &expect_advice("defragment it"));
+    expect_cleared(&server, "disk-space");
 }

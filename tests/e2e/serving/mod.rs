@@ -1,6 +1,9 @@
 //! The server process from an operator's side: configuration, listeners, TLS, logs, startup and
 //! shutdown.
 
+mod auto_defrag;
+mod bulk_deletion;
+pub mod cleanup;
 mod config;
 mod console;
 mod corruption;
@@ -10,7 +13,7 @@ mod lifecycle;
 mod listeners;
 mod log_rotation;
 mod messages;
-mod nospace;
+pub mod nospace;
 mod outages;
 mod repair;
 mod stalls;

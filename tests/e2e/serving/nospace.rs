@@ -7,8 +7,8 @@ use crate::support::cluster::members::{Cluster, until_slowly};
 use crate::support::requests::{Revision as _, compact, delete_range, put};
 use crate::support::{Client, Code, Server, under_test};
 
-const QUOTA: &str = "--quota-backend-bytes=4000000";
-const AUTO_DISARM: &str = "--auto-disarm-nospace";
+pub const QUOTA: &str = "--quota-backend-bytes=4000000";
+pub const AUTO_DISARM: &str = "--auto-disarm-nospace";
 const CLEARING: &str = "clearing the NOSPACE alarm";
 
 /// The member ids and types of the active alarms.
@@ -21,7 +21,7 @@ fn raise(client: &Client, member_id: u64, alarm: AlarmType) {
 }
 
 /// Writes `key000`, `key001` and so on, until the member raises the alarm.
-fn exceed_quota(client: &Client) {
+pub fn exceed_quota(client: &Client) {
     let refusal = (0..1000).find_map(|n| client.try_call(&put(format!("key{n:03}"), vec![7; 60_000])).err());
     assert_eq!(refusal.unwrap().code, Code::ResourceExhausted);
     until_slowly("the alarm", || (!alarms(client).is_empty()).then_some(()));
