@@ -1,10 +1,11 @@
-//! Watches on one gRPC stream. After a reconnect, each watch resumes after the last revision that
+//! Watches on one gRPC stream. After a reconnect, each watch resumes after the last event that
 //! it received.
 
 use crate::client::{CallId, Client, Failure, Method, REQUIRE_LEADER, Renewals};
 use crate::grpc::Code;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use crate::pb::mvccpb::Event;
 
 /// A set of watches that share a stream.
 #[derive(Default)]
@@ -21,12 +22,44 @@ pub struct WatchStream {
     allows_no_leader: bool,
 }
 
+#[derive(Default)]
 struct OpenWatch {
     number: usize,
     /// The request that resumes the watch from its current position.
     create: WatchCreateRequest,
     /// The watch id assigned by the server, once the watch is created.
     id: Option<i64>,
+    /// The number of events of the start revision that the caller has received in fragments.
+    delivered: usize,
+    /// How many of those the current stream has yet to repeat.
+    repeats: usize,
+}
+
+impl OpenWatch {
+    /// Moves the position past the events of `response`, and removes those that were delivered before a reconnect.
+    fn advance(&mut self, response: &mut WatchResponse) {
+        let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        let Some(last) = response.events.last().map(revision) else { return };
+        let start = self.create.start_revision;
+        let repeated = response.events.iter().take(self.repeats).take_while(|event| revision(event) == start).count();
+        response.events.drain(..repeated);
+        self.repeats -= repeated;
+        if response.fragment {
+            // The next fragment may continue the last revision.
+            self.resume_at(last);
+            self.delivered += response.events.iter().rev().take_while(|event| revision(event) == last).count();
+        } else {
+            self.resume_at(last + 1);
+        }
+    }
+
+    fn resume_at(&mut self, revision: i64) {
+        if revision != self.create.start_revision {
+            self.create.start_revision = revision;
+            self.delivered = 0;
+            self.repeats = 0;
+        }
+    }
 }
 
 /// A watch response and the watches that it applies to.
@@ -68,7 +101,7 @@ impl WatchStream {
     pub fn add(&mut self, client: &mut Client, create: WatchCreateRequest) -> Result<usize, Failure> {
         let number = self.count;
         self.count += 1;
-        self.open.push(OpenWatch { number, create: create.clone(), id: None });
+        self.open.push(OpenWatch { number, create: create.clone(), ..OpenWatch::default() });
         self.send(client, request(RequestUnion::CreateRequest(create)))?;
         Ok(number)
     }
@@ -148,6 +181,7 @@ impl WatchStream {
             // The server creates watches in request order.
             let watch = self.open.iter_mut().find(|watch| watch.id.is_none())?;
             watch.id = Some(response.watch_id);
+            watch.repeats = watch.delivered;
             if watch.create.start_revision == 0 {
                 watch.create.start_revision = revision + 1;
             }
@@ -165,9 +199,14 @@ impl WatchStream {
                 continue;
             }
             notification.watches.push(watch.number);
-            let last = notification.response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
-            if let Some(last) = last.or(notification.is_progress().then_some(revision)) {
-                watch.create.start_revision = last + 1;
+            if notification.is_progress() {
+                watch.resume_at(revision + 1);
+                continue;
+            }
+            watch.advance(&mut notification.response);
+            // A response that held only repeated events must not pass for a progress notification.
+            if notification.is_progress() {
+                return None;
             }
         }
         if notification.response.canceled {
@@ -191,7 +230,7 @@ pub fn reason(response: &WatchResponse) -> &str {
 mod tests {
     use super::*;
     use crate::pb::etcdserverpb::ResponseHeader;
-    use crate::pb::mvccpb::{Event, KeyValue};
+    use crate::pb::mvccpb::KeyValue;
 
     fn response(revision: i64, watch_id: i64) -> WatchResponse {
         WatchResponse { header: Some(ResponseHeader { revision, ..Default::default() }), watch_id, ..Default::default() }
@@ -201,13 +240,38 @@ mod tests {
         let open = |(number, start): (usize, &i64)| OpenWatch {
             number,
             create: WatchCreateRequest { start_revision: *start, ..Default::default() },
-            id: None,
+            ..OpenWatch::default()
         };
         WatchStream { open: starts.iter().enumerate().map(open).collect(), count: starts.len(), ..WatchStream::default() }
     }
 
     fn starts(events: &WatchStream) -> Vec<i64> {
         events.open.iter().map(|watch| watch.create.start_revision).collect()
+    }
+
+    #[test]
+    fn reconnect_between_fragments_delivers_each_event_once() {
+        let mut stream = watching(&[4]);
+        // Returns the resume revision and the delivered events. The tens of an event's number are its revision.
+        let mut connect = |responses: &[(&[i64], bool)]| {
+            stream.open[0].id = None;
+            stream.track(WatchResponse { created: true, ..response(9, 1) });
+            let mut delivered = Vec::new();
+            for &(numbers, fragment) in responses {
+                let kvs = numbers.iter().map(|&version| KeyValue { mod_revision: version / 10, version, ..Default::default() });
+                let events = kvs.map(|kv| Event { kv: Some(kv), ..Default::default() }).collect();
+                if let Some(notification) = stream.track(WatchResponse { events, fragment, ..response(9, 1) }) {
+                    assert!(!notification.is_progress());
+                    delivered.extend(notification.response.events.into_iter().map(|event| event.kv.unwrap().version));
+                }
+            }
+            (starts(&stream)[0], delivered)
+        };
+        assert_eq!(connect(&[(&[40, 50], true), (&[51], true)]), (5, vec![40, 50, 51]));
+        assert_eq!(connect(&[(&[50], true)]), (5, vec![]));
+        assert_eq!(connect(&[(&[50], true), (&[51, 52], true)]), (5, vec![52]));
+        assert_eq!(connect(&[(&[50, 51, 52], false)]), (6, vec![]));
+        assert_eq!(connect(&[(&[60], true), (&[61], false)]), (7, vec![60, 61]));
     }
 
     #[test]
