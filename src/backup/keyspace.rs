@@ -32,10 +32,12 @@ pub struct Keyspace {
 }
 
 /// The position of a row in the file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, prost::Message)]
 pub struct Location {
+    #[prost(uint64, tag = "1")]
     offset: u64,
-    length: usize,
+    #[prost(uint64)]
+    length: u64,
 }
 
 /// The state that a restore of a backup yields, before any revision bump.
@@ -101,7 +103,7 @@ impl Keyspace {
             let (key, row) = schema::decode_row(key, value)?;
             if !value.is_empty() && (start..end).contains(&row.key) {
                 let kv = KeyValue { mod_revision: key.revision.main, ..key_value(&row) };
-                is_stopped = !visit(kv, Location { offset, length: value.len() });
+                is_stopped = !visit(kv, Location { offset, length: value.len() as u64 });
             }
             // Only an error ends a scan early.
             if is_stopped { Err(Fault::new("stopped")) } else { Ok(()) }
@@ -111,7 +113,8 @@ impl Keyspace {
 
     /// Reads a put that [`scan`](Keyspace::scan) has visited.
     pub fn read(&self, location: Location) -> Result<KeyValue, Fault> {
-        let bytes = self.database.value_at(location.offset, location.length).map_err(|fault| unreadable(&self.path, &fault))?;
+        let bytes =
+            self.database.value_at(location.offset, location.length as usize).map_err(|fault| unreadable(&self.path, &fault))?;
         let changed = || unreadable(&self.path, &Fault::new("the file changed while it was being read"));
         RowFields::parse(&bytes).map(|row| key_value(&row)).ok_or_else(changed)
     }

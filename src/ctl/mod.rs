@@ -77,6 +77,7 @@ mod server_config;
 mod session;
 mod snapshot;
 mod snapshot_list;
+mod spool;
 mod status;
 mod stopped;
 mod tokenize;

@@ -1,6 +1,6 @@
 //! Buffered stdout, and tables in etcdctl's layout.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::io::{self, BufWriter, Stdout, Write as _};
 
 use super::Exit;
@@ -34,6 +34,11 @@ impl Format {
             "table" => Format::Table,
             _ => return None,
         })
+    }
+
+    /// The error of a command that lacks this format.
+    pub(super) fn unsupported(self) -> Exit {
+        Exit::bad_feature(format!("{} not supported as output format", self.name()))
     }
 
     /// The format's name in `--write-out`.
@@ -117,33 +122,31 @@ impl Table {
 
 impl Display for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let columns: Vec<String> = self.columns.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
-        let width = |text: &String| text.chars().count();
-        let widths: Vec<usize> = (0..columns.len())
-            .map(|at| self.rows.iter().map(|row| width(&row[at])).max().unwrap_or(0).max(width(&columns[at])))
-            .collect();
-        let border = |f: &mut std::fmt::Formatter<'_>, [left, middle, right]: [char; 3]| {
-            let lines: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-            write!(f, "{left}{}{right}", lines.join(&middle.to_string()))
-        };
-        border(f, ['┌', '┬', '┐'])?;
-        f.write_str("\n│")?;
-        for (name, width) in columns.iter().zip(&widths) {
-            let padding = padding(name, *width);
-            let (left, right) = padding.split_at(padding.len() / 2);
-            write!(f, " {left}{name}{right} │")?;
-        }
-        f.write_char('\n')?;
-        border(f, ['├', '┼', '┤'])?;
-        for row in &self.rows {
-            f.write_str("\n│")?;
-            for (cell, width) in row.iter().zip(&widths) {
-                write!(f, " {}{cell} │", padding(cell, *width))?;
-            }
-        }
-        f.write_char('\n')?;
-        border(f, ['└', '┴', '┘'])
+        let width =
+            |at: usize| self.rows.iter().map(|row| row[at].chars().count()).fold(self.columns[at].chars().count(), usize::max);
+        let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
+        f.write_str(&table_lines(&self.columns, &widths, self.rows.iter().cloned()).collect::<Vec<_>>().join("\n"))
     }
+}
+
+/// The lines of a table with borders, whose columns are `widths` characters wide.
+pub(super) fn table_lines(
+    columns: &[&str],
+    widths: &[usize],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> impl Iterator<Item = String> {
+    let rules: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
+    let border = |left, middle, right| format!("{left}{}{right}", rules.join(middle));
+    let line = move |cells: Vec<String>| {
+        let cells: Vec<String> = cells.iter().zip(widths).map(|(cell, width)| padding(cell, *width) + cell).collect();
+        format!("│ {} │", cells.join(" │ "))
+    };
+    let centred = columns.iter().zip(widths).map(|(name, width)| {
+        let padding = padding(name, *width);
+        name.to_uppercase().replace('_', " ") + &padding[padding.len() / 2..]
+    });
+    let head = [border("┌", "┬", "┐"), line(centred.collect()), border("├", "┼", "┤")];
+    head.into_iter().chain(rows.map(line)).chain([border("└", "┴", "┘")])
 }
 
 /// The spaces that extend `text` to `width` characters. `format!` panics on a width above 65535,

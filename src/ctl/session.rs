@@ -119,7 +119,7 @@ pub fn log_in(client: &mut Client, timeout: Duration) -> Result<(), Exit> {
 
 /// Prints a response in `format` and flushes it.
 pub fn show(response: &dyn Printable, format: Format, out: &mut Output) -> Result<(), Exit> {
-    let unsupported = || Exit::bad_feature(format!("{} not supported as output format", format.name()));
+    let unsupported = || format.unsupported();
     match format {
         Format::Simple => response.simple(out),
         Format::Fields => response.fields(out).then_some(()).ok_or_else(unsupported)?,

@@ -15,6 +15,7 @@ pub use auth::{Acknowledged, RoleDetails, UserDetails};
 pub use cluster::{HashReport, Health, HealthReport, LeaderTransfer, MembershipChange, StatusReport};
 pub use lease::{Revoked, TimeToLive};
 pub use listing::Listing;
+pub(super) use listing::LongListing;
 
 use super::output::{Output, Table};
 use crate::pb::etcdserverpb::ResponseHeader;

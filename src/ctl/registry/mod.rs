@@ -5,6 +5,7 @@
 //! | [`args`] | Arguments and help |
 //! | [`get`], [`history`], [`diff`] | Those commands, and `watch`; `ls` and `top` are in this file |
 //! | [`source`], [`server`], [`replay`] | Read keys and their history from a server or a backup |
+//! | [`changes`] | Sum the writes of each object, or compare two stores |
 //! | [`names`], [`lookup`] | Map kubectl's names to keys |
 //! | [`schema`], [`decode`], [`render`] | Decode a value by the Kubernetes schemas, and print it as JSON or YAML |
 //! | [`object`] | Decode a value without the schemas |
@@ -12,6 +13,7 @@
 //! | [`export`] | Prepare an object for `kubectl apply` |
 
 mod args;
+mod changes;
 mod contents;
 pub mod decode;
 mod diff;
@@ -34,7 +36,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::flags::CommandLine;
-use super::format::{Listing, Printable};
+use super::format::{Listing, LongListing, Printable};
 use super::native::Run;
 use super::output::{Format, Output, Table};
 use super::{Exit, session};
@@ -146,8 +148,10 @@ fn ls(args: &Ls, line: &CommandLine) -> Result<(), Exit> {
     let mut printer = Printer::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;
-    let table = if args.resource.is_none() { resources(&view, &mut source)? } else { objects(&view, &mut source)? };
-    printer.show(&Listing(table))
+    match args.resource {
+        None => printer.show(&Listing(resources(&view, &mut source)?)),
+        Some(_) => objects(&view, &mut source)?.show(printer.format, &mut printer.out),
+    }
 }
 
 fn resources(view: &View, source: &mut Source) -> Result<Table, Exit> {
@@ -162,18 +166,18 @@ fn resources(view: &View, source: &mut Source) -> Result<Table, Exit> {
     Ok(Table { columns: vec!["resource", "objects", "bytes"], rows })
 }
 
-fn objects(view: &View, source: &mut Source) -> Result<Table, Exit> {
-    let mut rows = Vec::new();
+fn objects(view: &View, source: &mut Source) -> Result<LongListing, Exit> {
+    let mut listing = LongListing::new(&["namespace", "name", "kind", "revision", "writes", "bytes"]);
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         let kv = write.kv;
         if let Some(name) = view.name(&kv.key) {
             let [_, kind] = Contents::read(&name, &kv.value, view.show_secrets).type_names();
             let numbers = [kv.mod_revision, kv.version, kv.value.len() as i64].map(|number| number.to_string());
-            rows.push([name.namespace, name.name, kind].into_iter().chain(numbers).collect());
+            listing.push([name.namespace, name.name, kind].into_iter().chain(numbers).collect());
         }
         Ok(())
     })?;
-    Ok(Table { columns: vec!["namespace", "name", "kind", "revision", "writes", "bytes"], rows })
+    Ok(listing)
 }
 
 /// `registry top [RESOURCE]`: ranks keys by writes, over the retained history or for `--time`.

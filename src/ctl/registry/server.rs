@@ -1,11 +1,15 @@
 //! Reads from a server: linearizably while its cluster has a quorum, and otherwise from the member's own copy, with a warning.
 
+use bytes::Bytes;
+
 use crate::client::Failure;
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::session::Session;
 use crate::grpc::Code;
-use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::response_op::Response;
+use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, ResponseOp, StatusRequest, TxnRequest};
 
 /// The server that the global flags name.
 pub struct Server {
@@ -48,6 +52,38 @@ impl Server {
             }
             result => Ok(result?),
         }
+    }
+
+    /// Whether `key` can no longer be read at `revision`.
+    pub(super) fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, Exit> {
+        match self.range(&RangeRequest { key: key.to_owned().into(), revision, ..RangeRequest::default() }) {
+            Err(exit) if exit.text.ends_with("required revision has been compacted") => Ok(true),
+            result => result.map(|_| false),
+        }
+    }
+
+    /// Reads one value for each request, which names a key and a revision at which it existed.
+    pub(super) fn values(&mut self, requests: &[RangeRequest]) -> Result<Vec<Bytes>, Exit> {
+        let responses = match self.ranges_in_transaction(requests) {
+            Some(responses) => responses,
+            // A learner refuses transactions, and so does a server with a low `--max-txn-ops`.
+            None => requests.iter().map(|request| self.range(request)).collect::<Result<_, _>>()?,
+        };
+        let values: Option<_> = responses.into_iter().map(|mut response| Some(response.kvs.pop()?.value)).collect();
+        values.ok_or_else(|| Exit::error("the history changed while it was being read: run the command again"))
+    }
+
+    /// Reads past revisions in one round trip. They need no quorum, because they are the same on every member.
+    fn ranges_in_transaction(&mut self, requests: &[RangeRequest]) -> Option<Vec<RangeResponse>> {
+        if requests.is_empty() {
+            return Some(Vec::new());
+        }
+        let local = requests.iter().map(|request| RangeRequest { serializable: true, ..request.clone() });
+        let success = local.map(|request| RequestOp { request: Some(Request::RequestRange(request)) }).collect();
+        let request = TxnRequest { success, ..TxnRequest::default() };
+        let response = self.session.client.call_blocking(&request, Some(self.session.timeout)).ok()?;
+        let range = |op: ResponseOp| if let Some(Response::ResponseRange(range)) = op.response { Some(range) } else { None };
+        response.responses.into_iter().map(range).collect()
     }
 
     fn allow_stale_reads(&mut self, reason: &str) {

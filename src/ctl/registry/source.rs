@@ -1,6 +1,5 @@
 //! Reads keys and their history from a server or from a backup file, with the same results.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use crate::ctl::flags::CommandLine;
 use crate::ctl::prefix::prefix_end;
 use crate::ctl::progress::with_progress;
 use crate::ctl::snapshot::print_warnings;
+use crate::ctl::spool::Sorter;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest};
 use crate::pb::mvccpb::KeyValue;
 
@@ -49,27 +49,26 @@ impl Keys {
     }
 }
 
-/// A handle for [`Source::load`]. The values of a backup stay in the file until they are needed.
+/// A handle for [`Source::load`]. Values stay in their store until they are needed.
 #[derive(Clone, Debug)]
 pub enum Stored {
-    Loaded(Bytes),
+    OnServer { key: Vec<u8>, revision: i64 },
     InFile(Location),
 }
 
 /// A put, or a deletion if the version is 0.
 pub struct Write {
     pub kv: KeyValue,
-    /// A handle to the value of a put.
-    pub value: Option<Stored>,
-    /// The value that this write replaced, if it was requested and is retained.
-    pub previous: Option<Stored>,
+    /// The position of the write, if it is in a backup.
+    pub location: Option<Location>,
+    /// The value that this write replaced, if it was requested from a server and is retained.
+    pub previous: Option<Bytes>,
 }
 
 impl Write {
-    /// A write of a server, or of a backup if it has a location.
-    pub fn new(kv: KeyValue, location: Option<Location>, previous: Option<Stored>) -> Write {
-        let value = (kv.version > 0).then(|| location.map_or_else(|| Stored::Loaded(kv.value.clone()), Stored::InFile));
-        Write { kv, value, previous }
+    /// A write in a backup.
+    pub(super) fn in_file(kv: KeyValue, location: Location) -> Write {
+        Write { kv, location: Some(location), previous: None }
     }
 }
 
@@ -118,7 +117,7 @@ impl Source {
     pub fn is_empty(&mut self, keys: &Keys) -> Result<bool, Exit> {
         match self {
             Source::Server(server) => Ok(server.range(&keys.request(0, 1))?.kvs.is_empty()),
-            Source::Backup(keyspace) => Ok(index(keyspace, keys, keyspace.revision, &mut |_| Ok(()))?.is_empty()),
+            Source::Backup(keyspace) => Ok(index(keyspace, keys, 0)?.next().is_none()),
         }
     }
 
@@ -127,13 +126,8 @@ impl Source {
         match self {
             Source::Server(server) => list_in_batches(server, keys.request(revision, keys.batch), visit),
             Source::Backup(keyspace) => {
-                let revision = if revision > 0 { revision } else { keyspace.revision };
-                check_not_future(revision, keyspace.revision)?;
-                if revision < keyspace.compacted {
-                    return Err(compacted(keyspace.compacted));
-                }
-                for location in index(keyspace, keys, revision, &mut |_| Ok(()))?.values() {
-                    visit(Write::new(keyspace.read(*location)?, Some(*location), None))?;
+                for (_, location) in index(keyspace, keys, revision)? {
+                    visit(Write::in_file(keyspace.read(location)?, location))?;
                 }
                 Ok(())
             }
@@ -177,29 +171,49 @@ impl Source {
         match (self, until) {
             (Source::Server(server), _) => {
                 let (key, range_end) = (keys.start.clone(), keys.end.clone());
-                let create =
-                    WatchCreateRequest { key, range_end, start_revision: from, prev_kv, ..WatchCreateRequest::default() };
+                // Without fragments, all events of a revision arrive in one message.
+                let create = WatchCreateRequest {
+                    key,
+                    range_end,
+                    start_revision: from,
+                    prev_kv,
+                    fragment: true,
+                    ..WatchCreateRequest::default()
+                };
                 follow(server, create, until, &mut |event| {
-                    visit(Write::new(event.kv.unwrap_or_default(), None, event.prev_kv.map(|kv| Stored::Loaded(kv.value))))
+                    visit(Write { kv: event.kv.unwrap_or_default(), location: None, previous: event.prev_kv.map(|kv| kv.value) })
                 })
             }
             (Source::Backup(keyspace), Until::Revision(_)) if from < keyspace.compacted => {
                 Ok(Outcome::Compacted(keyspace.compacted))
             }
             (Source::Backup(keyspace), Until::Revision(last)) => {
-                index(keyspace, keys, last, &mut |write| if write.kv.mod_revision < from { Ok(()) } else { visit(write) })?;
+                scan(keyspace, keys, last, &mut |write| if write.kv.mod_revision < from { Ok(()) } else { visit(write) })?;
                 Ok(Outcome::Complete)
             }
             (Source::Backup(_), _) => Err(Exit::bad_args("a backup receives no new writes: omit --backup to follow a server")),
         }
     }
 
-    /// Returns the value behind a handle that this source has issued.
-    pub fn load(&self, stored: &Stored) -> Result<Bytes, Exit> {
-        match (stored, self) {
-            (Stored::Loaded(value), _) => Ok(value.clone()),
-            (Stored::InFile(location), Source::Backup(keyspace)) => Ok(keyspace.read(*location)?.value),
-            (Stored::InFile(_), Source::Server(_)) => unreachable!("a server issues no locations"),
+    /// Returns the values behind handles into this source, in their order.
+    pub fn load<'a>(&mut self, handles: impl Iterator<Item = &'a Stored>) -> Result<Vec<Bytes>, Exit> {
+        match self {
+            Source::Server(server) => {
+                let request = |handle: &Stored| match handle {
+                    Stored::OnServer { key, revision } => {
+                        RangeRequest { key: key.clone().into(), revision: *revision, ..RangeRequest::default() }
+                    }
+                    Stored::InFile(_) => unreachable!("a server issues no locations"),
+                };
+                server.values(&handles.map(request).collect::<Vec<_>>())
+            }
+            Source::Backup(keyspace) => {
+                let read = |handle: &Stored| match handle {
+                    Stored::InFile(location) => Ok(keyspace.read(*location)?.value),
+                    Stored::OnServer { .. } => unreachable!("each write of a backup has a location"),
+                };
+                handles.map(read).collect()
+            }
         }
     }
 }
@@ -210,7 +224,7 @@ fn list_in_batches(server: &mut Server, mut request: RangeRequest, visit: Visito
         let response = server.range(&request)?;
         let next = response.kvs.last().filter(|_| response.more).map(|last| [&last.key[..], &[0]].concat());
         for kv in response.kvs {
-            visit(Write::new(kv, None, None))?;
+            visit(Write { kv, location: None, previous: None })?;
         }
         let Some(next) = next else { return Ok(()) };
         request.key = next.into();
@@ -220,18 +234,51 @@ fn list_in_batches(server: &mut Server, mut request: RangeRequest, visit: Visito
     }
 }
 
-/// Visits a backup's writes up to revision `last`, and returns the keys that exist after them.
-fn index(keyspace: &Keyspace, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<BTreeMap<Bytes, Location>, Exit> {
-    let (mut live, mut result) = (BTreeMap::new(), Ok(()));
+/// Visits all of a backup's writes up to revision `last`, including those that survived a compaction.
+pub(super) fn scan(keyspace: &Keyspace, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<(), Exit> {
+    let mut result = Ok(());
     keyspace.scan(&keys.start, &keys.end, &mut |kv, location| {
         if kv.mod_revision > last {
             return false;
         }
-        let previous = if kv.version > 0 { live.insert(kv.key.clone(), location) } else { live.remove(&kv.key) };
-        result = visit(Write::new(kv, Some(location), previous.map(Stored::InFile)));
+        result = visit(Write::in_file(kv, location));
         result.is_ok()
     })?;
-    result.map(|()| live)
+    result
+}
+
+/// A put in a backup, or a deletion if it has no location.
+#[derive(prost::Message)]
+struct IndexEntry {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(message)]
+    location: Option<Location>,
+}
+
+/// Returns the keys that exist in a backup at `revision` (0: the latest), in order, each with the location of its last put.
+pub(super) fn index(keyspace: &Keyspace, keys: &Keys, revision: i64) -> Result<impl Iterator<Item = (Vec<u8>, Location)>, Exit> {
+    let revision = if revision > 0 { revision } else { keyspace.revision };
+    check_not_future(revision, keyspace.revision)?;
+    if revision < keyspace.compacted {
+        return Err(compacted(keyspace.compacted));
+    }
+    let mut sorter = Sorter::by_key(|entry: &IndexEntry| entry.key.clone());
+    scan(keyspace, keys, revision, &mut |Write { kv, location, .. }| {
+        sorter.push(IndexEntry { key: kv.key.into(), location: location.filter(|_| kv.version > 0) });
+        Ok(())
+    })?;
+    let mut sorted = sorter.into_sorted().peekable();
+    Ok(std::iter::from_fn(move || {
+        loop {
+            let (key, entry) = sorted.next()?;
+            if let Some(location) = entry.location
+                && sorted.peek().is_none_or(|(next, _)| *next != key)
+            {
+                return Some((key, location));
+            }
+        }
+    }))
 }
 
 /// Fails if the store has not reached `revision`.
