@@ -37,6 +37,16 @@ check-api: toolchain ## Compare the crate's public API with its pinned list; BLE
 check-cross: toolchain ## Type-check ARMv6; `make test-system` builds the other boards
 	cross/build.sh arm-unknown-linux-musleabihf dev check
 
+# promtool reads no dashboards, so each panel's expression becomes a recording rule.
+.PHONY: check-alerts
+check-alerts: ## Test the alert rules and parse the dashboard's queries; needs promtool and jq
+	promtool check rules docs/monitoring/alerts.yml
+	promtool test rules docs/monitoring/alerts_test.yml
+	@mkdir -p $(TARGET_DIR)
+	jq '{groups: [{name: "dashboard", rules: [.panels[] | .id as $$id | .targets[] | {record: "panel_\($$id)_\(.refId)", expr}]}]}' \
+		docs/monitoring/dashboard.json >$(TARGET_DIR)/dashboard-rules.json
+	promtool check rules $(TARGET_DIR)/dashboard-rules.json
+
 CARGO_DENY ?= cargo-deny
 audit: toolchain ## Check the dependencies' licences, sources and advisories; needs cargo-deny
 	$(CARGO_DENY) --locked check --config .ci/deny.toml licenses sources bans

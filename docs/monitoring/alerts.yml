@@ -9,6 +9,43 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
           description: "On the board: systemctl status bramble; journalctl -u bramble -n 50"
+      # One rule per severity, so that the findings of later releases fire too.
+      - alert: BrambleFindingCritical
+        expr: bramble_health_findings{job=~"bramble.*", severity="critical"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.id }}"
+          description: "On the board, bramble status names the cause and the remedy. See docs/status.md."
+      - alert: BrambleFindingWarning
+        expr: bramble_health_findings{job=~"bramble.*", severity="warning"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.id }}"
+          description: "On the board, bramble status names the cause and the remedy. See docs/status.md."
+      - alert: BrambleFindingNote
+        expr: bramble_health_findings{job=~"bramble.*", severity="note"} > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.id }}"
+          description: "On the board, bramble status names the cause and the remedy. See docs/status.md."
+      # Covers findings that keep returning, each time too briefly for the rules above.
+      - alert: BrambleHealthFlapping
+        expr: changes(bramble_health_status{job=~"bramble.*"}[1h]) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "The health of {{ $labels.instance }} has changed {{ $value }} times within an hour"
+          description: "The dashboard's Findings panel shows the cause."
+      # A cluster of one or two voters never had any tolerance.
+      - alert: BrambleFailureToleranceLost
+        expr: bramble_failure_tolerance{job=~"bramble.*"} == 0 and max_over_time(bramble_failure_tolerance{job=~"bramble.*"}[1d]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} cannot survive another failure"
+          description: "bramble status names the members that are down or failing."
       - alert: BrambleNoLeader
         expr: etcd_server_has_leader{job=~"bramble.*"} == 0
         for: 1m

@@ -194,3 +194,75 @@ tests:
       - alertname: BrambleCorruptAlarm
         eval_time: 3m
         exp_alerts: []
+  - interval: 1m
+    input_series:
+      - {series: 'bramble_health_findings{job="bramble-etcd", instance="pi1", id="disk-space", severity="critical"}', values: "1x20 stale"}
+      - {series: 'bramble_health_findings{job="bramble-etcd", instance="pi1", id="a-future-finding", severity="warning"}', values: "1x20 stale"}
+      - {series: 'bramble_health_findings{job="bramble-etcd", instance="pi1", id="backups-off", severity="note"}', values: "1x20 stale"}
+      - {series: 'bramble_health_status{job="bramble-etcd", instance="pi1"}', values: "0 2 0 1 0 2 0x20"}
+      - {series: 'bramble_health_status{job="bramble-etcd", instance="pi2"}', values: "0 2x20"}
+      - {series: 'bramble_failure_tolerance{job="bramble-etcd", instance="pi1"}', values: "1 0x15 1x5"}
+      - {series: 'bramble_failure_tolerance{job="bramble-etcd", instance="alone"}', values: "0x22"}
+    alert_rule_test:
+      - alertname: BrambleFindingCritical
+        eval_time: 0m
+        exp_alerts: []
+      - alertname: BrambleFindingCritical
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: bramble-etcd, instance: pi1, id: disk-space}
+            exp_annotations:
+              summary: "pi1 reports disk-space"
+              description: "On the board, bramble status names the cause and the remedy. See docs/status.md."
+      - alertname: BrambleFindingCritical
+        eval_time: 21m
+        exp_alerts: []
+      - alertname: BrambleFindingWarning
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: BrambleFindingWarning
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1, id: a-future-finding}
+            exp_annotations:
+              summary: "pi1 reports a-future-finding"
+              description: "On the board, bramble status names the cause and the remedy. See docs/status.md."
+      - alertname: BrambleFindingWarning
+        eval_time: 21m
+        exp_alerts: []
+      - alertname: BrambleFindingNote
+        eval_time: 14m
+        exp_alerts: []
+      - alertname: BrambleFindingNote
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: info, job: bramble-etcd, instance: pi1, id: backups-off}
+            exp_annotations:
+              summary: "pi1 reports backups-off"
+              description: "On the board, bramble status names the cause and the remedy. See docs/status.md."
+      - alertname: BrambleFindingNote
+        eval_time: 21m
+        exp_alerts: []
+      - alertname: BrambleHealthFlapping
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: BrambleHealthFlapping
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1}
+            exp_annotations:
+              summary: "The health of pi1 has changed 6 times within an hour"
+              description: "The dashboard's Findings panel shows the cause."
+      - alertname: BrambleFailureToleranceLost
+        eval_time: 10m
+        exp_alerts: []
+      - alertname: BrambleFailureToleranceLost
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1}
+            exp_annotations:
+              summary: "The cluster of pi1 cannot survive another failure"
+              description: "bramble status names the members that are down or failing."
+      - alertname: BrambleFailureToleranceLost
+        eval_time: 18m
+        exp_alerts: []
