@@ -11,6 +11,8 @@
 //! discovery.rs     endpoints from DNS SRV records
 //! password.rs      password prompts
 //! output.rs        buffered stdout and tables
+//! progress.rs      progress on a terminal
+//! spool.rs         queues and sorts records in compressed memory
 //! format/          each response type in each output format
 //! watch_stream.rs  watches that resume after a reconnect
 //! prefix.rs        the key range of a prefix

@@ -5,6 +5,7 @@ mod arguments;
 mod credentials;
 mod escaping;
 mod registry;
+mod registry_scale;
 
 use std::process::Command;
 use std::time::Duration;

@@ -307,3 +307,14 @@ fn export_omits_what_the_cluster_has_set() {
         assert_eq!(parse(&registry(&server, &format!("get {resource} a --export -o json"))), expected);
     }
 }
+
+#[test]
+fn diff_reads_values_after_a_compaction_and_without_transactions() {
+    let server = Server::builder().flag("--max-txn-ops=1").start();
+    let client = server.client();
+    for (name, value) in [("a", "a1"), ("b", "b1"), ("a", "a2"), ("b", "b2")] {
+        client.call(&put(format!("/registry/things/{name}"), value));
+    }
+    client.call(&compact(4));
+    assert_eq!(registry(&server, "diff 3 --values").success(), "changed things/a\n  + a2\nchanged things/b\n  - b1\n  + b2\n");
+}
