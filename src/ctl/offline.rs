@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag};
 use super::output::{Format, Output};
-use super::progress::with_progress;
+use super::progress::{with_elapsed, with_progress};
 use super::session::show;
 use super::snapshot::{print_warnings, read_identities};
 use crate::backup::{self, check_stopped, defragment, member_of_checkpoint};
@@ -34,7 +34,7 @@ pub fn defrag(line: &CommandLine) -> Result<(), Exit> {
 
 /// Defragments a member's data directory. Fails at once if the member is running.
 pub fn defrag_directory(dir: &Path) -> Result<(), Exit> {
-    defragment(dir).map_err(|fault| {
+    with_elapsed("Defragmenting", || defragment(dir)).map_err(|fault| {
         let advice = if fault.is_corruption() { ". Start the member first, which repairs it" } else { "" };
         let failure = format!("Failed to defragment etcd data[{}] ({}){advice}", dir.display(), fault.cause());
         Exit::error(crate::escape::text(&failure))

@@ -10,7 +10,7 @@ use super::source::{Checked, Reader, Source};
 use crate::backup::{Attachment, BackupFile, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT};
 use crate::ctl::Exit;
 use crate::ctl::cluster::Installed;
-use crate::ctl::progress::with_progress;
+use crate::ctl::progress::{with_elapsed, with_progress};
 use crate::data_dir::DataDir;
 
 /// The most backups that a report names beside the chosen one.
@@ -124,7 +124,7 @@ impl Plan {
     }
 
     fn other_store(dir: &Path, reader: &Reader) -> Result<Plan, Exit> {
-        let state = MemberState::read(dir, None, &reader.scratch)?;
+        let state = with_elapsed("Reading the store", || MemberState::read(dir, None, &reader.scratch))?;
         let contents = Contents { revision: state.revision, keys: state.keys };
         let mut lines = vec![format!("Restoring: the store in {}, {}", dir.display(), describe(contents))];
         lines.extend(state.corruption.iter().map(|cause| format!("It is corrupt, and was salvaged: {cause}")));

@@ -11,6 +11,7 @@ use super::source::Reader;
 use crate::backup::{Contents, MemberState, check_stopped};
 use crate::config::Config;
 use crate::ctl::Exit;
+use crate::ctl::progress::with_elapsed;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 
@@ -36,13 +37,17 @@ pub enum Present {
 impl Present {
     /// Inspects the store. A running member is read through a copy, which needs neither its certificates nor a login.
     pub fn inspect(config: &Config, reader: &Reader) -> Result<Present, Exit> {
-        let data_dir = &config.data_dir;
         let member = config.dirs().member;
         if !member.try_exists().map_err(|error| Fault::io("read", &member, &error))? {
             let has_salvage = config.dirs().staging().exists() && Path::new(journal::SALVAGE).exists();
             let salvage = has_salvage.then(|| reader.open_file(Path::new(journal::SALVAGE))).transpose()?;
             return Ok(salvage.map_or(Present::Missing, |salvage| Present::Salvaged(salvage.contents)));
         }
+        with_elapsed("Reading the store", || Present::read(config, reader))
+    }
+
+    fn read(config: &Config, reader: &Reader) -> Result<Present, Exit> {
+        let data_dir = &config.data_dir;
         let mut present = Present::Missing;
         for _ in 0..COPY_ATTEMPTS {
             // A service that keeps failing holds its lock only now and then.

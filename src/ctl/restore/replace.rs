@@ -21,7 +21,7 @@ use crate::backup::{
 };
 use crate::ctl::Exit;
 use crate::ctl::cluster::Installed;
-use crate::ctl::progress::with_progress;
+use crate::ctl::progress::{with_elapsed, with_progress};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 
@@ -92,7 +92,7 @@ fn final_state(installed: &Installed, backup: Option<Checked>, reader: &Reader) 
     if config.dirs().member.exists() {
         let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &reader.scratch)?;
         journal::remove_salvage()?;
-        let store = member.salvage(false);
+        let store = with_elapsed("Reading the store", || member.salvage(false));
         old_revision = store.as_ref().map_or(0, |store| store.stats.current);
         if backup.is_none() {
             let view = store?.view;

@@ -11,7 +11,7 @@ use crate::config::lossless;
 use crate::config::value::Form;
 use crate::ctl::Exit;
 use crate::ctl::flags::{CommandLine, Flag, flag};
-use crate::ctl::progress::with_progress;
+use crate::ctl::progress::{with_elapsed, with_progress};
 use crate::ctl::session::Session;
 use crate::ctl::stopped::{open_member, suggest_salvage};
 use crate::escape;
@@ -90,7 +90,7 @@ fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<
     let mut member = open_member(line.text("data-dir"), line.text("wal-dir"), &scratch)?;
     let target = Target::open(path)?;
     let is_on_stdout = matches!(target, Target::Stdout(_));
-    let verified = member.verify().map_err(suggest_salvage)?;
+    let verified = with_elapsed("Verifying", || member.verify()).map_err(suggest_salvage)?;
     verified.check_has_data()?;
     verified.notes.iter().for_each(|note| eprintln_lossy!("Note: {}", escape::text(note)));
     let file = SnapshotWriter::new(target, path, encoding)?;
@@ -119,7 +119,7 @@ fn save_running(line: &CommandLine, session: &mut Session, path: &Path, encoding
     let limit = line.is_given("command-timeout").then_some(session.timeout);
     let downloaded = with_progress(|progress| block_on(timeout_after(limit, download(session, &mut file, progress))));
     let version = downloaded.ok_or(Failure::TimedOut { because: None })??;
-    file.commit()?;
+    with_elapsed("Syncing", || file.commit())?;
     Ok(Saved { is_on_stdout, version })
 }
 
