@@ -139,6 +139,14 @@ impl Connection {
         self.http2.go_away_message().is_some()
     }
 
+    /// Waits for the server's first bytes. The kernel also accepts connections for a process that hangs.
+    pub(super) async fn established(&mut self) -> Result<(), Failure> {
+        while !self.has_received {
+            self.drive().await?;
+        }
+        Ok(())
+    }
+
     /// Sends a unary request and waits for the response. `limit` is sent as `grpc-timeout`.
     pub async fn call<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
         decode(self.exchange(R::PATH, frame(request), limit).await?)

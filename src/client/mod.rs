@@ -120,6 +120,15 @@ pub enum Credentials {
     User(String, String),
 }
 
+/// The time limit of a unary call.
+#[derive(Clone, Copy)]
+enum Limit {
+    /// For the whole call (`None`: no limit).
+    Response(Option<Duration>),
+    /// For reaching a server. After that, only a failed keepalive ends the call.
+    Connection(Duration),
+}
+
 /// A cluster client that holds one connection at a time and fails over between endpoints.
 pub struct Client {
     options: Options,
@@ -154,32 +163,47 @@ impl Client {
     /// Sends a unary request and waits up to `limit` for the response (`None`: indefinitely).
     /// Read-only requests are retried on a new connection if the connection fails.
     pub async fn call<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
-        connection::decode(self.exchange(R::PATH, R::ONLY_READS, connection::frame(request), limit).await?)
+        connection::decode(self.exchange(R::PATH, R::ONLY_READS, connection::frame(request), Limit::Response(limit)).await?)
     }
 
     /// Like [`Client::call`], and blocks. All request types share one instance of the asynchronous code.
     pub(crate) fn call_blocking<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
-        connection::decode(self.exchange_blocking(R::PATH, R::ONLY_READS, connection::frame(request), limit)?)
+        connection::decode(self.exchange_blocking(R::PATH, R::ONLY_READS, connection::frame(request), Limit::Response(limit))?)
+    }
+
+    /// Like [`Client::call_blocking`], but `limit` only covers reaching a server, which may then take any time to respond.
+    pub(crate) fn call_long<R: Unary>(&mut self, request: &R, limit: Duration) -> Result<R::Reply, Failure> {
+        connection::decode(self.exchange_blocking(
+            R::PATH,
+            R::ONLY_READS,
+            connection::frame(request),
+            Limit::Connection(limit),
+        )?)
     }
 
     #[inline(never)]
-    fn exchange_blocking(
-        &mut self,
-        path: &str,
-        read_only: bool,
-        request: Bytes,
-        limit: Option<Duration>,
-    ) -> Result<Bytes, Failure> {
+    fn exchange_blocking(&mut self, path: &str, read_only: bool, request: Bytes, limit: Limit) -> Result<Bytes, Failure> {
         block_on(self.exchange(path, read_only, request, limit))
     }
 
-    async fn exchange(&mut self, path: &str, read_only: bool, request: Bytes, limit: Option<Duration>) -> Result<Bytes, Failure> {
-        let deadline = limit.map(|limit| Instant::now() + limit);
+    async fn exchange(&mut self, path: &str, read_only: bool, request: Bytes, limit: Limit) -> Result<Bytes, Failure> {
+        let deadline = match limit {
+            Limit::Response(time) => time.map(|time| Instant::now() + time),
+            Limit::Connection(time) => Some(Instant::now() + time),
+        };
         let mut renewals = Renewals::default();
         loop {
             let connection = self.connection(deadline).await?;
             let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            let failure = match timeout_after(remaining, connection.exchange(path, request.clone(), remaining)).await {
+            let outcome = match limit {
+                Limit::Response(_) => timeout_after(remaining, connection.exchange(path, request.clone(), remaining)).await,
+                Limit::Connection(_) => match timeout_after(remaining, connection.established()).await {
+                    Some(Ok(())) => Some(connection.exchange(path, request.clone(), None).await),
+                    Some(Err(failure)) => Some(Err(failure)),
+                    None => None,
+                },
+            };
+            let failure = match outcome {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(failure)) => failure,
                 None => Failure::TimedOut { because: None },

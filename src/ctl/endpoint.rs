@@ -9,7 +9,7 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::format::{HashReport, Health, HealthReport, StatusReport};
 use super::session::Session;
-use crate::client::{Client, Failure, Unary, block_on};
+use crate::client::{Client, Failure, block_on};
 use crate::config::value::Form;
 use crate::go::{Nanos, format_duration};
 use crate::grpc::Code;
@@ -85,13 +85,18 @@ async fn alarms(client: &mut Client, limit: std::time::Duration) -> String {
 /// The responses by endpoint, and the last failure.
 type Responses<R> = (Vec<(String, R)>, Option<Exit>);
 
-/// Sends `request` to each endpoint in turn. Failures are reported on stderr, using `what` to name
+/// Runs `call` on each endpoint in turn. Failures are reported on stderr, using `what` to name
 /// the requested data.
-fn call_each<R: Unary>(line: &CommandLine, session: &mut Session, what: &str, request: &R) -> Result<Responses<R::Reply>, Exit> {
+fn call_each<R>(
+    line: &CommandLine,
+    session: &mut Session,
+    what: &str,
+    call: impl Fn(&mut Session) -> Result<R, Exit>,
+) -> Result<Responses<R>, Exit> {
     let (mut responses, mut last_error) = (Vec::new(), None);
     for endpoint in endpoints(line, session)? {
         session.client = session.client_for(std::slice::from_ref(&endpoint));
-        match session.call(request) {
+        match call(session) {
             Ok(response) => responses.push((endpoint, response)),
             Err(exit) => {
                 eprintln_lossy!("Failed to get the {what} of endpoint {endpoint} ({})", exit.text);
@@ -105,7 +110,7 @@ fn call_each<R: Unary>(line: &CommandLine, session: &mut Session, what: &str, re
 /// `endpoint status`
 pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let (responses, last_error) = call_each(line, &mut session, "status", &StatusRequest {})?;
+    let (responses, last_error) = call_each(line, &mut session, "status", |session| session.call(&StatusRequest {}))?;
     session.show(&StatusReport(responses))?;
     last_error.map_or(Ok(()), |_| Err(Exit::error("")))
 }
@@ -113,7 +118,8 @@ pub fn status(line: &CommandLine) -> Result<(), Exit> {
 /// `endpoint hashkv`
 pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let (responses, last_error) = call_each(line, &mut session, "hash", &HashKvRequest { revision: line.number("rev") })?;
+    let request = HashKvRequest { revision: line.number("rev") };
+    let (responses, last_error) = call_each(line, &mut session, "hash", |session| Ok(session.call_long(&request)?))?;
     session.show(&HashReport(responses))?;
     last_error.map_or(Ok(()), Err)
 }

@@ -227,6 +227,6 @@ pub fn delete_request(line: &CommandLine) -> Result<DeleteRangeRequest, Exit> {
 pub fn del(line: &CommandLine) -> Result<(), Exit> {
     let request = delete_request(line)?;
     let mut session = Session::open(line)?;
-    let response = session.call(&request)?;
+    let response = if request.range_end.is_empty() { session.call(&request)? } else { session.call_long(&request)? };
     session.show(&response)
 }

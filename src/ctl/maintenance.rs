@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::Exit;
 use super::endpoint::{endpoints, took};
 use super::flags::{CommandLine, Flag, flag, integer, switch};
+use super::progress::with_elapsed;
 use super::session::Session;
 use crate::config::lossless;
 use crate::config::value::Form;
@@ -24,7 +25,12 @@ pub fn compaction(line: &CommandLine) -> Result<(), Exit> {
     let [revision] = &line.args[..] else { return Err(Exit::bad_args("compaction command needs 1 argument")) };
     let revision = integer(revision, 10, "ParseInt").map_err(Exit::error)?;
     let mut session = Session::open(line)?;
-    session.call(&CompactionRequest { revision, physical: line.is_on("physical") })?;
+    let request = CompactionRequest { revision, physical: line.is_on("physical") };
+    if request.physical {
+        with_elapsed("Compacting", || session.call_long(&request))?;
+    } else {
+        session.call(&request)?;
+    }
     session.out.line(format_args!("compacted revision {revision}"));
     session.out.flush()
 }
@@ -39,7 +45,8 @@ pub fn defrag(line: &CommandLine) -> Result<(), Exit> {
     for endpoint in endpoints(line, &mut session)? {
         session.client = session.client_for(std::slice::from_ref(&endpoint));
         let start = Instant::now();
-        match session.call(&DefragmentRequest {}) {
+        let step = format!("Defragmenting {}", crate::escape::text(&endpoint));
+        match with_elapsed(&step, || session.call_long(&DefragmentRequest {})).map_err(Exit::from) {
             Ok(_) => session.out.line(format_args!("Finished defragmenting etcd member[{endpoint}]. took {}", took(start))),
             Err(exit) => {
                 has_failed = true;

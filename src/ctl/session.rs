@@ -7,7 +7,7 @@ use super::flags::{CommandLine, Flag, flag, require_utf8, switch};
 use super::format::Printable;
 use super::output::{Format, Output};
 use super::{discovery, password};
-use crate::client::{Client, Credentials, Endpoint, Options, Unary, block_on};
+use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::config::{Tls, TlsVersion};
@@ -28,7 +28,12 @@ pub const FLAGS: &[Flag] = &[
         ..flag("write-out", Form::Text, "simple", "output format: simple, fields, json, table or protobuf")
     },
     switch("hex", "print keys, values and ids in hexadecimal"),
-    flag("command-timeout", Form::Duration, "5s", "time limit for a request; does not apply to watches and other long commands"),
+    flag(
+        "command-timeout",
+        Form::Duration,
+        "5s",
+        "time limit for a request; long ones, such as defrag, have none unless this is set",
+    ),
     flag("dial-timeout", Form::Duration, "2s", "time limit for connecting to one endpoint before trying the next"),
     flag("keepalive-time", Form::Duration, "2s", "ping the server after this much idle time; values below 10s count as 10s"),
     flag("keepalive-timeout", Form::Duration, "6s", "drop the connection if a ping gets no response within this time"),
@@ -63,6 +68,8 @@ pub struct Session {
     pub format: Format,
     /// The value of `--command-timeout`.
     pub timeout: Duration,
+    /// Whether the user has set `--command-timeout`.
+    is_timeout_given: bool,
 }
 
 impl Session {
@@ -77,7 +84,13 @@ impl Session {
     pub fn new(line: &CommandLine) -> Result<Session, Exit> {
         let format = Format::requested(line)?;
         let out = Output::new(line.is_on("hex"));
-        Ok(Session { client: Client::new(options(line)?), out, format, timeout: line.duration("command-timeout") })
+        Ok(Session {
+            client: Client::new(options(line)?),
+            out,
+            format,
+            timeout: line.duration("command-timeout"),
+            is_timeout_given: line.is_given("command-timeout"),
+        })
     }
 
     /// The client's endpoints: those of `--discovery-srv`, or else of `--endpoints`.
@@ -94,6 +107,15 @@ impl Session {
     /// Sends a request and waits up to `--command-timeout` for the response.
     pub fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
         Ok(self.client.call_blocking(request, Some(self.timeout))?)
+    }
+
+    /// Sends a request whose duration grows with the store. The default `--command-timeout` only limits reaching the server.
+    pub(super) fn call_long<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Failure> {
+        if self.is_timeout_given {
+            self.client.call_blocking(request, Some(self.timeout))
+        } else {
+            self.client.call_long(request, self.timeout)
+        }
     }
 
     /// Sends a request and waits indefinitely for the response.

@@ -4,6 +4,7 @@
 mod arguments;
 mod credentials;
 mod escaping;
+mod long_running;
 mod registry;
 mod registry_scale;
 
