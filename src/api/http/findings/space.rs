@@ -133,7 +133,7 @@ pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
 fn shrink(health: &Health, alternative: &str) -> (String, Option<String>) {
     let usage = health.usage.as_ref();
     if let Some(percent) = usage.map(|usage| usage.history_percent).filter(|percent| *percent >= MIN_HISTORY_PERCENT) {
-        let arguments = format!("compaction --physical --command-timeout=10m {}", health.figures.store.current);
+        let arguments = format!("compaction --physical {}", health.figures.store.current);
         return (
             format!("discard the old revisions, which are about {percent}% of it"),
             Some(client_command(health, &arguments)),
