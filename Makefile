@@ -93,7 +93,7 @@ test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and
 	tests/kubeadm/run.sh $(STATIC) init objects snapshot power-cut
 
 # Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
-SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry board guards mutants
+SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board guards mutants
 SEED ?= 1
 SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
 .PHONY: $(addprefix soak-,$(SUITES))
@@ -140,6 +140,8 @@ soak-tls: toolchain oracle
 	$(SOAK) e2e::serving::tls:: compat::certificates::
 soak-registry: release oracle
 	BRAMBLE_BIN=$(RELEASE) $(SOAK) e2e::commands::registry_scale::
+soak-ageing: static
+	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
 soak-board: arm64 released-package
 	RELEASED_PACKAGE=$(RELEASED_PACKAGE) tests/board/run.sh $(ARM64) $(SCENARIOS)
 soak-guards: toolchain oracle
@@ -274,7 +276,7 @@ toolchain-go:
 
 # Aliases for the first release's target names.
 
-SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry board,$(SUITES))
+SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board,$(SUITES))
 BENCH_ALIASES := bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside figures counts profile
 .PHONY: $(SUITE_ALIASES) $(BENCH_ALIASES) test-kube kube-shaped fmt clippy doc board
 $(SUITE_ALIASES): %: soak-%
