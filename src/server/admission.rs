@@ -1,16 +1,17 @@
 //! Admission control: rejects commands that grow the store when the quota, disk space or memory is
 //! exhausted, and applies backpressure when checkpoints fall behind.
 //!
-//! Deletions and compactions are always admitted, because they are how an operator frees space. The [`Cleanup`] puts
+//! Deletions and compactions are always admitted, because they are how an operator frees space. The puts
 //! with which Kubernetes frees space may use a bounded reserve.
+
+mod cleanup;
+mod forecast;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::health::Footprint;
-use super::kubernetes::Cleanup;
 use super::storage::Storage;
 use crate::backend::Size;
 use crate::error::{Error, Fault};
@@ -29,10 +30,6 @@ const WAL_RESERVED_BYTES: u64 = 6 << 20;
 const LARGE_COMMAND_BYTES: u64 = 1 << 20;
 /// A row above this size needs adjacent pages, which the file's free pages may not offer.
 const MULTI_PAGE_BYTES: u64 = 8 << 10;
-/// Most bytes of [`Cleanup`] puts that a full store admits between two compactions.
-const CLEANUP_BYTES: u64 = 4 << 20;
-/// They may take the store above its quota by a tenth, or by this many bytes if that is more.
-const MIN_QUOTA_RESERVE_BYTES: u64 = 16 << 20;
 /// How often free disk space and memory use are sampled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Approximate index memory per additional revision of a key.
@@ -68,7 +65,7 @@ pub(super) struct Admission {
     max_recent_bytes: u64,
     /// Limits how often the NOSPACE alarm is proposed while an earlier proposal is in flight.
     alarm_proposal: Throttle,
-    /// The part of [`CLEANUP_BYTES`] that is used.
+    /// The bytes admitted from the reserve since the last compaction.
     cleanup_bytes: AtomicU64,
     disk: DiskState,
     memory: MemoryState,
@@ -198,36 +195,6 @@ impl Admission {
         self.check_checkpoint(cost, is_leader)
     }
 
-    pub fn admits_cleanup(&self) -> bool {
-        self.limits.admits_cleanup
-    }
-
-    /// Charges a put of `cost` bytes, which a full store would reject, to the reserve. It adds no key, so it needs no memory.
-    ///
-    /// # Errors
-    /// `NoSpace` if the reserve is exhausted too, `TooManyRequests` if checkpoints are behind.
-    pub fn charge_cleanup(&self, cleanup: Cleanup, cost: u64, is_leader: bool) -> Result<(), Error> {
-        let ceiling = self.limits.quota_bytes.map(|quota| quota.saturating_add((quota / 10).max(MIN_QUOTA_RESERVE_BYTES)));
-        let lacks_disk =
-            || self.is_checkpoint_full() || self.is_disk_low() && self.unclaimed_disk_bytes() < RESERVED_BYTES / 4 + cost;
-        if ceiling.is_some_and(|ceiling| self.used_bytes() + cost > ceiling)
-            || self.disk.wal_full.load(Ordering::Relaxed)
-            || is_leader && lacks_disk()
-        {
-            return Err(Error::NoSpace);
-        }
-        self.check_checkpoint(cost, is_leader)?;
-        // The other puts must leave room for the one that renews the allowance.
-        let allowed = if cleanup == Cleanup::Compaction { CLEANUP_BYTES } else { CLEANUP_BYTES - CLEANUP_BYTES / 64 };
-        let charge = |used: u64| Some(used + cost).filter(|used| *used <= allowed);
-        self.cleanup_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge).map(drop).map_err(|_| Error::NoSpace)
-    }
-
-    /// Renews the allowance for [`Cleanup`] puts.
-    pub fn on_compacted(&self) {
-        self.cleanup_bytes.store(0, Ordering::Relaxed);
-    }
-
     /// Whether this member, as the leader, rejects writes for lack of disk space or memory. It never waits for the disk.
     pub fn was_exhausted(&self) -> bool {
         self.was_disk_full() || self.disk.quorum_full.load(Ordering::Relaxed) || self.memory.is_low.load(Ordering::Relaxed)
@@ -262,23 +229,6 @@ impl Admission {
         } else {
             None
         }
-    }
-
-    pub fn footprint(&self) -> Footprint {
-        Footprint { stored: self.used_bytes(), index: self.index_bytes() }
-    }
-
-    /// The time until writes fail if the store grows by `rate` per second, and the name of the limit that it reaches.
-    pub fn time_left(&self, rate: Footprint) -> Option<(Duration, &'static str)> {
-        let memory = self.limits.memory_bytes.filter(|_| rate.index > 0).map(|limit| {
-            (limit / 2).saturating_sub(self.index_bytes()).max(limit.saturating_sub(host::anonymous_memory().unwrap_or(0)))
-        });
-        let limits = [
-            ("quota", self.limits.quota_bytes.map(|quota| quota.saturating_sub(self.used_bytes())), rate.stored),
-            ("disk", Some(self.unclaimed_disk_bytes().saturating_sub(RESERVED_BYTES)), rate.stored),
-            ("memory limit", memory, rate.index),
-        ];
-        limits.into_iter().filter_map(|(name, left, rate)| Some((Duration::from_secs(left?.checked_div(rate)?), name))).min()
     }
 
     /// Bytes of rows that are not yet checkpointed.
