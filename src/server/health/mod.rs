@@ -95,7 +95,7 @@ pub(crate) struct Filling {
 }
 
 /// The space in the file system of a directory.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct FreeSpace {
     pub dir: PathBuf,
     pub free_bytes: u64,

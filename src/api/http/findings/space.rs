@@ -1,5 +1,7 @@
 //! Checks the quota, the disk's free space, the memory limit and the NOSPACE alarm.
 
+use std::time::Duration;
+
 use super::Severity::{Critical, Warning};
 use super::{Finding, client_command, shell_word, span};
 use crate::go::format_bytes;
@@ -16,6 +18,8 @@ const MIN_CAUSE_BYTES: u64 = 16 << 20;
 const MIN_CAUSE_SHARE: u64 = 100;
 /// The free space that a defragmentation needs besides the bytes in use, rounded up.
 const DEFRAG_MARGIN_BYTES: u64 = 2 << 20;
+/// A full member that lags for this long has been left behind by a quorum with space.
+const LEFT_BEHIND_AFTER: Duration = Duration::from_secs(5);
 /// The use of the quota, in percent, below which the NOSPACE alarm would not return at once.
 const DISARM_BELOW_PERCENT: u64 = 90;
 
@@ -78,6 +82,14 @@ fn free_disk(health: &Health) -> (String, Option<String>) {
         let paths: Option<Vec<String>> = figures.kept_files.iter().map(|kept| shell_word(&kept.path)).collect();
         return (advice, paths.map(|paths| format!("sudo du -shH {}", paths.join(" "))));
     }
+    let show_disk = shell_word(&disk.dir).map(|dir| format!("sudo df -h {dir}"));
+    if figures.is_disk_full
+        && health.members.iter().any(|member| member.id == health.own && member.contact.lag_time >= LEFT_BEHIND_AFTER)
+    {
+        let advice = "it has fallen behind and applies no deletions, so delete other files or grow the volume until a copy of the \
+                      other members' store fits with 100 MB to spare";
+        return (advice.to_owned(), show_disk);
+    }
     let other_bytes = disk.total_bytes.saturating_sub(disk.free_bytes + figures.db_bytes + figures.wal_bytes);
     let history_percent = health.usage.as_ref().map_or(0, |usage| usage.history_percent);
     if matters(in_use) && in_use > other_bytes
@@ -97,7 +109,7 @@ fn free_disk(health: &Health) -> (String, Option<String>) {
     } else {
         "delete other files, or grow the volume".to_owned()
     };
-    (advice, shell_word(&disk.dir).map(|dir| format!("sudo df -h {dir}")))
+    (advice, show_disk)
 }
 
 pub fn filling(health: &Health) -> Vec<Finding> {

@@ -39,6 +39,17 @@ fn dead_member_is_replaced_only_with_a_quorum_and_a_plain_name() {
 }
 
 #[test]
+fn full_member_that_has_fallen_behind_needs_space_and_not_deletions() {
+    let mut health = cluster(&["pi1", "pi2", "pi3"], &[]);
+    health.figures.is_disk_full = true;
+    health.figures.db_in_use_bytes = 1 << 30;
+    health.figures.disk.get_or_insert_default().dir = "/data".into();
+    assert_eq!(command(&health, "disk-space").unwrap(), "sudo bramble registry ls");
+    health.members[0].contact.lag_time = Duration::from_secs(60);
+    assert_eq!(command(&health, "disk-space").unwrap(), "sudo df -h /data");
+}
+
+#[test]
 fn paths_are_one_shell_word() {
     let word = |path: &str| shell_word(Path::new(path));
     assert_eq!(word("/var/lib/bramble").unwrap(), "/var/lib/bramble");
