@@ -303,8 +303,11 @@ impl Core {
         self.log.check_history(prev, &entries)?;
         if prev.index < self.log.committed() {
             // A delayed or duplicate request. The committed prefix matches the leader's log (Leader
-            // Completeness).
-            let matched = self.log.committed();
+            // Completeness). A leader that may not know of that commit has to send the entries
+            // nevertheless, because they are the only evidence if it has another history.
+            let own = self.log.committed();
+            let is_known = commit >= own || self.log.term_at(own) == Some(self.term);
+            let matched = if is_known { own } else { own.min(Index(prev.index.0 + entries.len() as u64)) };
             self.send_then(from, Body::Appended { matched });
         } else if self.log.term_at(prev.index) == Some(prev.term) {
             let matched = Index(prev.index.0 + entries.len() as u64);
