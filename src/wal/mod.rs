@@ -226,18 +226,20 @@ impl Wal {
     /// The removal is not atomic, so call this only for a WAL that no checkpoint refers to.
     pub fn remove(host: &Host, dir: &Path) -> Result<(), Fault> {
         let listing = Listing::read_if_exists(&*host.disk, dir)?;
-        let segments = listing.segments.iter().flat_map(|number| [Name::Segment(*number), Name::Folded(*number)]);
+        let (older, newest) = listing.segments.split_at(listing.segments.len().saturating_sub(1));
+        let files_of = |number: &u64| [Name::Segment(*number), Name::Folded(*number)];
         let spares = listing.spares.iter().map(|number| Name::Spare(*number));
         let unfinished = listing.unfinished.iter().map(|number| Name::Unfinished(*number));
         let note = listing.has_note_file.then(|| dir.join(NOTE_FILE));
-        for path in segments.chain(spares).chain(unfinished).map(|name| name.path(dir)).chain(note) {
-            spare::remove_if_exists(&*host.disk, &path).map_err(|error| Fault::io("remove", &path, &error))?;
-        }
-        // After a power cut, a part of this WAL would look like a corrupt WAL to a member that has lost its checkpoint.
-        if !listing.segments.is_empty() {
+        let mut others = spares.chain(unfinished).map(|name| name.path(dir)).chain(note);
+        let remove =
+            |path: PathBuf| spare::remove_if_exists(&*host.disk, &path).map_err(|error| Fault::io("remove", &path, &error));
+        // The newest segment goes last. Older ones alone would look like a WAL that has lost its end, to a member without a checkpoint.
+        for segments in [older, newest].into_iter().filter(|segments| !segments.is_empty()) {
+            segments.iter().flat_map(files_of).map(|name| name.path(dir)).try_for_each(remove)?;
             host.disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
         }
-        Ok(())
+        others.try_for_each(remove)
     }
 
     /// Removes one spare from `dir` to free disk space. Returns whether there was one.

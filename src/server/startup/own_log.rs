@@ -38,7 +38,9 @@ impl OwnLog {
     /// state over. From then on it holds every promise of the older one, and is at least as up to date.
     pub fn read(host: &Host, dirs: &DataDir) -> Result<Option<OwnLog>, Fault> {
         let mut logs = Vec::new();
-        for (number, suffix) in read_suffixes(host, dirs, &WAL_NUMBERS)? {
+        // The first WAL may be half removed once it is superseded.
+        let numbers = &WAL_NUMBERS[usize::from(OwnLog::follows_snapshot(host, dirs)?)..];
+        for (number, suffix) in read_suffixes(host, dirs, numbers)? {
             let Some(suffix) = suffix else { return Ok(None) };
             if suffix.is_used || number == 0 {
                 let entries =

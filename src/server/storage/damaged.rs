@@ -40,7 +40,13 @@ impl<'a> DamagedFiles<'a> {
     pub fn set_wal_aside(&self, number: u64) -> Result<(), Fault> {
         let dir = wal_dir(&self.dirs.wal, number);
         if Wal::exists(self.host, &dir)? {
-            move_files(&*self.host.disk, &dir, &wal_dir(&self.kept.wal, number), Wal::is_segment_name)?;
+            let disk = &*self.host.disk;
+            let kept = wal_dir(&self.kept.wal, number);
+            let names = disk.list(&dir).map_err(|error| Fault::io("list", &dir, &error))?;
+            // The newest segment goes last, as in `Wal::remove`.
+            let newest = names.iter().map(String::as_str).filter(|name| Wal::is_segment_name(name)).max();
+            move_files(disk, &dir, &kept, |name| Wal::is_segment_name(name) && Some(name) != newest)?;
+            move_files(disk, &dir, &kept, Wal::is_segment_name)?;
         }
         // Spares on a damaged disk are not worth reusing.
         Wal::remove(self.host, &dir)
@@ -96,7 +102,7 @@ fn is_checkpoint_file(name: &str) -> bool {
     name == "db" || name.starts_with("db.") && name != "db.etcd"
 }
 
-fn move_files(disk: &dyn Disk, from: &Path, to: &Path, is_wanted: fn(&str) -> bool) -> Result<(), Fault> {
+fn move_files(disk: &dyn Disk, from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<(), Fault> {
     disk.create_dir(to).map_err(|error| Fault::io("create", to, &error))?;
     let names = disk.list(from).map_err(|error| Fault::io("list", from, &error))?;
     for name in names.iter().filter(|name| is_wanted(name)) {
