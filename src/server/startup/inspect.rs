@@ -77,7 +77,7 @@ impl<'a> Startup<'a> {
             return Err(missing_wal(&self.dirs.wal));
         }
         progress::report("replaying the WAL");
-        let wal = (has_wal || stored.identity.is_some()).then(|| self.read_wal(&stored)).transpose()?;
+        let wal = (has_wal || stored.identity.is_some()).then(|| self.read_wal(&stored, is_blank)).transpose()?;
         Ok(Loaded { stored, state, wal, was_erased })
     }
 
@@ -91,10 +91,13 @@ impl<'a> Startup<'a> {
         has_traces && self.repairs.record().stage() != Some(Stage::SetAside)
     }
 
-    fn read_wal(&self, stored: &Stored) -> Result<Unopened<'a>, Fault> {
+    fn read_wal(&self, stored: &Stored, was_blank: bool) -> Result<Unopened<'a>, Fault> {
         let dir = wal_dir(&self.dirs.wal, stored.log);
         let snap = self.dirs.snap.display();
-        if !Wal::exists(self.host, &dir)? || stored.identity.is_none() && OwnLog::follows_snapshot(self.host, self.dirs)? {
+        // A member that has crashed while installing its first snapshot has two WALs as well, but has never had a checkpoint.
+        let has_lost_checkpoint = stored.identity.is_none()
+            && (was_blank || Backend::has_had_commit(&self.dirs.db) || self.repairs.record().unrepaired().is_some());
+        if !Wal::exists(self.host, &dir)? || has_lost_checkpoint && OwnLog::follows_snapshot(self.host, self.dirs)? {
             let orphaned = format!(
                 "{} holds a WAL that continues a checkpoint, but {snap} holds none: put the checkpoint back",
                 dir.display()
