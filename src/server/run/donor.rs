@@ -17,7 +17,7 @@ use crate::server::storage::snapshot::ChunkedSnapshot;
 /// Most concurrent transfers. Each holds one chunk in memory.
 const MAX_TRANSFERS: usize = 4;
 /// A transfer is dropped after this long without a request, because it suspends the pruning of the index.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The state transfers that other members have requested, at most one each.
 #[derive(Default)]
