@@ -151,6 +151,14 @@ fn servers_survive_faults() {
     check_seeds::<servers::World>(1, env_number("SEEDS", 30));
 }
 
+/// A short fork that repeats a term, an abandoned state transfer, a half removed WAL, and an interrupted first snapshot.
+#[test]
+fn servers_survive_rare_faults() {
+    for seed in [2811, 7666, 3666, 4158, 4357] {
+        check_seeds::<servers::World>(seed, 1);
+    }
+}
+
 #[test]
 fn same_seed_replays_the_same_run() {
     fn check<P: Simulation>() {

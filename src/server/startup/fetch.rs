@@ -247,8 +247,9 @@ impl Fetcher<'_> {
     fn hard_state_after(&self, applied: LogId, donor_term: Term) -> HardState {
         let old = self.log.hard_state;
         let term = old.term.max(donor_term).max(applied.term).max(self.forgotten.unwrap_or_default().term);
-        // A vote for itself elects nobody, because a campaign starts a new term.
-        let abstention = self.is_outdated.then_some(MemberId(self.log.identity.member_id));
+        // A vote for itself elects nobody, because a campaign starts a new term. In a term that has had its leader it
+        // only makes the state differ from the new WAL's initial one, so that the frame which marks that WAL as current is written.
+        let abstention = (self.is_outdated || term == applied.term).then_some(MemberId(self.log.identity.member_id));
         HardState { term, vote: old.vote.filter(|_| term == old.term).or(abstention), commit: applied.index }
     }
 }
