@@ -154,7 +154,7 @@ fn servers_survive_faults() {
 /// A short fork that repeats a term, an abandoned state transfer, a half removed WAL, and an interrupted first snapshot.
 #[test]
 fn servers_survive_rare_faults() {
-    for seed in [2811, 7666, 3666, 4158, 4357] {
+    for seed in [2811, 124, 7666, 3666, 4158, 4357] {
         check_seeds::<servers::World>(seed, 1);
     }
 }

@@ -57,6 +57,11 @@ impl Donor {
         self.transfers.insert(to, Transfer { id: request.transfer, snapshot, requested_at: shared.host.clock.now() });
     }
 
+    /// Drops any transfer to `member`, which has abandoned it and is choosing a donor again.
+    pub fn on_log_query(&mut self, member: MemberId) {
+        self.transfers.remove(&member);
+    }
+
     /// Drops the transfers that are idle.
     pub fn expire(&mut self, now: Duration) {
         self.transfers.retain(|_, transfer| now < transfer.requested_at + IDLE_TIMEOUT);

@@ -344,6 +344,7 @@ impl EventLoop {
             Input::Hash(revision, responder) => self.io.checkpointer.submit(Job::Hash(revision, Some(responder))),
             Input::ReportLog(from, query, responder) => {
                 self.check_sender(from)?;
+                self.donor.on_log_query(from);
                 query.base.into_iter().for_each(|base| self.core.adopt_commit(base.id()));
                 self.process_effects()?;
                 respond(responder, Ok(donor::report_log(&self.core, &query)));
