@@ -114,6 +114,24 @@ pub struct Effects {
     pub leadership: Option<Leadership>,
 }
 
+impl Effects {
+    /// Whether there is nothing to do.
+    pub(crate) fn is_empty(&self) -> bool {
+        let Effects { install, persist, seq: _, commit, reads, lost_reads, leadership, send_now, send_then, snapshots, removed } =
+            self;
+        install.is_none()
+            && persist.is_none()
+            && commit.is_empty()
+            && reads.is_empty()
+            && lost_reads.is_empty()
+            && leadership.is_none()
+            && send_now.is_empty()
+            && send_then.is_empty()
+            && snapshots.is_empty()
+            && !removed
+    }
+}
+
 /// Metadata of a received snapshot that is on disk but not yet installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {

@@ -23,7 +23,7 @@ impl EventLoop {
     pub(super) fn process_effects(&mut self) -> Result<(), Fault> {
         loop {
             let effects = self.core.effects();
-            if effects == (Effects { seq: effects.seq, ..Effects::default() }) {
+            if effects.is_empty() {
                 return Ok(());
             }
             self.execute(effects)?;
