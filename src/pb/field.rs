@@ -11,6 +11,7 @@ pub(crate) fn put_number(buf: &mut Vec<u8>, field: u32, number: u64) {
 }
 
 /// Appends the tag and length of a length-delimited field. The caller appends its `len` bytes.
+#[inline]
 pub(crate) fn put_length(buf: &mut Vec<u8>, field: u32, len: usize) {
     put_tagged(buf, field, WireType::LengthDelimited, len as u64);
 }

@@ -90,18 +90,9 @@ pub struct EventBatch {
 }
 
 impl EventBatch {
-    fn empty(watcher: &Watcher, revision: i64) -> EventBatch {
+    fn new(watcher: &Watcher, revision: i64, events: Vec<Arc<Event>>, last_main: i64) -> EventBatch {
         let WatchOptions { prev_kv, fragment, progress_notify, .. } = watcher.options;
-        EventBatch {
-            watch_id: watcher.id,
-            revision,
-            events: Vec::new(),
-            prev_kv,
-            fragment,
-            last_main: 0,
-            progress_notify,
-            bulk: None,
-        }
+        EventBatch { watch_id: watcher.id, revision, events, prev_kv, fragment, last_main, progress_notify, bulk: None }
     }
 
     /// Keeps the first `events` events and returns the rest as a new batch.
@@ -184,6 +175,7 @@ impl Queue {
         self.lock().limit
     }
 
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().expect("watch lock poisoned")
     }
@@ -232,7 +224,8 @@ impl Queue {
     pub(super) fn push_bulk(&self, watcher: &mut Watcher, events: BulkEvents, revision: i64) {
         // Later events must not join an earlier batch.
         watcher.last_batch = None;
-        let batch = EventBatch { bulk: Some(Box::new((events, watcher.options))), ..EventBatch::empty(watcher, revision) };
+        let batch =
+            EventBatch { bulk: Some(Box::new((events, watcher.options))), ..EventBatch::new(watcher, revision, Vec::new(), 0) };
         let mut state = self.lock();
         state.held.add(EVENT_OVERHEAD);
         state.deliveries.push_back(QueueEntry { delivery: Delivery::Events(batch), cost: EVENT_OVERHEAD });
@@ -344,7 +337,7 @@ impl QueueState {
             return;
         }
         watcher.last_batch = Some(self.next_seq());
-        let batch = EventBatch { events, last_main, ..EventBatch::empty(watcher, revision) };
+        let batch = EventBatch::new(watcher, revision, events, last_main);
         self.deliveries.push_back(QueueEntry { delivery: Delivery::Events(batch), cost });
     }
 

@@ -247,6 +247,7 @@ impl ResponseQueue {
         Poll::Pending
     }
 
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().expect("lock poisoned")
     }
