@@ -49,6 +49,16 @@ pub(crate) fn single_quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
+/// Quotes a path for the shell, so that a command takes it neither for an option nor for a remote path.
+pub fn shell_word(path: &std::path::Path) -> String {
+    let text = path.to_string_lossy();
+    match (is_plain_word(&text), path.is_absolute()) {
+        (true, _) => text.into_owned(),
+        (false, true) => single_quoted(&text),
+        (false, false) => single_quoted(&format!("./{text}")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

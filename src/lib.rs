@@ -16,7 +16,9 @@
 //! |---|---|---|
 //! | `main` | The binary's entry point | [`cli`] |
 //! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`client`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
-//! | [`ctl`] | Operator commands, compatible with etcdctl | [`client`], [`migrate`], [`backup`], [`grpc`], [`pb`] |
+//! | [`ctl`] | Operator commands, compatible with etcdctl | [`board`], [`terminal`], [`client`], [`migrate`], [`backup`], [`grpc`], [`pb`] |
+//! | [`board`] | Administers the installed service and its cluster | [`terminal`], [`client`], [`backup`], [`server`], [`pb`] |
+//! | [`terminal`] | A command's messages, progress, prompts and exit code | [`client`], [`backup`] |
 //! | [`client`] | The gRPC client of those commands and of discovery | [`grpc`], [`http2`], [`pb`] |
 //! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |
 //! | [`migrate`] | Converts etcd's data directory and kine's SQLite file | [`backup`], [`server`], [`transport`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
@@ -59,6 +61,10 @@
 
 // `doc(hidden)` is conditional, because it also turns off `missing_docs` and the check of links.
 
+// First, because the other modules use its macros.
+#[macro_use]
+mod terminal;
+
 mod aliases;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod api;
@@ -70,6 +76,7 @@ pub mod backend;
 pub mod backup;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod bbolt;
+mod board;
 pub mod cli;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod client;

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 const EXEMPT: &[&str] = &["lib", "aliases", "embed", "testing"];
 
 /// Modules whose direct submodules must not import each other in a cycle.
-const ACYCLIC: &[&str] = &["rpc", "api", "server", "mvcc", "ctl", "ctl::cluster", "ctl::restore", "ctl::registry"];
+const ACYCLIC: &[&str] =
+    &["rpc", "api", "server", "mvcc", "ctl", "ctl::registry", "board", "board::admin", "board::cluster", "board::restore"];
 
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
 const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];
@@ -229,7 +230,7 @@ fn map_is_layered() {
             "{from} may use none of {forbidden:?}, but reaches {reached:?}"
         );
     }
-    // The offline commands reach the server, but only through `backup`.
+    // The offline commands reach the server, but only through `backup` and `board`.
     assert!(["rpc", "api", "server"].iter().all(|to| !map["ctl"].contains(*to)), "ctl may not use the server side");
 }
 

@@ -28,6 +28,7 @@ mod ignored;
 mod logs;
 pub(crate) mod lossless;
 mod memory;
+pub(crate) mod server_config;
 mod table;
 mod tls;
 pub(crate) mod units;

@@ -5,12 +5,12 @@ use std::time::Instant;
 use super::Exit;
 use super::endpoint::{endpoints, took};
 use super::flags::{CommandLine, Flag, flag, integer, switch};
-use super::progress::with_elapsed;
 use super::session::Session;
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest};
+use crate::terminal::progress::with_elapsed;
 
 /// Flags of `compaction`.
 pub const COMPACTION: &[Flag] = &[switch("physical", "wait until the old revisions are deleted from disk")];

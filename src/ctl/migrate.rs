@@ -8,12 +8,12 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use super::progress::with_steps;
-use super::server_config::server_config;
 use super::snapshot::read_identities;
 use crate::config::lossless;
+use crate::config::server_config::server_config;
 use crate::go::format_bytes;
 use crate::migrate::{History, Options, Outcome, Report, migrate_with};
+use crate::terminal::progress::with_steps;
 
 /// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every revision.
 #[derive(ArgsInfo, FromArgs)]

@@ -11,41 +11,16 @@
 //! discovery.rs     endpoints from DNS SRV records
 //! password.rs      password prompts
 //! output.rs        buffered stdout and tables
-//! progress.rs      progress on a terminal
 //! spool.rs         queues and sorts records in compressed memory
 //! format/          each response type in each output format
 //! watch_stream.rs  watches that resume after a reconnect
 //! prefix.rs        the key range of a prefix
 //! stopped.rs       opens a stopped member
-//! server_config.rs reads flags and variables as the server does
 //! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
 //!
-//! `backup/`, `cluster/`, `migrate.rs`, `registry/`, `restore/`, `status/` and `verify.rs` are Bramble's own commands. The
+//! `backup.rs`, `cluster/`, `migrate.rs`, `registry/`, `restore.rs`, `status/` and `verify.rs` are Bramble's own commands. The
 //! remaining files implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
-
-/// Like `println!`, but ignores write errors instead of panicking.
-macro_rules! println_lossy {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        _ = writeln!(std::io::stdout(), $($text)*);
-    }};
-}
-
-/// Like `eprintln!`, but ignores write errors instead of panicking.
-macro_rules! eprintln_lossy {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        _ = writeln!(std::io::stderr(), $($text)*);
-    }};
-}
-
-/// Prints one line of a report that may quote stored text.
-macro_rules! println_escaped {
-    ($($text:tt)*) => {
-        println_lossy!("{}", $crate::escape::text(&format!($($text)*)))
-    };
-}
 
 mod auth;
 mod backup;
@@ -71,11 +46,9 @@ mod offline;
 mod output;
 mod password;
 mod prefix;
-mod progress;
 mod registry;
 mod restore;
 mod role;
-mod server_config;
 mod session;
 mod snapshot;
 mod snapshot_list;
@@ -89,84 +62,17 @@ mod verify;
 mod watch;
 mod watch_stream;
 
-use crate::client::Failure;
-use crate::error::Fault;
-use crate::escape;
-
-pub(crate) use cluster::service::STARTING_STATUS;
+pub(crate) use crate::board::service::STARTING_STATUS;
+pub use crate::terminal::Exit;
 pub(crate) use commands::first_word;
 pub use commands::{is_command, run};
 pub(crate) use status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 // For the fuzz targets.
 #[doc(hidden)]
 pub use {
-    cluster::roster,
+    crate::board::pki::roster,
     registry::{decode, render},
 };
 
 /// The name of the user and of the role that may do everything.
 const ROOT_NAME: &str = "root";
-
-/// A command's failure: one of etcdctl's exit codes, and a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exit {
-    /// The exit code.
-    pub code: u8,
-    /// The message to print after `Error:`. If it is empty, nothing is printed.
-    pub text: String,
-}
-
-impl Exit {
-    fn new(code: u8, text: impl Into<String>) -> Exit {
-        Exit { code, text: text.into() }
-    }
-
-    /// Exit code 1: a general error.
-    pub fn error(text: impl Into<String>) -> Exit {
-        Exit::new(1, text)
-    }
-
-    /// Exit code 2: the connection failed.
-    pub fn bad_connection(text: impl Into<String>) -> Exit {
-        Exit::new(2, text)
-    }
-
-    /// Exit code 3: invalid input on stdin.
-    pub fn invalid_input(text: impl Into<String>) -> Exit {
-        Exit::new(3, text)
-    }
-
-    /// Exit code 4: an unsupported flag value.
-    pub fn bad_feature(text: impl Into<String>) -> Exit {
-        Exit::new(4, text)
-    }
-
-    /// Exit code 5: the operation was interrupted.
-    pub fn interrupted(text: impl Into<String>) -> Exit {
-        Exit::new(5, text)
-    }
-
-    /// Exit code 128: invalid arguments.
-    pub fn bad_args(text: impl Into<String>) -> Exit {
-        Exit::new(128, text)
-    }
-}
-
-impl From<Fault> for Exit {
-    fn from(fault: Fault) -> Exit {
-        Exit::error(escape::text(&fault.to_string()))
-    }
-}
-
-impl From<Failure> for Exit {
-    fn from(failure: Failure) -> Exit {
-        match failure {
-            Failure::Options(why) => Exit::bad_args(why),
-            Failure::TimedOut { because: Some(why) } => {
-                eprintln_lossy!("{}", escape::text(&why));
-                Exit::error(Failure::TimedOut { because: None }.to_string())
-            }
-            failure => Exit::error(failure.to_string()),
-        }
-    }
-}

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag};
 use super::output::{Format, Output};
-use super::progress::{with_elapsed, with_progress};
 use super::session::show;
 use super::snapshot::{print_warnings, read_identities};
 use crate::backup::{self, check_stopped, defragment, member_of_checkpoint};
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::error::Error;
+use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Flags of `defrag`.
 pub const DEFRAG: &[Flag] = &[flag("data-dir", Form::Text, "", "data directory of a stopped member (required)")];

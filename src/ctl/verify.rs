@@ -8,11 +8,11 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use super::progress::with_progress;
 use super::snapshot::encoding_for;
 use super::stopped::{open_member, suggest_salvage};
 use crate::backup::{self, Salvage, SnapshotWriter, Target, Verified};
 use crate::config::lossless;
+use crate::terminal::progress::with_progress;
 
 /// Check a stopped member's data directory, or salvage a corrupt one.
 #[derive(ArgsInfo, FromArgs)]

@@ -2,8 +2,8 @@
 
 use argh::{ArgsInfo, FromArgs};
 
-use super::ssh::Ssh;
-use super::workspace::Options;
+use crate::board::admin::ssh::Ssh;
+use crate::board::admin::workspace::Options;
 use crate::config::lossless;
 use crate::ctl::Exit;
 

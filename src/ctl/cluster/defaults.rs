@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
+use crate::board::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
 use crate::ctl::flags::CommandLine;
 
 /// The certificates of kubeadm's stacked etcd, on the node and in the pod.

@@ -1,73 +1,7 @@
-//! `cluster`: sets up, grows and repairs a cluster of boards with mutual TLS.
-//!
-//! ```text
-//! arguments.rs     the arguments of the commands that run where the CA is
-//! workspace.rs     the directory with the CA
-//! roster.rs        the boards of a cluster, and the file that lists them
-//! certificates.rs  the CA, and the certificates that it issues
-//! keys.rs          the lists of issued and revoked keys
-//! defaults.rs      the client certificate that other commands use by default
-//! folder.rs        the files of one board
-//! configuration.rs those of them that follow from the roster
-//! client_folder.rs the folder of an application
-//! places.rs        gives a board its place in the roster
-//! prepare.rs       `init`, `add`, `replace`, `renew`, `move` and `remove`, which write the folders
-//! revoke.rs        `revoke`, which ends the access of a card or a client
-//! clients.rs       `client`, which writes an application's folder
-//! steps.rs         the installs that follow these commands
-//! ssh.rs           runs them on the boards
-//! install.rs       `install`, which makes a board match its folder
-//! settings.rs      the variables that it gives to the service
-//! founding.rs      when it may found an empty cluster
-//! restart.rs       when it restarts a running member
-//! peer_urls.rs     how it updates the URLs of boards that have moved
-//! removal.rs       how it removes members
-//! recover.rs       `recover`, which continues alone after the quorum is lost
-//! rejoin.rs        `rejoin`, which replaces a board's store with that of the running cluster
-//! service.rs       the systemd service
-//! installed.rs     its settings and the other boards, for the commands that change its store
-//! aside.rs         moves a used store aside
-//! store.rs         inspects a stopped member's store, and moves an unused one aside
-//! membership.rs    finds the running cluster, and changes its members
-//! probe.rs         asks members that may have no quorum
-//! ```
-//!
-//! The commands that write folders need the CA's key, and no network without `--ssh`. `install` needs the network and no CA key.
-//! The first board founds a cluster of one, or keeps the store that it has. Every other board joins as a learner.
-//!
-//! No command records its progress. Each derives the next step from the files, the service and the member list, so it
-//! can be run again after an interruption at any point.
+//! The arguments of `cluster`, and the client certificate that other commands use by default.
 
 mod arguments;
-mod aside;
-mod certificates;
-mod client_folder;
-mod clients;
-mod configuration;
 mod defaults;
-pub(super) mod folder;
-mod founding;
-mod install;
-mod installed;
-mod keys;
-mod membership;
-mod peer_urls;
-mod places;
-mod prepare;
-mod probe;
-mod recover;
-mod rejoin;
-mod removal;
-mod restart;
-mod revoke;
-pub mod roster;
-pub(super) mod service;
-mod settings;
-mod ssh;
-mod steps;
-mod store;
-mod waiting;
-mod workspace;
 
 use argh::{ArgsInfo, FromArgs};
 
@@ -75,11 +9,12 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
+use crate::board::admin::{clients, prepare, revoke};
+use crate::board::cluster::{install, recover, rejoin};
 use crate::config::lossless;
 use arguments::{Add, Client, Init, Move, Remove, Renew, Replace, Revoke};
 
 pub use defaults::use_installed_certificates;
-pub(crate) use installed::{Installed, confirm};
 
 /// Set up a cluster with mutual TLS, change its boards and certificates, or recover it.
 #[derive(ArgsInfo, FromArgs)]

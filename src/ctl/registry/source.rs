@@ -10,11 +10,11 @@ use crate::backup::{Identities, Keyspace, Location};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::prefix::prefix_end;
-use crate::ctl::progress::with_progress;
 use crate::ctl::snapshot::print_warnings;
 use crate::ctl::spool::Sorter;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest};
 use crate::pb::mvccpb::KeyValue;
+use crate::terminal::progress::with_progress;
 
 /// The number of keys per range request.
 const BATCH: i64 = 500;

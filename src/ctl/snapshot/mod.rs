@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::output::{Format, Output};
-use super::progress::with_progress;
-use super::server_config::server_config;
 use super::session::show;
 use crate::backup::{self, Backup, Identities, RestoreOptions};
+use crate::config::server_config::server_config;
 use crate::config::value::Form;
 use crate::config::{Config, lossless};
 use crate::escape;
+use crate::terminal::progress::with_progress;
 
 pub use save::{SAVE, encoding_for, save};
 

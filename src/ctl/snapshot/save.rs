@@ -11,11 +11,11 @@ use crate::config::lossless;
 use crate::config::value::Form;
 use crate::ctl::Exit;
 use crate::ctl::flags::{CommandLine, Flag, flag};
-use crate::ctl::progress::{with_elapsed, with_progress};
 use crate::ctl::session::Session;
 use crate::ctl::stopped::{open_member, suggest_salvage};
 use crate::escape;
 use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Flags of `snapshot save`.
 pub const SAVE: &[Flag] = &[

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use super::problem::Problem;
 use super::{Miss, quotes_os_error};
+use crate::board::service::{STARTING_STATUS, Service};
 use crate::client::Endpoint;
-use crate::ctl::cluster::service::{STARTING_STATUS, Service};
 
 /// The start of the status text of a server that exits with an error. The cause follows.
 pub(crate) const FAILED_STATUS: &str = "failed: ";

@@ -1,0 +1,192 @@
+//! `cluster recover`: makes this board's member the only one, after its cluster has lost the quorum for good.
+//!
+//! The command changes no store itself. It leaves a marker in the stopped member's directory. The next start of the server
+//! asks the peers again, removes them from its log, skips revisions, and deletes the marker before it serves. So a recovery
+//! happens once, and a reboot completes an interrupted one.
+
+use crate::board::SEE_LOG;
+use crate::board::installed::Installed;
+use crate::board::members::probe::{self, Probe, Target};
+use crate::board::members::waiting::Waiting;
+use crate::board::service::{Service, systemctl};
+use crate::board::store::{Contents, History};
+use crate::data_dir::Marker;
+use crate::pb::etcdserverpb::Member;
+use crate::terminal::{Exit, confirm};
+
+const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
+
+/// Recovers the cluster on this board, and returns when it serves.
+pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
+    let installed = Installed::open("recover")?;
+    installed.check_is_not_forced()?;
+    let service = installed.settled_service()?;
+    if installed.config.dirs().verdict().is_none() || service.is_stopped() {
+        return recover_member(&installed, &service, yes, dry_run);
+    }
+    // A member with a verdict serves nothing, but locks its store.
+    installed.stop()?;
+    let recovered = Service::query().and_then(|stopped| recover_member(&installed, &stopped, yes, dry_run));
+    recovered.and(systemctl("start --no-block bramble").map(drop))
+}
+
+fn recover_member(installed: &Installed, service: &Service, yes: bool, dry_run: bool) -> Result<(), Exit> {
+    let own = read_own_member(installed, service)?;
+    let verdict = installed.config.dirs().verdict();
+    let is_needed = own.members.len() > 1 || verdict.is_some();
+    if own.has_quorum && own.members.len() > 1 {
+        return Err(Exit::error("this board's cluster has a quorum, so there is nothing to recover. Nothing was changed"));
+    }
+    let waiting = waiting_members(installed, &own);
+    let mut targets = peers(installed, &own);
+    targets.retain(|target| waiting.iter().all(|(name, _)| *name != target.name));
+    let results = probe::all(&targets, &installed.tls);
+    if own.members.len() > 1 {
+        describe(&own, &results);
+        describe_waiting(&own, &waiting, service);
+    }
+    if let Some(verdict) = verdict {
+        println_escaped!("{} has stopped, because {}.", own.target.name, verdict.reason());
+    }
+    let others: Vec<Probe> = results.into_iter().flatten().collect();
+    check_quorum_is_lost(&own, &others, verdict.is_some())?;
+    if !is_needed {
+        println_escaped!("{} already is the only member of its cluster, so nothing is forced.", own.target.name);
+    } else {
+        describe_plan(&own, &others);
+    }
+    if dry_run {
+        println_lossy!("Dry run: nothing was changed.");
+        return Ok(());
+    }
+    if is_needed {
+        confirm("Recover the cluster from this board?", yes)?;
+        installed.stop()?;
+        installed.config.dirs().set(Marker::Recover)?;
+    }
+    installed.start()?;
+    check_has_recovered(installed)?;
+    println_escaped!("{} serves alone. Restart k3s or the API servers, so that they list again.", own.target.name);
+    installed.print_rejoin_step();
+    Ok(())
+}
+
+/// Asks the running member, or reads the store of a stopped one.
+fn read_own_member(installed: &Installed, service: &Service) -> Result<Probe, Exit> {
+    let target = installed.local_target();
+    let stop_first = |why: &str| Exit::error(format!("{why}. Run `sudo systemctl stop bramble`, and then this again"));
+    if service.is_starting() {
+        return Err(stop_first("this board's member is still starting"));
+    }
+    if service.is_running() {
+        let own =
+            probe::one(&target, &installed.tls).map_err(|why| stop_first(&format!("cannot ask this board's member: {why}")))?;
+        return if own.members.is_empty() { Err(stop_first("this board's member is a learner")) } else { Ok(own) };
+    }
+    let store = installed.inspect_store()?;
+    let problem = match store.contents {
+        Contents::Intact { cluster_id, member_id, .. } if store.history.members.iter().any(|member| member.id == member_id) => {
+            let History { revision, last_index: index, members, .. } = store.history;
+            return Ok(Probe { target, cluster_id, member_id, revision, index, members, has_quorum: false });
+        }
+        Contents::Intact { .. } => "this board's member was removed from its cluster, or has not received its data".into(),
+        Contents::Missing => "this board has no store".into(),
+        Contents::Unreadable(why) => format!("this board's store cannot be read: {why}"),
+    };
+    Err(Exit::error(format!("{problem}. Nothing was changed. {OTHER_REMEDIES}")))
+}
+
+/// The other boards of the folder, and the members that it does not list.
+fn peers(installed: &Installed, own: &Probe) -> Vec<Target> {
+    let mut targets = installed.other_boards();
+    for member in own.members.iter().filter(|member| member.id != own.member_id) {
+        let url = member.client_ur_ls.first().filter(|_| !targets.iter().any(|target| target.name == member.name));
+        targets.extend(url.map(|url| Target { name: member.name.clone(), url: url.clone() }));
+    }
+    targets
+}
+
+fn describe(own: &Probe, others: &[Result<Probe, String>]) {
+    println_escaped!("{}: revision {} (this board)", own.target.name, own.revision);
+    for other in others {
+        match other {
+            Ok(other) if other.cluster_id != own.cluster_id => println_escaped!("{}: runs another cluster", other.target.name),
+            Ok(other) if other.revision > own.revision => {
+                println_escaped!("{}: revision {}, which is NEWER than this board's", other.target.name, other.revision);
+            }
+            Ok(other) => println_escaped!("{}: revision {}", other.target.name, other.revision),
+            Err(why) => println_escaped!("{why}"),
+        }
+    }
+}
+
+/// The other members that wait at startup, by name.
+fn waiting_members(installed: &Installed, own: &Probe) -> Vec<(String, Waiting)> {
+    let tls = installed.peer_tls();
+    let ask = |member: &Member| Some((member.name.clone(), member.peer_ur_ls.iter().find_map(|url| Waiting::at(url, &tls))?));
+    own.members.iter().filter(|member| member.id != own.member_id).filter_map(ask).collect()
+}
+
+fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], service: &Service) {
+    for (name, report) in waiting {
+        println_escaped!("{name}: {}", report.text);
+        if report.last_index > own.index {
+            println_escaped!(
+                "Warning: {name} has NEWER writes, which a recovery gives up: this board is at log index {}. To save them, stop \
+                 the service there and run `bramble verify` with --salvage.",
+                own.index
+            );
+        }
+    }
+    if !waiting.is_empty() && !service.is_running() {
+        println_lossy!(
+            "Waiting members may repair themselves from this board, without loss: try `sudo systemctl start bramble`."
+        );
+    }
+}
+
+/// Fails if the others have a quorum, or would have one with this member.
+fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) -> Result<(), Exit> {
+    let completes_quorum = own.members.len() > 1 && probe::is_majority(own, others.iter().chain([own]));
+    if has_verdict && (completes_quorum || probe::include_quorum(others)) {
+        return Err(Exit::error(format!(
+            "the cluster still runs on {}. Nothing was changed. To continue with this board's data, first run `sudo systemctl \
+             stop bramble` there. To continue with theirs, run `sudo bramble cluster rejoin`",
+            probe::names(others)
+        )));
+    }
+    if probe::include_quorum(others) {
+        return Err(Exit::error(format!(
+            "a cluster runs with a quorum on {}, so there is nothing to recover. Nothing was changed. If this board is no \
+             longer its member, run `sudo bramble cluster rejoin`",
+            probe::names(others)
+        )));
+    }
+    if completes_quorum {
+        return Err(Exit::error(format!(
+            "this board and {} are a majority, so the cluster recovers by itself, without loss. Nothing was changed. Run `sudo \
+             systemctl start bramble`, and if no leader appears, {SEE_LOG}",
+            probe::names(others)
+        )));
+    }
+    Ok(())
+}
+
+fn describe_plan(own: &Probe, others: &[Probe]) {
+    println_escaped!("{} will remove the other members and continue alone, with its own data.", own.target.name);
+    println_lossy!("Writes that only the other members have are lost, even acknowledged ones.");
+    println_lossy!("Clients may have seen those writes, so the revision jumps and all history is compacted.");
+    let newest = others.iter().filter(|other| other.cluster_id == own.cluster_id).max_by_key(|other| other.revision);
+    if let Some(newest) = newest.filter(|newest| newest.revision > own.revision) {
+        println_escaped!("Warning: {} has newer data. Run this command there instead, to keep it.", newest.target.name);
+    }
+}
+
+/// Fails if the server has refused the recovery and has restarted as an ordinary member, between two looks at the service.
+fn check_has_recovered(installed: &Installed) -> Result<(), Exit> {
+    match probe::one(&installed.local_target(), &installed.tls) {
+        Ok(own) if own.members.len() > 1 => Err(Exit::error(format!("the other members have come back: {SEE_LOG}"))),
+        // A board with its own certificates cannot be asked.
+        _ => Ok(()),
+    }
+}

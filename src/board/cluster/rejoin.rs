@@ -1,0 +1,245 @@
+//! `cluster rejoin`: gives up this board's store, and joins the cluster that another board has recovered or restored.
+//!
+//! The store moves only after a quorum of the other boards has added this one as a learner. A current member of that cluster
+//! keeps its store, so a repeated run continues where an interrupted one has stopped.
+
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Instant;
+
+use crate::board::folder::{self, FOUNDING_SETTINGS};
+use crate::board::installed::Installed;
+use crate::board::members::membership::{self, Quorum};
+use crate::board::members::probe::{self, Probe, Target};
+use crate::board::members::waiting::{self, Waiting};
+use crate::board::pki::roster::{Board, PEER_PORT, Roster};
+use crate::board::service::{self, systemctl};
+use crate::board::store::{Contents, History};
+use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
+use crate::error::{Fault, Verdict};
+use crate::pb::etcdserverpb::Member;
+use crate::terminal::{Exit, confirm};
+
+/// One run of the command.
+struct Rejoiner<'a> {
+    installed: &'a Installed,
+    roster: &'a Roster,
+    board: &'a Board,
+    /// The boards whose cluster this one may join.
+    sources: Vec<Target>,
+    /// Whether the operator has agreed to give up data that the cluster may lack.
+    is_confirmed: bool,
+}
+
+/// The cluster to join.
+struct Found {
+    quorum: Quorum,
+    /// The board that has responded.
+    source: String,
+}
+
+/// Joins the cluster of the board `source`, or of any other board. Returns when this board is a voting member.
+pub fn rejoin(source: Option<&str>, yes: bool) -> Result<(), Exit> {
+    let installed = Installed::open("rejoin")?;
+    installed.check_is_not_forced()?;
+    let Some((roster, board)) = &installed.boards else {
+        return Err(Exit::error(
+            "this board has no cluster settings: copy its folder here, and run `sudo bramble cluster install`",
+        ));
+    };
+    let sources = sources(&installed, board, source)?;
+    let mut rejoiner = Rejoiner { installed: &installed, roster, board, sources, is_confirmed: yes };
+    let service = installed.settled_service()?;
+    let own = service.is_running().then(|| probe::one(&installed.local_target(), &installed.tls).ok()).flatten();
+    let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| {
+        if !service.is_stopped() {
+            // The refusal is the error to report.
+            _ = systemctl("start --no-block bramble");
+        }
+    });
+    let Found { mut quorum, source } = prepared?;
+    let identity = service::start(&|| membership::local_identity(&installed.tls))?;
+    quorum.complete(board, identity.member_id)?;
+    quorum.report(roster, board, &|_| format!("rejoin {source}"));
+    Ok(())
+}
+
+fn sources(installed: &Installed, board: &Board, source: Option<&str>) -> Result<Vec<Target>, Exit> {
+    let mut sources = installed.other_boards();
+    sources.retain(|target| source.is_none_or(|name| name == target.name));
+    let problem = match source {
+        _ if !sources.is_empty() => return Ok(sources),
+        Some(name) if name == board.name => format!("this board is {name}, whose data is to stay: run this on the other boards"),
+        Some(name) => format!("this board's folder has no board named {name}: check the name, or install a newer folder"),
+        None => "this board's folder has no other board: install a newer folder".into(),
+    };
+    Err(Exit::error(format!("{problem}. Nothing was changed")))
+}
+
+impl Rejoiner<'_> {
+    /// Makes this board a learner of the cluster, with that learner's store or none. `own` is its running member.
+    fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<Found, Exit> {
+        let healthy = own.filter(|own| own.has_quorum);
+        if let Some(own) = healthy {
+            self.leave_quorum(own, is_source_named)?;
+        }
+        let mut found = self.find(is_source_named)?;
+        let running = own.filter(|_| healthy.is_none());
+        if let Some(member) = running.and_then(|own| self.listed(&found.quorum, own.cluster_id, own.member_id)) {
+            return check_is_learner(member).map(|()| found);
+        }
+        self.installed.stop()?;
+        let store = self.installed.inspect_store()?;
+        let verdict = self.installed.config.dirs().verdict();
+        if verdict == Some(Verdict::Clone) {
+            return Err(Exit::error(format!(
+                "this board is a copy of {}, which a rejoin would evict. Nothing was changed",
+                self.board.name
+            )));
+        }
+        if let Some(member) = self.member_of_store(&found.quorum, &store.contents, &store.history).filter(|_| verdict.is_none()) {
+            return check_is_learner(member).map(|()| found);
+        }
+        let was_alone = matches!(store.contents, Contents::Intact { is_alone: true, usage: Some(_), .. });
+        if was_alone || verdict == Some(Verdict::Conflict) || has_abandoned(&store.history, &found.quorum) {
+            println_lossy!("This board has a history of its own, up to revision {}.", store.history.revision);
+            confirm(&format!("Give up its writes for the data of {}?", found.source), self.is_confirmed)?;
+        }
+        println_lossy!("Joining the cluster of {}.", found.source);
+        folder::remove(Path::new(FOUNDING_SETTINGS))?;
+        found.quorum.admit(self.roster, &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() })?;
+        self.installed.move_store_aside()?;
+        self.remove_unfinished_restore()?;
+        Ok(found)
+    }
+
+    /// Stops a member that has a quorum, if the operator has named a board of another cluster, or one that may be waiting
+    /// for this quorum to end.
+    fn leave_quorum(&mut self, own: &Probe, is_source_named: bool) -> Result<(), Exit> {
+        let name = &self.board.name;
+        if !is_source_named {
+            return Err(Exit::error(format!(
+                "{name} is a healthy member of a cluster with a quorum. Nothing was changed. To give up its data for that of a \
+                 recovered or restored board, name that board: `sudo bramble cluster rejoin BOARD`"
+            )));
+        }
+        let source = &self.sources[0];
+        if probe::one(source, &self.installed.tls).is_ok_and(|other| !other.has_quorum || is_same_cluster(own, &other)) {
+            return Err(Exit::error(format!(
+                "{name} is a healthy member of a cluster with a quorum, and {} has no other to join. Nothing was changed",
+                source.name
+            )));
+        }
+        println_lossy!(
+            "{name} is a member of a cluster with a quorum, at revision {}. Stopping it may end that quorum.",
+            own.revision
+        );
+        confirm(&format!("Give up that cluster's writes for the data of {}?", source.name), self.is_confirmed)?;
+        self.is_confirmed = true;
+        self.installed.stop()
+    }
+
+    /// Waits for a source with a quorum.
+    fn find(&mut self, is_source_named: bool) -> Result<Found, Exit> {
+        let mut start = Instant::now();
+        let mut may_choose = is_source_named;
+        loop {
+            if may_choose && self.choose_source()? {
+                may_choose = false;
+                start = Instant::now();
+            }
+            let why = match self.find_once()? {
+                Ok(found) => return Ok(found),
+                Err(why) => why,
+            };
+            if start.elapsed() > CHANGE_TIMEOUT {
+                return Err(Exit::error(format!(
+                    "found no cluster with a quorum to join ({why}). Nothing was changed. First run `sudo bramble cluster \
+                     recover` or `sudo bramble restore` on one board. If you have, see `journalctl -u bramble` there"
+                )));
+            }
+            sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Lets the named source serve again, if it has yielded to its former cluster. Returns whether it has been told so.
+    fn choose_source(&mut self) -> Result<bool, Exit> {
+        let name = &self.sources[0].name;
+        let url = self.roster.get(name).expect("the sources are from the roster").url(PEER_PORT);
+        let tls = self.installed.peer_tls();
+        if !Waiting::at(&url, &tls).is_some_and(|report| report.has_rival()) {
+            return Ok(false);
+        }
+        println_lossy!("{name} has stopped, because its former cluster has had a quorum since it was recovered or restored.");
+        confirm(&format!("Give up that cluster's writes for the data of {name}?"), self.is_confirmed)?;
+        self.is_confirmed = true;
+        Ok(waiting::choose(&url, &tls))
+    }
+
+    /// The inner error says why no source has a quorum now.
+    fn find_once(&self) -> Result<Result<Found, String>, Exit> {
+        let results = probe::all(&self.sources, &self.installed.tls);
+        let healthy: Vec<&Probe> = results.iter().flatten().filter(|probe| probe.has_quorum).collect();
+        let Some(first) = healthy.first() else {
+            let describe = |result: Result<Probe, String>| result.map_or_else(|why| why, |one| one.target.name + ": no quorum");
+            return Ok(Err(results.into_iter().map(describe).collect::<Vec<_>>().join("; ")));
+        };
+        if !healthy.iter().all(|other| is_same_cluster(first, other)) {
+            return Err(Exit::error(format!(
+                "{} run different clusters. Nothing was changed. Name the one to join: `sudo bramble cluster rejoin BOARD`",
+                probe::names(healthy)
+            )));
+        }
+        let quorum = Quorum::at(membership::client(&first.target.url, &self.installed.tls));
+        Ok(quorum.map(|quorum| Found { quorum, source: first.target.name.clone() }))
+    }
+
+    /// The cluster's member with these ids, if it is at this board.
+    fn listed<'q>(&self, quorum: &'q Quorum, cluster_id: u64, member_id: u64) -> Option<&'q Member> {
+        let is_own = |member: &&Member| member.id == member_id && member.peer_ur_ls.contains(&self.board.url(PEER_PORT));
+        quorum.members.iter().find(is_own).filter(|_| quorum.cluster_id == cluster_id)
+    }
+
+    /// The cluster's member to which the store belongs. The ids are not enough: a forced cluster keeps them, and so does a
+    /// restore with the old token.
+    fn member_of_store<'q>(&self, quorum: &'q Quorum, contents: &Contents, history: &History) -> Option<&'q Member> {
+        let Contents::Intact { cluster_id, member_id, is_alone: false, .. } = *contents else { return None };
+        let is_restored =
+            history.members.iter().any(|own| own.id == member_id && !own.name.is_empty() && own.client_ur_ls.is_empty());
+        self.listed(quorum, cluster_id, member_id).filter(|_| !has_abandoned(history, quorum) && !is_restored)
+    }
+
+    /// The server refuses to start on the temporary files of an interrupted restore.
+    fn remove_unfinished_restore(&self) -> Result<(), Fault> {
+        let staging = self.installed.config.dirs().staging();
+        if staging.exists() {
+            fs::remove_dir_all(&staging).map_err(|error| Fault::io("remove", &staging, &error))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Whether two members share a history. A forced cluster keeps its id, but no longer lists the others.
+fn is_same_cluster(one: &Probe, other: &Probe) -> bool {
+    let lists = |view: &Probe, listed: &Probe| view.members.iter().any(|member| member.id == listed.member_id);
+    one.cluster_id == other.cluster_id && lists(one, other) && lists(other, one)
+}
+
+/// Whether a store has removed a member that the cluster still has, which only a forced new cluster does.
+fn has_abandoned(history: &History, quorum: &Quorum) -> bool {
+    quorum.members.iter().any(|member| history.removed.contains(&member.id))
+}
+
+/// A learner is the work of an interrupted run, and only lacks its promotion.
+fn check_is_learner(member: &Member) -> Result<(), Exit> {
+    if member.is_learner {
+        return Ok(());
+    }
+    Err(Exit::error(format!(
+        "{} already is a voting member of the running cluster, and has its store. Nothing was changed. If it is stopped, run \
+         `sudo systemctl start bramble`",
+        member.name
+    )))
+}

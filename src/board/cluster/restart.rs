@@ -1,0 +1,139 @@
+//! Restarts a running member whose settings, key or binary are no longer the installed ones.
+//!
+//! The comparison is with the process, not with the files that `install` replaces, so an interrupted run still restarts the
+//! member the next time. The server transfers its leadership when it is asked to stop.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use super::settings::{KEY_CREDENTIAL, Settings};
+use crate::board::SEE_LOG;
+use crate::board::folder::{self, INSTALLED, MEMBER_KEY};
+use crate::board::members::probe::{self, Probe};
+use crate::board::pki::roster::{PEER_PORT, Roster};
+use crate::board::service::{Service, systemctl};
+use crate::config::Tls;
+use crate::pb::etcdserverpb::Member;
+use crate::terminal::Exit;
+
+const OWN_URL: &str = "ETCD_INITIAL_ADVERTISE_PEER_URLS";
+const PEER_URLS: &str = "ETCD_INITIAL_CLUSTER";
+
+/// The environment, key and binary of the service's running process.
+pub struct Process {
+    environment: BTreeMap<String, String>,
+    key: Option<String>,
+    /// Whether the binary has been replaced since.
+    is_binary_outdated: bool,
+}
+
+/// Why a member needs a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    OwnAddress,
+    Key,
+    Settings,
+    Binary,
+    PeerAddresses,
+}
+
+impl Process {
+    /// Inspects the running service. Call it before the installed files change: they stand in for what `/proc` does not show.
+    pub fn inspect(service: &Service) -> Result<Process, Exit> {
+        let properties = systemctl("show bramble --property=MainPID,ExecStart")?;
+        let property = |prefix: &str| properties.lines().find_map(|line| line.strip_prefix(prefix)).unwrap_or_default();
+        let process = Path::new("/proc").join(property("MainPID="));
+        let binary = property("ExecStart={ path=").split(" ; ").next().unwrap_or_default();
+        let inode = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let environment = match fs::read(process.join("environ")) {
+            Ok(bytes) => parse_environment(&String::from_utf8_lossy(&bytes)),
+            Err(_) => service.environment()?.into_iter().collect(),
+        };
+        let installed_key = folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?;
+        Ok(Process {
+            environment,
+            key: fs::read_to_string(KEY_CREDENTIAL).ok().or(installed_key),
+            is_binary_outdated: inode(&process.join("exe")).zip(inode(Path::new(binary))).is_some_and(|(old, new)| old != new),
+        })
+    }
+
+    /// Restarts the member if it needs that for the files that are now installed. Fails if the cluster cannot spare it.
+    pub fn restart_if_outdated(&self, settings: &Settings, roster: &Roster, tls: &Tls) -> Result<(), Exit> {
+        let own = probe::local(tls);
+        let has_lost_peers = own.as_ref().is_ok_and(|own| self.has_lost_peers(own, roster));
+        let Some(change) = self.change(settings)?.or(has_lost_peers.then_some(Change::PeerAddresses)) else {
+            println_lossy!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
+            return Ok(());
+        };
+        let what = change.describe();
+        // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
+        if change != Change::OwnAddress {
+            own.and_then(|own| check_is_spare(&own, roster, tls)).map_err(|why| {
+                Exit::error(format!(
+                    "the folder is installed, but the member needs a restart for {what}, which could cost the cluster its \
+                     quorum ({why}). Start the other boards and install again, or accept a pause and run `sudo systemctl \
+                     restart bramble`"
+                ))
+            })?;
+        }
+        println_lossy!("Restarting the member for {what}.");
+        systemctl("restart bramble").map(drop).map_err(|exit| Exit::error(format!("{}. For the cause, {SEE_LOG}", exit.text)))
+    }
+
+    fn change(&self, settings: &Settings) -> Result<Option<Change>, Exit> {
+        let wanted: BTreeMap<String, String> = Service::query()?.environment()?.into_iter().collect();
+        let differs = |name: &str| wanted.get(name) != self.environment.get(name).filter(|value| !value.is_empty());
+        // A member with a quorum learns of new and moved boards from the cluster.
+        let mut names = settings.variables().map(|(name, _)| name).filter(|name| !name.starts_with(PEER_URLS));
+        let changes = [
+            (differs(OWN_URL), Change::OwnAddress),
+            (self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?, Change::Key),
+            (names.any(differs), Change::Settings),
+            (self.is_binary_outdated, Change::Binary),
+        ];
+        Ok(changes.into_iter().find_map(|(is_found, change)| is_found.then_some(change)))
+    }
+
+    /// Whether the member has no quorum, and dials some peer at no URL that the roster gives for it.
+    fn has_lost_peers(&self, own: &Probe, roster: &Roster) -> bool {
+        let configured = self.environment.get(PEER_URLS).map_or("", String::as_str);
+        let is_lost = |member: &Member| {
+            roster.get(&member.name).map(|board| board.url(PEER_PORT)).is_some_and(|url| {
+                !member.peer_ur_ls.contains(&url) && !configured.split(',').any(|pair| pair == format!("{}={url}", member.name))
+            })
+        };
+        !own.has_quorum && own.members.iter().any(is_lost)
+    }
+}
+
+impl Change {
+    fn describe(self) -> &'static str {
+        match self {
+            Change::OwnAddress => "its new address",
+            Change::Key => "its new key",
+            Change::Settings => "its new settings",
+            Change::Binary => "the new binary",
+            Change::PeerAddresses => "the new addresses of its peers",
+        }
+    }
+}
+
+fn parse_environment(text: &str) -> BTreeMap<String, String> {
+    text.split('\0').filter_map(|pair| pair.split_once('=')).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// Fails if the other voters could keep the quorum during a restart of `own`, but too few of them serve now.
+fn check_is_spare(own: &Probe, roster: &Roster, tls: &Tls) -> Result<(), String> {
+    // Either there is no quorum to lose, or it does not include this member.
+    if !own.has_quorum {
+        return Ok(());
+    }
+    let voters = own.members.iter().filter(|member| !member.is_learner).count();
+    if voters <= 2 {
+        println_lossy!("With fewer than three voters, the cluster pauses while a member restarts.");
+        return Ok(());
+    }
+    probe::wait_for_voters(&own.members, own.member_id, voters / 2 + 1, roster, tls)
+}

@@ -1,0 +1,106 @@
+//! The files of one board: their names, and atomic writes.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use crate::backup::{PendingFile, parent, sync_dir};
+use crate::error::Fault;
+use crate::host::unix_time;
+use crate::terminal::Exit;
+
+pub const CA_CERT: &str = "ca.crt";
+pub const CA_KEY: &str = "ca.key";
+pub const MEMBER_CERT: &str = "member.crt";
+pub const MEMBER_KEY: &str = "member.key";
+pub const CLIENT_CERT: &str = "client.crt";
+pub const CLIENT_KEY: &str = "client.key";
+pub const ROSTER: &str = "boards.txt";
+/// The revoked keys, in the CA's directory and in each board's folder. Members use it as their revocation list.
+pub const REVOKED: &str = "revoked.txt";
+/// Every key that the CA has certified, in the CA's directory. It outlives a folder that is deleted or overwritten.
+pub const ISSUED: &str = "issued.txt";
+/// In the first board's folder: when `init` created the CA, in milliseconds since 1970.
+pub const CREATED: &str = "created";
+
+/// The installed copy of a board's folder. The service's dynamic user can read all of it but the keys.
+pub const INSTALLED: &str = crate::config::CLUSTER_DIR;
+/// The installed copy of a folder's `cluster.conf`, the systemd drop-in.
+pub const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/cluster.conf";
+/// Settings for the one start that founds the cluster. A reboot removes the file.
+pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
+
+/// Largest file that is read, in bytes.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+/// The first line of a generated file.
+pub const NOTICE: &str = "# Written by `bramble cluster`, which overwrites changes.";
+
+/// Creates the first board's folder, and records that its cluster cannot exist yet. Call it only when creating the CA.
+pub fn write_creation_time(dir: &Path) -> Result<(), Exit> {
+    create_dir(dir, 0o700)?;
+    write(&dir.join(CREATED), &format!("{}\n", unix_time().as_millis()))
+}
+
+/// The text of a small file.
+pub fn read(path: &Path) -> Result<String, Exit> {
+    read_if_exists(path)?.ok_or_else(|| Exit::error(format!("{} does not exist", path.display())))
+}
+
+/// The text of a small file, or `None` if it does not exist.
+pub fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Fault::io("read", path, &error).into()),
+    }
+}
+
+/// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode 0600, and any other
+/// 0644, whatever the umask.
+pub fn write(path: &Path, text: &str) -> Result<(), Exit> {
+    if read_if_exists(path)?.as_deref() == Some(text) {
+        return Ok(());
+    }
+    let mode = if path.extension().is_some_and(|extension| extension == "key") { 0o600 } else { 0o644 };
+    let mut file = PendingFile::create(path)?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
+    written.map_err(|error| Fault::io("write", path, &error))?;
+    Ok(file.commit()?)
+}
+
+/// Removes a file durably, if it exists.
+pub fn remove(path: &Path) -> Result<(), Exit> {
+    if remove_unsynced(path)? { Ok(sync_dir(parent(path))?) } else { Ok(()) }
+}
+
+/// Removes a file without syncing its directory. Returns whether it existed.
+pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool, Exit> {
+    let path = path.as_ref();
+    match fs::remove_file(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Fault::io("remove", path, &error).into()),
+    }
+}
+
+/// Creates a directory durably if it is missing, and gives it `mode`.
+pub fn create_dir(path: &Path, mode: u32) -> Result<(), Exit> {
+    let created = DirBuilder::new().recursive(true).mode(mode).create(path);
+    let created = created.and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)));
+    created.map_err(|error| Fault::io("create", path, &error))?;
+    Ok(sync_dir(parent(path))?)
+}
+
+/// Locks a directory against a second command, until the result is dropped.
+pub fn lock(dir: &Path) -> Result<File, Exit> {
+    let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
+    match file.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => {
+            Err(Exit::error("another `bramble cluster`, `restore` or `backup` command is running: wait for it"))
+        }
+        // Some network file systems cannot lock a directory.
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),
+    }
+}

@@ -1,0 +1,40 @@
+//! Administers the installed service and its cluster. `ctl` parses the arguments.
+//!
+//! ```text
+//! folder.rs  the names of a board's files, and atomic writes
+//! pki/       the CA, its keys and the roster
+//! members/   requests to running members
+//! store/     inspects a store, and moves it aside
+//! service/   the systemd service: its state, its settings and its restart
+//! backup/    `backup`
+//! restore/   `restore`
+//! cluster/   the cluster commands that run on a board
+//! admin/     the cluster commands that run where the CA's key is
+//! ```
+//!
+//! Each command derives its next step from the files, the service and the member list, so it can be run again after an
+//! interruption at any point.
+
+pub mod admin;
+mod aside;
+pub mod backup;
+pub mod cluster;
+pub mod folder;
+mod installed;
+mod members;
+pub mod pki;
+pub mod restore;
+pub mod service;
+mod store;
+
+use std::time::Duration;
+
+/// The hint that ends a message about the service.
+const SEE_LOG: &str = "see `journalctl -u bramble`";
+
+/// The delay between two attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long a member may take to open its store, and a learner to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long an election or a refused change is waited for. A member counts as healthy five seconds after it connects.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,0 +1,13 @@
+//! The cluster's CA, its keys and its roster.
+//!
+//! ```text
+//! roster.rs        the boards of a cluster, and the file that lists them
+//! certificates.rs  the CA, and the certificates that it issues
+//! keys.rs          the lists of issued and revoked keys
+//! client_folder.rs the folder of an application
+//! ```
+
+pub mod certificates;
+pub mod client_folder;
+pub mod keys;
+pub mod roster;

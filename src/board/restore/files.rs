@@ -1,0 +1,104 @@
+//! Puts back the Kubernetes files that a backup carries.
+//!
+//! The paths and modes in a backup are untrusted, so only known paths are written, and with fixed modes.
+
+use std::fs::{self, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use super::journal::OTHER_FILES;
+use crate::backup::{Attachment, PendingFile, parent};
+use crate::board::backup::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI};
+use crate::board::folder;
+use crate::error::Fault;
+use crate::terminal::Exit;
+
+/// The way in which an attached file is restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Create,
+    /// The board has another file at that path, which is kept beside it.
+    Replace,
+    /// The path is not a known one, so the file goes below [`OTHER_FILES`].
+    Extract,
+}
+
+/// The carried files that the board lacks.
+#[derive(Default)]
+pub struct Files(Vec<(Attachment, Action)>);
+
+impl Files {
+    /// Compares `carried` with the board's files.
+    pub fn plan(carried: &[Attachment]) -> Result<Files, Exit> {
+        // A board with the same CA has valid certificates of its own, perhaps renewed, and the backup may be another board's.
+        let ca = Path::new(KUBEADM_PKI).join("ca.crt");
+        let has_same_ca = carried.iter().any(|file| file.path() == ca && fs::read(&ca).is_ok_and(|own| own == file.contents()));
+        let mut files = Vec::new();
+        // The service reads a file that has been deleted as a blank one.
+        for file in carried.iter().filter(|file| !file.contents().trim_ascii().is_empty()) {
+            let path = file.path();
+            let is_pki = path.starts_with(KUBEADM_PKI) && path != Path::new(KUBEADM_PKI);
+            if !is_pki && path != Path::new(K3S_TOKEN) {
+                files.push((file.clone(), Action::Extract));
+                continue;
+            }
+            match fs::read(path) {
+                Ok(own) if own == file.contents() || is_pki && has_same_ca => {}
+                Ok(_) => files.push((file.clone(), Action::Replace)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => files.push((file.clone(), Action::Create)),
+                Err(error) => return Err(Exit::error(format!("{}, or add --no-files", Fault::io("read", path, &error)))),
+            }
+        }
+        Ok(Files(files))
+    }
+
+    /// Prints what [`Files::put_back`] would do.
+    pub fn report(&self) {
+        for (file, action) in &self.0 {
+            let path = file.path().display();
+            match action {
+                Action::Create => println_escaped!("Putting back: {path}"),
+                Action::Replace => println_escaped!("Putting back: {path}, and keeping the present one as *.{KEPT_EXTENSION}N"),
+                Action::Extract => println_escaped!("Saving for you to put back: {OTHER_FILES}{path}"),
+            }
+        }
+    }
+
+    /// Writes the files.
+    pub fn put_back(&self) -> Result<(), Exit> {
+        // The CA comes last: a rerun that finds it leaves the other files alone.
+        let mut files: Vec<_> = self.0.iter().collect();
+        files.sort_by_key(|(file, _)| file.path() == Path::new(KUBEADM_PKI).join("ca.crt"));
+        for (file, action) in files {
+            let path = match action {
+                Action::Create | Action::Replace => file.path().to_owned(),
+                Action::Extract => Path::new(OTHER_FILES).join(file.path().strip_prefix("/").unwrap_or(file.path())),
+            };
+            write(&path, file.contents())?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a file durably. A different file at `path` is renamed.
+fn write(path: &Path, contents: &[u8]) -> Result<(), Exit> {
+    if fs::read(path).is_ok_and(|own| own == contents) {
+        return Ok(());
+    }
+    let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| !dir.exists()).collect();
+    // k3s keeps its directory private, but does not correct an existing one.
+    let dir_mode = |dir: &Path| if dir == parent(Path::new(K3S_TOKEN)) { 0o700 } else { 0o755 };
+    missing.into_iter().rev().try_for_each(|dir| folder::create_dir(dir, dir_mode(dir)))?;
+    if fs::symlink_metadata(path).is_ok() {
+        let mut names = (1_u32..).map(|number| path.with_added_extension(format!("{KEPT_EXTENSION}{number}")));
+        let kept = names.find(|name| fs::symlink_metadata(name).is_err()).expect("a directory has fewer entries");
+        fs::rename(path, &kept).map_err(|error| Fault::io("move", path, &error))?;
+    }
+    let is_public = path.extension().is_some_and(|extension| extension == "crt" || extension == "pub");
+    let mode = Permissions::from_mode(if is_public { 0o644 } else { 0o600 });
+    let mut file = PendingFile::create(path)?;
+    let written = file.write_all(contents).and_then(|()| fs::set_permissions(file.path(), mode));
+    written.map_err(|error| Fault::io("write", path, &error))?;
+    Ok(file.commit()?)
+}

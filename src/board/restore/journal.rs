@@ -1,0 +1,73 @@
+//! The files that one restore leaves for the next.
+//!
+//! | File | Contents | Lifetime |
+//! |---|---|---|
+//! | `revision` | The revision of the last restored store, in decimal | Until the package is purged |
+//! | `unfinished` | The source of that restore, as reports name it | Until the service has started |
+//! | `salvage.db` | A snapshot of the old store, if that is the state to restore | Until the service has started |
+//! | `files/` | Carried files that were not put back | Until the package is purged |
+
+use std::fs;
+use std::path::Path;
+
+use super::source::Source;
+use crate::backup::{DatedRevision, sync_dir};
+use crate::board::folder;
+use crate::terminal::Exit;
+
+const DIR: &str = "/var/lib/bramble-restore";
+const REVISION: &str = "/var/lib/bramble-restore/revision";
+const UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";
+/// The salvage, which is saved before its store is moved aside.
+pub const SALVAGE: &str = "/var/lib/bramble-restore/salvage.db";
+/// The directory for carried files that have no known place.
+pub const OTHER_FILES: &str = "/var/lib/bramble-restore/files";
+
+/// The record of the last restore.
+pub struct Journal {
+    /// Its revision, or 0. Clients may have seen it, even if its store is now unreadable and the clock is wrong.
+    pub last: DatedRevision,
+    unfinished: Option<String>,
+}
+
+impl Journal {
+    /// Reads the record. A damaged one counts as none, because the card may be failing.
+    pub fn read() -> Journal {
+        let last = DatedRevision::read(Path::new(REVISION));
+        Journal { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(UNFINISHED).ok()) }
+    }
+
+    /// Whether a store at `revision` is the result of an interrupted restore from `source`. After a reboot, it may hold new
+    /// writes.
+    pub fn has_restored(&self, source: &Source, revision: i64) -> bool {
+        self.unfinished == Some(source.to_string()) && revision >= self.last.revision
+    }
+
+    /// Whether the last restore was interrupted or has failed.
+    pub fn is_unfinished(&self) -> bool {
+        self.unfinished.is_some()
+    }
+}
+
+/// Creates the directory of the journal.
+pub fn create() -> Result<(), Exit> {
+    folder::create_dir(Path::new(DIR), 0o700)
+}
+
+/// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
+pub fn begin(source: &Source, revision: i64) -> Result<(), Exit> {
+    folder::write(Path::new(REVISION), &format!("{revision}\n"))?;
+    folder::write(Path::new(UNFINISHED), &source.to_string())
+}
+
+/// Removes a salvage that no longer stands for the old store.
+pub fn remove_salvage() -> Result<(), Exit> {
+    folder::remove_unsynced(SALVAGE)?;
+    Ok(sync_dir(Path::new(DIR))?)
+}
+
+/// Records that the restored store serves. If a power cut undoes this, the next run merely repeats the start.
+pub fn finish() -> Result<(), Exit> {
+    remove_salvage()?;
+    folder::remove_unsynced(UNFINISHED).map(drop)
+}

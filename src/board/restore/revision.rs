@@ -1,0 +1,53 @@
+//! Gathers what is known about the revisions that clients have seen, which the restored store must exceed.
+
+use super::journal::Journal;
+use super::plan::Plan;
+use super::present::Present;
+use crate::backup::{DatedRevision, REVISION_LIMIT_32_BIT};
+use crate::board::installed::Installed;
+use crate::data_dir::DataDir;
+use crate::host::unix_time;
+
+/// The traces of used revisions, apart from the old store.
+pub struct Traces {
+    used: Vec<DatedRevision>,
+    /// The revision that an interrupted run has chosen but never served, or 0. A rerun need not bump it again.
+    reserved: i64,
+}
+
+impl Traces {
+    /// Reads the records of earlier restores, and asks the peers.
+    pub fn gather(installed: &Installed, plan: &Plan, journal: &Journal) -> Traces {
+        let data_dir = &installed.config.data_dir;
+        let is_reserved = journal.is_unfinished() && journal.last.is_plausible() && DataDir::at(data_dir).staging().exists();
+        let mut used = plan.listed.clone();
+        used.extend((!is_reserved).then_some(journal.last));
+        used.extend(DatedRevision::of_last_restore(data_dir));
+        used.extend(installed.highest_peer_revision().map(|revision| DatedRevision::new(revision, &[])));
+        used.retain(DatedRevision::is_plausible);
+        Traces { used, reserved: if is_reserved { journal.last.revision } else { 0 } }
+    }
+
+    /// The revision at which `state` continues, if it replaces a store at `old_revision`.
+    pub fn new_revision(&self, state: DatedRevision, old_revision: i64) -> i64 {
+        let used = self.used.iter().copied().chain([DatedRevision::new(old_revision, &[])]);
+        state.after_restore(used, unix_time()).max(self.reserved)
+    }
+
+    /// Prints the risks of the new revision, while the operator can still correct the clock.
+    pub fn report(&self, plan: &Plan, present: &Present) {
+        if plan.backup.is_some() && plan.state.age(unix_time()).is_none() {
+            println_lossy!(
+                "Warning: the backup's age is unknown, so the revision may rise too little. Check the clock (timedatectl) first, \
+                 or reboot every node afterwards."
+            );
+        }
+        let revision = self.new_revision(plan.state, present.contents().map_or(0, |store| store.revision));
+        if revision >= REVISION_LIMIT_32_BIT {
+            println_lossy!(
+                "Warning: the revision will be about {revision}, which is past 2^31. A 32-bit kube-apiserver 1.31 to 1.36 then \
+                 needs --watch-cache=false."
+            );
+        }
+    }
+}

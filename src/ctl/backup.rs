@@ -1,0 +1,42 @@
+//! The arguments of `backup`.
+
+use argh::{ArgsInfo, FromArgs};
+
+use super::Exit;
+use super::flags::CommandLine;
+use super::native::Run;
+use super::output::Format;
+use crate::board::backup::Request;
+
+/// Take a backup now, or send this board's backups to a disk or a bucket. Run it as root.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    help_triggers("-h", "--help"),
+    example = "sudo {command_name}\nsudo {command_name} /mnt/backup\n\
+               sudo {command_name} 's3://bucket/home?region=eu-west-1&credentials-file=/root/s3' --recipient age1...",
+    note = "A change restarts the service, and is kept only if a backup with it succeeds."
+)]
+pub struct Backup {
+    /// the new destination of scheduled backups
+    #[argh(positional, arg_name = "dir|url")]
+    destination: Vec<String>,
+    /// encrypt backups to this age public key (default: the present keys)
+    #[argh(option, arg_name = "key")]
+    recipient: Vec<String>,
+    /// stop encrypting backups
+    #[argh(switch)]
+    no_encryption: bool,
+    /// turn scheduled backups off; existing ones are kept
+    #[argh(switch)]
+    off: bool,
+}
+
+impl Run for Backup {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        if Format::requested(line)? != Format::Simple {
+            return Err(Exit::bad_feature("backup supports only --write-out=simple"));
+        }
+        let Backup { destination, recipient, no_encryption, off } = self;
+        Request { destination, recipient, no_encryption, off }.run()
+    }
+}

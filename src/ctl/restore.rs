@@ -1,0 +1,54 @@
+//! The arguments of `restore`.
+
+use argh::{ArgsInfo, FromArgs};
+
+use super::Exit;
+use super::flags::CommandLine;
+use super::native::Run;
+use super::output::Format;
+use super::snapshot::read_identities;
+use crate::board::restore::Request;
+
+/// Restore this board's service from the newest good backup or salvage. Run it as root.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    help_triggers("-h", "--help"),
+    example = "sudo {command_name}\nsudo {command_name} /mnt/backup --dry-run\nsudo {command_name} s3://bucket/home --identity key.txt",
+    note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
+)]
+pub struct Restore {
+    /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the service's backups)
+    #[argh(positional, arg_name = "file|dir|url")]
+    source: Vec<String>,
+    /// file with an age secret key, for encrypted backups
+    #[argh(option, arg_name = "file")]
+    identity: Vec<String>,
+    /// use the backups of this member, if the destination has those of several
+    #[argh(option, arg_name = "name")]
+    member: Option<String>,
+    /// do not put back the Kubernetes files that the backup carries
+    #[argh(switch)]
+    no_files: bool,
+    /// check the backup and show the plan, but change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+impl Run for Restore {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        if Format::requested(line)? != Format::Simple {
+            return Err(Exit::bad_feature("restore supports only --write-out=simple"));
+        }
+        // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the default.
+        let argument = match &self.source[..] {
+            [] => None,
+            [argument] if !argument.is_empty() => Some(argument.as_str()),
+            _ => return Err(Exit::bad_args("restore takes one FILE, DIR or URL. For the newest backup, name its directory")),
+        };
+        let identities = read_identities(&self.identity)?;
+        Request { member: self.member, no_files: self.no_files, dry_run: self.dry_run, yes: self.yes }.run(argument, identities)
+    }
+}

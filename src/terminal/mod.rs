@@ -1,0 +1,31 @@
+//! The interface between a command and its operator: messages, progress, prompts and the exit code.
+
+/// Like `println!`, but ignores write errors instead of panicking.
+macro_rules! println_lossy {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        _ = writeln!(std::io::stdout(), $($text)*);
+    }};
+}
+
+/// Like `eprintln!`, but ignores write errors instead of panicking.
+macro_rules! eprintln_lossy {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        _ = writeln!(std::io::stderr(), $($text)*);
+    }};
+}
+
+/// Prints one line of a report that may quote stored text.
+macro_rules! println_escaped {
+    ($($text:tt)*) => {
+        println_lossy!("{}", $crate::escape::text(&format!($($text)*)))
+    };
+}
+
+mod exit;
+pub mod progress;
+mod prompt;
+
+pub use exit::Exit;
+pub use prompt::{confirm, confirm_unless_flag};
