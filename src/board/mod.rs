@@ -16,11 +16,9 @@
 //! interruption at any point.
 
 pub mod admin;
-mod aside;
 pub mod backup;
 pub mod cluster;
 pub mod folder;
-mod installed;
 mod members;
 pub mod pki;
 pub mod restore;

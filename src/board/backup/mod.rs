@@ -15,9 +15,8 @@ mod settings;
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::installed::Installed;
-use super::service::Service;
 use crate::backup::{Destination, Recipient, check_recipients, request_backup};
+use crate::board::service::Service;
 use crate::terminal::Exit;
 use carried::Carried;
 use settings::Settings;
@@ -38,16 +37,16 @@ impl Request {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Exit> {
         self.check_arguments()?;
-        let installed = open_running()?;
+        let service = open_running()?;
         if self.off || self.has_new_settings() {
-            return self.change(&installed);
+            return self.change(&service);
         }
-        current_destination(&installed)?;
+        current_destination(&service)?;
         if settings::are_installed() && !Carried::find()?.is_loaded() {
             println_lossy!("Kubernetes's files have changed since the service started.");
-            return self.change(&installed);
+            return self.change(&service);
         }
-        back_up(&installed)
+        back_up(&service)
     }
 
     fn has_new_settings(&self) -> bool {
@@ -70,41 +69,41 @@ impl Request {
             .map_err(|why| Exit::bad_args(format!("--recipient: {why}")))
     }
 
-    fn change(&self, installed: &Installed) -> Result<(), Exit> {
-        if variable(installed, "ETCD_CONFIG_FILE").is_some() {
+    fn change(&self, service: &Service) -> Result<(), Exit> {
+        if service.variable("ETCD_CONFIG_FILE").is_some() {
             return Err(Exit::error(
                 "bramble.service sets ETCD_CONFIG_FILE, so it ignores variables: set the backups in that file",
             ));
         }
-        if installed.local_status().is_ok_and(|status| status.leader == 0) {
+        if service.local_status().is_ok_and(|status| status.leader == 0) {
             return Err(Exit::error(
                 "the cluster has no leader, so a restarted member would not serve: start the other boards first",
             ));
         }
         // Encryption ends only on request, so it also outlasts --off.
         let recipients = match &self.recipient[..] {
-            [] if !self.no_encryption => variable(installed, "ETCD_BACKUP_RECIPIENT").unwrap_or_default().to_owned(),
+            [] if !self.no_encryption => service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default().to_owned(),
             given => given.join(","),
         };
-        let mut settings = Settings::new(&recipients, carried::other_includes(variable(installed, "ETCD_BACKUP_INCLUDE")));
+        let mut settings = Settings::new(&recipients, carried::other_includes(service.variable("ETCD_BACKUP_INCLUDE")));
         if self.off {
-            settings.apply(&|| Ok(()))?;
+            settings.apply(service, &|| Ok(()))?;
             println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_DIR}");
             return Ok(());
         }
         let carried = Carried::find()?;
-        let destination = self.prepare_destination(installed)?;
+        let destination = self.prepare_destination(service)?;
         settings.send_to(&destination)?;
         settings.carry(&carried);
-        settings.apply(&|| back_up(installed))?;
-        report(installed, &destination, &carried, !recipients.is_empty());
+        settings.apply(service, &|| back_up(service))?;
+        report(service, &destination, &carried, !recipients.is_empty());
         Ok(())
     }
 
-    fn prepare_destination(&self, installed: &Installed) -> Result<Destination, Exit> {
-        let Some(text) = self.destination.first() else { return current_destination(installed) };
-        Ok(match Destination::parse(text, &environment(installed))? {
-            Destination::Directory(dir) => Destination::Directory(directory::prepare(&dir, &installed.config)?),
+    fn prepare_destination(&self, service: &Service) -> Result<Destination, Exit> {
+        let Some(text) = self.destination.first() else { return current_destination(service) };
+        Ok(match Destination::parse(text, &environment(service))? {
+            Destination::Directory(dir) => Destination::Directory(directory::prepare(&dir, &service.config)?),
             // The listing finds a wrong URL or key without a restart.
             bucket => bucket.backups().map(|_| bucket)?,
         })
@@ -112,12 +111,12 @@ impl Request {
 }
 
 /// The destination of the service's backups, unless they are off.
-pub fn installed_destination(installed: &Installed) -> Option<Destination> {
-    installed.config.backups.as_ref().map(Destination::of)
+pub fn installed_destination(service: &Service) -> Option<Destination> {
+    service.config.backups.as_ref().map(Destination::of)
 }
 
 /// The variables for a URL on the command line: the caller's, and the service's if the caller has no keys.
-pub fn environment(installed: &Installed) -> Vec<(String, String)> {
+pub fn environment(service: &Service) -> Vec<(String, String)> {
     let as_text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
     let mut variables: Vec<(String, String)> = std::env::vars_os().filter_map(as_text).collect();
     let has_keys = variables.iter().any(|(name, value)| match name.as_str() {
@@ -126,48 +125,43 @@ pub fn environment(installed: &Installed) -> Vec<(String, String)> {
         _ => false,
     });
     if !has_keys {
-        variables.extend_from_slice(&installed.environment);
+        variables.extend_from_slice(&service.environment);
     }
     variables
 }
 
 /// Opens the running service, after ending the trial of an interrupted run.
-fn open_running() -> Result<Installed, Exit> {
-    let (service, lock) = Service::lock("backup")?;
+fn open_running() -> Result<Service, Exit> {
+    let service = Service::open_to_reconfigure("backup")?;
     if settings::is_on_trial() {
         println_lossy!("Discarding the trial settings of an interrupted run.");
-        settings::revert()?;
-    } else if !service.is_running() {
+        settings::revert(&service)?;
+    } else if !service.found.is_running() {
         return Err(Exit::error("bramble.service takes the backups, and it is not running: run `sudo systemctl start bramble`"));
     }
-    drop(lock);
-    Installed::open("backup")
+    drop(service);
+    Service::open("backup")
 }
 
-fn current_destination(installed: &Installed) -> Result<Destination, Exit> {
+fn current_destination(service: &Service) -> Result<Destination, Exit> {
     let how = format!("sudo bramble backup DIR|URL, or for the default, sudo bramble backup {DEFAULT_DIR}");
-    installed_destination(installed).ok_or_else(|| Exit::error(format!("backups are off. To turn them on: {how}")))
+    installed_destination(service).ok_or_else(|| Exit::error(format!("backups are off. To turn them on: {how}")))
 }
 
-fn variable<'i>(installed: &'i Installed, name: &str) -> Option<&'i str> {
-    installed.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
-}
-
-fn back_up(installed: &Installed) -> Result<(), Exit> {
-    let result =
-        request_backup(&installed.config.data_dir).map_err(|fault| Exit::error(format!("the backup failed: {fault}")))?;
+fn back_up(service: &Service) -> Result<(), Exit> {
+    let result = request_backup(&service.config.data_dir).map_err(|fault| Exit::error(format!("the backup failed: {fault}")))?;
     println_escaped!("Backup: {result}");
     Ok(())
 }
 
-fn report(installed: &Installed, destination: &Destination, carried: &Carried, is_encrypted: bool) {
+fn report(service: &Service, destination: &Destination, carried: &Carried, is_encrypted: bool) {
     println_escaped!("Scheduled backups now go to {destination}.");
     carried.report();
     match is_encrypted {
         true => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
         false => println_lossy!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
     }
-    if matches!(destination, Destination::Directory(dir) if directory::is_on_same_device(dir, &installed.config.data_dir)) {
+    if matches!(destination, Destination::Directory(dir) if directory::is_on_same_device(dir, &service.config.data_dir)) {
         println_lossy!("Warning: they are on the same device as the store, and would be lost with it.");
     }
 }

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use super::carried::Carried;
 use crate::backup::{Destination, PendingFile, parent};
-use crate::board::service::systemctl;
-use crate::board::{SEE_LOG, folder};
+use crate::board::folder;
+use crate::board::service::{Restart, Service};
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
 use crate::terminal::Exit;
@@ -88,20 +88,20 @@ impl Settings {
     }
 
     /// Restarts the service with these settings, and keeps them if `prove` succeeds.
-    pub fn apply(mut self, prove: &dyn Fn() -> Result<(), Exit>) -> Result<(), Exit> {
+    pub fn apply(mut self, service: &Service, prove: &dyn Fn() -> Result<(), Exit>) -> Result<(), Exit> {
         self.variables.insert("ETCD_BACKUP_INCLUDE", self.includes.join(","));
         self.variables.iter().try_for_each(|(name, value)| check_value(value, name))?;
         println_lossy!("Restarting bramble.service with the new settings.");
-        let outcome = self.write(&TRIAL).and_then(|()| restart()).and_then(|()| prove());
+        let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
         if let Err(Exit { text, .. }) = outcome {
-            return Err(Exit::error(match revert() {
+            return Err(Exit::error(match revert(service) {
                 Ok(()) => format!("{text}. The previous settings are back in force"),
                 Err(second) => format!("{text}. Returning to the previous settings failed too: {}", second.text),
             }));
         }
         self.write(&KEPT)?;
         folder::remove_unsynced(TRIAL.drop_in)?;
-        systemctl("daemon-reload")?;
+        service.reload()?;
         folder::remove_unsynced(TRIAL.variables).map(drop)
     }
 
@@ -132,9 +132,9 @@ pub fn is_on_trial() -> bool {
 }
 
 /// Ends a trial, and restarts the service with the kept settings.
-pub fn revert() -> Result<(), Exit> {
+pub fn revert(service: &Service) -> Result<(), Exit> {
     folder::remove_unsynced(TRIAL.drop_in)?;
-    restart()?;
+    restart(service)?;
     folder::remove_unsynced(TRIAL.variables).map(drop)
 }
 
@@ -146,10 +146,9 @@ pub fn check_value(value: &str, what: &str) -> Result<(), Exit> {
     }
 }
 
-/// One job of systemd stops and starts the service, so it completes even if this process is killed.
-fn restart() -> Result<(), Exit> {
-    systemctl("daemon-reload")?;
-    systemctl("restart bramble").map(drop).map_err(|_| Exit::error(format!("bramble.service does not start: {SEE_LOG}")))
+fn restart(service: &Service) -> Result<(), Exit> {
+    service.reload()?;
+    service.restart(Restart::Regardless)
 }
 
 /// Copies a CA file to where the service can read it. The name depends on the contents, so the old settings keep their copy.

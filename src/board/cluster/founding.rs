@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::board::folder::{self, CREATED, DROP_IN, FOUNDING_SETTINGS};
 use crate::board::pki::roster::{Board, PEER_PORT};
-use crate::board::store::Store;
 use crate::host::{OsRandom, Random as _, unix_time};
 use crate::terminal::{Exit, confirm_unless_flag};
 
@@ -17,7 +16,13 @@ use crate::terminal::{Exit, confirm_unless_flag};
 const NEW_FOLDER_AGE: Duration = Duration::from_secs(3600);
 
 /// Fails unless `board`, whose folder is `dir` and whose store is missing or has no keys, may found an empty cluster.
-pub fn check(dir: &Path, board: &Board, store: &Store, is_installed: bool, is_confirmed: bool) -> Result<(), Exit> {
+pub fn check(
+    dir: &Path,
+    board: &Board,
+    store_time: Option<SystemTime>,
+    is_installed: bool,
+    is_confirmed: bool,
+) -> Result<(), Exit> {
     // An interrupted founding may continue.
     if is_confirmed || Path::new(FOUNDING_SETTINGS).exists() {
         return Ok(());
@@ -31,7 +36,7 @@ pub fn check(dir: &Path, board: &Board, store: &Store, is_installed: bool, is_co
     }
     let created = folder::read_if_exists(&dir.join(CREATED))?.and_then(|text| parse_time(&text));
     // The drop-in shows that this card has been in a cluster.
-    if !Path::new(DROP_IN).exists() && is_first_installation(created, store.modified(), UNIX_EPOCH + unix_time()) {
+    if !Path::new(DROP_IN).exists() && is_first_installation(created, store_time, UNIX_EPOCH + unix_time()) {
         return Ok(());
     }
     println_lossy!("No board in this folder runs a cluster, so this would found a new, EMPTY one.");

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::restart::Process;
+use super::restart::StartedWith;
 use super::settings::Settings;
 use super::{configuration, founding, peer_urls, rejoin, removal};
 use crate::backup::parent;
@@ -20,10 +20,11 @@ use crate::board::members::membership::{self, Others, Quorum};
 use crate::board::members::probe;
 use crate::board::pki::roster::{Board, PEER_PORT, Roster, RosterFile};
 use crate::board::pki::{certificates, keys};
-use crate::board::service::{self, Service, systemctl};
-use crate::board::store::{Contents, Store};
+use crate::board::service::Service;
+use crate::board::store::{self, Aside, Store};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::Tls;
+use crate::escape::shell_word;
 use crate::pb::etcdserverpb::{Member, ResponseHeader};
 use crate::terminal::Exit;
 
@@ -39,6 +40,7 @@ pub struct Options {
 
 /// A validated folder of this board.
 struct Installer<'a> {
+    service: Service,
     dir: &'a Path,
     options: &'a Options,
     roster: Roster,
@@ -59,22 +61,24 @@ pub fn install(dir: &Path, options: &Options) -> Result<(), Exit> {
     }
     certificates::check(dir)?;
     check_is_this_board(&board)?;
-    let (service, lock) = Service::lock("install")?;
+    let mut service = Service::open_to_reconfigure("install")?;
     keys::check_not_revoked(dir, Path::new(INSTALLED))?;
-    let settings = Settings::new(&roster, &board).adapt_to(&service)?;
+    let settings = Settings::new(&roster, &board).adapt_to(&service.found)?;
     let tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
-    let installer = Installer { dir, options, roster, board, generation, settings, tls };
+    service.boards = Some((Roster { boards: roster.boards.clone() }, board.clone()));
+    service.tls = tls.clone();
+    let installer = Installer { service, dir, options, roster, board, generation, settings, tls };
     let is_installed = installer.is_installed()?;
     if is_installed && installer.has_lost_its_member() {
         installer.write_files()?;
-        drop(lock);
+        drop(installer.service);
         rejoin::rejoin(None, false)?;
         return removal::remove_members(&options.remove, &installer.roster, &installer.tls);
     }
     // With the default peer URL, the server can have no members on other boards.
-    let identity = match service.is_running() && service.variable("ETCD_LISTEN_PEER_URLS")?.is_some() {
-        true => installer.update(&service, is_installed)?,
-        false => installer.start(&service, is_installed)?,
+    let identity = match installer.service.found.is_running() && installer.service.variable("ETCD_LISTEN_PEER_URLS").is_some() {
+        true => installer.update(is_installed)?,
+        false => installer.start(is_installed)?,
     };
     folder::remove(Path::new(FOUNDING_SETTINGS))?;
     installer.complete(&identity)
@@ -101,38 +105,33 @@ fn is_local(mut address: SocketAddr) -> bool {
 
 impl Installer<'_> {
     /// Gives the running member this folder's files. Returns its ids.
-    fn update(&self, service: &Service, is_installed: bool) -> Result<ResponseHeader, Exit> {
+    fn update(&self, is_installed: bool) -> Result<ResponseHeader, Exit> {
         if !is_installed {
             return Err(Exit::error(
                 "bramble.service runs with the settings of another cluster or board, and stopping it could cost that cluster its \
                  quorum. If it can spare this member, run `systemctl stop bramble` and install again",
             ));
         }
-        let process = Process::inspect(service)?;
+        let process = StartedWith::inspect(&self.service.found)?;
         // A revoked member is cut off once the list is installed. If it leads, or is one of two, it cannot be removed after that.
         // A failure must not keep the list from being installed, and `complete` reports it.
         _ = removal::remove_members(&self.options.remove, &self.roster, &self.tls);
         self.write_files()?;
-        process.restart_if_outdated(&self.settings, &self.roster, &self.tls)?;
+        process.restart_if_outdated(&self.settings, &self.roster, &self.service)?;
         let identity = membership::local_identity(&self.tls);
         identity.map_err(|why| Exit::error(format!("this board's member does not respond: {why}: {SEE_LOG}")))
     }
 
     /// Starts the service with this folder's files. Returns the ids of its member.
-    fn start(&self, service: &Service, is_installed: bool) -> Result<ResponseHeader, Exit> {
+    fn start(&self, is_installed: bool) -> Result<ResponseHeader, Exit> {
         let others = Others::find(&self.roster, &self.board, &self.tls);
         if !is_installed {
             check_others(&others, &self.board)?;
         }
-        systemctl("stop bramble")?;
-        let how_to_discard = self.prepare_store(service, others, is_installed).inspect_err(|_| {
-            if !service.is_stopped() {
-                // The refusal is the error to report.
-                _ = systemctl("start --no-block bramble");
-            }
-        })?;
+        self.service.stop()?;
+        let how_to_discard = self.prepare_store(others, is_installed).inspect_err(|_| self.service.undo_stop())?;
         self.write_files()?;
-        let started = service::start(&|| membership::local_identity(&self.tls));
+        let started = self.service.start_and_ask(&|| membership::local_identity(&self.tls));
         started.map_err(|Exit { text, .. }| Exit::error(format!("{text}{how_to_discard}")))
     }
 
@@ -166,23 +165,32 @@ impl Installer<'_> {
 
     /// Prepares the stopped service's store, and the cluster, for this member's start. Returns the text to append to the
     /// error if that start fails.
-    fn prepare_store(&self, service: &Service, others: Others, is_installed: bool) -> Result<String, Exit> {
-        let store = Store::inspect(service)?;
-        if should_keep(&store.contents, &others, &self.board, is_installed).map_err(|problem| store.refusal(&problem))? {
+    fn prepare_store(&self, others: Others, is_installed: bool) -> Result<String, Exit> {
+        let data_dir = &self.service.config.data_dir;
+        let wal_dir = self.service.config.wal_dir.as_deref();
+        let (store, _lock) = Store::lock(data_dir, wal_dir)?;
+        let store_time = crate::host::modified_time(data_dir).ok().filter(|_| !matches!(store, Store::Missing));
+        let wal = wal_dir.map(|dir| format!(" empty {},", dir.display())).unwrap_or_default();
+        let member = shell_word(&self.service.config.dirs().member);
+        let discard = format!(
+            "To give up that store, run `systemctl stop bramble; mv -T {member} /root/member.old`,{wal} and install again"
+        );
+        let refusal =
+            |problem| Exit::error(format!("the store in {} {problem}. Nothing was changed. {discard}", data_dir.display()));
+        if should_keep(&store, &others, &self.board, is_installed).map_err(refusal)? {
             // A power cut is enough to make a new card's store count as used.
-            if !is_installed && matches!(others, Others::Idle) && !store.history.has_keys {
-                founding::check(self.dir, &self.board, &store, false, self.options.new_cluster)?;
+            if !is_installed && matches!(others, Others::Idle) && store.intact().is_none_or(|store| store.keys == 0) {
+                founding::check(self.dir, &self.board, store_time, false, self.options.new_cluster)?;
             }
             println_lossy!("Keeping this board's store.");
             // An intact store is not why a start fails, and may be the only copy of the data.
-            let is_unreadable = matches!(store.contents, Contents::Unreadable(_));
-            return Ok(if is_unreadable { format!(". {}", store.how_to_discard()) } else { String::new() });
+            let is_unreadable = store.intact().is_none();
+            return Ok(if is_unreadable { format!(". {discard}") } else { String::new() });
         }
         check_others(&others, &self.board)?;
-        store.check_is_movable()?;
         let founds = matches!(others, Others::Idle);
         if founds {
-            founding::check(self.dir, &self.board, &store, is_installed, self.options.new_cluster)?;
+            founding::check(self.dir, &self.board, store_time, is_installed, self.options.new_cluster)?;
         }
         if let Others::Running(mut quorum) = others {
             folder::remove(Path::new(FOUNDING_SETTINGS))?;
@@ -190,7 +198,7 @@ impl Installer<'_> {
             let replaces = if self.has_installed(MEMBER_CERT)? { Vec::new() } else { self.board.replaces.clone() };
             quorum.admit(&self.roster, &Board { replaces, ..self.board.clone() })?;
         }
-        store.move_aside()?;
+        store::move_aside(data_dir, wal_dir, Aside::Unused)?;
         if founds {
             founding::write_settings(&self.board)?;
         }
@@ -214,8 +222,8 @@ impl Installer<'_> {
         configuration::write_with(&self.settings, target, &self.roster, &self.board, self.generation)?;
         folder::create_dir(parent(drop_in), 0o755)?;
         folder::write(drop_in, &self.settings.drop_in())?;
-        systemctl("daemon-reload")?;
-        systemctl("enable bramble").map(drop)
+        self.service.reload()?;
+        self.service.enable()
     }
 
     /// Makes the running member a voter, brings the member list in line with the folder, and prints the next step.
@@ -280,13 +288,13 @@ fn check_others(others: &Others, board: &Board) -> Result<(), Exit> {
 
 /// Chooses whether `board` starts on its store. If not, the store is missing or unused. The error says why the store can be
 /// neither kept nor replaced, and follows "the store".
-fn should_keep(store: &Contents, others: &Others, board: &Board, is_installed: bool) -> Result<bool, String> {
+fn should_keep(store: &Store, others: &Others, board: &Board, is_installed: bool) -> Result<bool, String> {
     let (cluster_id, member_id, is_alone, usage) = match store {
-        Contents::Missing => return Ok(false),
+        Store::Missing => return Ok(false),
         // The server completes a first start that was interrupted, and refuses a corrupt store.
-        Contents::Unreadable(_) if is_installed => return Ok(true),
-        Contents::Unreadable(why) => return Err(format!("cannot be read: {why}")),
-        Contents::Intact { cluster_id, member_id, is_alone, usage } => (*cluster_id, *member_id, *is_alone, *usage),
+        Store::Unreadable(_) | Store::Corrupt { .. } if is_installed => return Ok(true),
+        Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => return Err(format!("cannot be read: {why}")),
+        Store::Intact(store) => (store.cluster_id, store.member_id, store.is_alone(), store.usage),
     };
     let is_own = match others {
         // The ids are not enough: the package's store has the same ones on every board, and a founder may have kept them.

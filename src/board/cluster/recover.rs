@@ -5,11 +5,10 @@
 //! happens once, and a reboot completes an interrupted one.
 
 use crate::board::SEE_LOG;
-use crate::board::installed::Installed;
 use crate::board::members::probe::{self, Probe, Target};
 use crate::board::members::waiting::Waiting;
-use crate::board::service::{Service, systemctl};
-use crate::board::store::{Contents, History};
+use crate::board::service::{Service, Unit};
+use crate::board::store::{Store, Summary};
 use crate::data_dir::Marker;
 use crate::pb::etcdserverpb::Member;
 use crate::terminal::{Exit, confirm};
@@ -18,32 +17,32 @@ const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramb
 
 /// Recovers the cluster on this board, and returns when it serves.
 pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
-    let installed = Installed::open("recover")?;
-    installed.check_is_not_forced()?;
-    let service = installed.settled_service()?;
-    if installed.config.dirs().verdict().is_none() || service.is_stopped() {
-        return recover_member(&installed, &service, yes, dry_run);
+    let service = Service::open("recover")?;
+    service.check_is_not_forced()?;
+    let unit = service.settled_unit()?;
+    if service.config.dirs().verdict().is_none() || unit.is_stopped() {
+        return recover_member(&service, &unit, yes, dry_run);
     }
     // A member with a verdict serves nothing, but locks its store.
-    installed.stop()?;
-    let recovered = Service::query().and_then(|stopped| recover_member(&installed, &stopped, yes, dry_run));
-    recovered.and(systemctl("start --no-block bramble").map(drop))
+    service.stop()?;
+    let recovered = Unit::query().and_then(|stopped| recover_member(&service, &stopped, yes, dry_run));
+    recovered.and(service.start_in_background())
 }
 
-fn recover_member(installed: &Installed, service: &Service, yes: bool, dry_run: bool) -> Result<(), Exit> {
-    let own = read_own_member(installed, service)?;
-    let verdict = installed.config.dirs().verdict();
+fn recover_member(service: &Service, unit: &Unit, yes: bool, dry_run: bool) -> Result<(), Exit> {
+    let own = read_own_member(service, unit)?;
+    let verdict = service.config.dirs().verdict();
     let is_needed = own.members.len() > 1 || verdict.is_some();
     if own.has_quorum && own.members.len() > 1 {
         return Err(Exit::error("this board's cluster has a quorum, so there is nothing to recover. Nothing was changed"));
     }
-    let waiting = waiting_members(installed, &own);
-    let mut targets = peers(installed, &own);
+    let waiting = waiting_members(service, &own);
+    let mut targets = peers(service, &own);
     targets.retain(|target| waiting.iter().all(|(name, _)| *name != target.name));
-    let results = probe::all(&targets, &installed.tls);
+    let results = probe::all(&targets, &service.tls);
     if own.members.len() > 1 {
         describe(&own, &results);
-        describe_waiting(&own, &waiting, service);
+        describe_waiting(&own, &waiting, unit);
     }
     if let Some(verdict) = verdict {
         println_escaped!("{} has stopped, because {}.", own.target.name, verdict.reason());
@@ -61,44 +60,43 @@ fn recover_member(installed: &Installed, service: &Service, yes: bool, dry_run: 
     }
     if is_needed {
         confirm("Recover the cluster from this board?", yes)?;
-        installed.stop()?;
-        installed.config.dirs().set(Marker::Recover)?;
+        service.stop()?;
+        service.config.dirs().set(Marker::Recover)?;
     }
-    installed.start()?;
-    check_has_recovered(installed)?;
+    service.start()?;
+    check_has_recovered(service)?;
     println_escaped!("{} serves alone. Restart k3s or the API servers, so that they list again.", own.target.name);
-    installed.print_rejoin_step();
+    service.print_rejoin_step();
     Ok(())
 }
 
 /// Asks the running member, or reads the store of a stopped one.
-fn read_own_member(installed: &Installed, service: &Service) -> Result<Probe, Exit> {
-    let target = installed.local_target();
+fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe, Exit> {
+    let target = service.local_target();
     let stop_first = |why: &str| Exit::error(format!("{why}. Run `sudo systemctl stop bramble`, and then this again"));
-    if service.is_starting() {
+    if unit.is_starting() {
         return Err(stop_first("this board's member is still starting"));
     }
-    if service.is_running() {
+    if unit.is_running() {
         let own =
-            probe::one(&target, &installed.tls).map_err(|why| stop_first(&format!("cannot ask this board's member: {why}")))?;
+            probe::one(&target, &service.tls).map_err(|why| stop_first(&format!("cannot ask this board's member: {why}")))?;
         return if own.members.is_empty() { Err(stop_first("this board's member is a learner")) } else { Ok(own) };
     }
-    let store = installed.inspect_store()?;
-    let problem = match store.contents {
-        Contents::Intact { cluster_id, member_id, .. } if store.history.members.iter().any(|member| member.id == member_id) => {
-            let History { revision, last_index: index, members, .. } = store.history;
+    let problem = match Store::lock(&service.config.data_dir, service.config.wal_dir.as_deref())?.0 {
+        Store::Intact(store) if store.members.iter().any(|member| member.id == store.member_id) => {
+            let Summary { cluster_id, member_id, revision, last_index: index, members, .. } = store;
             return Ok(Probe { target, cluster_id, member_id, revision, index, members, has_quorum: false });
         }
-        Contents::Intact { .. } => "this board's member was removed from its cluster, or has not received its data".into(),
-        Contents::Missing => "this board has no store".into(),
-        Contents::Unreadable(why) => format!("this board's store cannot be read: {why}"),
+        Store::Intact(_) => "this board's member was removed from its cluster, or has not received its data".into(),
+        Store::Missing => "this board has no store".into(),
+        Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => format!("this board's store cannot be read: {why}"),
     };
     Err(Exit::error(format!("{problem}. Nothing was changed. {OTHER_REMEDIES}")))
 }
 
 /// The other boards of the folder, and the members that it does not list.
-fn peers(installed: &Installed, own: &Probe) -> Vec<Target> {
-    let mut targets = installed.other_boards();
+fn peers(service: &Service, own: &Probe) -> Vec<Target> {
+    let mut targets = service.other_boards();
     for member in own.members.iter().filter(|member| member.id != own.member_id) {
         let url = member.client_ur_ls.first().filter(|_| !targets.iter().any(|target| target.name == member.name));
         targets.extend(url.map(|url| Target { name: member.name.clone(), url: url.clone() }));
@@ -121,13 +119,13 @@ fn describe(own: &Probe, others: &[Result<Probe, String>]) {
 }
 
 /// The other members that wait at startup, by name.
-fn waiting_members(installed: &Installed, own: &Probe) -> Vec<(String, Waiting)> {
-    let tls = installed.peer_tls();
+fn waiting_members(service: &Service, own: &Probe) -> Vec<(String, Waiting)> {
+    let tls = service.peer_tls();
     let ask = |member: &Member| Some((member.name.clone(), member.peer_ur_ls.iter().find_map(|url| Waiting::at(url, &tls))?));
     own.members.iter().filter(|member| member.id != own.member_id).filter_map(ask).collect()
 }
 
-fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], service: &Service) {
+fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], unit: &Unit) {
     for (name, report) in waiting {
         println_escaped!("{name}: {}", report.text);
         if report.last_index > own.index {
@@ -138,7 +136,7 @@ fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], service: &Servic
             );
         }
     }
-    if !waiting.is_empty() && !service.is_running() {
+    if !waiting.is_empty() && !unit.is_running() {
         println_lossy!(
             "Waiting members may repair themselves from this board, without loss: try `sudo systemctl start bramble`."
         );
@@ -183,8 +181,8 @@ fn describe_plan(own: &Probe, others: &[Probe]) {
 }
 
 /// Fails if the server has refused the recovery and has restarted as an ordinary member, between two looks at the service.
-fn check_has_recovered(installed: &Installed) -> Result<(), Exit> {
-    match probe::one(&installed.local_target(), &installed.tls) {
+fn check_has_recovered(service: &Service) -> Result<(), Exit> {
+    match probe::one(&service.local_target(), &service.tls) {
         Ok(own) if own.members.len() > 1 => Err(Exit::error(format!("the other members have come back: {SEE_LOG}"))),
         // A board with its own certificates cannot be asked.
         _ => Ok(()),

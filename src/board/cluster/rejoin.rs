@@ -9,13 +9,12 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use crate::board::folder::{self, FOUNDING_SETTINGS};
-use crate::board::installed::Installed;
 use crate::board::members::membership::{self, Quorum};
 use crate::board::members::probe::{self, Probe, Target};
 use crate::board::members::waiting::{self, Waiting};
 use crate::board::pki::roster::{Board, PEER_PORT, Roster};
-use crate::board::service::{self, systemctl};
-use crate::board::store::{Contents, History};
+use crate::board::service::Service;
+use crate::board::store::{Store, Summary};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
 use crate::error::{Fault, Verdict};
 use crate::pb::etcdserverpb::Member;
@@ -23,7 +22,7 @@ use crate::terminal::{Exit, confirm};
 
 /// One run of the command.
 struct Rejoiner<'a> {
-    installed: &'a Installed,
+    service: &'a Service,
     roster: &'a Roster,
     board: &'a Board,
     /// The boards whose cluster this one may join.
@@ -41,32 +40,27 @@ struct Found {
 
 /// Joins the cluster of the board `source`, or of any other board. Returns when this board is a voting member.
 pub fn rejoin(source: Option<&str>, yes: bool) -> Result<(), Exit> {
-    let installed = Installed::open("rejoin")?;
-    installed.check_is_not_forced()?;
-    let Some((roster, board)) = &installed.boards else {
+    let service = Service::open("rejoin")?;
+    service.check_is_not_forced()?;
+    let Some((roster, board)) = &service.boards else {
         return Err(Exit::error(
             "this board has no cluster settings: copy its folder here, and run `sudo bramble cluster install`",
         ));
     };
-    let sources = sources(&installed, board, source)?;
-    let mut rejoiner = Rejoiner { installed: &installed, roster, board, sources, is_confirmed: yes };
-    let service = installed.settled_service()?;
-    let own = service.is_running().then(|| probe::one(&installed.local_target(), &installed.tls).ok()).flatten();
-    let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| {
-        if !service.is_stopped() {
-            // The refusal is the error to report.
-            _ = systemctl("start --no-block bramble");
-        }
-    });
+    let sources = sources(&service, board, source)?;
+    let mut rejoiner = Rejoiner { service: &service, roster, board, sources, is_confirmed: yes };
+    let unit = service.settled_unit()?;
+    let own = unit.is_running().then(|| probe::one(&service.local_target(), &service.tls).ok()).flatten();
+    let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| service.undo_stop());
     let Found { mut quorum, source } = prepared?;
-    let identity = service::start(&|| membership::local_identity(&installed.tls))?;
+    let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
     quorum.complete(board, identity.member_id)?;
     quorum.report(roster, board, &|_| format!("rejoin {source}"));
     Ok(())
 }
 
-fn sources(installed: &Installed, board: &Board, source: Option<&str>) -> Result<Vec<Target>, Exit> {
-    let mut sources = installed.other_boards();
+fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec<Target>, Exit> {
+    let mut sources = service.other_boards();
     sources.retain(|target| source.is_none_or(|name| name == target.name));
     let problem = match source {
         _ if !sources.is_empty() => return Ok(sources),
@@ -89,27 +83,28 @@ impl Rejoiner<'_> {
         if let Some(member) = running.and_then(|own| self.listed(&found.quorum, own.cluster_id, own.member_id)) {
             return check_is_learner(member).map(|()| found);
         }
-        self.installed.stop()?;
-        let store = self.installed.inspect_store()?;
-        let verdict = self.installed.config.dirs().verdict();
+        self.service.stop()?;
+        let (store, _lock) = Store::lock(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
+        let store = store.intact().cloned().unwrap_or_default();
+        let verdict = self.service.config.dirs().verdict();
         if verdict == Some(Verdict::Clone) {
             return Err(Exit::error(format!(
                 "this board is a copy of {}, which a rejoin would evict. Nothing was changed",
                 self.board.name
             )));
         }
-        if let Some(member) = self.member_of_store(&found.quorum, &store.contents, &store.history).filter(|_| verdict.is_none()) {
+        if let Some(member) = self.member_of_store(&found.quorum, &store).filter(|_| verdict.is_none()) {
             return check_is_learner(member).map(|()| found);
         }
-        let was_alone = matches!(store.contents, Contents::Intact { is_alone: true, usage: Some(_), .. });
-        if was_alone || verdict == Some(Verdict::Conflict) || has_abandoned(&store.history, &found.quorum) {
-            println_lossy!("This board has a history of its own, up to revision {}.", store.history.revision);
+        let was_alone = store.is_alone() && store.usage.is_some();
+        if was_alone || verdict == Some(Verdict::Conflict) || has_abandoned(&store, &found.quorum) {
+            println_lossy!("This board has a history of its own, up to revision {}.", store.revision);
             confirm(&format!("Give up its writes for the data of {}?", found.source), self.is_confirmed)?;
         }
         println_lossy!("Joining the cluster of {}.", found.source);
         folder::remove(Path::new(FOUNDING_SETTINGS))?;
         found.quorum.admit(self.roster, &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() })?;
-        self.installed.move_store_aside()?;
+        self.service.move_store_aside()?;
         self.remove_unfinished_restore()?;
         Ok(found)
     }
@@ -125,7 +120,7 @@ impl Rejoiner<'_> {
             )));
         }
         let source = &self.sources[0];
-        if probe::one(source, &self.installed.tls).is_ok_and(|other| !other.has_quorum || is_same_cluster(own, &other)) {
+        if probe::one(source, &self.service.tls).is_ok_and(|other| !other.has_quorum || is_same_cluster(own, &other)) {
             return Err(Exit::error(format!(
                 "{name} is a healthy member of a cluster with a quorum, and {} has no other to join. Nothing was changed",
                 source.name
@@ -137,7 +132,7 @@ impl Rejoiner<'_> {
         );
         confirm(&format!("Give up that cluster's writes for the data of {}?", source.name), self.is_confirmed)?;
         self.is_confirmed = true;
-        self.installed.stop()
+        self.service.stop()
     }
 
     /// Waits for a source with a quorum.
@@ -167,7 +162,7 @@ impl Rejoiner<'_> {
     fn choose_source(&mut self) -> Result<bool, Exit> {
         let name = &self.sources[0].name;
         let url = self.roster.get(name).expect("the sources are from the roster").url(PEER_PORT);
-        let tls = self.installed.peer_tls();
+        let tls = self.service.peer_tls();
         if !Waiting::at(&url, &tls).is_some_and(|report| report.has_rival()) {
             return Ok(false);
         }
@@ -179,7 +174,7 @@ impl Rejoiner<'_> {
 
     /// The inner error says why no source has a quorum now.
     fn find_once(&self) -> Result<Result<Found, String>, Exit> {
-        let results = probe::all(&self.sources, &self.installed.tls);
+        let results = probe::all(&self.sources, &self.service.tls);
         let healthy: Vec<&Probe> = results.iter().flatten().filter(|probe| probe.has_quorum).collect();
         let Some(first) = healthy.first() else {
             let describe = |result: Result<Probe, String>| result.map_or_else(|why| why, |one| one.target.name + ": no quorum");
@@ -191,7 +186,7 @@ impl Rejoiner<'_> {
                 probe::names(healthy)
             )));
         }
-        let quorum = Quorum::at(membership::client(&first.target.url, &self.installed.tls));
+        let quorum = Quorum::at(membership::client(&first.target.url, &self.service.tls));
         Ok(quorum.map(|quorum| Found { quorum, source: first.target.name.clone() }))
     }
 
@@ -203,16 +198,16 @@ impl Rejoiner<'_> {
 
     /// The cluster's member to which the store belongs. The ids are not enough: a forced cluster keeps them, and so does a
     /// restore with the old token.
-    fn member_of_store<'q>(&self, quorum: &'q Quorum, contents: &Contents, history: &History) -> Option<&'q Member> {
-        let Contents::Intact { cluster_id, member_id, is_alone: false, .. } = *contents else { return None };
+    fn member_of_store<'q>(&self, quorum: &'q Quorum, store: &Summary) -> Option<&'q Member> {
+        let Summary { cluster_id, member_id, .. } = *store;
         let is_restored =
-            history.members.iter().any(|own| own.id == member_id && !own.name.is_empty() && own.client_ur_ls.is_empty());
-        self.listed(quorum, cluster_id, member_id).filter(|_| !has_abandoned(history, quorum) && !is_restored)
+            store.members.iter().any(|own| own.id == member_id && !own.name.is_empty() && own.client_ur_ls.is_empty());
+        self.listed(quorum, cluster_id, member_id).filter(|_| !store.is_alone() && !has_abandoned(store, quorum) && !is_restored)
     }
 
     /// The server refuses to start on the temporary files of an interrupted restore.
     fn remove_unfinished_restore(&self) -> Result<(), Fault> {
-        let staging = self.installed.config.dirs().staging();
+        let staging = self.service.config.dirs().staging();
         if staging.exists() {
             fs::remove_dir_all(&staging).map_err(|error| Fault::io("remove", &staging, &error))
         } else {
@@ -228,8 +223,8 @@ fn is_same_cluster(one: &Probe, other: &Probe) -> bool {
 }
 
 /// Whether a store has removed a member that the cluster still has, which only a forced new cluster does.
-fn has_abandoned(history: &History, quorum: &Quorum) -> bool {
-    quorum.members.iter().any(|member| history.removed.contains(&member.id))
+fn has_abandoned(store: &Summary, quorum: &Quorum) -> bool {
+    quorum.members.iter().any(|member| store.removed.contains(&member.id))
 }
 
 /// A learner is the work of an interrupted run, and only lacks its promotion.

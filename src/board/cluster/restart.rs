@@ -5,16 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::settings::{KEY_CREDENTIAL, Settings};
-use crate::board::SEE_LOG;
 use crate::board::folder::{self, INSTALLED, MEMBER_KEY};
 use crate::board::members::probe::{self, Probe};
 use crate::board::pki::roster::{PEER_PORT, Roster};
-use crate::board::service::{Service, systemctl};
-use crate::config::Tls;
+use crate::board::service::{Restart, Service, Unit};
 use crate::pb::etcdserverpb::Member;
 use crate::terminal::Exit;
 
@@ -22,7 +19,7 @@ const OWN_URL: &str = "ETCD_INITIAL_ADVERTISE_PEER_URLS";
 const PEER_URLS: &str = "ETCD_INITIAL_CLUSTER";
 
 /// The environment, key and binary of the service's running process.
-pub struct Process {
+pub struct StartedWith {
     environment: BTreeMap<String, String>,
     key: Option<String>,
     /// Whether the binary has been replaced since.
@@ -39,29 +36,20 @@ enum Change {
     PeerAddresses,
 }
 
-impl Process {
+impl StartedWith {
     /// Inspects the running service. Call it before the installed files change: they stand in for what `/proc` does not show.
-    pub fn inspect(service: &Service) -> Result<Process, Exit> {
-        let properties = systemctl("show bramble --property=MainPID,ExecStart")?;
-        let property = |prefix: &str| properties.lines().find_map(|line| line.strip_prefix(prefix)).unwrap_or_default();
-        let process = Path::new("/proc").join(property("MainPID="));
-        let binary = property("ExecStart={ path=").split(" ; ").next().unwrap_or_default();
-        let inode = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-        let environment = match fs::read(process.join("environ")) {
-            Ok(bytes) => parse_environment(&String::from_utf8_lossy(&bytes)),
-            Err(_) => service.environment()?.into_iter().collect(),
-        };
+    pub fn inspect(unit: &Unit) -> Result<StartedWith, Exit> {
         let installed_key = folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?;
-        Ok(Process {
-            environment,
+        Ok(StartedWith {
+            environment: unit.process_environment()?,
             key: fs::read_to_string(KEY_CREDENTIAL).ok().or(installed_key),
-            is_binary_outdated: inode(&process.join("exe")).zip(inode(Path::new(binary))).is_some_and(|(old, new)| old != new),
+            is_binary_outdated: unit.is_binary_outdated(),
         })
     }
 
     /// Restarts the member if it needs that for the files that are now installed. Fails if the cluster cannot spare it.
-    pub fn restart_if_outdated(&self, settings: &Settings, roster: &Roster, tls: &Tls) -> Result<(), Exit> {
-        let own = probe::local(tls);
+    pub fn restart_if_outdated(&self, settings: &Settings, roster: &Roster, service: &Service) -> Result<(), Exit> {
+        let own = probe::local(&service.tls);
         let has_lost_peers = own.as_ref().is_ok_and(|own| self.has_lost_peers(own, roster));
         let Some(change) = self.change(settings)?.or(has_lost_peers.then_some(Change::PeerAddresses)) else {
             println_lossy!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
@@ -70,7 +58,7 @@ impl Process {
         let what = change.describe();
         // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
         if change != Change::OwnAddress {
-            own.and_then(|own| check_is_spare(&own, roster, tls)).map_err(|why| {
+            service.check_is_spare().map_err(|why| {
                 Exit::error(format!(
                     "the folder is installed, but the member needs a restart for {what}, which could cost the cluster its \
                      quorum ({why}). Start the other boards and install again, or accept a pause and run `sudo systemctl \
@@ -79,11 +67,11 @@ impl Process {
             })?;
         }
         println_lossy!("Restarting the member for {what}.");
-        systemctl("restart bramble").map(drop).map_err(|exit| Exit::error(format!("{}. For the cause, {SEE_LOG}", exit.text)))
+        service.restart(Restart::Regardless)
     }
 
     fn change(&self, settings: &Settings) -> Result<Option<Change>, Exit> {
-        let wanted: BTreeMap<String, String> = Service::query()?.environment()?.into_iter().collect();
+        let wanted: BTreeMap<String, String> = Unit::query()?.environment()?.into_iter().collect();
         let differs = |name: &str| wanted.get(name) != self.environment.get(name).filter(|value| !value.is_empty());
         // A member with a quorum learns of new and moved boards from the cluster.
         let mut names = settings.variables().map(|(name, _)| name).filter(|name| !name.starts_with(PEER_URLS));
@@ -118,22 +106,4 @@ impl Change {
             Change::PeerAddresses => "the new addresses of its peers",
         }
     }
-}
-
-fn parse_environment(text: &str) -> BTreeMap<String, String> {
-    text.split('\0').filter_map(|pair| pair.split_once('=')).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
-/// Fails if the other voters could keep the quorum during a restart of `own`, but too few of them serve now.
-fn check_is_spare(own: &Probe, roster: &Roster, tls: &Tls) -> Result<(), String> {
-    // Either there is no quorum to lose, or it does not include this member.
-    if !own.has_quorum {
-        return Ok(());
-    }
-    let voters = own.members.iter().filter(|member| !member.is_learner).count();
-    if voters <= 2 {
-        println_lossy!("With fewer than three voters, the cluster pauses while a member restarts.");
-        return Ok(());
-    }
-    probe::wait_for_voters(&own.members, own.member_id, voters / 2 + 1, roster, tls)
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::board::folder::{CA_CERT, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
-use crate::board::service::Service;
+use crate::board::service::Unit;
 use crate::terminal::Exit;
 
 /// The copy of the member's key that systemd makes when it starts the service.
@@ -68,8 +68,8 @@ impl Settings {
 
     /// Leaves out the settings for which the operator has made another choice. Fails if the service has settings that would
     /// defeat these, or that these would defeat.
-    pub fn adapt_to(mut self, service: &Service) -> Result<Settings, Exit> {
-        let environment = service.environment()?;
+    pub fn adapt_to(mut self, unit: &Unit) -> Result<Settings, Exit> {
+        let environment = unit.environment()?;
         let is_ours = |name: &str, value: &str| self.variables().any(|ours| ours == (name, value));
         let own_names: Vec<&str> =
             environment.iter().filter(|(name, value)| !is_ours(name, value)).map(|(name, _)| name.as_str()).collect();

@@ -22,7 +22,7 @@ mod replace;
 mod revision;
 mod source;
 
-use super::installed::Installed;
+use super::service::Service;
 use crate::backup::{Identities, Staging, scratch_dir};
 use crate::terminal::{Exit, confirm};
 use files::Files;
@@ -43,24 +43,24 @@ pub struct Request {
 impl Request {
     /// Restores from the source that `argument` names.
     pub fn run(&self, argument: Option<&str>, identities: Identities) -> Result<(), Exit> {
-        let installed = Installed::open("restore")?;
-        let reader = Reader { identities, scratch: scratch_dir(&installed.config.data_dir) };
-        self.restore(&installed, argument, &reader)
+        let service = Service::open("restore")?;
+        let reader = Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
+        self.restore(&service, argument, &reader)
     }
 
-    fn restore(&self, installed: &Installed, argument: Option<&str>, reader: &Reader) -> Result<(), Exit> {
-        let source = Source::resolve(argument, installed)?;
+    fn restore(&self, service: &Service, argument: Option<&str>, reader: &Reader) -> Result<(), Exit> {
+        let source = Source::resolve(argument, service)?;
         let journal = Journal::read();
-        let present = Present::inspect(&installed.config, reader)?;
+        let present = Present::inspect(&service.config, reader)?;
         if matches!(&present, Present::Intact(store) if journal.has_restored(&source, store.revision)) {
             println_lossy!("An interrupted run has already restored the store from {source}. Only the start remains.");
-            return if self.dry_run { Ok(()) } else { replace::start(installed) };
+            return if self.dry_run { Ok(()) } else { replace::start(service) };
         }
-        installed.check_others_are_down()?;
-        let Some(plan) = Plan::make(&source, &present, self.member.as_deref(), installed, reader)? else { return Ok(()) };
+        service.check_others_are_down()?;
+        let Some(plan) = Plan::make(&source, &present, self.member.as_deref(), service, reader)? else { return Ok(()) };
         let files = if self.no_files { Files::default() } else { Files::plan(plan.attachments())? };
-        Staging::check_replaceable(&installed.config.data_dir)?;
-        let traces = Traces::gather(installed, &plan, &journal);
+        Staging::check_replaceable(&service.config.data_dir)?;
+        let traces = Traces::gather(service, &plan, &journal);
         plan.report(&present);
         traces.report(&plan, &present);
         files.report();
@@ -70,7 +70,7 @@ impl Request {
         }
         confirm("Stop bramble.service and restore?", self.yes)?;
         // The answer may have taken long.
-        installed.check_others_are_down()?;
-        replace::replace(installed, &source, plan, &files, &traces, reader)
+        service.check_others_are_down()?;
+        replace::replace(service, &source, plan, &files, &traces, reader)
     }
 }

@@ -8,7 +8,7 @@ use super::choice::{self, Choice};
 use super::present::Present;
 use super::source::{Checked, Reader, Source};
 use crate::backup::{Attachment, BackupFile, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT};
-use crate::board::installed::Installed;
+use crate::board::service::Service;
 use crate::data_dir::DataDir;
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
@@ -34,15 +34,15 @@ impl Plan {
         source: &Source,
         present: &Present,
         member: Option<&str>,
-        installed: &Installed,
+        service: &Service,
         reader: &Reader,
     ) -> Result<Option<Plan>, Exit> {
         match source {
-            Source::Newest(destination) => Plan::newest(destination, present, member, installed, reader),
+            Source::Newest(destination) => Plan::newest(destination, present, member, service, reader),
             _ if member.is_some() => Err(Exit::bad_args("--member needs a directory or bucket of backups to choose from")),
-            Source::File(destination, name) => Plan::file(destination, name, present, installed, reader).map(Some),
+            Source::File(destination, name) => Plan::file(destination, name, present, service, reader).map(Some),
             Source::Store(dir) => Plan::other_store(dir, reader).map(Some),
-            Source::Salvage(_) => Plan::present_store(present, installed),
+            Source::Salvage(_) => Plan::present_store(present, service),
         }
     }
 
@@ -64,12 +64,11 @@ impl Plan {
         destination: &Destination,
         present: &Present,
         member: Option<&str>,
-        installed: &Installed,
+        service: &Service,
         reader: &Reader,
     ) -> Result<Option<Plan>, Exit> {
-        let listed =
-            destination.backups().map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, installed))))?;
-        let files = own_backups(&listed, destination, member, installed)?;
+        let listed = destination.backups().map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
+        let files = own_backups(&listed, destination, member, service)?;
         let mut highest_damaged = 0;
         let choice = choice::newest(present.contents(), &files, |file| {
             let opened = reader.open(destination, &file.name)?.inspect_err(|fault| {
@@ -84,7 +83,7 @@ impl Plan {
                 (Some(Plan::of_backup(checked, &destination.locate(&file.name), file.time)), Some(file))
             }
             (Some(Choice::Store), Present::Intact(store)) if has_no_use(store) => return Err(no_backup(destination, present)),
-            (Some(Choice::Store), _) => (Plan::present_store(present, installed)?, None),
+            (Some(Choice::Store), _) => (Plan::present_store(present, service)?, None),
             (None, _) => return Err(no_backup(destination, present)),
         };
         let mut alternatives = alternatives(&files, chosen, destination);
@@ -97,13 +96,7 @@ impl Plan {
         Ok(Some(plan))
     }
 
-    fn file(
-        destination: &Destination,
-        name: &str,
-        present: &Present,
-        installed: &Installed,
-        reader: &Reader,
-    ) -> Result<Plan, Exit> {
+    fn file(destination: &Destination, name: &str, present: &Present, service: &Service, reader: &Reader) -> Result<Plan, Exit> {
         let location = destination.locate(name);
         let checked = reader.open(destination, name)?;
         let checked = checked.map_err(|fault| Exit::error(format!("cannot restore {location}: {}", fault.cause())))?;
@@ -114,7 +107,7 @@ impl Plan {
         let modified = || crate::host::modified_time(&destination.local_path(name)?).ok();
         let mut plan = Plan::of_backup(checked, &location, entry.and_then(|file| file.time).or_else(modified));
         // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
-        let is_related = |file: &BackupFile| is_own(file, installed) || entry.is_some_and(|entry| entry.member == file.member);
+        let is_related = |file: &BackupFile| is_own(file, service) || entry.is_some_and(|entry| entry.member == file.member);
         plan.listed =
             listed.iter().filter(|file| is_related(file) || file.revision < REVISION_LIMIT_32_BIT / 2).map(dated).collect();
         if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
@@ -136,12 +129,12 @@ impl Plan {
         Ok(Plan { backup: Some(checked), state, listed: Vec::new(), lines })
     }
 
-    fn present_store(present: &Present, installed: &Installed) -> Result<Option<Plan>, Exit> {
+    fn present_store(present: &Present, service: &Service) -> Result<Option<Plan>, Exit> {
         let (contents, losses) = match present {
             Present::Corrupt { contents, losses, .. } if losses.is_empty() => (*contents, vec!["nothing".to_owned()]),
             Present::Corrupt { contents, losses, .. } => (*contents, losses.clone()),
             Present::Salvaged(contents) => (*contents, vec!["what the interrupted run has reported".to_owned()]),
-            Present::Intact(_) => return report_nothing_to_restore(present, installed).map(|()| None),
+            Present::Intact(_) => return report_nothing_to_restore(present, service).map(|()| None),
             Present::Missing => return Err(Exit::error("there is no store to salvage. Name a backup")),
             Present::Unreadable(why) => return Err(Exit::error(format!("cannot salvage the present store: {why}"))),
         };
@@ -166,7 +159,7 @@ fn own_backups<'l>(
     listed: &'l [BackupFile],
     destination: &Destination,
     member: Option<&str>,
-    installed: &Installed,
+    service: &Service,
 ) -> Result<Vec<&'l BackupFile>, Exit> {
     let members: BTreeSet<&str> = listed.iter().map(|file| file.member.as_str()).collect();
     let members = Vec::from_iter(members).join(", ");
@@ -176,14 +169,14 @@ fn own_backups<'l>(
             let files = choice::by_revision(listed.iter().filter(|file| is_named(file)).collect());
             (!files.is_empty() || listed.is_empty()).then_some(files)
         }
-        None => choice::relevant(listed, |file| is_own(file, installed)),
+        None => choice::relevant(listed, |file| is_own(file, service)),
     };
     files.ok_or_else(|| Exit::error(format!("{destination} has the backups of {members}. Choose one of them with --member NAME")))
 }
 
 /// Whether a member of this board's cluster wrote `file`.
-fn is_own(file: &BackupFile, installed: &Installed) -> bool {
-    let config = &installed.config;
+fn is_own(file: &BackupFile, service: &Service) -> bool {
+    let config = &service.config;
     config.initial_cluster.iter().map(|(name, _)| name).chain([&config.name]).any(|name| file.is_of(name))
 }
 
@@ -219,13 +212,13 @@ fn report_present(present: &Present) {
     }
 }
 
-fn report_nothing_to_restore(present: &Present, installed: &Installed) -> Result<(), Exit> {
+fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<(), Exit> {
     report_present(present);
     println_lossy!("Nothing to restore: the present store is the newest good state.");
-    if installed.is_stopped()? {
+    if service.is_stopped()? {
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");
     }
-    if installed.config.initial_cluster.len() > 1 {
+    if service.config.initial_cluster.len() > 1 {
         println_lossy!("If the cluster has lost its quorum for good: sudo bramble cluster recover");
     }
     Ok(())
@@ -239,10 +232,10 @@ fn no_backup(destination: &Destination, present: &Present) -> Exit {
     ))
 }
 
-fn salvage_hint(present: &Present, installed: &Installed) -> String {
+fn salvage_hint(present: &Present, service: &Service) -> String {
     match present {
         Present::Corrupt { .. } | Present::Salvaged(_) => {
-            format!(". To use only a salvage of the present store: sudo bramble restore {}", installed.config.data_dir.display())
+            format!(". To use only a salvage of the present store: sudo bramble restore {}", service.config.data_dir.display())
         }
         _ => String::new(),
     }

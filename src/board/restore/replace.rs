@@ -19,7 +19,7 @@ use super::source::{Checked, Reader, Source};
 use crate::backup::{
     DatedRevision, Encoding, RestoreOptions, SnapshotWriter, StoppedMember, Target, parent, record_restore, save, sync_dir,
 };
-use crate::board::installed::Installed;
+use crate::board::service::Service;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::terminal::Exit;
@@ -27,66 +27,66 @@ use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Stops the service, carries out `plan` and starts the service.
 pub fn replace(
-    installed: &Installed,
+    service: &Service,
     source: &Source,
     plan: Plan,
     files: &Files,
     traces: &Traces,
     reader: &Reader,
 ) -> Result<(), Exit> {
-    let was_stopped = installed.is_stopped()?;
-    installed.stop()?;
+    let was_stopped = service.is_stopped()?;
+    service.stop()?;
     let prepare = || {
         journal::create()?;
         let planned = plan.backup.is_some().then_some(plan.state);
-        let (state, old_revision) = final_state(installed, plan.backup, reader)?;
+        let (state, old_revision) = final_state(service, plan.backup, reader)?;
         let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
         files.put_back()?;
         journal::begin(source, revision)?;
-        block_empty_start(&installed.config.data_dir)?;
+        block_empty_start(&service.config.data_dir)?;
         Ok((state, revision))
     };
     let (state, revision) = prepare().inspect_err(|_: &Exit| {
         if !was_stopped {
             // The store is unchanged, and the first error is the one to report.
-            _ = installed.start();
+            _ = service.start();
         }
     })?;
-    let old_store = installed.move_store_aside()?;
+    let old_store = service.move_store_aside()?;
     let options = RestoreOptions { bump_revision: revision.abs_diff(state.contents.revision), ..RestoreOptions::default() };
-    let restored = with_progress(|progress| state.backup.restore(&installed.restore_config(), options, progress));
+    let restored = with_progress(|progress| state.backup.restore(&service.restore_config(), options, progress));
     let restored = restored.map_err(|fault| {
         let kept = old_store.map(|dir| format!(" The old store is in {}.", dir.display())).unwrap_or_default();
         Exit::error(format!("cannot write the new store: {}.{kept} Remove the cause and run this command again", fault.cause()))
     })?;
-    record_restore(&installed.config.data_dir, revision);
+    record_restore(&service.config.data_dir, revision);
     restored.warnings.iter().for_each(|warning| println_escaped!("Warning: {warning}"));
     println_lossy!("Restored {} keys at revision {}.", restored.keys, restored.revision);
-    start(installed)
+    start(service)
 }
 
 /// Starts the service on the restored store, and prints the next steps.
-pub fn start(installed: &Installed) -> Result<(), Exit> {
-    let member = installed.config.dirs().member;
+pub fn start(service: &Service) -> Result<(), Exit> {
+    let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
-    installed.start()?;
+    service.start()?;
     if device() != written_to {
         return Err(Exit::error("starting the service has mounted a disk over the restored store. Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
-    installed.print_rejoin_step();
+    service.print_rejoin_step();
     println_lossy!("Next, on every control plane node: {}", kubernetes_restart());
-    if installed.config.backups.as_ref().is_none_or(|backups| backups.is_default_dir) {
+    if service.config.backups.as_ref().is_none_or(|backups| backups.is_default_dir) {
         println_lossy!("Next, so that backups outlive this board: sudo bramble backup DIR|URL");
     }
     journal::finish()
 }
 
 /// Returns the state to restore, and the revision of the stopped store, which may have had writes since it was inspected.
-fn final_state(installed: &Installed, backup: Option<Checked>, reader: &Reader) -> Result<(Checked, i64), Exit> {
-    let config = &installed.config;
+fn final_state(service: &Service, backup: Option<Checked>, reader: &Reader) -> Result<(Checked, i64), Exit> {
+    let config = &service.config;
     let salvage = Path::new(journal::SALVAGE);
     let mut old_revision = 0;
     if config.dirs().member.exists() {

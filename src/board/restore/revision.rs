@@ -4,7 +4,7 @@ use super::journal::Journal;
 use super::plan::Plan;
 use super::present::Present;
 use crate::backup::{DatedRevision, REVISION_LIMIT_32_BIT};
-use crate::board::installed::Installed;
+use crate::board::service::Service;
 use crate::data_dir::DataDir;
 use crate::host::unix_time;
 
@@ -17,13 +17,13 @@ pub struct Traces {
 
 impl Traces {
     /// Reads the records of earlier restores, and asks the peers.
-    pub fn gather(installed: &Installed, plan: &Plan, journal: &Journal) -> Traces {
-        let data_dir = &installed.config.data_dir;
+    pub fn gather(service: &Service, plan: &Plan, journal: &Journal) -> Traces {
+        let data_dir = &service.config.data_dir;
         let is_reserved = journal.is_unfinished() && journal.last.is_plausible() && DataDir::at(data_dir).staging().exists();
         let mut used = plan.listed.clone();
         used.extend((!is_reserved).then_some(journal.last));
         used.extend(DatedRevision::of_last_restore(data_dir));
-        used.extend(installed.highest_peer_revision().map(|revision| DatedRevision::new(revision, &[])));
+        used.extend(service.highest_peer_revision().map(|revision| DatedRevision::new(revision, &[])));
         used.retain(DatedRevision::is_plausible);
         Traces { used, reserved: if is_reserved { journal.last.revision } else { 0 } }
     }

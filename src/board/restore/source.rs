@@ -6,7 +6,7 @@ use std::{fmt, fs};
 
 use crate::backup::{Backup, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, parent};
 use crate::board::backup::{DEFAULT_DIR, SUBDIRECTORY, environment, installed_destination};
-use crate::board::installed::Installed;
+use crate::board::service::Service;
 use crate::config::lossless;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -27,17 +27,17 @@ pub enum Source {
 
 impl Source {
     /// Classifies the command's argument. Without one, the source is the service's backup destination.
-    pub fn resolve(argument: Option<&str>, installed: &Installed) -> Result<Source, Exit> {
+    pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source, Exit> {
         let Some(text) = argument else {
             // Backups may have been turned off after the last one.
-            return Ok(Source::Newest(installed_destination(installed).unwrap_or_else(|| directory(Path::new(DEFAULT_DIR)))));
+            return Ok(Source::Newest(installed_destination(service).unwrap_or_else(|| directory(Path::new(DEFAULT_DIR)))));
         };
         if Destination::is_url(text) {
-            let destination = Destination::parse(text, &environment(installed))?;
+            let destination = Destination::parse(text, &environment(service))?;
             return Ok(destination.split_file().map_or(Source::Newest(destination), |(within, name)| Source::File(within, name)));
         }
         let given = lossless::path(text);
-        let data_dir = &installed.config.data_dir;
+        let data_dir = &service.config.data_dir;
         let path = fs::canonicalize(&given).map_err(|error| Fault::io("open", &given, &error))?;
         if fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member) {
             return Ok(Source::Salvage(data_dir.clone()));

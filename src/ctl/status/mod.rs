@@ -13,10 +13,10 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::session::{Session, names_endpoints};
+use crate::board::service::Unit;
 use crate::client::{Failure, block_on, timeout_after};
 use crate::escape;
 use problem::Problem;
-use service::LocalService;
 
 pub(crate) use service::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 
@@ -190,13 +190,13 @@ impl Request<'_> {
     }
 
     /// The installed service, unless the user has named an endpoint that is not one of its URLs.
-    fn local_service(&self) -> Option<LocalService> {
-        LocalService::query().filter(|service| !names_endpoints(self.line) || service.listens_at(self.endpoint))
+    fn local_service(&self) -> Option<Unit> {
+        service::installed_unit().filter(|service| !names_endpoints(self.line) || service::listens_at(service, self.endpoint))
     }
 
-    fn outage(&self, miss: Miss, service: Option<LocalService>) -> Box<Outage> {
+    fn outage(&self, miss: Miss, service: Option<Unit>) -> Box<Outage> {
         let diagnosis = match service {
-            Some(service) => service.diagnose(&miss, self.endpoint),
+            Some(service) => service::diagnose(&service, &miss, self.endpoint),
             None if names_endpoints(self.line) => None,
             None => diagnose_without_service(&miss),
         };

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use super::problem::Problem;
 use super::{Miss, quotes_os_error};
-use crate::board::service::{STARTING_STATUS, Service};
+use crate::board::service::{STARTING_STATUS, State, Unit};
 use crate::client::Endpoint;
 
 /// The start of the status text of a server that exits with an error. The cause follows.
@@ -18,125 +18,113 @@ pub(crate) const COMMAND_SEPARATOR: &str = " | run: ";
 pub(crate) const SHOW_LOG: &str = "sudo journalctl -u bramble -n 50";
 const DEFAULT_URL: &str = "http://localhost:2379";
 
-/// The installed service at one moment.
-pub struct LocalService(Service);
+/// `None` without systemd, or without the unit.
+pub fn installed_unit() -> Option<Unit> {
+    Unit::query_any().ok().filter(|unit| !matches!(unit.property("LoadState"), "" | "not-found"))
+}
 
-impl LocalService {
-    /// `None` without systemd, or without the unit.
-    pub fn query() -> Option<LocalService> {
-        Service::query_any().ok().filter(|service| !matches!(service.property("LoadState"), "" | "not-found")).map(LocalService)
-    }
+/// Whether `endpoint` has the address of one of the service's URLs.
+pub fn listens_at(unit: &Unit, endpoint: &str) -> bool {
+    let metrics = variable(unit, "ETCD_LISTEN_METRICS_URLS").unwrap_or_default();
+    let urls = [client_urls(unit, "ETCD_LISTEN_CLIENT_URLS"), client_urls(unit, "ETCD_ADVERTISE_CLIENT_URLS"), metrics];
+    urls.iter().flat_map(|urls| urls.split(',')).any(|url| !url.is_empty() && address(url) == address(endpoint))
+}
 
-    /// Whether the server's process runs, but does not serve clients.
-    pub fn is_starting(&self) -> bool {
-        self.0.is_starting()
-    }
-
-    /// Whether `endpoint` has the address of one of the service's URLs.
-    pub fn listens_at(&self, endpoint: &str) -> bool {
-        let metrics = self.variable("ETCD_LISTEN_METRICS_URLS").unwrap_or_default();
-        let urls = [self.client_urls("ETCD_LISTEN_CLIENT_URLS"), self.client_urls("ETCD_ADVERTISE_CLIENT_URLS"), metrics];
-        urls.iter().flat_map(|urls| urls.split(',')).any(|url| !url.is_empty() && address(url) == address(endpoint))
-    }
-
-    /// The problem that explains `miss`, or `None` if the error of the request says all that is known.
-    pub fn diagnose(&self, miss: &Miss, endpoint: &str) -> Option<Problem> {
-        let service = &self.0;
-        let state = service.property("SubState");
-        Some(match service.property("LoadState") {
-            _ if service.is_running() => return self.describe_running(miss, endpoint),
-            "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
-            "bad-setting" | "error" => failing("its unit file is invalid", "systemctl status bramble"),
-            _ if service.is_restarting() || state == "failed" => self.describe_failure(),
-            _ if service.is_stopped() && !matches!(service.property("Job"), "" | "0") => {
-                starting("waiting for the network or for its data disk.", "systemctl list-jobs")
-            }
-            _ if service.is_stopped() => stopped("bramble.service is stopped.", "sudo systemctl start bramble"),
-            _ if state.starts_with("stop") || state.starts_with("final") => match self.reported_failure() {
-                Some(_) => self.describe_failure(),
-                None => stopped("bramble.service is stopping.", SHOW_LOG),
-            },
-            _ => self.describe_start(),
-        })
-    }
-
-    fn describe_running(&self, miss: &Miss, endpoint: &str) -> Option<Problem> {
-        let urls = self.client_urls("ETCD_ADVERTISE_CLIENT_URLS");
-        let url = urls.split(',').next().unwrap_or_default();
-        let needs_certificate = url.starts_with("https:") && self.variable("ETCD_TRUSTED_CA_FILE").is_some();
-        let (id, message, command) = match miss {
-            Miss::Silent => {
-                let message = format!("bramble.service runs ({}), but does not respond.", self.0.property("StatusText"));
-                ("service-unresponsive", message, SHOW_LOG.to_owned())
-            }
-            Miss::BadSettings(why) if quotes_os_error(why, libc::EACCES) => {
-                let message = "bramble.service runs, but this user cannot read the client certificate or its key.";
-                ("client-certificate", message.to_owned(), "sudo bramble status".to_owned())
-            }
-            Miss::Answered(_) => return None,
-            _ if needs_certificate => {
-                let message = "bramble.service runs, but accepts only clients with a certificate from its CA.";
-                let command = format!("bramble status --endpoints={url} --cacert=CA_FILE --cert=CERT_FILE --key=KEY_FILE");
-                ("client-certificate", message.to_owned(), command)
-            }
-            _ if url.starts_with("https:") => {
-                let command = format!("bramble status --endpoints={url} --cacert=CA_FILE");
-                ("client-certificate", "bramble.service runs, but accepts only TLS.".to_owned(), command)
-            }
-            _ if !self.listens_at(endpoint) => {
-                ("service-elsewhere", format!("bramble.service runs at {url}."), format!("bramble status --endpoints={url}"))
-            }
-            _ => return None,
-        };
-        Some(Problem::critical(id, message, Some(&command)))
-    }
-
-    /// Describes a service that has exited. With `Restart=always`, systemd calls it "activating".
-    fn describe_failure(&self) -> Problem {
-        if let Some(cause) = self.reported_failure() {
-            let (cause, command) = cause.rsplit_once(COMMAND_SEPARATOR).unwrap_or((cause, SHOW_LOG));
-            return failing(cause, command);
+/// The problem that explains `miss`, or `None` if the error of the request says all that is known.
+pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
+    Some(match unit.property("LoadState") {
+        _ if unit.is_running() => return describe_running(unit, miss, endpoint),
+        "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
+        "bad-setting" | "error" => failing("its unit file is invalid", "systemctl status bramble"),
+        _ if matches!(unit.state, State::Restarting | State::Failed) => describe_failure(unit),
+        _ if unit.is_stopped() && !matches!(unit.property("Job"), "" | "0") => {
+            starting("waiting for the network or for its data disk.", "systemctl list-jobs")
         }
-        let status = self.0.property("ExecMainStatus");
-        let cause = match self.0.property("Result") {
-            "oom-kill" => "the kernel killed it for lack of memory".to_owned(),
-            "watchdog" => "it hung, and systemd's watchdog ended it".to_owned(),
-            "signal" | "core-dump" => format!("it was ended by signal {status}"),
-            // systemd.exec(5), "Process Exit Codes".
-            "exit-code" if status == "243" => "systemd cannot load one of its credentials".to_owned(),
-            "exit-code" => format!("it has exited with code {status}"),
-            "resources" => "systemd cannot start it, as when an environment file is missing".to_owned(),
-            _ => "it has exited".to_owned(),
-        };
-        failing(&format!("{cause}{}", quote_last_error()), SHOW_LOG)
-    }
+        _ if unit.is_stopped() => stopped("bramble.service is stopped.", "sudo systemctl start bramble"),
+        _ if unit.state == State::Stopping => match reported_failure(unit) {
+            Some(_) => describe_failure(unit),
+            None => stopped("bramble.service is stopping.", SHOW_LOG),
+        },
+        _ => describe_start(unit),
+    })
+}
 
-    fn describe_start(&self) -> Problem {
-        if self.reported_failure().is_some() {
-            return self.describe_failure();
+fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
+    let urls = client_urls(unit, "ETCD_ADVERTISE_CLIENT_URLS");
+    let url = urls.split(',').next().unwrap_or_default();
+    let needs_certificate = url.starts_with("https:") && variable(unit, "ETCD_TRUSTED_CA_FILE").is_some();
+    let (id, message, command) = match miss {
+        Miss::Silent => {
+            let message = format!("bramble.service runs ({}), but does not respond.", unit.property("StatusText"));
+            ("service-unresponsive", message, SHOW_LOG.to_owned())
         }
-        let phase = Some(self.0.property("StatusText")).filter(|text| !text.is_empty()).unwrap_or("no progress reported yet");
-        let phase = phase.strip_prefix(STARTING_STATUS).unwrap_or(phase);
-        let restarts = match self.0.property("NRestarts") {
-            "" | "0" => String::new(),
-            count => format!(". It has exited before (automatic restarts: {count}){}", quote_last_error()),
-        };
-        starting(&format!("{phase}{restarts}."), "sudo journalctl -u bramble -f")
-    }
+        Miss::BadSettings(why) if quotes_os_error(why, libc::EACCES) => {
+            let message = "bramble.service runs, but this user cannot read the client certificate or its key.";
+            ("client-certificate", message.to_owned(), "sudo bramble status".to_owned())
+        }
+        Miss::Answered(_) => return None,
+        _ if needs_certificate => {
+            let message = "bramble.service runs, but accepts only clients with a certificate from its CA.";
+            let command = format!("bramble status --endpoints={url} --cacert=CA_FILE --cert=CERT_FILE --key=KEY_FILE");
+            ("client-certificate", message.to_owned(), command)
+        }
+        _ if url.starts_with("https:") => {
+            let command = format!("bramble status --endpoints={url} --cacert=CA_FILE");
+            ("client-certificate", "bramble.service runs, but accepts only TLS.".to_owned(), command)
+        }
+        _ if !listens_at(unit, endpoint) => {
+            ("service-elsewhere", format!("bramble.service runs at {url}."), format!("bramble status --endpoints={url}"))
+        }
+        _ => return None,
+    };
+    Some(Problem::critical(id, message, Some(&command)))
+}
 
-    /// The cause that the server has reported before its exit.
-    fn reported_failure(&self) -> Option<&str> {
-        self.0.property("StatusText").strip_prefix(FAILED_STATUS)
+/// Describes a service that has exited. With `Restart=always`, systemd calls it "activating".
+fn describe_failure(unit: &Unit) -> Problem {
+    if let Some(cause) = reported_failure(unit) {
+        let (cause, command) = cause.rsplit_once(COMMAND_SEPARATOR).unwrap_or((cause, SHOW_LOG));
+        return failing(cause, command);
     }
+    let status = unit.property("ExecMainStatus");
+    let cause = match unit.property("Result") {
+        "oom-kill" => "the kernel killed it for lack of memory".to_owned(),
+        "watchdog" => "it hung, and systemd's watchdog ended it".to_owned(),
+        "signal" | "core-dump" => format!("it was ended by signal {status}"),
+        // systemd.exec(5), "Process Exit Codes".
+        "exit-code" if status == "243" => "systemd cannot load one of its credentials".to_owned(),
+        "exit-code" => format!("it has exited with code {status}"),
+        "resources" => "systemd cannot start it, as when an environment file is missing".to_owned(),
+        _ => "it has exited".to_owned(),
+    };
+    failing(&format!("{cause}{}", quote_last_error()), SHOW_LOG)
+}
 
-    /// `None` also if this user cannot read the service's environment files.
-    fn variable(&self, name: &str) -> Option<String> {
-        self.0.variable(name).ok().flatten()
+fn describe_start(unit: &Unit) -> Problem {
+    if reported_failure(unit).is_some() {
+        return describe_failure(unit);
     }
+    let phase = Some(unit.property("StatusText")).filter(|text| !text.is_empty()).unwrap_or("no progress reported yet");
+    let phase = phase.strip_prefix(STARTING_STATUS).unwrap_or(phase);
+    let restarts = match unit.property("NRestarts") {
+        "" | "0" => String::new(),
+        count => format!(". It has exited before (automatic restarts: {count}){}", quote_last_error()),
+    };
+    starting(&format!("{phase}{restarts}."), "sudo journalctl -u bramble -f")
+}
 
-    fn client_urls(&self, name: &str) -> String {
-        self.variable(name).unwrap_or_else(|| DEFAULT_URL.to_owned())
-    }
+/// The cause that the server has reported before its exit.
+fn reported_failure(unit: &Unit) -> Option<&str> {
+    unit.property("StatusText").strip_prefix(FAILED_STATUS)
+}
+
+/// `None` also if this user cannot read the service's environment files.
+fn variable(unit: &Unit, name: &str) -> Option<String> {
+    unit.variable(name).ok().flatten()
+}
+
+fn client_urls(unit: &Unit, name: &str) -> String {
+    variable(unit, name).unwrap_or_else(|| DEFAULT_URL.to_owned())
 }
 
 fn stopped(message: &str, command: &str) -> Problem {

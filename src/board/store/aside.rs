@@ -1,4 +1,4 @@
-//! Moves a used store out of the service's way, and deletes none of it.
+//! Moves a store out of the service's way, and deletes none of it.
 //!
 //! | Directory | Goes to | If it is a mount point, which a rename cannot leave |
 //! |---|---|---|
@@ -16,13 +16,24 @@ use crate::backup::{parent, sync_dir};
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 
+/// Whether a store that is moved aside has been used. An unused one is named `unused-N` instead of `old-N`.
+#[derive(Clone, Copy)]
+pub enum Aside {
+    Old,
+    Unused,
+}
+
 /// Moves the store, or what an interrupted call has left of it. Returns the data directory that now holds `member`.
-pub fn move_store(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, Fault> {
-    let moved = if DataDir::at(data_dir).member.exists() { Some(move_member(data_dir)?) } else { None };
+pub fn move_aside(data_dir: &Path, wal_dir: Option<&Path>, kind: Aside) -> Result<Option<PathBuf>, Fault> {
+    let label = match kind {
+        Aside::Old => "old",
+        Aside::Unused => "unused",
+    };
+    let moved = if DataDir::at(data_dir).member.exists() { Some(move_member(data_dir, label)?) } else { None };
     if let Some(target) = &moved {
-        println_escaped!("Moved the old store to {}.", target.display());
+        println_escaped!("Moved the {label} store to {}.", target.display());
     }
-    if let Some(target) = wal_dir.filter(|dir| dir.exists()).map(move_wal).transpose()?.flatten() {
+    if let Some(target) = wal_dir.filter(|dir| dir.exists()).map(|dir| move_wal(dir, label)).transpose()?.flatten() {
         println_escaped!("Moved its WAL to {}.", target.display());
     }
     // This marker described the old store, and would keep an empty member from starting.
@@ -30,16 +41,16 @@ pub fn move_store(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Path
     Ok(moved)
 }
 
-fn move_member(data_dir: &Path) -> Result<PathBuf, Fault> {
+fn move_member(data_dir: &Path, label: &str) -> Result<PathBuf, Fault> {
     beside_or_inside(data_dir, &|dir, prefix| {
-        let target = first_unused(prefix);
+        let target = first_unused(prefix, label);
         move_into(&[DataDir::at(dir).member], &target).map(|()| target)
     })
 }
 
 /// Returns `None` if there was nothing to move.
-fn move_wal(wal_dir: &Path) -> Result<Option<PathBuf>, Fault> {
-    let is_kept = |name: &str| name == "lost+found" || name.starts_with("member.old-");
+fn move_wal(wal_dir: &Path, label: &str) -> Result<Option<PathBuf>, Fault> {
+    let is_kept = |name: &str| name == "lost+found" || name.starts_with("member.");
     let list = |dir: &Path| -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
         Ok(entries.iter().filter(|entry| !is_kept(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect())
@@ -51,7 +62,7 @@ fn move_wal(wal_dir: &Path) -> Result<Option<PathBuf>, Fault> {
         // The fixed name keeps the files together if this is interrupted and repeated.
         let partial = prefix.with_added_extension("old-partial");
         move_into(&list(dir)?, &partial)?;
-        let target = first_unused(prefix);
+        let target = first_unused(prefix, label);
         fs::rename(&partial, &target).map(|()| target)
     });
     moved.map(Some)
@@ -66,10 +77,10 @@ fn beside_or_inside(dir: &Path, move_to: &dyn Fn(&Path, &Path) -> io::Result<Pat
     Ok(target)
 }
 
-/// The first `PREFIX.old-N` that is missing or empty.
-fn first_unused(prefix: &Path) -> PathBuf {
+/// The first `PREFIX.LABEL-N` that is missing or empty.
+fn first_unused(prefix: &Path, label: &str) -> PathBuf {
     let is_unused = |path: &PathBuf| !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-    let mut names = (1_u32..).map(|number| prefix.with_added_extension(format!("old-{number}")));
+    let mut names = (1_u32..).map(|number| prefix.with_added_extension(format!("{label}-{number}")));
     names.find(is_unused).expect("a directory has fewer entries")
 }
 
@@ -99,7 +110,7 @@ mod tests {
             fs::create_dir_all(parent(&path(name))).unwrap();
             fs::write(path(name), name).unwrap();
         };
-        let move_store = || move_store(&path("data"), Some(&path("wal"))).unwrap();
+        let move_store = || move_aside(&path("data"), Some(&path("wal")), Aside::Old).unwrap();
         for number in 1..=2 {
             ["data/member/db", "data/restored", "wal/a.wal"].into_iter().for_each(write);
             assert_eq!(move_store(), Some(path(&format!("data.old-{number}"))));

@@ -1,0 +1,253 @@
+//! The installed service. Only this module runs `systemctl`.
+
+mod restart;
+mod unit;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Instant;
+
+use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER};
+use super::members::probe::{self, Probe, Target};
+use super::pki::certificates;
+use super::pki::roster::{Board, CLIENT_PORT, Roster};
+use super::store::{self, Aside};
+use super::{CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
+use crate::config::server_config::server_config;
+use crate::config::{Config, Tls};
+use crate::host::{OsRandom, Random as _};
+use crate::pb::etcdserverpb::StatusResponse;
+use crate::terminal::Exit;
+use unit::systemctl;
+
+pub use restart::Restart;
+pub use unit::{STARTING_STATUS, State, Unit};
+
+/// The directory whose lock excludes a second command.
+const UNIT_DIR: &str = "/etc/systemd/system";
+
+/// `bramble.service`. No second command can change it while this value exists.
+pub struct Service {
+    /// The state in which the command has found the service.
+    pub found: Unit,
+    /// The configuration that the server derives from `environment`.
+    pub config: Box<Config>,
+    /// The service's variables, each with its last value.
+    pub environment: Vec<(String, String)>,
+    /// The cluster's boards and this one, if `cluster install` has run here.
+    pub boards: Option<(Roster, Board)>,
+    /// The board's client certificate, if it has one.
+    pub tls: Tls,
+    _lock: File,
+}
+
+impl Service {
+    /// Reads the settings on behalf of `command`, which needs root.
+    pub fn open(command: &str) -> Result<Service, Exit> {
+        let mut service = Service::lock(command, |_| true)?;
+        let dir = Path::new(INSTALLED);
+        // An interrupted `cluster install` may have copied the folder without configuring the service.
+        if dir.join(ROSTER).exists() && Path::new(folder::DROP_IN).exists() {
+            let (roster, this) = Roster::read(dir)?;
+            service.boards = this.map(|this| (roster, this));
+            service.tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
+        }
+        Ok(service)
+    }
+
+    /// Opens the service for a command that replaces its settings, which may therefore be invalid. Of `config`, only the
+    /// directories are the service's.
+    pub fn open_to_reconfigure(command: &str) -> Result<Service, Exit> {
+        Service::lock(command, |name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))
+    }
+
+    fn lock(command: &str, is_parsed: fn(&str) -> bool) -> Result<Service, Exit> {
+        if !rustix::process::geteuid().is_root() {
+            return Err(Exit::error(format!("{command} changes the service: run it with sudo")));
+        }
+        let found = Unit::query()?;
+        let lock = folder::lock(Path::new(UNIT_DIR))?;
+        if found.has_flags() {
+            return Err(Exit::error(
+                "bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble",
+            ));
+        }
+        let environment = found.environment()?;
+        let parsed: Vec<(String, String)> = environment.iter().filter(|(name, _)| is_parsed(name)).cloned().collect();
+        let invalid =
+            |why| Exit::error(format!("the settings of bramble.service are invalid: {why}. Correct /etc/default/bramble"));
+        let config = server_config(&[], &parsed).map_err(invalid)?;
+        if !config.data_dir.is_absolute() || config.wal_dir.as_ref().is_some_and(|dir| !dir.is_absolute()) {
+            return Err(Exit::error("bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path"));
+        }
+        Ok(Service { found, config, environment, boards: None, tls: Tls::default(), _lock: lock })
+    }
+
+    /// The non-empty value of one of the service's variables.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether the service is stopped now. It is not while it starts, or exits and restarts.
+    pub fn is_stopped(&self) -> Result<bool, Exit> {
+        Ok(Unit::query()?.is_stopped())
+    }
+
+    /// Stops the service, and returns when the server has exited.
+    pub fn stop(&self) -> Result<(), Exit> {
+        systemctl("stop bramble").map(drop)
+    }
+
+    /// Starts the service, and returns when it is ready. Fails if the server exits.
+    pub fn start(&self) -> Result<(), Exit> {
+        self.start_and_ask(&|| Ok(()))
+    }
+
+    /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server exits.
+    pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T, Exit> {
+        self.start_in_background()?;
+        println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");
+        let start = Instant::now();
+        loop {
+            sleep(RETRY_DELAY);
+            let unit = Unit::query()?;
+            let why = if unit.is_running() {
+                match ask() {
+                    Ok(answer) => return Ok(answer),
+                    Err(why) => why,
+                }
+            } else if unit.state == State::Restarting {
+                "it has exited".into()
+            } else {
+                "it has not started".into()
+            };
+            // A start can wait for the network or a mount, during which the service counts as stopped.
+            if unit.state == State::Restarting
+                || start.elapsed() > if unit.is_starting() { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT }
+            {
+                return Err(Exit::error(format!("bramble.service does not serve: {why}. For the cause, {SEE_LOG}")));
+            }
+        }
+    }
+
+    /// Starts the service without waiting for it.
+    pub fn start_in_background(&self) -> Result<(), Exit> {
+        systemctl("start --no-block bramble").map(drop)
+    }
+
+    /// Starts the service again after a refusal, unless the command has found it stopped.
+    pub fn undo_stop(&self) {
+        if !self.found.is_stopped() {
+            // The refusal is the error to report.
+            _ = self.start_in_background();
+        }
+    }
+
+    /// Makes systemd read the unit's files again.
+    pub fn reload(&self) -> Result<(), Exit> {
+        systemctl("daemon-reload").map(drop)
+    }
+
+    /// Makes the service start at boot.
+    pub fn enable(&self) -> Result<(), Exit> {
+        systemctl("enable bramble").map(drop)
+    }
+
+    /// The status of the running member.
+    pub fn local_status(&self) -> Result<StatusResponse, String> {
+        probe::status(&self.local_target(), &self.tls)
+    }
+
+    /// Moves the stopped service's store aside. Returns the data directory that now holds it, if there was one.
+    pub fn move_store_aside(&self) -> Result<Option<PathBuf>, Exit> {
+        Ok(store::move_aside(&self.config.data_dir, self.config.wal_dir.as_deref(), Aside::Old)?)
+    }
+
+    /// The configuration with which to restore a backup: a new cluster of this member alone. The random token gives it ids
+    /// that no member of an earlier cluster accepts.
+    pub fn restore_config(&self) -> Config {
+        Config {
+            initial_cluster: vec![(self.config.name.clone(), self.config.initial_advertise_peer_urls.clone())],
+            initial_cluster_token: format!("{:x}", OsRandom::new().next_u64()),
+            join_existing: false,
+            ..Config::clone(&self.config)
+        }
+    }
+
+    /// Fails while other boards run a cluster that has a quorum, or is about to.
+    pub fn check_others_are_down(&self) -> Result<(), Exit> {
+        let others = self.probe_others();
+        if !probe::include_quorum(&others) {
+            return Ok(());
+        }
+        Err(Exit::error(format!(
+            "the cluster still runs with a quorum on {}. Nothing was changed. To give this board that cluster's data, run \
+             `sudo bramble cluster rejoin`. To take the whole cluster back in time, first run `sudo systemctl stop bramble` \
+             on the other boards",
+            probe::names(&others)
+        )))
+    }
+
+    /// The highest revision among the running members of the other boards.
+    pub fn highest_peer_revision(&self) -> Option<i64> {
+        self.probe_others().iter().map(|other| other.revision).max()
+    }
+
+    /// Tells the operator how the other boards, if there are any, join this one's new cluster.
+    pub fn print_rejoin_step(&self) {
+        let names: Vec<String> = self.other_boards().into_iter().map(|board| board.name).collect();
+        if !names.is_empty() {
+            println_lossy!("Next, on {}: sudo bramble cluster rejoin {}", names.join(" and "), self.config.name);
+        }
+    }
+
+    /// Fails if the service would force a new cluster at every start.
+    pub fn check_is_not_forced(&self) -> Result<(), Exit> {
+        match self.config.force_new_cluster {
+            true => Err(Exit::error("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start: remove it")),
+            false => Ok(()),
+        }
+    }
+
+    /// The certificate that the members' peer listeners accept.
+    pub fn peer_tls(&self) -> Tls {
+        match self.boards {
+            Some(_) => certificates::tls(Path::new(INSTALLED), MEMBER_CERT, MEMBER_KEY),
+            None => self.config.peer_tls.clone(),
+        }
+    }
+
+    /// The service's state once a start has ended. A member with a verdict may wait for ever, so its start is not awaited.
+    pub fn settled_unit(&self) -> Result<Unit, Exit> {
+        let start = Instant::now();
+        loop {
+            let unit = Unit::query()?;
+            if !unit.is_starting() || self.config.dirs().verdict().is_some() || start.elapsed() > CHANGE_TIMEOUT {
+                return Ok(unit);
+            }
+            sleep(RETRY_DELAY);
+        }
+    }
+
+    /// The member on this board.
+    pub fn local_target(&self) -> Target {
+        let url = match &self.boards {
+            Some(_) => format!("https://127.0.0.1:{CLIENT_PORT}"),
+            None => self.config.advertise_client_urls.first().cloned().unwrap_or_default(),
+        };
+        Target { name: self.config.name.clone(), url }
+    }
+
+    /// The other boards of the installed folder.
+    pub fn other_boards(&self) -> Vec<Target> {
+        let Some((roster, this)) = &self.boards else { return Vec::new() };
+        let others = roster.boards.iter().filter(|board| board.name != this.name);
+        others.map(Target::of).collect()
+    }
+
+    /// The members that respond on the other boards.
+    pub fn probe_others(&self) -> Vec<Probe> {
+        probe::all(&self.other_boards(), &self.tls).into_iter().flatten().collect()
+    }
+}

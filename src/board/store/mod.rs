@@ -1,0 +1,141 @@
+//! Inspects a store, including the writes that are only in its WAL, and moves one aside.
+
+mod aside;
+mod copy;
+
+use std::path::Path;
+
+use crate::backup::{Contents, scratch_dir};
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::error::Fault;
+use crate::pb::etcdserverpb::Member;
+use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
+use crate::terminal::Exit;
+use crate::terminal::progress::with_elapsed;
+
+pub use aside::{Aside, move_aside};
+
+/// How often a running member is copied before its corruption is believed.
+const COPY_ATTEMPTS: usize = 3;
+
+/// The state of a data directory.
+#[derive(Clone)]
+pub enum Store {
+    Missing,
+    /// No consistent state is left, for this reason.
+    Unreadable(String),
+    /// The store is corrupt, and this state can be salvaged from it.
+    Corrupt {
+        contents: Contents,
+        cause: String,
+        losses: Vec<String>,
+    },
+    Intact(Summary),
+}
+
+/// How far an intact store has come, including the entries whose commit it has not recorded.
+#[derive(Clone, Default)]
+pub struct Summary {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub revision: i64,
+    pub keys: usize,
+    pub last_index: u64,
+    pub members: Vec<Member>,
+    /// The ids of the removed members.
+    pub removed: Vec<u64>,
+    /// The first evidence that the store has been used, as a phrase. `None` if there is none.
+    pub usage: Option<&'static str>,
+}
+
+impl Store {
+    /// Reads the service's store, whether its member runs or not.
+    pub fn inspect(config: &Config) -> Result<Store, Exit> {
+        let mut store = Store::Missing;
+        for _ in 0..COPY_ATTEMPTS {
+            store = match Store::lock(&config.data_dir, config.wal_dir.as_deref()) {
+                Ok((store, _lock)) => return Ok(store),
+                Err(_) if check_stopped(&config.data_dir).is_err() => {
+                    let copy = copy::of_running(config, &scratch_dir(&config.data_dir))?;
+                    Store::lock(copy.path(), None)
+                        .map_or_else(|fault| Store::Unreadable(fault.diagnosis()), |(store, _lock)| store)
+                }
+                // A service that keeps failing holds its lock only now and then.
+                Err(fault) => Store::Unreadable(fault.diagnosis()),
+            };
+            if store.intact().is_some() {
+                break;
+            }
+        }
+        Ok(store)
+    }
+
+    /// Reads a stopped member. No server can open it while the second value exists, so no write can follow the inspection.
+    pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Store, Option<StoppedMember>), Fault> {
+        let member = DataDir::at(data_dir).member;
+        if !member.try_exists().map_err(|error| Fault::io("read", &member, &error))? {
+            return Ok((Store::Missing, None));
+        }
+        let mut member = StoppedMember::open(data_dir, wal_dir, &scratch_dir(data_dir))?;
+        let store = with_elapsed("Reading the store", || Store::read(&mut member));
+        Ok((store.unwrap_or_else(|fault| Store::Unreadable(fault.diagnosis())), Some(member)))
+    }
+
+    /// The summary of an intact store.
+    pub fn intact(&self) -> Option<&Summary> {
+        match self {
+            Store::Intact(summary) => Some(summary),
+            Store::Missing | Store::Unreadable(_) | Store::Corrupt { .. } => None,
+        }
+    }
+
+    fn read(member: &mut StoppedMember) -> Result<Store, Fault> {
+        let cause = match member.verify() {
+            Ok(verified) => return Ok(Store::Intact(Summary::of(&verified))),
+            Err(fault) if fault.is_corruption() => fault.diagnosis(),
+            Err(fault) => return Err(fault),
+        };
+        let Salvage { stats, losses, .. } = member.salvage(false)?;
+        Ok(Store::Corrupt { contents: Contents { revision: stats.current, keys: stats.keys }, cause, losses })
+    }
+}
+
+impl Summary {
+    fn of(verified: &Verified) -> Summary {
+        let members = &verified.view.tables.membership;
+        Summary {
+            cluster_id: verified.identity.cluster_id,
+            member_id: verified.identity.member_id,
+            revision: verified.stats.current,
+            keys: verified.stats.keys,
+            last_index: verified.last_index.0,
+            members: members.list().iter().map(Member::from).collect(),
+            removed: members.removed().map(|id| id.0).collect(),
+            usage: usage(verified),
+        }
+    }
+
+    /// The revision and the number of keys.
+    pub fn contents(&self) -> Contents {
+        Contents { revision: self.revision, keys: self.keys }
+    }
+
+    /// Whether the store lists its own member and no other.
+    pub fn is_alone(&self) -> bool {
+        matches!(&self.members[..], [only] if only.id == self.member_id)
+    }
+}
+
+fn usage(Verified { stats, view, .. }: &Verified) -> Option<&'static str> {
+    let members = &view.tables.membership;
+    let evidence = [
+        (members.list().len() != 1 || members.removed().next().is_some(), "has had other members"),
+        (stats.keys > 0, "holds keys"),
+        (!view.leases.is_empty(), "holds leases"),
+        (view.tables.auth.is_used(), "has had users or roles"),
+        // Deleted keys leave their revisions behind. So does a power cut, which may have destroyed writes.
+        (stats.current > 1, "has had writes, or a power cut"),
+    ];
+    evidence.into_iter().find_map(|(is_found, phrase)| is_found.then_some(phrase))
+}
