@@ -1,4 +1,4 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Installs, kills, hangs, upgrades, backs up, restores, removes and purges a Debian package under a systemd of its own
 # (container.sh). Usage, as root: try.sh PACKAGE.deb [ETCDCTL]
 # shellcheck disable=SC2016 # the container expands the quoted commands
@@ -25,8 +25,10 @@ http_status() {
         read -r _ status _ <&3; echo "$status"' bash "$@"
 }
 
-make_debian
-boot "$package" --private-network --bind-ro="$etcdctl:/usr/bin/etcdctl"
+isolate "$@"
+nspawn_flags=(--bind-ro="$package:/bramble.deb" --bind-ro="$etcdctl:/usr/bin/etcdctl")
+new_card board 10.77.1.11
+switch_on board
 
 inside dpkg -i /bramble.deb >/dev/null
 [ "$(property ActiveState)" = active ] || fail "the service should be active after installation"
@@ -183,7 +185,7 @@ for time in first second; do
     [ "$(property ActiveState)" = inactive ] || fail "the service should not start while its port is in use ($time time)"
     [ "$(inside systemctl is-enabled bramble)" = disabled ] || fail "the service should stay disabled while its port is in use ($time time)"
 done
-inside pkill perl 2>/dev/null || inside sh -c 'kill $(pidof perl)'
+inside sh -c 'kill $(pidof perl)'
 inside systemctl enable --now bramble 2>/dev/null
 [ "$(property ActiveState)" = active ] || fail "the service should start once it is enabled"
 echo "ok: the service stays disabled while another server uses its port"
