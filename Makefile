@@ -92,8 +92,12 @@ test-board: arm64 ## Install the ARM64 package on an emulated board, cut its pow
 test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
 	tests/kubeadm/run.sh $(STATIC) init objects snapshot power-cut
 
+.PHONY: test-lab
+test-lab: ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
+	@$(MAKE) --no-print-directory soak-lab TASKS="quick-start upgrade new-card ssd old-ssd grow replace"
+
 # Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
-SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board guards mutants
+SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab guards mutants
 SEED ?= 1
 SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
 .PHONY: $(addprefix soak-,$(SUITES))
@@ -144,6 +148,10 @@ soak-ageing: static
 	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
 soak-board: arm64 released-package
 	RELEASED_PACKAGE=$(RELEASED_PACKAGE) tests/board/run.sh $(ARM64) $(SCENARIOS)
+soak-lab: $(if $(AT),,static) oracle last-package
+	rm -rf $(TARGET_DIR)/lab/dist
+	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
+	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
 soak-guards: toolchain oracle
 	GUARD="$(GUARD)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
 soak-mutants: toolchain
@@ -256,6 +264,19 @@ $(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
 		--profile test --config profile.test.package.bramble.opt-level=0 --bin bramble --examples
 	cp $(RELEASED_DIR)/$(LAST_RELEASE)/target/debug/bramble $@
 
+# That binary in a package for this machine, made by the release's own scripts.
+PACK_NATIVE = DPKG_DEB_COMPRESSOR_LEVEL=0 package/pack.sh $(shell uname -m)
+LAST_PACKAGE = $(RELEASED_DIR)/$(LAST_RELEASE).deb
+.PHONY: last-package debian
+last-package: $(LAST_PACKAGE)
+$(LAST_PACKAGE): $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
+	export SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct $(LAST_RELEASE)) && cd $(RELEASED_DIR)/$(LAST_RELEASE) && \
+		strip -o target/stripped $< && CARGO_TARGET_DIR=target $(PACK_NATIVE) target/stripped
+	cp $(RELEASED_DIR)/$(LAST_RELEASE)/target/dist/*.deb $@
+
+debian:
+	package/debian.sh
+
 # The ARM64 package of release 0.2.0, made by that commit's own scripts. The ceiling hides this checkout's commit from them.
 RELEASED_PACKAGE = $(RELEASED_DIR)/bramble-f171c9a_arm64.deb
 .PHONY: released-package
@@ -276,7 +297,7 @@ toolchain-go:
 
 # Aliases for the first release's target names.
 
-SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board,$(SUITES))
+SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab,$(SUITES))
 BENCH_ALIASES := bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside figures counts profile
 .PHONY: $(SUITE_ALIASES) $(BENCH_ALIASES) test-kube kube-shaped fmt clippy doc board
 $(SUITE_ALIASES): %: soak-%

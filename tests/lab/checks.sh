@@ -1,0 +1,129 @@
+# shellcheck shell=bash disable=SC2154 # run.sh sources the files that share these variables
+# What the tasks assert. $box/state/objects lists every acknowledged object, and is never read back from a store.
+
+# said PATTERN: a line of the last command's output matches the extended regular expression.
+said() {
+    grep -Eq -e "$1" "$box/output" || fail "the output should match /$1/"
+}
+
+# has_objects BOARD CLIENT...
+has_objects() {
+    as_root "$@" get /registry/configmaps/ --prefix | paste -d' ' - - | sort | diff <(sort "$box/state/objects") - | tail -n 5
+}
+
+k3s_has_objects() {
+    as_root "$1" systemctl is-active k3s && has_objects "$1" k3s etcdctl
+}
+
+check_data() {
+    local board
+    for board in "${members[@]}"; do
+        until_true "k3s on $board reads every object" k3s_has_objects "$board"
+    done
+}
+
+# status_is BOARD JQ_CONDITION
+status_is() {
+    local status
+    status=$(as_root "$1" bramble status -w json) || true
+    jq '{health, findings, failureTolerance}' <<<"$status"
+    [ "$(jq "$2" <<<"$status")" = true ]
+}
+
+# reports BOARD FINDING: also keeps the finding's command for `follow`.
+reports() {
+    until_true "$1 reports $2" status_is "$1" ".health != \"healthy\" and any(.findings[]; .id == \"$2\")"
+    ! attempt "$1" 'sudo bramble status --check' || fail "status --check should fail on $1"
+    as_root "$1" bramble status -w json | jq -r ".findings[] | select(.id == \"$2\") | .command" >"$box/output" || true
+}
+
+# Every member is healthy, is a voter of the same cluster, and holds the objects itself.
+check_healthy() {
+    local board
+    local count=${#members[@]}
+    for board in "${members[@]}"; do
+        until_true "$board is healthy, in a cluster of $count" status_is "$board" \
+            ".health == \"healthy\" and (.members | length) == $count and .failureTolerance == $(((count - 1) / 2))"
+        until_true "the member on $board has every object" has_objects "$board" bramble
+    done
+}
+
+# Prints the settings, stores and server processes of all running machines.
+fingerprint() {
+    local machine
+    for machine in "${!init_pid[@]}"; do
+        echo "$machine: $(property InvocationID)"
+        inside sh -c 'find /etc/bramble* /etc/rancher /etc/systemd/system/bramble* /home/pi/bramble-cluster -type f -exec md5sum {} +
+            ls -di /var/lib/private/* /var/lib/private/bramble/member /mnt/*/* /mnt/*/*/member; true' 2>/dev/null | sort
+    done
+}
+
+# changes_nothing STEP...
+changes_nothing() {
+    fingerprint >"$box/fingerprint"
+    "$@"
+    fingerprint | diff "$box/fingerprint" - || fail "this should change nothing: ${*:2}"
+}
+
+# fails MACHINE COMMAND_LINE PATTERN
+fails() {
+    ! attempt "$1" "$2" || fail "on $1, this should fail: $2"
+    said "$3"
+}
+
+# refused MACHINE COMMAND_LINE PATTERN
+refused() {
+    changes_nothing fails "$@"
+}
+
+# rehearsed MACHINE COMMAND_LINE: runs it with --dry-run first.
+rehearsed() {
+    changes_nothing on "$1" "$2 --dry-run"
+    on "$@"
+}
+
+# key_writes FOLDER BOARD: whether the client key in that folder of the laptop can write there.
+key_writes() {
+    as_root laptop env -C "/home/pi/$1" etcdctl --endpoints="https://$(address "$2"):2379" --command-timeout=2s \
+        --cacert=/home/pi/bramble-cluster/ca.crt --cert=client.crt --key=client.key put /app/greeting hello
+}
+
+# check_accepted FOLDER BOARD...
+check_accepted() {
+    local board
+    for board in "${@:2}"; do
+        until_true "$board accepts the key in $1" key_writes "$1" "$board"
+    done
+}
+
+# The TLS alert tells a rejection from a member that is slow or down.
+is_rejected() {
+    local output
+    output=$(key_writes "$@" 2>&1) && touch "$box/accepted" && return
+    echo "$output"
+    [[ $output == *'remote error: tls'* ]]
+}
+
+# check_rejected FOLDER BOARD...
+check_rejected() {
+    local board
+    for board in "${@:2}"; do
+        until_true "$board has answered the key in $1" is_rejected "$1" "$board"
+        [ ! -e "$box/accepted" ] || fail "$board should reject the key in $1"
+    done
+}
+
+# check_backs_up BOARD DIRECTORY
+check_backs_up() {
+    on "$1" 'sudo bramble backup'
+    said "$2"
+}
+
+check_token() {
+    cmp "$box/state/token" "$box/$1$K3S_TOKEN" || fail "k3s's token should be back on $1"
+}
+
+# backup_has_token BOARD DIRECTORY
+backup_has_token() {
+    as_root "$1" sh -c "bramble snapshot files \$(ls -t $2/*.db.gz | head -n 1) | grep $K3S_TOKEN"
+}
