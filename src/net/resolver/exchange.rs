@@ -17,6 +17,10 @@ pub(super) trait Querier {
     fn send(&self, socket: &UdpSocket) -> io::Result<()>;
     /// Handles a packet. Once the responses suffice, returns how much longer to wait for further ones.
     fn receive(&mut self, bytes: &[u8], from: SocketAddr) -> Option<Duration>;
+    /// Handles the failure of the socket that is connected to `server`. Returns the same as [`Querier::receive`].
+    fn on_unreachable(&mut self, _server: SocketAddr) -> Option<Duration> {
+        None
+    }
 }
 
 /// A non-blocking socket on an ephemeral port.
@@ -41,13 +45,6 @@ pub(super) fn exchange(sockets: Vec<io::Result<UdpSocket>>, timeout: Duration, q
     let mut last_error = io::Error::from(io::ErrorKind::NetworkUnreachable);
     let mut sockets: Vec<UdpSocket> =
         sockets.into_iter().filter_map(|socket| socket.map_err(|error| last_error = error).ok()).collect();
-    let mut keep_if_ok = |result: io::Result<()>| match result {
-        Err(error) if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
-            last_error = error;
-            false
-        }
-        _ => true,
-    };
     let mut buffer = vec![0; MAX_PACKET_BYTES];
     let (mut next_send, mut interval) = (Instant::now(), RETRANSMIT_AFTER);
     let mut deadline = next_send + timeout;
@@ -56,18 +53,28 @@ pub(super) fn exchange(sockets: Vec<io::Result<UdpSocket>>, timeout: Duration, q
         if now >= deadline {
             return Ok(());
         }
-        if now >= next_send {
-            sockets.retain(|socket| keep_if_ok(querier.send(socket)));
+        let is_send_due = now >= next_send;
+        if is_send_due {
             (next_send, interval) = (now + interval, interval * 2);
-            continue;
+        } else {
+            wait_until_readable(&sockets, deadline.min(next_send) - now);
         }
-        wait_until_readable(&sockets, deadline.min(next_send) - now);
         sockets.retain(|socket| {
-            keep_if_ok(socket.recv_from(&mut buffer).map(|(length, from)| {
-                if let Some(linger) = querier.receive(&buffer[..length], from) {
-                    deadline = deadline.min(Instant::now() + linger);
+            let result = match is_send_due {
+                true => querier.send(socket).map(|()| None),
+                false => socket.recv_from(&mut buffer).map(|(length, from)| querier.receive(&buffer[..length], from)),
+            };
+            let (is_usable, linger) = match result {
+                Err(error) if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                    last_error = error;
+                    (false, socket.peer_addr().ok().and_then(|server| querier.on_unreachable(server)))
                 }
-            }))
+                result => (true, result.unwrap_or_default()),
+            };
+            if let Some(linger) = linger {
+                deadline = deadline.min(Instant::now() + linger);
+            }
+            is_usable
         });
     }
     Err(last_error)

@@ -1,5 +1,6 @@
 //! Asks the name servers of `/etc/resolv.conf`, for addresses, names and SRV records alike.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -16,6 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long IPv4 addresses wait for the response to the AAAA query, which some routers never send. It covers one
 /// retransmission.
 const AAAA_WAIT: Duration = Duration::from_secs(2);
+/// How long a later name server's records wait for an earlier server, which may be switched off. It covers one retransmission,
+/// and is shorter than a dialer's patience.
+const PRECEDENCE_WAIT: Duration = Duration::from_millis(1500);
+/// The same for a later name server's denial. It is the default `timeout` of resolv.conf(5).
+const DENIAL_WAIT: Duration = Duration::from_secs(5);
 
 /// A kind of DNS record.
 pub(super) trait Record: Sized {
@@ -55,19 +61,21 @@ fn lookup_with<R: Record>(settings: &Settings, subject: &Host) -> Result<Vec<R>,
     Err(LookupError::NotFound)
 }
 
-/// Sends `questions` to all `servers` at once. The first response to each that is not a failure counts.
+/// Sends `questions` to all `servers` at once. For each, the response of the earliest server that does not fail counts.
 fn ask<R: Record>(servers: &[SocketAddr], questions: Vec<Question>) -> Result<Vec<R>, String> {
     if questions.is_empty() {
         return Ok(Vec::new());
     }
     let connect = |server: &SocketAddr| socket(server.is_ipv6()).and_then(|socket| socket.connect(server).map(|()| socket));
-    let pending = questions.into_iter().map(|question| Pending { question, response: None, failed: Vec::new() }).collect();
-    let mut query = UnicastQuery { pending, servers: servers.len() };
-    let outcome = exchange(servers.iter().map(connect).collect(), TIMEOUT, &mut query);
+    let sockets: Vec<_> = servers.iter().map(connect).collect();
+    let connected = sockets.iter().flatten().filter_map(|socket| socket.peer_addr().ok()).collect();
+    let mut query = UnicastQuery::new(connected, questions);
+    let outcome = exchange(sockets, TIMEOUT, &mut query);
     let has_failed = query.pending.iter().any(|pending| !pending.failed.is_empty());
     let mut found = Vec::new();
     let mut error = None;
-    for (nth, Pending { question, response, .. }) in query.pending.into_iter().enumerate() {
+    for (nth, Pending { question, mut responses, .. }) in query.pending.into_iter().enumerate() {
+        let response = query.servers.iter().find_map(|server| responses.remove(server));
         let records = response.ok_or_else(|| describe_failure(servers, has_failed, &outcome));
         match records.and_then(|response| complete(&question, response)) {
             Ok(records) => found.extend(records),
@@ -126,7 +134,7 @@ fn complete<R: Record>(question: &Question, response: Response<R>) -> Result<Vec
 /// A question and the responses to it so far.
 struct Pending<R> {
     question: Question,
-    response: Option<Response<R>>,
+    responses: BTreeMap<SocketAddr, Response<R>>,
     /// The name servers that reported a failure.
     failed: Vec<SocketAddr>,
 }
@@ -134,33 +142,59 @@ struct Pending<R> {
 /// The questions about one fully qualified name.
 struct UnicastQuery<R> {
     pending: Vec<Pending<R>>,
-    /// The number of name servers.
-    servers: usize,
+    /// The name servers, in order of precedence.
+    servers: Vec<SocketAddr>,
+    unreachable: Vec<SocketAddr>,
 }
 
 impl<R> UnicastQuery<R> {
-    fn unsettled(&self) -> impl Iterator<Item = &Pending<R>> {
-        self.pending.iter().filter(|pending| pending.response.is_none() && pending.failed.len() < self.servers)
+    fn new(servers: Vec<SocketAddr>, questions: Vec<Question>) -> UnicastQuery<R> {
+        let pending = questions.into_iter().map(|question| Pending { question, responses: BTreeMap::new(), failed: Vec::new() });
+        UnicastQuery { pending: pending.collect(), servers, unreachable: Vec::new() }
+    }
+
+    /// Whether no further response can change the result of `pending`.
+    fn is_settled(&self, pending: &Pending<R>) -> bool {
+        let mut earlier = self.servers.iter().take_while(|server| !pending.responses.contains_key(server));
+        earlier.all(|server| pending.failed.contains(server) || self.unreachable.contains(server))
+    }
+
+    /// How much longer to wait, once the responses suffice.
+    fn linger(&self) -> Option<Duration> {
+        if self.pending.iter().all(|pending| self.is_settled(pending)) {
+            return Some(Duration::ZERO);
+        }
+        let first = &self.pending[0];
+        let best = self.servers.iter().find_map(|server| first.responses.get(server))?;
+        let has_records = !best.records.is_empty() || best.is_truncated;
+        match self.is_settled(first) {
+            true => has_records.then_some(AAAA_WAIT),
+            false => Some(if has_records { PRECEDENCE_WAIT } else { DENIAL_WAIT }),
+        }
     }
 }
 
 impl<R: Record> Querier for UnicastQuery<R> {
     fn send(&self, socket: &UdpSocket) -> io::Result<()> {
-        self.unsettled().try_for_each(|pending| socket.send(&pending.question.encode(true)).map(drop))
+        let mut unsettled = self.pending.iter().filter(|pending| !self.is_settled(pending));
+        unsettled.try_for_each(|pending| socket.send(&pending.question.encode(true)).map(drop))
     }
 
     fn receive(&mut self, bytes: &[u8], from: SocketAddr) -> Option<Duration> {
-        for pending in self.pending.iter_mut().filter(|pending| pending.response.is_none()) {
+        for pending in self.pending.iter_mut().filter(|pending| !pending.responses.contains_key(&from)) {
             let Some(packet) = pending.question.parse_response(bytes) else { continue };
-            pending.response = Response::read(&pending.question, &packet, from);
-            if pending.response.is_none() && !pending.failed.contains(&from) {
+            if let Some(response) = Response::read(&pending.question, &packet, from) {
+                pending.responses.insert(from, response);
+            } else if !pending.failed.contains(&from) {
                 pending.failed.push(from);
             }
         }
-        if self.unsettled().next().is_none() {
-            return Some(Duration::ZERO);
-        }
-        self.pending[0].response.as_ref().is_some_and(|first| !first.records.is_empty()).then_some(AAAA_WAIT)
+        self.linger()
+    }
+
+    fn on_unreachable(&mut self, server: SocketAddr) -> Option<Duration> {
+        self.unreachable.push(server);
+        self.linger()
     }
 }
 
@@ -211,6 +245,24 @@ mod tests {
         assert_eq!(lookup_on_mock_server("pi"), Ok(hosts("10.0.0.2")));
         assert_eq!(lookup_on_mock_server("other"), Err(LookupError::NotFound));
         assert_eq!(lookup_on_mock_server("broken").unwrap_err().to_string(), "the DNS server (127.0.0.1) reports a failure");
+    }
+
+    #[test]
+    fn later_server_waits_until_the_earlier_ones_have_failed() {
+        let servers = [1, 2, 3].map(|number| SocketAddr::from(([10, 0, 0, number], 53)));
+        let respond = |query: &mut UnicastQuery<Host>, server: usize, rcode: u8| {
+            let mut bytes = response(&query.pending[0].question.encode(true), vec![record("pi", "10.0.0.9")]);
+            bytes[3] |= rcode;
+            query.receive(&bytes, servers[server])
+        };
+        let new_query = || UnicastQuery::new(servers.into(), Host::questions(&host("pi")).into_iter().take(1).collect());
+        for (rcode, wait) in [(0, PRECEDENCE_WAIT), (3, DENIAL_WAIT)] {
+            assert_eq!(respond(&mut new_query(), 0, rcode), Some(Duration::ZERO));
+            let mut query = new_query();
+            assert_eq!(respond(&mut query, 2, rcode), Some(wait));
+            assert_eq!(respond(&mut query, 0, 2), Some(wait));
+            assert_eq!(query.on_unreachable(servers[1]), Some(Duration::ZERO));
+        }
     }
 
     #[test]

@@ -35,7 +35,11 @@ pub struct Zone {
 impl NameServer {
     /// A DNS server on 127.0.0.1.
     pub fn unicast() -> NameServer {
-        NameServer::start(UdpSocket::bind("127.0.0.1:53").unwrap(), false)
+        NameServer::unicast_at("127.0.0.1")
+    }
+
+    pub fn unicast_at(address: &str) -> NameServer {
+        NameServer::start(UdpSocket::bind((address, 53)).unwrap(), false)
     }
 
     /// An mDNS responder on IPv4 only.
