@@ -22,6 +22,7 @@ use crate::error::Fault;
 use crate::host::{self, Host};
 use crate::migrate;
 use crate::net::BoxFuture;
+use crate::net::local::AdvertisedHosts;
 use crate::net::poller::Poller;
 use crate::net::reach;
 use crate::net::resolver::Resolver;
@@ -144,10 +145,11 @@ fn start(
 ) -> Result<Option<Server>, Fault> {
     let (result_sender, result) = channel::bounded(1);
     let (owned_config, host) = (config.clone(), host.clone());
+    let own_urls = if extra.sets_member_local_addr { &config.initial_advertise_peer_urls[..] } else { &[] };
     let transport_context = TransportContext {
         executor: acceptor.executor.clone(),
         timers: acceptor.timers.clone(),
-        dial: Network::new(&peer_tls(config)?)?,
+        dial: Network::with_sources(&peer_tls(config)?, AdvertisedHosts::of(own_urls))?,
         frame_limit: config.max_request_bytes.saturating_add(MAX_PEER_RESPONSE_BYTES),
         is_new: acceptor.is_new.clone(),
     };

@@ -354,7 +354,7 @@ fn check_gates(gates: &Gates, notices: &mut Vec<Notice>) -> Result<(), String> {
     if persist && !checkpoint {
         return Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint".into());
     }
-    for gate in gates.changed().filter(|gate| !["InitialCorruptCheck", "CompactHashCheck"].contains(gate)) {
+    for gate in gates.changed().filter(|gate| !["InitialCorruptCheck", "CompactHashCheck", "SetMemberLocalAddr"].contains(gate)) {
         notices.push(Notice::info("feature gate has no effect in Bramble").with("feature-gate", gate));
     }
     Ok(())

@@ -47,6 +47,8 @@ pub(crate) struct ExtraConfig {
     pub auto_defrag: bool,
     /// `--dial-initial-cluster`
     pub dial_initial_cluster: bool,
+    /// The feature gate `SetMemberLocalAddr`, or else `--default-member-local-addr`.
+    pub sets_member_local_addr: bool,
     /// The `--discovery-*` flags. If set, [`Config::initial_cluster`] is empty.
     pub member_source: Option<MemberSource>,
 }
@@ -60,6 +62,7 @@ impl ExtraConfig {
             auto_disarm_nospace: false,
             auto_defrag: false,
             dial_initial_cluster: false,
+            sets_member_local_addr: false,
             member_source: None,
             scrub_interval: DEFAULT_SCRUB_INTERVAL,
             hash_check_interval: given.unwrap_or(DEFAULT_HASH_CHECK_INTERVAL),
@@ -77,12 +80,14 @@ impl ExtraConfig {
             // A mismatch then raises the CORRUPT alarm, which stops all members, so the operator has to ask for the check.
             OnCorruption::Stop => Duration::ZERO,
         };
+        let local_addr_gate = raw.feature_gates.as_ref().and_then(|gates| gates.setting("SetMemberLocalAddr"));
         Ok(ExtraConfig {
             on_corruption,
             auto_disarm_nospace: raw.auto_disarm_nospace.unwrap_or(false),
             auto_defrag: raw.auto_defrag.unwrap_or(false),
             scrub_interval: scrub_interval.map_or(DEFAULT_SCRUB_INTERVAL, Nanos::to_duration),
             dial_initial_cluster: raw.dial_initial_cluster.unwrap_or(false),
+            sets_member_local_addr: local_addr_gate.or(raw.default_member_local_addr).unwrap_or(false),
             member_source: MemberSource::from_flags(raw),
             hash_check_interval: raw.corrupt_check_time.map_or(default_hash_check, Nanos::to_duration),
         })
@@ -92,7 +97,8 @@ impl ExtraConfig {
     pub(crate) fn discard(self, config: &mut Config) {
         if self != ExtraConfig::of(config) {
             let message = "this program ignores --on-corruption, --scrub-interval, --auto-disarm-nospace, --auto-defrag, \
-                           --dial-initial-cluster, --discovery-* and --corrupt-check-time=0: it must call cli::main";
+                           --dial-initial-cluster, --discovery-*, SetMemberLocalAddr and --corrupt-check-time=0: \
+                           it must call cli::main";
             config.notices.push(Notice::warn(message));
         }
     }

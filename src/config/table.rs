@@ -219,12 +219,13 @@ flags! {
         "enable-grpc-gateway" enable_grpc_gateway: bool = "true", "serve the JSON gateway.";
         "raft-read-timeout" raft_read_timeout: Nanos = "5s", "read timeout of peer connections.", no_effect "heartbeats detect dead peer connections";
         "raft-write-timeout" raft_write_timeout: Nanos = "5s", "write timeout of peer connections.", no_effect "heartbeats detect dead peer connections";
-        "feature-gates" feature_gates: Gates = "", "comma-separated Name=true or Name=false pairs. CompactHashCheck and InitialCorruptCheck take effect, also through AllAlpha. These are only accepted: FastLeaseKeepAlive, LeaseCheckpoint, LeaseCheckpointPersist, PriorityRequest, SetMemberLocalAddr, StopGRPCServiceOnDefrag, TxnModeWriteWithSharedBuffer, AllBeta.";
+        "feature-gates" feature_gates: Gates = "", "comma-separated Name=true or Name=false pairs. CompactHashCheck, InitialCorruptCheck and SetMemberLocalAddr take effect, also through AllAlpha. These are only accepted: FastLeaseKeepAlive, LeaseCheckpoint, LeaseCheckpointPersist, PriorityRequest, StopGRPCServiceOnDefrag, TxnModeWriteWithSharedBuffer, AllBeta.";
         "initial-corrupt-check" initial_corrupt_check: bool = "false", "check for data corruption before serving clients. Same as --feature-gates=InitialCorruptCheck=true.";
     }
     "Clustering" {
         "initial-advertise-peer-urls" initial_advertise_peer_urls: Urls = "http://localhost:2380", "comma-separated URLs at which the other members reach this one. Must match its entry in --initial-cluster.";
         "initial-cluster" initial_cluster: String = "default=http://localhost:2380", "names and peer URLs of all members, for example pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380. Repeat a name to give it several URLs. The default is this member alone, with its --name and --initial-advertise-peer-urls. Ignored once the member has data.";
+        "default-member-local-addr" default_member_local_addr: bool = "false", "value of SetMemberLocalAddr if --feature-gates does not set it: connect to peers from the address in --initial-advertise-peer-urls, while this machine has it. 'cluster install' turns it on. Not in etcd.";
         "dial-initial-cluster" dial_initial_cluster: bool = "false", "also dial each peer at the URLs that --initial-cluster gives for its name, so that members whose addresses have changed can form a quorum and run 'member update'. Not in etcd.";
         "initial-cluster-state" initial_cluster_state: ClusterState = "new", "use new to bootstrap a cluster, or existing to join one after 'member add'. Ignored once the member has data.";
         "initial-cluster-token" initial_cluster_token: String = "etcd-cluster", "string that distinguishes clusters bootstrapped with the same member list. Must be the same on all members.";

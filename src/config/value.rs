@@ -183,9 +183,14 @@ impl Gates {
     /// Whether a gate is enabled: by its own setting, else by `AllAlpha` or `AllBeta`, else by
     /// default. Panics if `name` is not one of etcd's gates.
     pub fn enabled(&self, name: &str) -> bool {
-        let (_, default, alpha) = GATES.iter().find(|gate| gate.0 == name).copied().expect("the gate is listed in GATES");
+        self.setting(name).unwrap_or_else(|| GATES.iter().any(|&(gate, default, _)| gate == name && default))
+    }
+
+    /// Like [`Gates::enabled`], without the default.
+    pub(super) fn setting(&self, name: &str) -> Option<bool> {
+        let (_, _, alpha) = GATES.iter().find(|gate| gate.0 == name).copied().expect("the gate is listed in GATES");
         let class = if alpha { "AllAlpha" } else { "AllBeta" };
-        self.0.get(name).or_else(|| self.0.get(class)).copied().unwrap_or(default)
+        self.0.get(name).or_else(|| self.0.get(class)).copied()
     }
 
     /// The gates whose value differs from their default.

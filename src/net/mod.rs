@@ -6,12 +6,14 @@
 //! poller.rs    a per-thread epoll reactor for accepted sockets
 //! timers.rs    the timer trait, and many deadlines on one timer
 //! reach.rs     outbound connections to a host and port
+//! local.rs     this machine's addresses, and the choice of a source address
 //! resolver/    cached lookups in DNS and mDNS
 //! tls/         TLS handshakes for both sides, and certificate files
 //! ```
 
 use std::pin::Pin;
 
+pub(crate) mod local;
 pub mod poller;
 pub mod reach;
 #[doc(hidden)] // public for the fuzz targets

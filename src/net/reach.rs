@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use async_io::Timer;
+use async_io::{Async, Timer};
 use async_net::TcpStream;
 use futures_lite::future;
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
+use super::local::choose_source;
 use super::resolver::{Host, LookupError, Resolver};
 
 // Names from release 0.1.0.
@@ -63,21 +66,56 @@ pub fn addresses(host: &str) -> Result<Vec<String>, String> {
 /// # Errors
 /// The error of the last address.
 pub async fn connect(addresses: &[SocketAddr], time: Duration) -> io::Result<TcpStream> {
+    connect_from(&[], addresses, time).await
+}
+
+/// Like [`connect`], from one of the local addresses `sources` if possible.
+pub(crate) async fn connect_from(sources: &[IpAddr], addresses: &[SocketAddr], time: Duration) -> io::Result<TcpStream> {
     let end = Instant::now() + time;
     let mut last = io::Error::new(io::ErrorKind::NotFound, "no address to connect to");
     for (tried, addr) in addresses.iter().enumerate() {
         // Split the remaining time, so that an address that drops packets cannot use all of it.
         let share = end.saturating_duration_since(Instant::now()) / (addresses.len() - tried) as u32;
-        let timeout = async {
-            Timer::after(share).await;
-            Err(io::ErrorKind::TimedOut.into())
-        };
-        match future::or(TcpStream::connect(addr), timeout).await {
+        match within(share, connect_one(choose_source(sources, *addr), *addr, share / 2)).await {
             Ok(stream) => return Ok(stream),
             Err(error) => last = error,
         }
     }
     Err(last)
+}
+
+/// Tries `source` for `patience`, and then lets the kernel choose, because the peer may have no route back to `source`.
+async fn connect_one(source: Option<IpAddr>, destination: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
+    if let Some(source) = source {
+        match within(patience, connect_bound(source, destination)).await {
+            Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => {
+                log::debug!(source:%, destination:%, error:%; "cannot connect from the advertised address");
+            }
+            result => return result,
+        }
+    }
+    TcpStream::connect(destination).await
+}
+
+async fn connect_bound(source: IpAddr, destination: SocketAddr) -> io::Result<TcpStream> {
+    let family = if source.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    rustix::net::bind(&socket, &SocketAddr::new(source, 0))?;
+    match rustix::net::connect(&socket, &destination) {
+        Ok(()) | Err(Errno::INPROGRESS) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let stream = Async::new(std::net::TcpStream::from(socket))?;
+    stream.writable().await?;
+    stream.get_ref().take_error()?.map_or(Ok(stream.into()), Err)
+}
+
+async fn within(time: Duration, connecting: impl Future<Output = io::Result<TcpStream>>) -> io::Result<TcpStream> {
+    let timeout = async {
+        Timer::after(time).await;
+        Err(io::ErrorKind::TimedOut.into())
+    };
+    future::or(connecting, timeout).await
 }
 
 /// Runs a blocking function on the thread pool. After one second, returns `None` and leaves it running. Only the

@@ -11,13 +11,15 @@ use std::time::{Duration, Instant};
 use async_io::Async;
 use async_net::TcpStream;
 use async_net::unix::UnixStream;
+use futures_lite::future;
 use rustix::net::sockopt;
 
 use crate::config::{Tls, Url};
 use crate::error::Fault;
 use crate::net::BoxFuture;
+use crate::net::local::AdvertisedHosts;
 use crate::net::poller::adopt;
-use crate::net::reach::{connect, split_host_port};
+use crate::net::reach::{connect_from, split_host_port};
 use crate::net::resolver::Resolver;
 use crate::net::stream::Stream;
 use crate::net::tls::{TlsConnector, explain_connect_error};
@@ -41,6 +43,7 @@ pub trait Dial: Send + Sync + 'static {
 /// Dials TCP and Unix sockets.
 pub struct Network {
     tls: Tls,
+    sources: AdvertisedHosts,
     connector: Mutex<Option<Arc<TlsConnector>>>,
 }
 
@@ -48,9 +51,14 @@ impl Network {
     /// Creates a dialer with the certificates from the `--peer-*` flags. The fault names the
     /// unusable file and the cause.
     pub fn new(tls: &Tls) -> Result<Arc<Network>, Fault> {
+        Network::with_sources(tls, AdvertisedHosts::default())
+    }
+
+    /// Like [`Network::new`], for connections that come from an address of `sources` whenever possible.
+    pub(crate) fn with_sources(tls: &Tls, sources: AdvertisedHosts) -> Result<Arc<Network>, Fault> {
         let has_files = tls.cert_file.is_some() || tls.client_cert_file.is_some() || tls.trusted_ca_file.is_some();
         let connector = if has_files { Some(TlsConnector::new(tls)?) } else { None };
-        Ok(Arc::new(Network { tls: tls.clone(), connector: Mutex::new(connector) }))
+        Ok(Arc::new(Network { tls: tls.clone(), sources, connector: Mutex::new(connector) }))
     }
 
     /// The TLS connector, created on first use. A peer may have an https URL although no files are
@@ -69,7 +77,8 @@ impl Network {
             let path = PathBuf::from(format!("{}{}", url.host, url.path));
             Stream::new(UnixStream::connect(path).await.map_err(|error| error.to_string())?)
         } else {
-            register_with_poller(open_tcp(Resolver::global(), &url.host).await?).map_err(|error| error.to_string())?
+            register_with_poller(open_tcp(Resolver::global(), &self.sources, &url.host).await?)
+                .map_err(|error| error.to_string())?
         };
         if !url.scheme.tls() {
             return Ok(plain);
@@ -89,13 +98,13 @@ impl Dial for Network {
 
 /// Connects to a peer's `host:port`. Even addresses that DNS has withdrawn are tried, because a restarted router
 /// forgets the names of its DHCP clients, and the handshake checks the peer's identity.
-async fn open_tcp(resolver: &Resolver, host: &str) -> Result<TcpStream, String> {
+async fn open_tcp(resolver: &Resolver, sources: &AdvertisedHosts, host: &str) -> Result<TcpStream, String> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     let (host, port) = split_host_port(host).map_err(|error| error.to_string())?;
-    let answer = resolver.addresses(&host, LOOKUP_WAIT).await;
+    let (answer, sources) = future::zip(resolver.addresses(&host, LOOKUP_WAIT), sources.addresses(resolver)).await;
     resolver.mark_as_peer(&host);
     let addresses: Vec<SocketAddr> = answer.last_known.iter().filter_map(|host| host.with_port(port)).collect();
-    let connected = connect(&addresses, deadline.saturating_duration_since(Instant::now())).await;
+    let connected = connect_from(&sources, &addresses, deadline.saturating_duration_since(Instant::now())).await;
     connected.inspect(set_socket_options).map_err(|error| match answer.error {
         Some(why) if addresses.is_empty() => format!("cannot look up {host}: {why}"),
         Some(why) => format!("cannot look up {host}: {why}; at its last address: {error}"),
@@ -125,6 +134,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::net::reach::connect;
     use crate::net::resolver::testing::{MockResolver, down};
     use crate::net::resolver::{LookupError, Source};
     use crate::net::testing::Blackhole;
@@ -144,7 +154,7 @@ mod tests {
         let dial = |result| {
             mock.set(Source::Dns, "pi2", result);
             mock.expire();
-            smol::block_on(open_tcp(&mock.resolver, &format!("pi2:{}", listening.port())))
+            smol::block_on(open_tcp(&mock.resolver, &AdvertisedHosts::default(), &format!("pi2:{}", listening.port())))
                 .map(|stream| stream.peer_addr().unwrap())
         };
         assert_eq!(dial(Err(down())), Err("cannot look up pi2: DNS is down".into()));

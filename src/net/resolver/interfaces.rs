@@ -27,7 +27,7 @@ impl Interface {
 }
 
 /// The addresses of the interfaces that are running and support multicast. Tunnels are left out, as in Avahi.
-pub(super) fn list() -> io::Result<Vec<Interface>> {
+pub(in crate::net) fn list() -> io::Result<Vec<Interface>> {
     const REQUIRED: c_uint = (libc::IFF_UP | libc::IFF_RUNNING | libc::IFF_MULTICAST) as c_uint;
     const EXCLUDED: c_uint = libc::IFF_POINTOPOINT as c_uint;
     let mut list = ptr::null_mut();

@@ -21,12 +21,12 @@
 mod cache;
 mod exchange;
 pub mod file;
-mod interfaces;
+pub(super) mod interfaces;
 pub mod mdns;
 pub mod packet;
-mod resolv_conf;
+pub(super) mod resolv_conf;
 pub(crate) mod srv;
-mod system;
+pub(super) mod system;
 mod unicast;
 
 #[cfg(test)]

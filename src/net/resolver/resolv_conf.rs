@@ -10,7 +10,7 @@ const MAX_SEARCH_DOMAINS: usize = 6;
 const PORT: u16 = 53;
 
 /// The relevant parts of `/etc/resolv.conf`.
-pub(super) struct Settings {
+pub(in crate::net) struct Settings {
     pub servers: Vec<SocketAddr>,
     pub search: Vec<String>,
     /// A name with at least this many dots is tried as it is before the search domains.

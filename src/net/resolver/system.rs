@@ -69,7 +69,7 @@ fn find_in_hosts(text: &str, host: &Host) -> Vec<Host> {
 }
 
 /// The address from which this host would reach `host`, or `None` without a route. Connecting a UDP socket sends no packet.
-fn source_address(host: &Host) -> Option<IpAddr> {
+pub(in crate::net) fn source_address(host: &Host) -> Option<IpAddr> {
     const ANY_PORT: u16 = 9;
     let destination = host.with_port(ANY_PORT)?;
     let socket = socket(destination.is_ipv6()).ok()?;

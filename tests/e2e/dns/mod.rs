@@ -2,6 +2,7 @@
 
 mod name_server;
 mod network;
+mod source;
 mod srv;
 
 use std::fs;
@@ -102,6 +103,24 @@ fn system_answer_after_five_seconds_is_used() {
     let server = Server::start();
     server.client().call(&put("key", "late"));
     assert_eq!(get("pi1", server.ports().client, "50s").success(), "key\nlate\n");
+}
+
+#[test]
+fn system_name_servers_count_in_order() {
+    let Some(network) = Network::enter() else { return };
+    // Nothing listens at the first address.
+    network.replace("resolv.conf", "nameserver 127.0.0.3\nnameserver 127.0.0.1\nnameserver 127.0.0.2\n");
+    let home = NameServer::unicast();
+    home.set(&["pi1.lan", "pi2.lan"], "127.0.0.1");
+    home.zone().delay = Duration::from_millis(30);
+    let fallback = NameServer::unicast_at("127.0.0.2");
+    fallback.set(&["pi2.lan"], ADDRESS);
+    fallback.set(&["pi3.lan"], "127.0.0.1");
+    let server = Server::start();
+    get("pi1.lan", server.ports().client, "50s").success();
+    get("pi2.lan", server.ports().client, "50s").success();
+    home.zone().to_drop = usize::MAX;
+    get("pi3.lan", server.ports().client, "50s").success();
 }
 
 #[test]

@@ -74,7 +74,7 @@ impl Network {
     }
 }
 
-fn run(line: &str) {
+pub fn run(line: &str) {
     let words: Vec<&str> = line.split(' ').collect();
     let status = Command::new(words[0]).args(&words[1..]).status().unwrap();
     assert!(status.success(), "{line}: {status}");
