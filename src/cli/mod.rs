@@ -67,6 +67,9 @@ fn dispatch(
     }
     match config::read_with_extra(program, &args, &env) {
         Ok((Command::Help, _)) => {
+            if program == Program::Bramble {
+                print(&format!("{}\n", ctl::board_commands()));
+            }
             print_error(&format!("{}\n", config::usage(name)));
             print(&format!("{}\n", config::help_for(program)))
         }

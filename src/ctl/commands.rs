@@ -113,6 +113,9 @@ const COMPLETION: Command = command(
 );
 const OPTIONS: Command = command("options", "", "List the global flags, such as --endpoints and --cacert", &[], global_flags);
 
+/// The few commands that the owner of a board needs.
+const BOARD_COMMANDS: [&str; 5] = ["status", "backup", "restore", "disk", "cluster"];
+
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
 const LOW_PRIORITY: [&str; 8] =
@@ -265,6 +268,13 @@ pub static ROOT: Command = group(
     ],
 );
 
+/// The section with which `bramble --help` and `bramble help` begin.
+pub(crate) fn board_commands() -> String {
+    let commands = BOARD_COMMANDS.iter().filter_map(|name| ROOT.find(name));
+    let lines: String = commands.map(|Command { name, about, .. }| format!("  bramble {name:<7}  {about}\n")).collect();
+    format!("Everyday commands (on a board, run them with sudo):\n{lines}")
+}
+
 /// Whether `args` name one of these commands, as opposed to being flags for the server.
 pub fn is_command(args: &[String]) -> bool {
     first_word(args).is_some_and(|word| word == "help" || ROOT.find(word).is_some())
@@ -322,6 +332,9 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
             exit_code(apply_env(&mut line, env).and_then(|()| check_strings(&path, &line)).and_then(|()| run(&line)))
         }
         _ => {
+            if path.len() == 1 && name == "bramble" {
+                println_lossy!("{}", board_commands());
+            }
             println_lossy!("{}\n\n{}", path[path.len() - 1].about, usage(name, &path));
             0
         }

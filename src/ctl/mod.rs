@@ -64,7 +64,7 @@ mod watch_stream;
 
 pub(crate) use crate::board::service::STARTING_STATUS;
 pub use crate::terminal::Exit;
-pub(crate) use commands::first_word;
+pub(crate) use commands::{board_commands, first_word};
 pub use commands::{is_command, run};
 pub(crate) use status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 // For the fuzz targets.

@@ -49,6 +49,17 @@ fn help_goes_to_stdout_and_usage_to_stderr() {
 }
 
 #[test]
+fn help_begins_with_the_commands_for_a_board() {
+    let dir = tempfile::tempdir().unwrap();
+    for arg in ["--help", "help"] {
+        let output = run(Path::new(BRAMBLE), dir.path(), &[arg], &[]);
+        let help = text(&output.stdout);
+        let names: Vec<&str> = help.lines().skip(1).map_while(|line| line.split_whitespace().nth(1)).collect();
+        assert_eq!(names, ["status", "backup", "restore", "disk", "cluster"]);
+    }
+}
+
+#[test]
 fn usage_errors_exit_2_and_config_errors_exit_1() {
     let dir = tempfile::tempdir().unwrap();
     let output = run(Path::new(BRAMBLE), dir.path(), &["--nope"], &[]);
