@@ -16,6 +16,8 @@ use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VE
 use crate::error::Fault;
 use crate::{ctl, escape, host, logging};
 
+#[doc(hidden)] // for the binary
+pub use crate::go::errno_text;
 pub use serve::serve;
 
 /// Exit code for a command line that cannot be parsed.

@@ -73,7 +73,7 @@ scenario_failing_card() {
     must "the log should go to the console" follow_log
     start_load
     break_drive card
-    await_line '^@log .* ERROR .*\(I/O error\|Read-only file system\)'
+    await_line '^@log .* ERROR .*\(input/output error\|read-only file system\)'
     switch_off
     boot
     await_service
@@ -99,7 +99,7 @@ scenario_failing_disk() {
 }
 
 reports_disk_error() {
-    finding service-failing critical | grep -E 'I/O error|Read-only file system'
+    finding service-failing critical | grep -E 'input/output error|read-only file system'
 }
 
 scenario_upgrade() {

@@ -122,7 +122,7 @@ fn mistakes_with_keys_and_files_are_named_without_repeating_secrets() {
         (&["save", &path("a.age"), "--recipient", &RECIPIENT[..20]], 128, "expected a public key"),
         (&["save", &path("a.age"), "--recipient", &mixed], 128, "cannot be combined"),
         (&["save", &path("a.db"), "--include", &path("token")], 128, "must end with .gz"),
-        (&["save", &path("a.gz"), "--include", &path("missing")], 1, "No such file"),
+        (&["save", &path("a.gz"), "--include", &path("missing")], 1, "no such file"),
         (&["save", &path("a.gz"), "--include", &path("large")], 1, "1 MiB in all"),
         (&["save", &path("a.gz"), "--include", &path("pki")], 1, "a link forms a cycle"),
         (&["status", FIXTURE, "--identity", &secret], 1, "not the key itself"),

@@ -136,7 +136,7 @@ fn system_full_destination_keeps_the_old_backups() {
     let filler = volume.fill();
     let mut random = crate::support::random::Random::from_seed(1);
     server.client().call(&put("a", (0..500_000).map(|_| random.next() as u8).collect::<Vec<u8>>()));
-    assert_failing_but_serving(&server, "No space left");
+    assert_failing_but_serving(&server, "no space left");
     assert!(before.iter().all(|backup| backup.exists()));
     fs::remove_file(filler).unwrap();
     wait_until_current(&server);

@@ -124,7 +124,7 @@ fn database_that_changes_during_the_migration() {
 fn unknown_source() {
     let fixture = Fixture::killed();
     let dir = fixture.dir.path();
-    assert_refused(&dir.join("missing"), &[], "No such file or directory");
+    assert_refused(&dir.join("missing"), &[], "no such file or directory");
     assert_refused(&fixture.wal, &[], "not an etcd snapshot");
     fs::create_dir_all(dir.join("db/etcd/member/snap")).unwrap();
     assert_refused(dir, &[], "it holds both");

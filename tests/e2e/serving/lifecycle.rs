@@ -156,7 +156,7 @@ fn file_size_limit_is_reported() {
     let output = command.arg("--advertise-client-urls=http://127.0.0.1:1").output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{}: {stderr}", output.status);
-    assert!(stderr.contains("File too large") && stderr.contains("member/"), "{stderr}");
+    assert!(stderr.contains("file too large") && stderr.contains("member/"), "{stderr}");
 }
 
 /// Both membership changes are only in the WAL, and the second is valid only after the first.

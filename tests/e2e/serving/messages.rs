@@ -1,20 +1,12 @@
 //! The messages that the manual quotes, and the errors for values with units.
 
 use std::fs;
-use std::io;
 
 use super::failed_startup;
 use crate::support::{Server, under_test};
 
 const PAGES: [&str; 2] = [include_str!("../../../docs/troubleshooting.md"), include_str!("../../../docs/corruption.md")];
 
-/// The quotes that come from the C library. Only these are known to be the same in glibc and in musl.
-const LIBC_MESSAGES: [(&str, i32); 4] = [
-    ("Permission denied", libc::EACCES),
-    ("Read-only file system", libc::EROFS),
-    ("No space left on device", libc::ENOSPC),
-    ("in use (os error 98)", libc::EADDRINUSE),
-];
 /// The quotes that come from systemd and kube-apiserver.
 const FOREIGN_MESSAGES: [&str; 2] = ["Dependency failed", "strconv.Atoi: ... value out of range"];
 
@@ -32,10 +24,7 @@ fn quoted_messages_are_in_the_binary() {
     let strings = String::from_utf8(strings.collect::<Vec<_>>().join(&b'\n')).unwrap();
     let quotes: Vec<&str> = PAGES.into_iter().flat_map(quotes).collect();
     assert!(quotes.len() > 50, "{quotes:?}");
-    for (text, errno) in LIBC_MESSAGES {
-        assert!(quotes.contains(&text) && io::Error::from_raw_os_error(errno).to_string().contains(text), "{text}");
-    }
-    let is_own = |quote: &&str| !FOREIGN_MESSAGES.contains(quote) && !LIBC_MESSAGES.iter().any(|(text, _)| text == quote);
+    let is_own = |quote: &&str| !FOREIGN_MESSAGES.contains(quote);
     let is_missing = |quote: &&str| !quote.split("...").all(|part| strings.contains(part.trim()));
     assert_eq!(quotes.into_iter().filter(is_own).filter(is_missing).collect::<Vec<_>>(), [""; 0]);
 }

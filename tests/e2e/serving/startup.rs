@@ -76,7 +76,7 @@ fn address_in_use_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let url = server.url();
     let error = only_error(dir.path(), &[format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")]);
-    assert!(error.contains(&format!("cannot listen on {url}: Address")) && error.contains("in use (os error 98)"), "{error}");
+    assert!(error.contains(&format!("cannot listen on {url}: address already in use (os error 98)")), "{error}");
 }
 
 #[test]

@@ -118,7 +118,7 @@ fn waiting_for_peers_is_reported() {
     let mut server = server.prepare();
     server.spawn();
     assert_eq!(manager.recv(), "STATUS=waiting for other members\n");
-    until("the reason", || server.log().contains("Connection refused").then_some(()));
+    until("the reason", || server.log().contains("connection refused").then_some(()));
     // The peer's port now accepts connections, so the logged reason changes.
     let (mut stranger, _) = TcpListener::bind(("127.0.0.1", other)).unwrap().accept().unwrap();
     stranger.write_all(b"HTTP/1.1 404 Not Found\r\n\r\n").unwrap();

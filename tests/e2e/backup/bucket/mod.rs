@@ -117,7 +117,7 @@ fn silent_server_times_out_and_is_retried() {
 #[test]
 fn missing_server_and_missing_keys_do_not_affect_serving() {
     let url = format!("s3://bucket?endpoint=http://127.0.0.1:{}", free_port());
-    assert_failing_but_serving(&builder(&url).start(), "Connection refused");
+    assert_failing_but_serving(&builder(&url).start(), "connection refused");
     assert_failing_but_serving(&Server::builder().flag(format!("--backup-url={url}")).start(), "there are no access keys");
     let output = list(&url, &CREDENTIALS);
     output.failure(1, "cannot list s3://bucket: cannot reach http://127.0.0.1:");
