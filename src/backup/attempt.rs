@@ -21,7 +21,7 @@ use crate::error::Fault;
 use crate::host;
 use crate::metrics::BACKUPS;
 use crate::pb::etcdserverpb::AlarmType;
-use crate::server::{Handle, StateView};
+use crate::server::{Handle, StateView, bootstrap_key};
 
 /// The result of a successful attempt.
 pub struct Report {
@@ -93,6 +93,9 @@ impl BackupJob {
         let time = self.transfer.destination.local_path(&newest.name).map_or(newest.time, |path| host::modified_time(&path).ok());
         let age = time.and_then(|time| host::system_time().duration_since(time).ok());
         BACKUPS.succeeded(newest.revision, age);
+        if self.last_written(&survey).is_some() {
+            publish_tokens(&survey.encoding);
+        }
         Ok(if self.last_written(&survey).is_some() { age } else { Some(Duration::MAX) })
     }
 
@@ -125,6 +128,7 @@ impl BackupJob {
         };
         let newest = survey.own.last().expect("a backup was found or written");
         BACKUPS.succeeded(newest.revision, Some(Duration::ZERO));
+        publish_tokens(&survey.encoding);
         for expired in retention::expired(&survey.own, self.settings.retention, self.settings.periods) {
             self.remove(expired)?;
         }
@@ -170,6 +174,7 @@ impl BackupJob {
         let Some(placement) = Placement::of(dir) else { return Ok(Reserve::default()) };
         let store: Vec<Placement> = self.store_dirs.iter().filter_map(|dir| Placement::of(dir)).collect();
         BACKUPS.set_shares_device(store.iter().any(|store| store.shares_device(&placement)));
+        BACKUPS.set_is_on_system_device(Placement::of("/".as_ref()).is_some_and(|system| system.shares_device(&placement)));
         let is_shared = store.iter().any(|store| store.shares_file_system(&placement));
         Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::default() })
     }
@@ -286,6 +291,12 @@ impl BackupJob {
         }
         Ok(backup)
     }
+}
+
+/// Tells the health checks which of k3s's tokens the newest backup carries.
+fn publish_tokens(encoding: &Encoding) {
+    let tokens = encoding.attachments.iter().filter(|file| file.path().to_string_lossy().ends_with("token"));
+    BACKUPS.set_bootstrap_keys(tokens.map(|file| bootstrap_key(file.contents())).collect());
 }
 
 /// The size of a backup of `store_bytes`, if it compresses as well as the last one did.

@@ -64,7 +64,7 @@ impl Remedy {
             ),
             Remedy::RejoinOrRecover => format!("If the other members are still running, {rejoin}; otherwise {recover}"),
             Remedy::ReplaceDisk(name) if installation == Installation::ClusterService => {
-                format!("Install a new disk and run `bramble cluster replace {name}`")
+                format!("Install a new disk and run `bramble cluster replace {name} --ssh`")
             }
             Remedy::ReplaceDisk(_) => format!("Install a new disk, and {rejoin}"),
             Remedy::LiftVerdict(marker) => {

@@ -28,6 +28,10 @@ pub struct BackupStatus {
     pub(crate) destination: String,
     /// Whether the directory is on the disk or card that holds the store.
     pub(crate) shares_device: bool,
+    /// Whether it is on the disk or card that holds the operating system.
+    pub(crate) is_on_system_device: bool,
+    /// The keys of k3s's bootstrap data that the tokens in the last good backup can decrypt. `None` until that backup is known.
+    pub(crate) bootstrap_keys: Option<Vec<String>>,
     /// Problems that do not stop backups.
     pub(crate) warnings: Vec<String>,
     /// The last good backup is dated after the clock, so `age` counts from startup.
@@ -70,6 +74,14 @@ impl BackupMetrics {
 
     pub fn set_shares_device(&self, shares_device: bool) {
         self.update(|status| status.shares_device = shares_device);
+    }
+
+    pub fn set_is_on_system_device(&self, is_on_system_device: bool) {
+        self.update(|status| status.is_on_system_device = is_on_system_device);
+    }
+
+    pub fn set_bootstrap_keys(&self, keys: Vec<String>) {
+        self.update(|status| status.bootstrap_keys = Some(keys));
     }
 
     pub fn set_warnings(&self, warnings: Vec<String>) {

@@ -22,6 +22,7 @@
 mod backups;
 mod day;
 mod kinds;
+mod local_clients;
 mod names;
 mod peers;
 pub mod process;
@@ -33,6 +34,7 @@ pub use backups::BackupStatus;
 pub(crate) use day::prefix as key_prefix;
 pub use day::{DailyWrites, WriteStats};
 pub use kinds::{Counter, Gauge, GaugeGuard, Histogram, HistogramValues, Scale};
+pub(crate) use local_clients::{LOCAL_CLIENTS, RejectedClient};
 pub use names::*;
 pub use peers::{PeerCounts, SnapshotCounts, peer};
 pub(crate) use rejections::Rejection;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -21,6 +22,10 @@ const MAX_REVISION_DIGITS: usize = 19;
 /// The largest Lease whose renewal counts as [`Cleanup`]. Those of Kubernetes's own components take under 1 kB.
 const MAX_LEASE_BYTES: usize = 4 << 10;
 const NODES: &[u8] = b"/registry/minions/";
+/// The directory in which k3s keeps its CAs, encrypted with its token.
+const BOOTSTRAP: &str = "/bootstrap/";
+/// The hexadecimal digits of the token's hash that name the key there.
+const BOOTSTRAP_DIGITS: usize = 12;
 /// Most objects of one kind that are read from a store.
 const MAX_OBJECTS: i64 = 500;
 
@@ -174,6 +179,26 @@ pub(super) fn has_revision_limit(store: &Store) -> Result<Option<bool>, Fault> {
     })
 }
 
+/// The key whose value k3s can decrypt with `token`, which is `K10HASH::USER:PASSWORD` or only the password.
+pub(crate) fn bootstrap_key(token: &[u8]) -> String {
+    let token = String::from_utf8_lossy(token.trim_ascii());
+    let credentials = token.strip_prefix("K10").map(|rest| rest.split_once("::").map_or(rest, |(_, credentials)| credentials));
+    let password = credentials.and_then(|text| text.split_once(':')).map_or(&*token, |(_, password)| password);
+    let hash = digest(&SHA256, password.as_bytes());
+    let digits: String = hash.as_ref()[..BOOTSTRAP_DIGITS / 2].iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{BOOTSTRAP}{digits}")
+}
+
+/// The [`bootstrap_key`] in `store` that was written last, if k3s uses the store.
+pub(super) fn stored_bootstrap_key(store: &Store) -> Result<Option<String>, Fault> {
+    let newest = max_under(store, BOOTSTRAP.as_bytes(), |row| {
+        let digits = row.key.strip_prefix(BOOTSTRAP.as_bytes())?;
+        let is_of_k3s = digits.len() == BOOTSTRAP_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
+        is_of_k3s.then(|| (row.mod_revision, String::from_utf8_lossy(row.key).into_owned()))
+    })?;
+    Ok(newest.map(|(_, key)| key))
+}
+
 fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {
     M::decode(Envelope::decode(value.strip_prefix(b"k8s\0")?).ok()?.raw).ok()
 }
@@ -189,4 +214,17 @@ fn max_under<T: Ord>(store: &Store, prefix: &'static [u8], read: fn(&RowFields<'
         true
     })?;
     Ok(max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bootstrap_key_depends_only_on_the_password() {
+        for token in ["abc", "abc\r\n", "K10f00d::server:abc\n", "K10server:abc"] {
+            assert_eq!(bootstrap_key(token.as_bytes()), "/bootstrap/ba7816bf8f01", "{token:?}");
+        }
+        assert_eq!(bootstrap_key(b"K10f00d::server:a::b:c"), bootstrap_key(b"a::b:c"));
+    }
 }

@@ -20,7 +20,7 @@ use crate::error::Fault;
 use crate::host::check_claim;
 use crate::wal::Identity;
 
-pub(crate) use history::{History, PowerCut};
+pub(crate) use history::{History, OffBoardBackups, PowerCut};
 
 const VERSION: u32 = 1;
 /// Most incidents that the file lists. Older ones are only counted.

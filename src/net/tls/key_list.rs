@@ -34,6 +34,11 @@ impl Fingerprint {
         Some(Fingerprint::of_key(X509Certificate::from_der(der).ok()?.1.public_key().raw))
     }
 
+    /// The first 32 bits. They suffice to compare two lists, but not to identify a key.
+    pub fn prefix(&self) -> u32 {
+        u32::from_str_radix(&self.0[..8], 16).expect("a fingerprint is hexadecimal")
+    }
+
     fn parse(word: &str) -> Option<Fingerprint> {
         let is_valid = word.len() == 2 * SHA256.output_len() && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_valid.then(|| Fingerprint(word.to_ascii_lowercase()))

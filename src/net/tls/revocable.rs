@@ -63,6 +63,14 @@ pub fn remote_keys(chain: Option<&[CertificateDer<'_>]>) -> Vec<Fingerprint> {
     chain.unwrap_or_default().iter().filter_map(|certificate| Fingerprint::of_certificate(certificate)).collect()
 }
 
+/// The [`Fingerprint::prefix`] of each key that this process refuses because of the list at `path`, in ascending order.
+pub fn revoked_key_prefixes(path: &Path) -> Vec<u32> {
+    let monitors = MONITORS.lock().expect("a panic aborts the process");
+    let monitor = monitors.iter().filter_map(Weak::upgrade).find(|known| known.file.tls.crl_file.as_deref() == Some(path));
+    let applied = monitor.map(|monitor| monitor.state.lock().expect("a panic aborts the process").applied.clone());
+    applied.iter().flat_map(|list| list.keys.0.keys()).map(Fingerprint::prefix).collect()
+}
+
 impl RevocationMonitor {
     /// The monitor of the revocation list of `tls`, if it has one.
     pub fn of(tls: &Tls) -> Result<Option<Arc<RevocationMonitor>>, Fault> {

@@ -14,7 +14,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_io::Async;
 use async_net::TcpListener;
@@ -29,6 +29,8 @@ use super::server::ConnectionServer;
 use super::shutdown::{Phase, Registration};
 use crate::config::{ListenAddr, ListenUrl};
 use crate::error::Fault;
+use crate::metrics::LOCAL_CLIENTS;
+use crate::net::local::is_local;
 use crate::net::poller::adopt;
 use crate::net::stream::Stream;
 use crate::net::timers::with_timeout;
@@ -105,10 +107,13 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    /// Logs a rejected connection with etcd's message.
+    /// Logs a rejected connection with etcd's message, and counts that of a local client for the status.
     fn log_rejection(&self, addr: &PeerAddr, error: &io::Error) {
         let why = self.security.acceptor().map_or_else(|| error.to_string(), |acceptor| acceptor.explain(error));
         log::warn!("remote-addr":% = addr, url:% = self.url, error:% = why; "rejected connection on {} endpoint", self.kind);
+        if self.kind == "client" && addr.ip().is_none_or(is_local) {
+            LOCAL_CLIENTS.on_rejected(why, Instant::now());
+        }
     }
 }
 

@@ -1,18 +1,20 @@
 //! Collects the input of the health checks, and exchanges health reports with the other members.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Handle;
 use super::integrity::Integrity;
 use crate::error::Verdict;
-use crate::metrics::{BACKUPS, BackupStatus};
+use crate::metrics::{BACKUPS, BackupStatus, LOCAL_CLIENTS, RejectedClient};
 use crate::mvcc::Usage;
 use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::raft::{Index, MemberId};
-use crate::server::health::{Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, Setup, SyncCounts, kept_files};
-use crate::server::kubernetes::has_revision_limit;
+use crate::server::health::{
+    Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, Protection, Setup, SyncCounts, kept_files,
+};
+use crate::server::kubernetes::{has_revision_limit, stored_bootstrap_key};
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
@@ -57,6 +59,7 @@ pub(crate) struct Health {
     /// `None` if no backups are scheduled.
     pub backups: Option<BackupStatus>,
     pub certificates: Vec<Expiry>,
+    pub rejected_client: Option<RejectedClient>,
     pub setup: Setup,
     /// The wall clock, in Unix seconds.
     pub now: u64,
@@ -126,6 +129,7 @@ impl Handle {
             integrity: self.integrity(),
             backups: BACKUPS.status(),
             certificates: expiries(),
+            rejected_client: LOCAL_CLIENTS.rejected(Instant::now()),
             setup: state.setup.clone(),
             now: clock.unix_time().as_secs(),
         }
@@ -147,6 +151,7 @@ impl Handle {
                 lag_entries: contact.lag_entries.or(Some(0)),
                 is_disk_stalled: own.is_disk_stalled,
                 is_disk_full: figures.is_disk_full,
+                protection: own.protection,
                 ..contact
             };
         }
@@ -160,6 +165,9 @@ impl Handle {
         let is_disk_full = self.shared.admission.is_disk_full();
         let store = &self.shared.state.store;
         let has_limit = if store.current() >= HIGH_REVISION { has_revision_limit(store) } else { Ok(None) };
+        let roster = self.shared.health.setup.is_managed.then(InstalledRoster::read).flatten();
+        // Behind NAT, the others reach this member at an address that its board does not have.
+        let is_reached = self.shared.health.members.is_reached(self.shared.host.clock.now());
         let mut figures = Figures {
             store: self.store_stats(),
             db_bytes: status.db_bytes,
@@ -173,6 +181,9 @@ impl Handle {
             filling: self.filling(),
             kept_files: Vec::new(),
             written: self.written(),
+            bootstrap_key: stored_bootstrap_key(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
+            moved: roster.as_ref().filter(|_| !is_reached).and_then(InstalledRoster::moved),
+            roster,
             has_revision_limit: has_limit.map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
         };
         if let Some(disk) = figures.disk.as_ref().filter(|_| figures.is_disk_low()) {
@@ -227,6 +238,7 @@ impl Handle {
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
             asker_silence_ms: None,
             applies_cleanup: true,
+            protection: Some(Protection::own(&self.shared.health.setup)),
             defrag: self.shared.health.defrag.load(Ordering::Relaxed),
         }
     }

@@ -4,10 +4,10 @@
 //! thread, and never decide what is committed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::protection::{BackupPlace, Protection};
 use crate::raft::MemberId;
 use crate::server::waiting::WaitReport;
 
@@ -44,6 +44,8 @@ pub(crate) struct HealthAnswer {
     pub applies_cleanup: bool,
     #[prost(enumeration = "DefragPhase", tag = "108")]
     pub defrag: i32,
+    #[prost(message, optional, tag = "109")]
+    pub protection: Option<Protection>,
 }
 
 /// How far a member is with an automatic defragmentation.
@@ -74,11 +76,17 @@ pub(crate) struct Contact {
     pub can_send_state: bool,
     pub applies_cleanup: bool,
     pub defrag: DefragPhase,
+    /// `None` if it has not answered, or runs a release that does not tell.
+    pub protection: Option<Protection>,
     /// Present while it waits at startup.
     pub waiting: Option<WaitReport>,
 }
 
 impl Contact {
+    pub fn backup_place(&self) -> BackupPlace {
+        self.protection.as_ref().map_or(BackupPlace::Unknown, Protection::backups)
+    }
+
     pub fn is_reachable(&self) -> bool {
         self.silence < UNREACHABLE_AFTER && self.waiting.is_none()
     }
@@ -93,8 +101,8 @@ impl Contact {
 #[derive(Default)]
 pub(crate) struct MemberTracker {
     members: Mutex<BTreeMap<MemberId, Tracked>>,
-    /// Whether any member has sent this process the question.
-    was_asked: AtomicBool,
+    /// When a member last sent this process the question.
+    asked_at: Mutex<Option<Duration>>,
 }
 
 #[derive(Default)]
@@ -156,6 +164,7 @@ impl MemberTracker {
             can_send_state: answer.can_send_state,
             applies_cleanup: answer.applies_cleanup,
             defrag: answer.defrag(),
+            protection: answer.protection,
             waiting: None,
             version: is_known.then_some(answer.version),
         };
@@ -163,12 +172,21 @@ impl MemberTracker {
 
     /// Records a question from `member`. Returns the time since that member last answered one itself.
     pub fn on_question(&self, member: MemberId, now: Duration) -> Option<Duration> {
-        self.was_asked.store(true, Ordering::Relaxed);
+        *self.asked_at() = Some(now);
         Some(self.contact(member, now)).filter(|contact| contact.has_answered).map(|contact| contact.silence)
     }
 
     pub fn was_asked(&self) -> bool {
-        self.was_asked.load(Ordering::Relaxed)
+        self.asked_at().is_some()
+    }
+
+    /// Whether another member can connect to this one.
+    pub fn is_reached(&self, now: Duration) -> bool {
+        self.asked_at().is_some_and(|at| now < at + UNREACHABLE_AFTER)
+    }
+
+    fn asked_at(&self) -> MutexGuard<'_, Option<Duration>> {
+        self.asked_at.lock().expect("a panic aborts the process")
     }
 
     /// Records that `member` waits at startup. If it answers questions meanwhile, the report is from a clone.
@@ -214,10 +232,17 @@ mod tests {
             asker_silence_ms: Some(0),
             applies_cleanup: true,
             defrag: DefragPhase::Running.into(),
+            protection: Some(Protection {
+                backups: 3,
+                bootstrap_keys: vec!["k".into()],
+                revoked_count: 1,
+                revoked_keys: vec![7],
+            }),
         };
         assert_eq!(
             answer.encode_to_vec(),
-            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02"
+            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
+              \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
     }

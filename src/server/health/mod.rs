@@ -5,6 +5,9 @@
 mod growth;
 mod kept_files;
 mod members;
+mod off_board;
+mod protection;
+mod roster;
 mod sampled;
 mod setup;
 mod syncs;
@@ -22,6 +25,9 @@ pub(super) use growth::{Footprint, Growth};
 pub(super) use kept_files::{KeptFiles, kept_files};
 pub(crate) use members::Contact;
 pub(super) use members::{DefragPhase, HEALTH_QUESTION, HealthAnswer, MemberTracker};
+pub(super) use off_board::{MemberBackups, next_record};
+pub(crate) use protection::{BackupPlace, Protection};
+pub(crate) use roster::{InstalledRoster, MovedBoard};
 pub(super) use sampled::Sampled;
 pub(crate) use setup::{Setup, VolatileStore};
 pub(super) use syncs::RecentSyncs;
@@ -81,6 +87,11 @@ pub(crate) struct Figures {
     pub written: WriteStats,
     /// Whether Kubernetes's control plane fails from revision 2^31 on. `None` if that is unknown, or still far away.
     pub has_revision_limit: Option<bool>,
+    /// The key of k3s's bootstrap data, if the store has one.
+    pub bootstrap_key: Option<String>,
+    /// Present if `bramble cluster` set the member up.
+    pub roster: Option<InstalledRoster>,
+    pub moved: Option<MovedBoard>,
 }
 
 /// A forecast from the recent [`Growth`].

@@ -21,6 +21,9 @@ pub(crate) struct Setup {
     /// The member has kubeadm's certificates.
     pub is_kubeadm: bool,
     pub volatile: Option<VolatileStore>,
+    /// The peers' revocation list, or else the clients'.
+    pub revocation_list: Option<PathBuf>,
+    pub has_backups: bool,
     /// The directory of the scheduled backups, if they go to one.
     pub backup_dir: Option<PathBuf>,
 }
@@ -52,6 +55,8 @@ impl Setup {
             is_managed: has_certificate_in(CLUSTER_DIR),
             is_kubeadm: has_certificate_in(KUBEADM_CERTIFICATES),
             volatile: None,
+            revocation_list: config.peer_tls.crl_file.as_ref().or(config.client_tls.crl_file.as_ref()).cloned(),
+            has_backups: config.backups.is_some(),
             backup_dir: config.backups.as_ref().filter(|backups| backups.bucket.is_none()).map(|backups| backups.dir.clone()),
         }
     }

@@ -1,4 +1,4 @@
-//! The part of the repair log that only informs the operator: power cuts, the last scrub, and the sync latency by day.
+//! The part of the repair log that only informs the operator: power cuts, the last scrub, backups, and the sync latency by day.
 
 use std::time::Duration;
 
@@ -24,6 +24,17 @@ pub(crate) struct History {
     pub last_scrub: Option<u64>,
     /// In the order in which they were recorded.
     sync_days: Vec<SyncDay>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub off_board_backups: Option<OffBoardBackups>,
+}
+
+/// The last member that was known to send its backups off its board.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OffBoardBackups {
+    pub id: u64,
+    pub name: String,
+    /// Since when no member does.
+    pub ended: Option<u64>,
 }
 
 /// The machine went down while the member ran.

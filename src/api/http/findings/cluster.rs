@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
-use super::{Finding, client_command, log_command, span};
+use super::{AT_THE_FOLDERS, Finding, client_command, log_command, span};
 use crate::error::Verdict;
 use crate::server::{Health, MemberHealth, WaitState};
 
@@ -17,10 +17,12 @@ pub fn leader(health: &Health) -> Vec<Finding> {
     }
     let voters = health.voters().count();
     let working = health.working_voters();
-    let message = if voters > 0 && 2 * working <= voters {
+    let message = if health.figures.moved.is_some() {
+        "Writes fail because there is no leader, and the other members cannot reach this one.".to_owned()
+    } else if voters > 0 && 2 * working <= voters {
         format!(
             "Writes fail because there is no leader, with {working} of {voters} voters working: bring the others back, or see \
-             \"Lost quorum\" in the manual if they are gone for good."
+             \"Move to other addresses\" in the manual if theirs have changed, or \"Lost quorum\" if they are gone for good."
         )
     } else {
         "Writes fail because there is no leader, which is normal for a few seconds during an election.".to_owned()
@@ -60,7 +62,7 @@ fn unreachable(health: &Health, member: &MemberHealth) -> Finding {
         return Finding::new("member-down", Warning, format!("{silence}: {check}."));
     }
     let (verb, command) = match health.setup.is_managed && is_board_name(&name) {
-        true => ("run this where you keep the cluster's folders", format!("bramble cluster replace {name}")),
+        true => (AT_THE_FOLDERS, format!("bramble cluster replace {name} --ssh")),
         false => ("remove it", remove),
     };
     let message = format!("{silence}{}: {check} first, and only if its board or card is dead, {verb}.", margin(health));

@@ -3,9 +3,11 @@
 //! A check is a pure function of [`Health`]. It prints a command only if that exists in this installation and is safe in this
 //! state. `docs/status.md` lists the ids, which are stable.
 
+mod boards;
 mod cluster;
 mod disk;
 mod protection;
+mod restore;
 mod revision;
 mod space;
 #[cfg(test)]
@@ -19,14 +21,21 @@ use serde::Serialize;
 use crate::escape;
 use crate::server::Health;
 
+/// Introduces a command that needs the CA's directory, which is on no board.
+const AT_THE_FOLDERS: &str = "run this where you keep the cluster's folders";
+
 /// All checks. Findings of equal severity keep this order.
-const CHECKS: [fn(&Health) -> Vec<Finding>; 19] = [
+const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     disk::pending_sync,
+    boards::address,
     cluster::leader,
     protection::corruption,
     protection::corrupt_alarms,
     space::no_space_alarm,
+    boards::local_clients,
     cluster::members,
+    boards::revocations,
+    boards::roster,
     space::disk,
     space::quota,
     space::memory,
@@ -38,6 +47,8 @@ const CHECKS: [fn(&Health) -> Vec<Finding>; 19] = [
     protection::scrub,
     protection::certificates,
     protection::backups,
+    restore::token,
+    restore::off_board,
     cluster::versions,
     cluster::size,
 ];
@@ -121,6 +132,11 @@ impl Finding {
 /// A client command. After `cluster install`, only root can read the client certificate.
 fn client_command(health: &Health, arguments: &str) -> String {
     format!("{}bramble {arguments}", if health.setup.is_managed { "sudo " } else { "" })
+}
+
+/// `bramble backup`, which needs the packaged service. Any `arguments` start with a space.
+fn backup_command(health: &Health, arguments: &str) -> Option<String> {
+    health.setup.is_service.then(|| format!("sudo bramble backup{arguments}"))
 }
 
 /// The command that shows the member's warnings, if it is known where they go.

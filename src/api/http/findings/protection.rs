@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
-use super::{Finding, client_command, log_command, span};
+use super::{AT_THE_FOLDERS, Finding, backup_command, client_command, log_command, span};
 use crate::metrics::BackupStatus;
 use crate::net::tls::{Expiry, rfc3339};
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
@@ -64,7 +64,7 @@ pub fn scrub(health: &Health) -> Vec<Finding> {
 }
 
 pub fn backups(health: &Health) -> Vec<Finding> {
-    let command = |arguments: &str| health.setup.is_service.then(|| format!("sudo bramble backup{arguments}"));
+    let command = |arguments: &str| backup_command(health, arguments);
     let Some(backups) = &health.backups else {
         let advice = if health.setup.is_service { "turn them on" } else { "set --backup-dir or --backup-url" };
         let finding = Finding::new("backups-off", Note, format!("Scheduled backups are off: {advice} if this data matters."));
@@ -75,12 +75,7 @@ pub fn backups(health: &Health) -> Vec<Finding> {
     });
     let old = old_backup(backups).map(|finding| finding.run(command("")));
     let incomplete = |warning| Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."));
-    let same_device = backups.shares_device.then(|| {
-        let message = "The backups would be lost with the store's card or disk: send them to a bucket, or to another disk such as \
-                       one mounted at /mnt/usb.";
-        Finding::new("backup-same-device", Note, message).run(command(" /mnt/usb"))
-    });
-    failing.into_iter().chain(old).chain(backups.warnings.iter().map(incomplete)).chain(same_device).collect()
+    failing.into_iter().chain(old).chain(backups.warnings.iter().map(incomplete)).collect()
 }
 
 fn old_backup(backups: &BackupStatus) -> Option<Finding> {
@@ -92,15 +87,17 @@ fn old_backup(backups: &BackupStatus) -> Option<Finding> {
 
 pub fn certificates(health: &Health) -> Vec<Finding> {
     let now = health.now.cast_signed();
+    let advice = if health.setup.is_managed { AT_THE_FOLDERS } else { "renew it, or remove it if it is unused" };
     let finding = |expiry: &Expiry| {
         let (severity, verb) = if expiry.has_passed(now) { (Critical, "expired") } else { (Warning, "expires") };
         let message = format!(
-            "The certificate \"{}\" in {} {verb} at {}: renew it, or remove it if it is unused.",
+            "The certificate \"{}\" in {} {verb} at {}: {advice}.",
             expiry.subject,
             expiry.file,
             rfc3339(expiry.not_after)
         );
-        Finding::new("certificate-expiry", severity, message).run(health.setup.is_managed.then(|| "bramble cluster renew".into()))
+        Finding::new("certificate-expiry", severity, message)
+            .run(health.setup.is_managed.then(|| "bramble cluster renew --ssh".into()))
     };
     health.certificates.iter().filter(|expiry| expiry.is_near(now)).map(finding).collect()
 }

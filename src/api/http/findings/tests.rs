@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
-use crate::server::{MemberHealth, PowerCut, Setup};
+use crate::server::{BackupPlace, InstalledRoster, MemberHealth, PowerCut, Setup};
 
 /// A cluster that `bramble cluster` set up, in which the members named in `dead` are unreachable.
 fn cluster(names: &[&str], dead: &[&str]) -> Health {
@@ -30,7 +30,7 @@ fn command(health: &Health, id: &str) -> Option<String> {
 
 #[test]
 fn dead_member_is_replaced_only_with_a_quorum_and_a_plain_name() {
-    assert_eq!(command(&cluster(&["a", "b", "c"], &["c"]), "member-down").unwrap(), "bramble cluster replace c");
+    assert_eq!(command(&cluster(&["a", "b", "c"], &["c"]), "member-down").unwrap(), "bramble cluster replace c --ssh");
     assert_eq!(command(&cluster(&["a", "b", "c"], &["b", "c"]), "member-down"), None, "the leader has yet to step down");
     for name in ["c; reboot", "$(reboot)", "--out=/", "c=10.0.0.1"] {
         assert_eq!(command(&cluster(&["a", "b", name], &[name]), "member-down").unwrap(), "sudo bramble member remove 3");
@@ -87,12 +87,56 @@ fn power_cut_and_repair_become_history() {
 }
 
 #[test]
+fn roster_is_compared_with_settled_members_and_stays_text() {
+    let mut health = cluster(&["a", "d"], &[]);
+    let roster = "bramble-cluster 2\ngeneration 1\nthis a\na=a founder\nx=$(reboot)\ny=-oProxyCommand\nb=fd00::2,b replaces=d\n";
+    health.figures.roster = Some(InstalledRoster::parse(roster));
+    assert_eq!(command(&health, "board-not-member").unwrap(), "ssh -t fd00::2 sudo bramble cluster rejoin a");
+    assert!(find(&health, "member-not-listed").unwrap().message.starts_with("Member d "));
+    assert_eq!(boards::roster(&health).len(), 2);
+    assert!(boards::roster(&Health { leader: None, ..health.clone() }).is_empty());
+    health.members[1].name.clear();
+    assert!(boards::roster(&health).is_empty());
+}
+
+#[test]
+fn earlier_release_misses_no_revocation() {
+    let mut health = cluster(&["a", "b"], &[]);
+    health.members[0].contact.protection.get_or_insert_default().revoked_count = 1;
+    assert!(find(&health, "revocation-missed").is_none());
+    health.members[1].contact.protection.get_or_insert_default();
+    assert!(find(&health, "revocation-missed").unwrap().message.starts_with("Member b still accepts 1 of the keys that a "));
+}
+
+#[test]
+fn board_without_k3s_relies_only_on_backups_that_are_as_safe() {
+    use BackupPlace::{OffBoard, OnBoard};
+    for (own, other, key, is_reported) in [
+        (OnBoard, OnBoard, "new", false),
+        (OffBoard, OffBoard, "new", false),
+        (OffBoard, OnBoard, "new", true),
+        (OnBoard, OffBoard, "old", true),
+    ] {
+        let mut health = cluster(&["a", "b"], &[]);
+        health.figures.bootstrap_key = Some("new".into());
+        health.backups.get_or_insert_default().bootstrap_keys = Some(Vec::new());
+        health.members[0].contact.protection.get_or_insert_default().set_backups(own);
+        let report = health.members[1].contact.protection.get_or_insert_default();
+        report.set_backups(other);
+        report.bootstrap_keys.push(key.into());
+        assert_eq!(find(&health, "backup-token").is_some(), is_reported, "{own:?}, {other:?}, {key}");
+    }
+}
+
+#[test]
 fn manual_lists_every_id() {
     let manual = include_str!("../../../../docs/status.md");
     let sources = [
+        include_str!("boards.rs"),
         include_str!("cluster.rs"),
         include_str!("disk.rs"),
         include_str!("protection.rs"),
+        include_str!("restore.rs"),
         include_str!("revision.rs"),
         include_str!("space.rs"),
     ];

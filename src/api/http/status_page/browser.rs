@@ -125,7 +125,7 @@ fn system_page_fits_phone_and_desktop() {
             let dom = run(&browser, dir.path(), size, false, &["--dump-dom".to_owned()], &measured);
             assert!(dom.contains("data-trouble=\"none\""), "{name} on a {device}: {dom}");
             if name == "status" {
-                assert!(dom.contains(">degraded</b>") && dom.contains("<code>bramble cluster replace pi3</code>"), "{dom}");
+                assert!(dom.contains(">degraded</b>") && dom.contains("<code>bramble cluster replace pi3 --ssh</code>"), "{dom}");
                 let screenshot = screenshots.join(format!("{name}-{device}.png"));
                 run(&browser, dir.path(), size, device == "phone", &[format!("--screenshot={}", screenshot.display())], &plain);
                 assert!(screenshot.metadata().unwrap().len() > 10_000, "{} shows nothing", screenshot.display());

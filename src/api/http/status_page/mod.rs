@@ -77,6 +77,8 @@ impl MemberStatus {
 
     fn role(&self, member: &MemberHealth) -> &'static str {
         match member.id {
+            _ if member.contact.waiting.is_some() => "waiting",
+            _ if !member.contact.is_reachable() => "down",
             id if Some(id) == self.health.leader => "leader",
             _ if member.is_learner => "learner",
             _ => "follower",
@@ -361,6 +363,7 @@ pub mod tests {
         let text = text::write(&status);
         assert!(text.contains("health    degraded\nwarning   Member <pi3>") && !text.contains('\x1b'), "{text}");
         assert!(text.contains("\n          run: bramble member remove 3\n"), "{text}");
+        assert!(text.contains("\n          down     <pi3>"), "{text}");
         let json = json::write(&status);
         assert!(json.contains(r#""health":"degraded","findings":[{"id":"member-down","severity":"warning""#), "{json}");
         let page = html::write(&status);

@@ -1,0 +1,63 @@
+//! Checks that a restore would work after the loss of a board: some backups leave it, and they carry k3s's token.
+
+use super::Severity::{Note, Warning};
+use super::{Finding, backup_command, client_command};
+use crate::server::{BackupPlace, Health, MemberHealth};
+
+const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+const SEND_AWAY: &str = "send them to a bucket, or to another disk such as one mounted at /mnt/usb";
+
+pub fn token(health: &Health) -> Vec<Finding> {
+    let carried = health.backups.as_ref().and_then(|backups| backups.bootstrap_keys.as_ref());
+    let Some((carried, needed)) = carried.zip(health.figures.bootstrap_key.as_ref()) else { return Vec::new() };
+    if carried.contains(needed) || carried.is_empty() && is_carried_elsewhere(health, needed) {
+        return Vec::new();
+    }
+    let problem = if carried.is_empty() { "lacks k3s's token" } else { "has a token of k3s that does not fit the store" };
+    let advice = match health.setup.is_service {
+        true => format!("take a new one, with the current token in {TOKEN} on this board"),
+        false => format!("set --backup-include={TOKEN}, and keep that file current"),
+    };
+    let message = format!("The newest backup {problem}, so k3s could not start from it: {advice}.");
+    vec![Finding::new("backup-token", Warning, message).run(backup_command(health, ""))]
+}
+
+/// A board without k3s has no token. That does no harm if another member has it in backups that are at least as safe.
+fn is_carried_elsewhere(health: &Health, key: &String) -> bool {
+    let needs_off_board = health.members.iter().any(|member| member.id == health.own && is_off_board(member));
+    let as_safe = health.members.iter().filter(|member| is_off_board(member) || !needs_off_board);
+    as_safe.flat_map(|member| &member.contact.protection).any(|report| report.bootstrap_keys.contains(key))
+}
+
+pub fn off_board(health: &Health) -> Vec<Finding> {
+    ended(health).or_else(|| on_board(health)).into_iter().collect()
+}
+
+fn ended(health: &Health) -> Option<Finding> {
+    let last = health.history.off_board_backups.as_ref().filter(|_| !health.members.iter().any(is_off_board))?;
+    let (advice, command) = match health.members.iter().find(|member| member.contact.backup_place() == BackupPlace::Failing) {
+        // `backup-failing` has the cause.
+        Some(member) if member.id == health.own => return None,
+        Some(member) => {
+            (format!("see the status on {}, where they fail", member.label()), Some(client_command(health, "status")))
+        }
+        None => last.ended.map(|_| (SEND_AWAY.to_owned(), backup_command(health, " /mnt/usb")))?,
+    };
+    let message = format!("No member's backups leave its board any more, as those of {} did: {advice}.", last.name);
+    Some(Finding::new("off-board-backups-ended", Warning, message).run(command))
+}
+
+fn on_board(health: &Health) -> Option<Finding> {
+    let backups = health.backups.as_ref()?;
+    let lost_with = |device: &str| format!("The backups would be lost with {device}: {SEND_AWAY}.");
+    let finding = match (backups.shares_device, backups.is_on_system_device) {
+        (true, _) => Finding::new("backup-same-device", Note, lost_with("the store's card or disk")),
+        (false, true) => Finding::new("backup-on-card", Note, lost_with("the card or disk that this board boots from")),
+        (false, false) => return None,
+    };
+    Some(finding.run(backup_command(health, " /mnt/usb")))
+}
+
+fn is_off_board(member: &MemberHealth) -> bool {
+    member.contact.backup_place() == BackupPlace::OffBoard
+}
