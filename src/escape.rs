@@ -59,6 +59,12 @@ pub fn shell_word(path: &std::path::Path) -> String {
     }
 }
 
+/// Like [`single_quoted`], only where a shell needs it. An option stays an option.
+pub(crate) fn shell_argument(text: &str) -> String {
+    let is_literal = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-:=,".contains(&byte));
+    if is_literal { text.to_owned() } else { single_quoted(text) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,7 @@
 //! restore/   `restore`
 //! cluster/   the cluster commands that run on a board
 //! admin/     the cluster commands that run where the CA's key is
+//! outage.rs  the causes of an outage that the server cannot report
 //! ```
 //!
 //! Each command derives its next step from the files, the service and the member list, so it can be run again after an
@@ -20,6 +21,7 @@ pub mod backup;
 pub mod cluster;
 pub mod folder;
 mod members;
+pub mod outage;
 pub mod pki;
 pub mod restore;
 pub mod service;

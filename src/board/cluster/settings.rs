@@ -17,6 +17,8 @@ pub const KEY_CREDENTIAL: &str = "/run/credentials/bramble.service/cluster.key";
 const PEER_NAME: (&str, &str) = ("ETCD_PEER_CERT_ALLOWED_HOSTNAME", "localhost");
 /// Serves the status page, which a browser cannot get from the client port without a certificate.
 const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1:2381");
+/// Dials from the address in the certificate. `ETCD_FEATURE_GATES` stays the operator's, and earlier releases ignore this.
+const LOCAL_ADDRESS: (&str, &str) = ("ETCD_DEFAULT_MEMBER_LOCAL_ADDR", "true");
 
 /// Settings of an earlier setup that would bypass TLS or reject the new certificates. The operator may add them later.
 const LEFTOVER_VARIABLES: &[&str] = &[
@@ -63,7 +65,7 @@ impl Settings {
                 (format!("{prefix}_CLIENT_CERT_AUTH"), "true".into()),
             ]);
         }
-        Settings { fixed, defaults: vec![METRICS] }
+        Settings { fixed, defaults: vec![METRICS, LOCAL_ADDRESS] }
     }
 
     /// Leaves out the settings for which the operator has made another choice. Fails if the service has settings that would

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `revision` | The revision of the last restored store, in decimal | Until the package is purged |
 //! | `unfinished` | The source of that restore, as reports name it | Until the service has started |
+//! | `command` | Its command line, for `bramble status` | Until the next restore |
 //! | `salvage.db` | A snapshot of the old store, if that is the state to restore | Until the service has started |
 //! | `files/` | Carried files that were not put back | Until the package is purged |
 
@@ -13,11 +14,13 @@ use std::path::Path;
 use super::source::Source;
 use crate::backup::{DatedRevision, sync_dir};
 use crate::board::folder;
+use crate::escape::shell_argument;
 use crate::terminal::Exit;
 
 const DIR: &str = "/var/lib/bramble-restore";
 const REVISION: &str = "/var/lib/bramble-restore/revision";
 const UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";
+const COMMAND: &str = "/var/lib/bramble-restore/command";
 /// The salvage, which is saved before its store is moved aside.
 pub const SALVAGE: &str = "/var/lib/bramble-restore/salvage.db";
 /// The directory for carried files that have no known place.
@@ -57,7 +60,22 @@ pub fn create() -> Result<(), Exit> {
 /// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
 pub fn begin(source: &Source, revision: i64) -> Result<(), Exit> {
     folder::write(Path::new(REVISION), &format!("{revision}\n"))?;
+    folder::write(Path::new(COMMAND), &command_line())?;
     folder::write(Path::new(UNFINISHED), &source.to_string())
+}
+
+/// The shell command that repeats an unfinished restore.
+pub fn unfinished_command() -> Option<String> {
+    fs::read_to_string(COMMAND).ok().filter(|_| Journal::read().is_unfinished())
+}
+
+/// This process's command, in a form that runs from any directory.
+fn command_line() -> String {
+    let args: Vec<String> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let mut values = args.iter().flat_map(|arg| [arg.as_str(), arg.split_once('=').unwrap_or_default().1]).map(Path::new);
+    let dir = std::env::current_dir().ok().filter(|_| values.any(|path| path.is_relative() && path.exists()));
+    let change_dir = dir.map(|dir| format!("env -C {} ", shell_argument(&dir.to_string_lossy()))).unwrap_or_default();
+    args.iter().fold(format!("sudo {change_dir}bramble"), |line, arg| format!("{line} {}", shell_argument(arg)))
 }
 
 /// Removes a salvage that no longer stands for the old store.

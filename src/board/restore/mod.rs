@@ -15,7 +15,7 @@
 
 mod choice;
 mod files;
-mod journal;
+pub(super) mod journal;
 mod plan;
 mod present;
 mod replace;

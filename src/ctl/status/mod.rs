@@ -1,5 +1,6 @@
 //! `status`: prints the status page of each endpoint or only its problems, and explains why a server does not respond.
 
+mod connection;
 mod problem;
 mod service;
 
@@ -16,6 +17,7 @@ use super::session::{Session, names_endpoints};
 use crate::board::service::Unit;
 use crate::client::{Failure, block_on, timeout_after};
 use crate::escape;
+use connection::ConnectionFlags;
 use problem::Problem;
 
 pub(crate) use service::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
@@ -48,16 +50,17 @@ impl Run for Status {
         let mut failed = None;
         for (at, endpoint) in endpoints.iter().enumerate() {
             let page = Request { session: &session, line, endpoint, accept }.fetch();
+            let flags = ConnectionFlags::new(line, endpoint);
             let code = page.as_ref().err().map(|outage| outage.code);
             match page {
                 _ if self.check => {
                     let problems = page.map_or_else(|outage| outage.problems(), |page| problem::on_page(&page));
                     if !problems.is_empty() {
-                        print_problems(&mut session, endpoint, endpoints.len() > 1, &problems)?;
+                        print_problems(&mut session, endpoint, endpoints.len() > 1, &problems, &flags)?;
                         failed = code.or(Some(1));
                     }
                 }
-                Ok(page) => print_page(&mut session, at, &page)?,
+                Ok(page) => print_page(&mut session, at, &page, &flags)?,
                 Err(outage) => {
                     outage.print();
                     failed = code;
@@ -68,17 +71,23 @@ impl Run for Status {
     }
 }
 
-fn print_page(session: &mut Session, at: usize, page: &[u8]) -> Result<(), Exit> {
+fn print_page(session: &mut Session, at: usize, page: &[u8], flags: &ConnectionFlags) -> Result<(), Exit> {
     if at > 0 && session.format == Format::Simple {
         session.out.line("");
     }
     // A member of an earlier release does not escape its page.
     let escape = if session.format == Format::Json { escape::json } else { escape::text };
-    String::from_utf8_lossy(page).lines().for_each(|line| session.out.line(escape(line)));
+    String::from_utf8_lossy(page).lines().for_each(|line| session.out.line(escape(&flags.add_to(line))));
     session.out.flush()
 }
 
-fn print_problems(session: &mut Session, endpoint: &str, needs_heading: bool, problems: &[Problem]) -> Result<(), Exit> {
+fn print_problems(
+    session: &mut Session,
+    endpoint: &str,
+    needs_heading: bool,
+    problems: &[Problem],
+    flags: &ConnectionFlags,
+) -> Result<(), Exit> {
     if session.format == Format::Json {
         session.out.line(escape::json(&serde_json::json!({ "endpoint": endpoint, "findings": problems }).to_string()));
         return session.out.flush();
@@ -86,7 +95,9 @@ fn print_problems(session: &mut Session, endpoint: &str, needs_heading: bool, pr
     if needs_heading {
         session.out.line(format!("{}:", escape::text(endpoint)));
     }
-    problems.iter().for_each(|problem| session.out.line(problem.to_string()));
+    for problem in problems {
+        problem.to_string().lines().for_each(|line| session.out.line(escape::text(&flags.add_to(line))));
+    }
     session.out.flush()
 }
 

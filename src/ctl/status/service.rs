@@ -7,8 +7,11 @@ use std::process::{Command, Stdio};
 
 use super::problem::Problem;
 use super::{Miss, quotes_os_error};
+use crate::board::outage::{self, Cause};
 use crate::board::service::{STARTING_STATUS, State, Unit};
 use crate::client::Endpoint;
+use crate::config::CLUSTER_DIR;
+use crate::escape::shell_argument;
 
 /// The start of the status text of a server that exits with an error. The cause follows.
 pub(crate) const FAILED_STATUS: &str = "failed: ";
@@ -32,6 +35,14 @@ pub fn listens_at(unit: &Unit, endpoint: &str) -> bool {
 
 /// The problem that explains `miss`, or `None` if the error of the request says all that is known.
 pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
+    let cause = match unit.state {
+        State::Running => None,
+        State::Starting => outage::missing_store(unit).or_else(outage::changed_address),
+        State::Stopped | State::Stopping | State::Restarting | State::Failed => outage::missing_store(unit),
+    };
+    if let Some(Cause { id, message, command }) = cause {
+        return Some(Problem::critical(id, message, Some(&command)));
+    }
     Some(match unit.property("LoadState") {
         _ if unit.is_running() => return describe_running(unit, miss, endpoint),
         "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
@@ -52,7 +63,6 @@ pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
 fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
     let urls = client_urls(unit, "ETCD_ADVERTISE_CLIENT_URLS");
     let url = urls.split(',').next().unwrap_or_default();
-    let needs_certificate = url.starts_with("https:") && variable(unit, "ETCD_TRUSTED_CA_FILE").is_some();
     let (id, message, command) = match miss {
         Miss::Silent => {
             let message = format!("bramble.service runs ({}), but does not respond.", unit.property("StatusText"));
@@ -63,21 +73,29 @@ fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem>
             ("client-certificate", message.to_owned(), "sudo bramble status".to_owned())
         }
         Miss::Answered(_) => return None,
-        _ if needs_certificate => {
-            let message = "bramble.service runs, but accepts only clients with a certificate from its CA.";
-            let command = format!("bramble status --endpoints={url} --cacert=CA_FILE --cert=CERT_FILE --key=KEY_FILE");
-            ("client-certificate", message.to_owned(), command)
-        }
-        _ if url.starts_with("https:") => {
-            let command = format!("bramble status --endpoints={url} --cacert=CA_FILE");
-            ("client-certificate", "bramble.service runs, but accepts only TLS.".to_owned(), command)
-        }
-        _ if !listens_at(unit, endpoint) => {
-            ("service-elsewhere", format!("bramble.service runs at {url}."), format!("bramble status --endpoints={url}"))
-        }
+        _ if url.starts_with("https:") => return Some(describe_tls(unit, url)),
+        _ if !listens_at(unit, endpoint) => ("service-elsewhere", format!("bramble.service runs at {url}."), status_at(url)),
         _ => return None,
     };
     Some(Problem::critical(id, message, Some(&command)))
+}
+
+/// Only the operator knows where their own certificates are, so there is a command only if it needs none of them.
+fn describe_tls(unit: &Unit, url: &str) -> Problem {
+    let ca = variable(unit, "ETCD_TRUSTED_CA_FILE");
+    let (accepted, flags) = match ca {
+        Some(_) => ("clients with a certificate from its CA", "--cacert, --cert and --key"),
+        None => ("TLS", "--cacert"),
+    };
+    let metrics = variable(unit, "ETCD_LISTEN_METRICS_URLS").unwrap_or_default();
+    let command = metrics.split(',').find(|url| url.starts_with("http:")).map(status_at);
+    let command = command.or_else(|| ca?.starts_with(CLUSTER_DIR).then(|| "sudo bramble status".to_owned()));
+    let message = format!("bramble.service runs, but accepts only {accepted}: {url} needs {flags}.");
+    Problem::critical("client-certificate", message, command.as_deref())
+}
+
+fn status_at(url: &str) -> String {
+    format!("bramble status --endpoints={}", shell_argument(url))
 }
 
 /// Describes a service that has exited. With `Restart=always`, systemd calls it "activating".

@@ -5,6 +5,7 @@ use std::fs;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
 use super::{assert_metric, expect, expect_cleared, expect_healthy, find, status, sync, text};
+use crate::support::requests::put;
 use crate::support::wait::until;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Security, Server};
@@ -29,6 +30,28 @@ fn default_installations_only_get_notes() {
     sync(&service, 1);
     until("a backup", || status(&service)["backups"]["revision"].as_i64());
     assert_eq!(status(&service)["findings"], serde_json::json!([]));
+}
+
+#[test]
+fn token_is_missing_then_outdated_then_right() {
+    let dir = tempfile::tempdir().unwrap();
+    let token = dir.path().join("token");
+    let builder = Server::builder().flag(format!("--backup-dir={}", dir.path().display())).flag("--backup-interval=1s");
+    let mut server = builder.flag(format!("--backup-include={}", token.display())).start();
+    // The SHA-256 of "abc" starts with these digits.
+    server.client().call(&put("/bootstrap/ba7816bf8f01", "encrypted"));
+    expect(&server, "backup-token", "warning", "lacks k3s's token");
+    fs::write(&token, "K10f00d::server:old\n").unwrap();
+    expect(&server, "backup-token", "warning", "does not fit the store");
+    fs::write(&token, "K10f00d::server:abc\n").unwrap();
+    server.client().call(&put("/bootstrap/of-another-program", ""));
+    expect_healthy(&server);
+
+    server.terminate();
+    server.add_flag("--backup-interval=12h");
+    server.restart();
+    server.client().call(&put("/bootstrap/0123456789ab", "rotated"));
+    expect(&server, "backup-token", "warning", "does not fit the store");
 }
 
 #[test]

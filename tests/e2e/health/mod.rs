@@ -2,6 +2,7 @@
 
 mod backups;
 mod boards;
+mod clients;
 mod cluster;
 mod disk;
 mod figures;

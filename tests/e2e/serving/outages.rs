@@ -71,7 +71,9 @@ fn check_prints_only_problems() {
     let json: serde_json::Value = serde_json::from_slice(&machine.bramble(&format!("{check} -w json")).stdout).unwrap();
     assert_eq!(json["findings"][0]["severity"], "critical");
     machine.bramble(&check.replace("--check ", "")).success();
-    client.call(&alarm(AlarmAction::Deactivate));
+    let remedy = format!("alarm disarm --endpoints={}", server.url());
+    assert!(alarmed.text().contains(&format!("run: bramble {remedy}\n")), "{alarmed:?}");
+    machine.bramble(&remedy).success();
     assert_eq!(machine.bramble(&check), before);
     server.kill();
     let down = machine.bramble(&check.replace("20s", "200ms"));

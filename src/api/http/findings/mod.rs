@@ -129,9 +129,9 @@ impl Finding {
     }
 }
 
-/// A client command. After `cluster install`, only root can read the client certificate.
+/// A client command. After `cluster install` and with kubeadm, only root can read the client certificate.
 fn client_command(health: &Health, arguments: &str) -> String {
-    format!("{}bramble {arguments}", if health.setup.is_managed { "sudo " } else { "" })
+    format!("{}bramble {arguments}", if health.setup.is_managed || health.setup.is_kubeadm { "sudo " } else { "" })
 }
 
 /// `bramble backup`, which needs the packaged service. Any `arguments` start with a space.
@@ -148,7 +148,7 @@ fn log_command(health: &Health) -> Option<String> {
 fn shell_word(path: &Path) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
     let text = path.to_str().filter(|text| !text.chars().any(escape::is_unsafe))?;
-    Some(if escape::is_plain_word(text) { text.to_owned() } else { escape::single_quoted(text) })
+    Some(escape::shell_argument(text))
 }
 
 /// Formats a duration in its largest whole unit, such as `3 h`. Days start at two.

@@ -129,6 +129,14 @@ fn board_without_k3s_relies_only_on_backups_that_are_as_safe() {
 }
 
 #[test]
+fn store_on_an_ssd_gets_a_note_about_backups_on_the_card() {
+    let mut health = cluster(&["a"], &[]);
+    health.backups.get_or_insert_default().is_on_system_device = true;
+    assert_eq!(command(&health, "backup-on-card").unwrap(), "sudo bramble backup /mnt/usb");
+    assert_eq!(Verdict::of(&check(&health)), Verdict::Healthy);
+}
+
+#[test]
 fn manual_lists_every_id() {
     let manual = include_str!("../../../../docs/status.md");
     let sources = [

@@ -1,0 +1,38 @@
+//! Gives the commands on a status page the flags with which that page was fetched. The server cannot know them.
+
+use crate::config::CLUSTER_DIR;
+use crate::ctl::flags::CommandLine;
+use crate::escape::shell_argument;
+
+/// The commands in findings that connect to the member. The others act on a board.
+const CLIENT_COMMANDS: [&str; 7] = ["alarm", "compaction", "defrag", "endpoint", "member", "registry", "snapshot"];
+const FLAGS: [&str; 7] = ["endpoints", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify", "user"];
+
+/// The flags, each after a space.
+pub struct ConnectionFlags(String);
+
+impl ConnectionFlags {
+    pub fn new(line: &CommandLine, endpoint: &str) -> ConnectionFlags {
+        // The next command inherits a variable, and would refuse a flag beside it.
+        let is_variable = |name: &str| std::env::var_os(format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))).is_some();
+        // It also finds the board's own certificate again.
+        let is_default = !line.is_given("endpoints") && line.text("key").starts_with(CLUSTER_DIR);
+        let flags = FLAGS.into_iter().filter(|name| line.is_given(name) && !is_variable(name) && !is_default).map(|name| {
+            let value = match name {
+                "endpoints" => endpoint,
+                // The command asks for the password.
+                "user" => line.text(name).split(':').next().unwrap_or_default(),
+                _ => line.text(name),
+            };
+            format!(" --{name}={}", shell_argument(value))
+        });
+        ConnectionFlags(flags.collect())
+    }
+
+    /// Completes one line of the text form.
+    pub fn add_to(&self, line: &str) -> String {
+        let command = line.trim_start().strip_prefix("run: ").unwrap_or_default();
+        let name = command.trim_start_matches("sudo ").strip_prefix("bramble ").and_then(|rest| rest.split(' ').next());
+        if name.is_some_and(|name| CLIENT_COMMANDS.contains(&name)) { format!("{line}{}", self.0) } else { line.to_owned() }
+    }
+}
