@@ -98,6 +98,9 @@ impl Backend {
         old.verified_digest()?;
         // LMDB's copy trusts every page. These reads also fill the page cache for it.
         old.compare_pages(old.file(), &mut pace())?;
+        if is_cancelled() {
+            return Ok(Err(io::ErrorKind::Interrupted.into()));
+        }
         if let Err(error) = self.copy_to(copy, has_other_writers, is_cancelled)? {
             return Ok(Err(error));
         }
@@ -195,5 +198,16 @@ mod tests {
         };
         assert!((0..).position(completes).unwrap() > 3);
         assert!(state().0 < before.0);
+    }
+
+    #[test]
+    fn cancelled_comparison_starts_no_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let backend = Backend::open(&dir.path().join("db"), Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
+        backend.write(|writer| writer.put(Table::Row, b"a", b"1")).unwrap();
+        let copy = dir.path().join("copy");
+        let copied = backend.verified_copy(&copy, &|| false, &|| true).unwrap();
+        assert!(copied.is_err_and(|error| error.kind() == io::ErrorKind::Interrupted));
+        assert!(!copy.exists());
     }
 }
