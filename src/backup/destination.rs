@@ -112,8 +112,7 @@ impl Destination {
     ) -> Result<(), Fault> {
         match file {
             NewFile::Local(file) => {
-                file.sync()?;
-                verify(&mut directory::open(file.path())?)?;
+                verify(&mut file.read_back()?)?;
                 file.commit()
             }
             NewFile::Remote(upload) => {

@@ -1,7 +1,7 @@
 //! Creates a snapshot file atomically.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -43,7 +43,7 @@ impl PendingFile {
             lock(&leftover, &path)?;
             fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
         let file = file.map_err(|error| Fault::io("create", &path, &error))?;
         lock(&file, &path)?;
         Ok(PendingFile { file, path, destination: destination.to_owned(), unsynced: 0, is_committed: false })
@@ -57,6 +57,14 @@ impl PendingFile {
     /// Makes the contents durable.
     pub fn sync(&self) -> Result<(), Fault> {
         self.file.sync_all().map_err(|error| Fault::io("sync", &self.path, &error))
+    }
+
+    /// Syncs the file, and rewinds it to be read from the medium. On SMB, its lock would fail a read through another descriptor.
+    pub fn read_back(&self) -> Result<&File, Fault> {
+        self.sync()?;
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+        (&self.file).rewind().map_err(|error| Fault::io("read", &self.path, &error))?;
+        Ok(&self.file)
     }
 
     /// Makes the file durable under its final name.
