@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -19,6 +19,10 @@ use crate::error::Fault;
 pub const MAGIC: &[u8] = b"age-encryption.org/";
 /// Longest header that is read. The library's parser has no limit, and takes quadratic time.
 const MAX_HEADER_BYTES: usize = 64 << 10;
+/// Most words and lines of a header, which determine that time. The longest header of X25519 recipients has 2,700.
+const MAX_HEADER_WORDS: usize = 3000;
+/// Longest identity file.
+const MAX_IDENTITY_BYTES: u64 = 16 << 20;
 /// Most recipients of a backup. A post-quantum one takes 1.6 KiB of the header.
 const MAX_RECIPIENTS: usize = 32;
 
@@ -95,7 +99,7 @@ impl Identities {
 
     /// Reads the header from `input`, which starts with `head`, and returns the reader of the contents.
     pub(super) fn decrypt<R: BufRead>(&self, head: &[u8], input: R) -> Result<impl Read + use<R>, OpenError> {
-        if !head[..head.len().min(MAX_HEADER_BYTES)].windows(4).any(|window| window == b"\n---") {
+        if !has_bounded_header(head) {
             return Err(corrupt_header(DecryptError::InvalidHeader));
         }
         let decryptor = Decryptor::new_buffered(input).map_err(corrupt_header)?;
@@ -115,6 +119,11 @@ impl Identities {
     }
 }
 
+fn has_bounded_header(head: &[u8]) -> bool {
+    let end = head[..head.len().min(MAX_HEADER_BYTES)].windows(4).position(|window| window == b"\n---");
+    end.is_some_and(|end| head[..end].split(u8::is_ascii_whitespace).count() <= MAX_HEADER_WORDS)
+}
+
 fn corrupt_header(error: DecryptError) -> OpenError {
     OpenError::Unusable(Fault::new(format!("the encrypted file is truncated or corrupt: {error}")))
 }
@@ -129,10 +138,35 @@ fn read_identity_file(path: &Path) -> Result<Identities, Fault> {
              a passphrase"
         ))
     };
-    let parsed = File::open(path).and_then(|file| IdentityFile::from_buffer(BufReader::new(file)));
+    let parsed = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_IDENTITY_BYTES))).and_then(|text| {
+        // An editor or a password manager may have added a byte order mark or spaces, which the library rejects.
+        let trimmed: String = text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect();
+        IdentityFile::from_buffer(trimmed.as_bytes())
+    });
     let parsed = parsed.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => not_identity(),
         _ => Fault::io("read the identity file", path, &error),
     })?;
     parsed.into_identities().ok().filter(|identities| !identities.is_empty()).map(Identities).ok_or_else(not_identity)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn header_is_bounded_in_stanzas_and_arguments() {
+        let is_bounded = |stanzas: String| has_bounded_header(format!("age-encryption.org/v1\n{stanzas}--- mac\n").as_bytes());
+        assert!(is_bounded(format!("-> X25519 {0}\n{0}\n", "A".repeat(43)).repeat(660)));
+        assert!(!is_bounded("-> a\n\n".repeat(10_000)));
+        assert!(!is_bounded(format!("->{}\n\n", " a".repeat(10_000))));
+    }
+
+    #[test]
+    fn identity_file_may_have_a_byte_order_mark_and_spaces() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = include_str!("../../tests/compat/fixtures/age-identity.txt").replace('\n', " \r\n\t");
+        std::fs::write(&file, format!("\u{feff}{text}")).unwrap();
+        assert_eq!(read_identity_file(file.path()).unwrap().0.len(), 1);
+    }
 }

@@ -24,8 +24,9 @@ pub fn load(source: &KeySource) -> Result<AccessKeys, String> {
 
 fn parse(text: &str, profile: &str) -> Option<AccessKeys> {
     let header = |line: &str| Some(line.strip_prefix('[')?.split_once(']')?.0.trim() == profile);
-    let section = text.lines().map(str::trim).skip_while(|line| header(line) != Some(true)).skip(1);
-    let settings = section.take_while(|line| header(line).is_none()).filter_map(|line| line.split_once('='));
+    let section =
+        text.trim_start_matches('\u{feff}').lines().map(str::trim).skip_while(|line| header(line) != Some(true)).skip(1);
+    let settings = section.take_while(|line| header(line).is_none()).filter_map(|line| line.split_once(['=', ':']));
     let value = |wanted: &str| {
         let (_, value) = settings.clone().find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted))?;
         value.split_whitespace().next().map(str::to_owned)
@@ -49,5 +50,11 @@ mod tests {
         assert_eq!(keys("default"), Some(("a".into(), "b/c=".into(), None)));
         assert_eq!(keys("other"), Some(("d".into(), "e".into(), Some("f==".into()))));
         assert_eq!((keys("half"), keys("missing")), (None, None));
+    }
+
+    #[test]
+    fn byte_order_mark_and_colons_are_accepted() {
+        let keys = parse("\u{feff}[default] \naws_access_key_id: a= \naws_secret_access_key = b:c\t\n", "default").unwrap();
+        assert_eq!([keys.id, keys.secret], ["a=", "b:c"]);
     }
 }
