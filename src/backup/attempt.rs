@@ -45,6 +45,8 @@ pub struct BackupJob {
     is_joining: bool,
     /// Whether the last attempt on the empty store succeeded, so that the next need not probe the destination.
     is_probed: bool,
+    /// Whether the destination has accepted a large test file.
+    is_multipart_probed: bool,
     /// Whether the last attempt ran out of space while it was writing.
     has_outgrown_estimate: bool,
     /// The warnings of the last survey.
@@ -80,6 +82,7 @@ impl BackupJob {
             store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
             is_joining: config.join_existing,
             is_probed: false,
+            is_multipart_probed: false,
             has_outgrown_estimate: false,
             warnings: Vec::new(),
         })
@@ -101,6 +104,15 @@ impl BackupJob {
 
     /// Takes one backup if it is needed. If it `is_requested`, the destination is written to in any case.
     pub fn back_up(&mut self, is_requested: bool) -> Result<Report, Fault> {
+        let report = self.attempt(is_requested)?;
+        if is_requested && !self.is_multipart_probed {
+            self.transfer.probe_multipart(&self.member)?;
+            self.is_multipart_probed = true;
+        }
+        Ok(report)
+    }
+
+    fn attempt(&mut self, is_requested: bool) -> Result<Report, Fault> {
         if self.server.revision() == 1 {
             if !std::mem::take(&mut self.is_probed) || is_requested {
                 self.survey()?;

@@ -68,9 +68,20 @@ impl Transfer {
 
     /// Shows that the destination accepts, returns and removes a small file of `member`.
     pub fn probe(&self, member: &str) -> Result<(), Fault> {
+        self.probe_with(member, 1)
+    }
+
+    /// Shows that a bucket also accepts a file of two parts, as it must once the store has grown.
+    pub fn probe_multipart(&self, member: &str) -> Result<(), Fault> {
+        let Destination::Bucket(_) = self.destination else { return Ok(()) };
+        let probed = self.probe_with(member, super::s3::PART_BYTES / PROBE.len() + 1);
+        probed.map_err(|fault| Fault::new(format!("a backup of more than 5 MiB would fail: {fault}")))
+    }
+
+    fn probe_with(&self, member: &str, lines: usize) -> Result<(), Fault> {
         let name = format!("{}-probe", portable(member));
         let mut file = Hashing::new(self.destination.create(&name)?);
-        file.write_all(PROBE).map_err(|error| self.unwritable(&name, &error))?;
+        (0..lines).try_for_each(|_| file.write_all(PROBE)).map_err(|error| self.unwritable(&name, &error))?;
         let (file, digest) = file.finish();
         self.destination.commit(&name, file, &|stored| self.verify(&name, stored, &digest))?;
         self.destination.remove(&name)

@@ -4,7 +4,10 @@ use std::io::ErrorKind;
 use std::thread;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use md5::{Digest as _, Md5};
 use rusty_s3::{Credentials, Method, S3Action, UrlStyle};
+use ureq::http::request::Builder;
 use ureq::http::{Request, Response};
 use ureq::{Agent, Body, Error};
 
@@ -53,7 +56,7 @@ impl Client {
     }
 
     /// Sends a request and returns the text of its response.
-    pub fn text<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> Result<String, String> {
+    pub fn text<'a>(&self, action: &(impl S3Action<'a> + Clone), body: &[u8]) -> Result<String, String> {
         let mut response = self.send(action, body, Some(REQUEST_TIMEOUT))?;
         let text = read_text(&mut response).map_err(|error| self.explain(error))?;
         // A server may fail after it has sent the status 200, in particular while it completes an upload.
@@ -64,15 +67,27 @@ impl Client {
     }
 
     /// Sends a request and returns its successful response. `timeout` includes reading the response's body.
-    pub fn send<'a, A: S3Action<'a>>(
+    pub fn send<'a, A: S3Action<'a> + Clone>(
         &self,
         action: &A,
         body: &[u8],
         timeout: Option<Duration>,
     ) -> Result<Response<Body>, String> {
+        // A bucket with Object Lock refuses an object or a part without a checksum. MD5 is the one that every server knows.
+        let md5 = matches!(A::METHOD, Method::Put).then(|| BASE64_STANDARD.encode(Md5::digest(body)));
+        let mut action = action.clone();
+        let mut headers = Vec::new();
+        if let Some(md5) = &md5 {
+            action.headers_mut().insert("content-md5", md5.clone());
+            headers.push(("content-md5", md5.as_str()));
+        }
+        if body.len() > MAX_UNANNOUNCED_BYTES {
+            headers.push(("expect", "100-continue"));
+        }
         let sign = || {
             let now = host::system_time().try_into().map_err(|_| "this machine's clock is out of range: set it")?;
-            Ok(action.sign_with_time(SIGNATURE_TTL, &now).into())
+            let request = Request::builder().uri(action.sign_with_time(SIGNATURE_TTL, &now).as_str());
+            Ok(headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)))
         };
         self.send_with_retries(A::METHOD, &sign, body, timeout)
     }
@@ -80,13 +95,13 @@ impl Client {
     fn send_with_retries(
         &self,
         method: Method,
-        sign: &dyn Fn() -> Result<String, String>,
+        sign: &dyn Fn() -> Result<Builder, String>,
         body: &[u8],
         timeout: Option<Duration>,
     ) -> Result<Response<Body>, String> {
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
-            let (is_transient, cause) = match self.send_once(method, &sign()?, body, timeout) {
+            let (is_transient, cause) = match self.send_once(method, sign()?, body, timeout) {
                 Ok(response) if response.status().is_success() => return Ok(response),
                 Ok(mut response) => {
                     let text = read_text(&mut response).unwrap_or_default();
@@ -99,11 +114,14 @@ impl Client {
         }
     }
 
-    fn send_once(&self, method: Method, url: &str, body: &[u8], timeout: Option<Duration>) -> Result<Response<Body>, Error> {
-        let mut request = Request::builder().method(method.to_str()).uri(url);
-        if body.len() > MAX_UNANNOUNCED_BYTES {
-            request = request.header("expect", "100-continue");
-        }
+    fn send_once(
+        &self,
+        method: Method,
+        request: Builder,
+        body: &[u8],
+        timeout: Option<Duration>,
+    ) -> Result<Response<Body>, Error> {
+        let request = request.method(method.to_str());
         if matches!(method, Method::Put | Method::Post) {
             self.agent.run(self.agent.configure_request(request.body(body)?).timeout_global(timeout).build())
         } else {

@@ -7,6 +7,7 @@
 //! | [`client`] | Send one request, with timeouts and retries |
 //! | [`refusal`] | Explain an error response |
 //! | [`upload`] | Stream an object in parts |
+//! | [`xml`] | Parse a response |
 //!
 //! A signed URL is a secret, and an error response may quote it. Neither may reach a message.
 
@@ -15,23 +16,23 @@ mod client;
 mod keys;
 mod refusal;
 mod upload;
+mod xml;
 
 use std::fmt;
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use rusty_s3::actions::ListObjectsV2;
-
 use self::client::Client;
 pub use self::client::REQUEST_TIMEOUT;
-use self::upload::PART_BYTES;
-pub use self::upload::Upload;
+pub use self::upload::{PART_BYTES, Upload};
 use crate::config::BucketSettings;
 use crate::error::Fault;
 
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ends a listing whose server never stops sending continuation tokens.
 const MAX_PAGES: usize = 1000;
+/// Limit on the memory of a listing's selected entries: about 60,000 backups.
+const MAX_LISTING_BYTES: usize = 12 << 20;
 
 /// A prefix in a bucket. Each operation reads the credentials and CA files again, so they can be rotated.
 #[derive(Clone, Debug)]
@@ -52,6 +53,7 @@ impl Bucket {
         let list = || {
             let client = self.client()?;
             let mut selected = Vec::new();
+            let mut selected_bytes = 0;
             let mut token: Option<String> = None;
             for _ in 0..MAX_PAGES {
                 let mut action = client.bucket.list_objects_v2(Some(&client.keys));
@@ -59,15 +61,28 @@ impl Bucket {
                 if !prefix.is_empty() {
                     action.with_prefix(prefix);
                 }
-                if let Some(token) = token {
+                if let Some(token) = &token {
                     action.with_continuation_token(token);
                 }
-                let page = ListObjectsV2::parse_response(&client.text(&action, &[])?).map_err(|_| client.not_s3())?;
-                let objects = page.contents.iter();
-                selected.extend(objects.filter_map(|object| select(object.key.strip_prefix(prefix)?, object.size.unwrap_or(0))));
-                token = page.next_continuation_token;
-                if token.is_none() {
-                    return Ok(selected);
+                let page = xml::page(&client.text(&action, &[])?).ok_or_else(|| client.not_s3())?;
+                for (name, size) in page.objects.iter().filter_map(|(key, size)| Some((key.strip_prefix(prefix)?, *size))) {
+                    let Some(entry) = select(name, size) else { continue };
+                    // An entry holds its name, and at most as much again in parts of it.
+                    selected_bytes += size_of::<T>() + 2 * name.len();
+                    if selected_bytes > MAX_LISTING_BYTES {
+                        return Err(format!(
+                            "it has more than {} backup files: remove old ones, or use another prefix",
+                            selected.len()
+                        ));
+                    }
+                    selected.push(entry);
+                }
+                match page.next {
+                    None => return Ok(selected),
+                    next if next == token => {
+                        return Err("the server repeats one page of the listing: check it and any proxy".into());
+                    }
+                    next => token = next,
                 }
             }
             Err(format!("it has more than {MAX_PAGES} pages of objects: give the backups a prefix of their own"))

@@ -37,7 +37,9 @@ impl Refusal {
 
     /// Whether the same request may succeed in a moment.
     pub fn is_transient(&self) -> bool {
-        matches!(self.status.as_u16(), 408 | 429 | 500 | 502 | 503 | 504) || self.code == "RequestTimeout"
+        matches!(self.status.as_u16(), 408 | 429 | 500 | 502 | 503 | 504)
+            || self.code == "RequestTimeout"
+            || self.code == "BadDigest"
     }
 
     /// `now` is this machine's clock, since 1970.
@@ -71,6 +73,9 @@ impl Refusal {
             ("SignatureDoesNotMatch", _) => "check the secret access key and the region",
             ("ExpiredToken" | "InvalidToken", _) => "renew the session token",
             ("RequestTimeTooSkewed", _) => "this machine's clock differs from the server's: set the wrong one",
+            ("BadDigest", _) => "the data was damaged on its way: check the network and any proxy",
+            ("EntityTooLarge", _) | (_, 413) => "let the server, and any proxy before it, accept requests of 6 MB",
+            (_, 405 | 501) => "the server must support ListObjectsV2 and multipart uploads: check the endpoint",
             (_, 401 | 403) => "check the access keys, and allow them to list, get, put and delete objects in the bucket",
             (_, 200 | 429 | 500..) => "the server is overloaded, full or failing: see its log",
             _ => "check the endpoint, the region and path-style",

@@ -2,9 +2,8 @@
 
 use std::io::{self, Write};
 
-use rusty_s3::actions::CreateMultipartUpload;
-
 use super::client::{Client, REQUEST_TIMEOUT};
+use super::xml;
 use crate::error::Fault;
 
 /// The smallest part that S3 accepts.
@@ -70,8 +69,7 @@ impl Upload {
     /// Begins the multipart upload, and returns its id.
     fn begin(&self) -> Result<String, String> {
         let text = self.client.text(&self.client.bucket.create_multipart_upload(Some(&self.client.keys), &self.key), &[])?;
-        let created = CreateMultipartUpload::parse_response(&text).map_err(|_| self.client.not_s3())?;
-        Ok(created.upload_id().to_owned())
+        xml::upload_id(&text).ok_or_else(|| self.client.not_s3())
     }
 
     fn send_part(&mut self, id: &str) -> Result<(), String> {

@@ -1,4 +1,6 @@
 //! A small S3 server on loopback, with one bucket, that can be told to fail. It checks no signatures.
+//!
+//! It lists in the namespace of Google Cloud Storage, begins uploads like rclone, and requires checksums as Object Lock does.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -6,7 +8,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
-const XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use md5::{Digest as _, Md5};
+
+const XMLNS: &str = r#"xmlns="http://doc.s3.amazonaws.com/2006-03-01""#;
 const PAGE_KEYS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +35,8 @@ pub enum Failure {
     /// No response until the client leaves.
     Silence,
     Disconnect,
+    /// A listing without an end, whose continuation token advances by this much.
+    Endless(usize),
 }
 
 #[derive(Default)]
@@ -109,9 +116,13 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
         (&mut reader).take(header("content-length: ").map_or(0, |length| length.parse().unwrap())).read_to_end(&mut body)?;
     }
     let (status, extra, body) = match failure {
+        None if method == "PUT" && header("content-md5: ") != Some(&BASE64_STANDARD.encode(Md5::digest(&body))) => {
+            (400, "", error("InvalidRequest", target))
+        }
         None => state.lock().unwrap().apply(operation, target, body),
         Some(Failure::Refuse(status, code, extra)) => (status, extra, error(code, target)),
         Some(Failure::Garbage) => (200, "", b"<html>It works</html>".to_vec()),
+        Some(Failure::Endless(step)) => (200, "", endless_page(target, step).into()),
         Some(Failure::Silence) => return io::copy(&mut reader, &mut io::sink()).map(drop),
         Some(Failure::Disconnect) => return Ok(()),
     };
@@ -135,6 +146,12 @@ fn operation(method: &str, target: &str) -> Operation {
 
 fn parameter<'a>(target: &'a str, name: &str) -> Option<&'a str> {
     target.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+fn endless_page(target: &str, step: usize) -> String {
+    let next = parameter(target, "continuation-token").map_or(0, |token| token.parse().unwrap()) + step;
+    let entry = format!("<Contents><Key>pre/fix/{}-000001-20260601T000000Z-rev2.db.gz</Key></Contents>", "m".repeat(200));
+    format!("<ListBucketResult>{}<NextContinuationToken>{next}</NextContinuationToken></ListBucketResult>", entry.repeat(1000))
 }
 
 fn error(code: &str, target: &str) -> Vec<u8> {
@@ -162,9 +179,7 @@ impl State {
             Operation::Delete => _ = self.objects.remove(&key),
             Operation::Begin => {
                 self.uploads.insert(key, Vec::new());
-                response =
-                    format!("<InitiateMultipartUploadResult {XMLNS}><UploadId>id</UploadId></InitiateMultipartUploadResult>")
-                        .into();
+                response = "<InitiateMultipartUpload><UploadId>id</UploadId></InitiateMultipartUpload>".into();
             }
             _ if !self.uploads.contains_key(&key) => return (404, "", error("NoSuchUpload", target)),
             Operation::Part => self.uploads.get_mut(&key).unwrap().extend(body),

@@ -102,6 +102,32 @@ fn refusals_name_their_remedy_and_no_secret() {
 }
 
 #[test]
+fn endless_listings_are_refused() {
+    let mock = Mock::start();
+    for (step, cause) in [(0, "repeats one page"), (1, "backup files: remove old ones")] {
+        mock.fail(&[(Operation::List, Failure::Endless(step))]);
+        list(&mock.url(), &CREDENTIALS).failure(1, cause);
+    }
+    assert!(mock.state().requests.len() < 50);
+}
+
+#[test]
+fn request_fails_where_a_large_backup_would() {
+    let mock = Mock::start();
+    mock.fail(&[(Operation::Part, Failure::Refuse(413, "", ""))]);
+    let server = builder(&mock.url()).start();
+    for backups in [0, 1] {
+        let error = request(&server).unwrap_err();
+        assert!(error.contains("more than 5 MiB would fail") && error.contains("any proxy"), "{error}");
+        assert_eq!((mock.open_uploads(), mock.keys().len()), (0, backups));
+        server.client().call(&put("a", "1"));
+    }
+    mock.fail(&[]);
+    request(&server).unwrap();
+    assert!(mock.keys().iter().all(|key| key.ends_with(".db.gz")));
+}
+
+#[test]
 fn silent_server_times_out_and_is_retried() {
     let mock = Mock::start();
     mock.fail(&[(Operation::List, Failure::Silence)]);
