@@ -37,7 +37,8 @@ pub fn listens_at(unit: &Unit, endpoint: &str) -> bool {
 pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
     let cause = match unit.state {
         State::Running => None,
-        State::Starting => outage::missing_store(unit).or_else(outage::changed_address),
+        // A starting server may be restoring or converting its store by itself.
+        State::Starting => outage::changed_address(),
         State::Stopped | State::Stopping | State::Restarting | State::Failed => outage::missing_store(unit),
     };
     if let Some(Cause { id, message, command }) = cause {
