@@ -9,7 +9,7 @@ use super::names::BackupFile;
 use super::output::PARTIAL_SUFFIX;
 use crate::error::Fault;
 use crate::go::format_bytes;
-use crate::host::{Disk, OsDisk, free_bytes};
+use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
 
 /// Free space that a backup leaves on a file system it shares with the member's data, well above the point where writes stop.
 const RESERVED_BYTES: u64 = 64 << 20;
@@ -21,7 +21,7 @@ pub fn backups(dir: &Path) -> Result<Vec<BackupFile>, Fault> {
     let describe = |name: &String| {
         let backup = BackupFile::parse(name, 0)?;
         // A backup that its member has pruned meanwhile is left out.
-        Some(BackupFile { bytes: fs::metadata(dir.join(name)).ok()?.len(), ..backup })
+        Some(BackupFile { bytes: retry_as_owner(dir, || fs::metadata(dir.join(name))).ok()?.len(), ..backup })
     };
     Ok(names(dir)?.iter().filter_map(describe).collect())
 }
@@ -36,7 +36,7 @@ pub fn remove_partial_files(dir: &Path, member: &str) -> Result<(), Fault> {
 
 fn names(dir: &Path) -> Result<Vec<String>, Fault> {
     // The directory is never created: under a missing mount, backups would land on the disk that they should protect.
-    OsDisk.list(dir).map_err(|error| match error.kind() {
+    retry_as_owner(dir, || OsDisk.list(dir)).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Fault::new(format!("{} does not exist: mount or create it", dir.display())),
         _ => Fault::io("list", dir, &error),
     })
@@ -44,7 +44,7 @@ fn names(dir: &Path) -> Result<Vec<String>, Fault> {
 
 /// Opens a file so that reads come from the medium instead of the page cache, where the file system allows it.
 pub fn open(path: &Path) -> Result<File, Fault> {
-    let file = File::open(path).map_err(|error| Fault::io("open", path, &error))?;
+    let file = retry_as_owner(path, || File::open(path)).map_err(|error| Fault::io("open", path, &error))?;
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(file)
 }

@@ -73,7 +73,7 @@ impl Backup {
         if path == Path::new(STANDARD_STREAM) {
             return Backup::from_pipe(io::stdin().lock(), options, progress);
         }
-        let mut file = File::open(path).map_err(unavailable)?;
+        let mut file = crate::host::retry_as_owner(path, || File::open(path)).map_err(unavailable)?;
         let metadata = file.metadata().map_err(unavailable)?;
         if metadata.is_dir() {
             return Backup::of_member(path, options.scratch, progress);

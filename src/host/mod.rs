@@ -32,7 +32,7 @@ pub(crate) use device::{DeviceMeter, DeviceWear};
 pub(crate) use file_system::{Volatility, WritePath, disable_copy_on_write, volatility};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
 pub(crate) use note::NOTE_FILE;
-pub(crate) use owner::inherit_owner;
+pub(crate) use owner::{Owner, inherit_owner, retry_as_owner};
 pub(crate) use real::ReadOnlyDisk;
 pub use real::{BootClock, OsDisk, OsRandom, free_bytes};
 pub(crate) use wall_clock::{TlsClock, modified_time, system_time, unix_time};
