@@ -102,9 +102,19 @@ impl DataDir {
         self.root.join("member.revision")
     }
 
+    /// Root's copy of the Kubernetes files that backups carry. It outlives a replaced `member`.
+    pub fn carried_files(&self) -> PathBuf {
+        self.root.join("member.files")
+    }
+
     /// `member` while a restore or a migration builds it. It is inside the data directory, which may be a mount point.
     pub fn staging(&self) -> PathBuf {
         self.root.join("member.restoring")
+    }
+
+    /// A link to the data directory to which `bramble disk` has taken the store. A restore removes it.
+    pub fn moved_link(&self) -> PathBuf {
+        self.staging().join("moved-to")
     }
 
     /// Where a repair keeps the old files. A separate WAL stays on its own file system.

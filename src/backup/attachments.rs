@@ -6,7 +6,7 @@
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
 use std::ops::Deref;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use bytes::{Buf, BufMut};
@@ -15,6 +15,7 @@ use tempfile::NamedTempFile;
 use super::output::{parent, sync_dir};
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
+use crate::host::inherit_owner;
 
 const FORMAT_VERSION: u8 = 1;
 const MAX_FILES: usize = 256;
@@ -161,6 +162,36 @@ impl Attachments {
     /// Writes every file below `dir`, as [`Attachment::write_below`] does. Returns the resulting paths.
     pub fn extract(&self, dir: &Path) -> Result<Vec<PathBuf>, Fault> {
         self.iter().map(|file| file.write_below(dir)).collect()
+    }
+
+    /// The file that had `path`.
+    pub fn find(&self, path: &Path) -> Option<&Attachment> {
+        self.iter().find(|file| file.path() == path)
+    }
+
+    /// Reads what [`Attachments::store`] has written. A missing file holds none.
+    pub fn load(path: &Path) -> Result<Attachments, Fault> {
+        let mut bytes = Vec::new();
+        // Root reads this file from a directory that belongs to the service's user.
+        let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
+        match file.and_then(|file| file.take(MAX_ENCODED_BYTES as u64).read_to_end(&mut bytes)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Fault::io("read", path, &error)),
+            _ => Attachments::decode(&bytes).map_err(|fault| Fault::new(format!("cannot read the files in {path:?}: {fault}"))),
+        }
+    }
+
+    /// Atomically writes all files into one at `path`, which only the owner of its directory can read.
+    pub fn store(&self, path: &Path) -> Result<(), Fault> {
+        let dir = parent(path);
+        let write = || -> io::Result<()> {
+            let mut file = NamedTempFile::with_prefix_in(path.file_name().unwrap_or_default(), dir)?;
+            file.write_all(&self.encode())?;
+            inherit_owner(file.as_file(), &fs::metadata(dir)?)?;
+            file.as_file().sync_all()?;
+            Ok(file.persist(path).map(drop)?)
+        };
+        write().map_err(|error| Fault::io("write", path, &error))?;
+        sync_dir(dir)
     }
 
     /// Without files, the result is empty.

@@ -38,6 +38,7 @@ pub struct BackupJob {
     transfer: Transfer,
     recipients: Vec<Recipient>,
     ledger: Ledger,
+    carried_files: PathBuf,
     server: Handle,
     /// The data directory, and any separate WAL directory.
     store_dirs: Vec<PathBuf>,
@@ -78,6 +79,7 @@ impl BackupJob {
             transfer: Transfer { destination, watchdog },
             recipients: recipients.map_err(|why| Fault::new(format!("invalid --backup-recipient: {why}")))?,
             ledger: Ledger::load(&config.dirs().member),
+            carried_files: config.dirs().carried_files(),
             server,
             store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
             is_joining: config.join_existing,
@@ -161,7 +163,7 @@ impl BackupJob {
         all.retain(|backup| backup.is_of(&self.member));
         let revision = self.server.revision();
         let own = self.ledger.claim(&all, revision);
-        let (attachments, mut warnings) = includes::read(&self.settings.includes);
+        let (attachments, mut warnings) = includes::read(&self.carried_files, &self.settings.includes);
         let ahead = all.iter().max_by_key(|backup| backup.revision).filter(|backup| is_far_behind(revision, backup.revision));
         warnings.extend(ahead.filter(|_| !self.is_joining || revision > 1).map(|backup| {
             format!(

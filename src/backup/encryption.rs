@@ -85,16 +85,26 @@ pub fn encrypt<W: Write>(output: W, recipients: &[Recipient]) -> io::Result<Stre
 
 /// The secret keys with which backups are decrypted.
 #[derive(Default)]
-pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
+pub struct Identities {
+    keys: Vec<Box<dyn age::Identity + Send + Sync>>,
+    recipients: Vec<Recipient>,
+}
 
 impl Identities {
     /// Reads files in the format of `age-keygen`. No error repeats their contents.
     pub fn read(files: &[PathBuf]) -> Result<Identities, Fault> {
-        let mut identities = Vec::new();
+        let mut identities = Identities::default();
         for path in files {
-            identities.extend(read_identity_file(path)?.0);
+            let Identities { keys, recipients } = read_identity_file(path)?;
+            identities.keys.extend(keys);
+            identities.recipients.extend(recipients);
         }
-        Ok(Identities(identities))
+        Ok(identities)
+    }
+
+    /// The public keys.
+    pub fn recipients(&self) -> &[Recipient] {
+        &self.recipients
     }
 
     /// Reads the header from `input`, which starts with `head`, and returns the reader of the contents.
@@ -107,8 +117,8 @@ impl Identities {
         if decryptor.is_scrypt() {
             return Err(needs_identity("the file is encrypted with a passphrase. Decrypt it with `age -d` first"));
         }
-        decryptor.decrypt(self.0.iter().map(|identity| identity.as_ref() as &dyn age::Identity)).map_err(|error| match error {
-            DecryptError::NoMatchingKeys if self.0.is_empty() => {
+        decryptor.decrypt(self.keys.iter().map(|identity| identity.as_ref() as &dyn age::Identity)).map_err(|error| match error {
+            DecryptError::NoMatchingKeys if self.keys.is_empty() => {
                 needs_identity("the file is encrypted. Add --identity FILE, with the secret key that age-keygen wrote")
             }
             DecryptError::NoMatchingKeys => needs_identity(
@@ -147,7 +157,11 @@ fn read_identity_file(path: &Path) -> Result<Identities, Fault> {
         io::ErrorKind::InvalidData => not_identity(),
         _ => Fault::io("read the identity file", path, &error),
     })?;
-    parsed.into_identities().ok().filter(|identities| !identities.is_empty()).map(Identities).ok_or_else(not_identity)
+    let mut public = Vec::new();
+    // This fails if there is no key.
+    parsed.write_recipients_file(&mut public).map_err(|_| not_identity())?;
+    let recipients = String::from_utf8_lossy(&public).lines().map(|key| Recipient(key.to_owned())).collect();
+    Ok(Identities { keys: parsed.into_identities().map_err(|_| not_identity())?, recipients })
 }
 
 #[cfg(test)]

@@ -1,16 +1,21 @@
-//! Reads the files of `--backup-include`.
+//! Reads the files that backups carry: root's copy of Kubernetes's files, and those of `--backup-include`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::attachments::{Attachment, Attachments};
 use crate::config::Include;
 use crate::error::Fault;
 
-/// Returns the files, and a warning for each of `includes` that is left out. A backup without them is better than none.
-pub fn read(includes: &[Include]) -> (Attachments, Vec<String>) {
-    let mut attachments = Attachments::default();
+/// Returns the files in `copy` and `includes`, and a warning for each that is left out. A backup without them is better than none.
+pub fn read(copy: &Path, includes: &[Include]) -> (Attachments, Vec<String>) {
     let mut warnings = Vec::new();
-    for include in includes {
+    let copied = Attachments::load(copy).unwrap_or_else(|fault| {
+        warnings.push(format!("backups lack Kubernetes's files: {fault}. Run `sudo bramble backup`"));
+        Attachments::default()
+    });
+    let mut attachments = copied.clone();
+    // A systemd credential for the same path dates from the start of the service.
+    for include in includes.iter().filter(|include| copied.find(&include.path).is_none()) {
         match read_one(include).and_then(|files| Attachments::new(attachments.iter().cloned().chain(files))) {
             Ok(extended) => attachments = extended,
             Err(fault) => warnings.push(format!("backups lack {}: {fault}", include.path.display())),

@@ -49,6 +49,16 @@ pub struct Contents {
 }
 
 impl Backup {
+    /// The live keys that start with `prefix`.
+    pub fn keys_with_prefix(&self, prefix: &[u8], progress: Progress<'_>) -> Result<Vec<Vec<u8>>, Fault> {
+        let mut live: BTreeSet<Vec<u8>> = BTreeSet::new();
+        check_rows(&self.database, progress, &mut |row| {
+            _ = row.key.starts_with(prefix)
+                && if row.is_tombstone() { live.remove(row.key) } else { live.insert(row.key.into()) };
+        })?;
+        Ok(live.into_iter().collect())
+    }
+
     /// Checks every row, and counts the keys. Also returns the Unix time at which Kubernetes last renewed a Lease.
     pub fn contents(&self, progress: Progress<'_>) -> Result<(Contents, Option<Duration>), Fault> {
         let mut live: BTreeSet<Box<[u8]>> = BTreeSet::new();

@@ -35,7 +35,7 @@ pub struct BackupFile {
 
 impl BackupFile {
     /// Describes a backup that is about to be written.
-    pub(super) fn new(member: &str, sequence: u64, now: SystemTime, revision: i64, is_encrypted: bool) -> BackupFile {
+    pub fn new(member: &str, sequence: u64, now: SystemTime, revision: i64, is_encrypted: bool) -> BackupFile {
         let time = crate::logging::timestamp(now, 0).replace(['-', ':', '.'], "");
         let suffix = if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX };
         let member = portable(member);

@@ -38,6 +38,14 @@ impl Requests {
         Requests { request: member_dir.join("backup-request"), result: member_dir.join("backup-result") }
     }
 
+    /// Asks for a backup, without waiting for it.
+    pub fn submit(&self) -> Result<(), Fault> {
+        match File::options().write(true).create_new(true).mode(0o600).open(&self.request) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(Fault::io("create", &self.request, &error)),
+            _ => Ok(()),
+        }
+    }
+
     /// Accepts the waiting request, if there is one.
     pub fn accept(&self) -> bool {
         // Unlike the rename, the check takes no lock on the directory.
@@ -82,10 +90,7 @@ pub fn request_backup(data_dir: &Path) -> Result<String, Fault> {
     if !is_running() {
         return Err(Fault::new(format!("no member is running on {}: start it first", data_dir.display())));
     }
-    match File::options().write(true).create_new(true).mode(0o600).open(&requests.request) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(Fault::io("create", &requests.request, &error)),
-        _ => {}
-    }
+    requests.submit()?;
     let deadline = Instant::now() + ACCEPT_TIMEOUT;
     loop {
         thread::sleep(POLL_INTERVAL);

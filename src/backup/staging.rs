@@ -161,8 +161,8 @@ fn check_empty_except(flag: &str, dir: &Path, allowed: &[&str]) -> Result<(), Fa
     Err(Fault::new(format!("{flag} {dir:?} not empty or could not be read: {cause}")))
 }
 
-/// Children come first, so that the new owner cannot swap entries during the walk.
-fn chown_tree(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+/// Gives a tree the owner of `owner`. Children come first, so that the new owner cannot swap entries during the walk.
+pub fn chown_tree(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| chown_tree(&entry?.path(), owner))?;
     }
