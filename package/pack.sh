@@ -52,7 +52,7 @@ python3 package/notices.py "$target" >"$work/notices"
 
 folder=bramble-$version-$name-linux
 put 755 "$binary" "$folder/bramble"
-for text in README.md CHANGELOG.md LICENSE systemd/*.service systemd/browsers.conf package/bramble.default package/completion.bash; do
+for text in README.md CHANGELOG.md LICENSE systemd/bramble* systemd/browsers.conf package/bramble.default package/completion.bash; do
     put 644 "$text" "$folder/$(basename "$text")"
 done
 put 644 "$work/notices" "$folder/THIRD-PARTY"
@@ -66,8 +66,9 @@ echo "$dist/$folder.tar.gz"
 package/image.sh "$binary" "$platform" "$dist/bramble-$version-$name-image.tar"
 
 put 755 "$binary" deb/usr/bin/bramble
-put 644 systemd/bramble.service deb/lib/systemd/system/bramble.service
-put 644 systemd/bramble-lazytime.service deb/lib/systemd/system/bramble-lazytime.service
+for unit in systemd/bramble*; do
+    put 644 "$unit" "deb/lib/systemd/system/${unit#*/}"
+done
 put 644 systemd/browsers.conf deb/usr/share/bramble/browsers.conf
 put 644 package/bramble.default deb/etc/default/bramble
 put 644 package/completion.bash deb/usr/share/bash-completion/completions/bramble

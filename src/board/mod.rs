@@ -2,12 +2,15 @@
 //!
 //! ```text
 //! folder.rs  the names of a board's files, and atomic writes
+//! mounts.rs  the mounted file systems
+//! access.rs  the service's user, and its access to other disks
 //! pki/       the CA, its keys and the roster
 //! members/   requests to running members
 //! store/     inspects a store, and moves it aside
 //! service/   the systemd service: its state, its settings and its restart
 //! backup/    `backup`
 //! restore/   `restore`
+//! disk/      `disk`
 //! cluster/   the cluster commands that run on a board
 //! admin/     the cluster commands that run where the CA's key is
 //! outage.rs  the causes of an outage that the server cannot report
@@ -16,11 +19,14 @@
 //! Each command derives its next step from the files, the service and the member list, so it can be run again after an
 //! interruption at any point.
 
+mod access;
 pub mod admin;
 pub mod backup;
 pub mod cluster;
+pub mod disk;
 pub mod folder;
 mod members;
+mod mounts;
 pub mod outage;
 pub mod pki;
 pub mod restore;

@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::restore::journal::unfinished_command;
-use super::service::Unit;
+use super::mounts::Mounts;
+use super::restore::unfinished_command;
+use super::service::{DISK_VARIABLES, Unit};
 use crate::data_dir::DataDir;
-use crate::escape::shell_argument;
+use crate::escape::shell_word;
 use crate::server::InstalledRoster;
-
-const DISK_SETTINGS: &str = "/etc/bramble-disk.env";
 
 /// A cause, with the fields of a finding.
 pub struct Cause {
@@ -23,7 +22,8 @@ pub fn missing_store(unit: &Unit) -> Option<Cause> {
     let dir = PathBuf::from(unit.variable("ETCD_DATA_DIR").ok()??);
     // systemd links the directory into /var/lib/private, where only root could resolve it.
     let dir = fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir);
-    missing_mount(&dir).or_else(|| unfinished_restore(&DataDir::at(&dir)))
+    let dirs = DataDir::at(&dir);
+    missing_mount(&dir).or_else(|| unfinished_move(&dirs)).or_else(|| unfinished_restore(&dirs))
 }
 
 /// Why a starting member waits in vain for the others.
@@ -33,13 +33,10 @@ pub fn changed_address() -> Option<Cause> {
 }
 
 fn missing_mount(dir: &Path) -> Option<Cause> {
-    let read = |path| fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let unmounted = unmounted_above(dir, &read("/etc/fstab").unwrap_or_default(), &read("/proc/self/mounts")?);
+    let unmounted = unmounted_above(dir, &Mounts::configured().ok()?, &Mounts::current().ok()?);
     let (advice, command) = match unmounted {
-        Some(point) => {
-            ("plug it in, and mount it", format!("sudo mount {} && sudo systemctl start bramble", shell_argument(&point)))
-        }
-        None if Path::new(DISK_SETTINGS).exists() && matches!(dir.try_exists(), Ok(false)) => {
+        Some(point) => ("plug it in, and mount it", format!("sudo mount {} && sudo systemctl start bramble", shell_word(&point))),
+        None if Path::new(DISK_VARIABLES).exists() && matches!(dir.try_exists(), Ok(false)) => {
             ("plug it in, correct its line in /etc/fstab, and reboot", "lsblk --fs".to_owned())
         }
         None => return None,
@@ -52,19 +49,20 @@ fn missing_mount(dir: &Path) -> Option<Cause> {
     Some(Cause { id: "mount-missing", message, command })
 }
 
-/// The outermost mount point on the path to `dir` that `fstab` lists and `mounts` does not. Both have the format of fstab(5).
-fn unmounted_above(dir: &Path, fstab: &str, mounts: &str) -> Option<String> {
-    let mounted: Vec<PathBuf> = mount_points(mounts).map(PathBuf::from).collect();
-    let is_mounted = |point: &String| mounted.contains(&fs::canonicalize(point).unwrap_or_else(|_| point.into()));
-    mount_points(fstab).filter(|point| dir.starts_with(point) && !is_mounted(point)).min_by_key(String::len)
+/// The outermost mount point on the path to `dir` that `fstab` lists and `mounts` does not.
+fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBuf> {
+    let is_mounted = |point: &PathBuf| {
+        let point = fs::canonicalize(point).unwrap_or_else(|_| point.clone());
+        // An automount point is listed even while its disk is absent.
+        mounts.0.iter().any(|mount| mount.point == point && mount.kind != "autofs")
+    };
+    fstab.above(dir).map(|mount| mount.point.clone()).filter(|point| !is_mounted(point)).min()
 }
 
-fn mount_points(table: &str) -> impl Iterator<Item = String> {
-    table.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        // An automount point is listed even while its disk is absent.
-        [source, point, kind, ..] if !source.starts_with('#') && kind != "autofs" => Some(point.replace("\\040", " ")),
-        _ => None,
-    })
+fn unfinished_move(dirs: &DataDir) -> Option<Cause> {
+    let target = fs::read_link(dirs.moved_link()).ok().filter(|_| !dirs.member.exists())?;
+    let message = format!("bramble.service has no store, because its move to {} has not finished: repeat it.", target.display());
+    Some(Cause { id: "move-unfinished", message, command: format!("sudo bramble disk {}", shell_word(&target)) })
 }
 
 fn unfinished_restore(dirs: &DataDir) -> Option<Cause> {
@@ -83,8 +81,8 @@ mod tests {
     #[test]
     fn only_absent_mounts_above_the_store_count() {
         let fstab = "a / ext4 rw\n#b /m ext4 rw\nc /m/usb vfat rw\nUUID=d\t/m/my\\040ssd/ ext4 nofail\ne none swap sw\n";
-        let find = |dir: &str, mounts: &str| unmounted_above(Path::new(dir), fstab, &format!("a / ext4 rw\n{mounts}"));
-        assert_eq!(find("/m/my ssd/store", "s /m/my\\040ssd autofs rw").unwrap(), "/m/my ssd/");
+        let find = |dir: &str, mounts: &str| unmounted_above(Path::new(dir), &Mounts::parse(fstab), &Mounts::parse(mounts));
+        assert_eq!(find("/m/my ssd/store", "s /m/my\\040ssd autofs rw").unwrap(), Path::new("/m/my ssd"));
         assert_eq!(find("/m/my ssd/store", "d /m/my\\040ssd ext4 rw"), None);
         assert_eq!(find("/m/usb2/store", ""), None);
     }

@@ -6,7 +6,9 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use crate::board::backup::Request;
+use crate::board::backup::{self, Request};
+use crate::config::lossless;
+use crate::terminal::Consent;
 
 /// Take a backup now, or send this board's backups to a disk or a bucket. Run it as root.
 #[derive(ArgsInfo, FromArgs)]
@@ -29,6 +31,18 @@ pub struct Backup {
     /// turn scheduled backups off; existing ones are kept
     #[argh(switch)]
     off: bool,
+    /// show the plan, but change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// for bramble-files.service: give the server Kubernetes's current files
+    #[argh(switch)]
+    refresh_files: bool,
+    /// for the package's removal: save the stopped service's store in this directory
+    #[argh(option, arg_name = "dir")]
+    save_stopped: Option<String>,
 }
 
 impl Run for Backup {
@@ -36,7 +50,14 @@ impl Run for Backup {
         if Format::requested(line)? != Format::Simple {
             return Err(Exit::bad_feature("backup supports only --write-out=simple"));
         }
-        let Backup { destination, recipient, no_encryption, off } = self;
-        Request { destination, recipient, no_encryption, off }.run()
+        let Backup { destination, recipient, no_encryption, off, dry_run, yes, refresh_files, save_stopped } = self;
+        let request = Request { destination, recipient, no_encryption, off, consent: Consent { dry_run, yes } };
+        let is_alone = !request.has_new_settings() && !off && !dry_run;
+        match (refresh_files, save_stopped) {
+            (false, None) => request.run(),
+            (true, None) if is_alone => backup::follow_change(),
+            (false, Some(dir)) if is_alone => backup::save_stopped(&lossless::path(&dir)),
+            _ => Err(Exit::bad_args("--refresh-files and --save-stopped take no other arguments")),
+        }
     }
 }

@@ -6,6 +6,7 @@ use super::Exit;
 use super::backup::Backup;
 use super::cluster::{Cluster, use_installed_certificates};
 use super::command::{Action, Command, command, group, native, usage};
+use super::disk::Disk;
 use super::flags::{CommandLine, Flag, flag};
 use super::help::{global_flags, unknown_command};
 use super::migrate::Migrate;
@@ -42,6 +43,7 @@ const SNAPSHOT: Command = group(
 );
 const VERIFY: Command =
     native("verify", "Check a stopped member's data directory, or salvage a corrupt one", Native::of::<Verify>());
+const DISK: Command = native("disk", "Move this board's store to another disk, or adopt the store there", Native::of::<Disk>());
 const RESTORE: Command =
     native("restore", "Restore this board's service from the newest good backup or salvage", Native::of::<Restore>());
 const CLUSTER: Command = native(
@@ -118,8 +120,8 @@ const BOARD_COMMANDS: [&str; 5] = ["status", "backup", "restore", "disk", "clust
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
-const LOW_PRIORITY: [&str; 8] =
-    [CLUSTER.name, RESTORE.name, SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
+const LOW_PRIORITY: [&str; 9] =
+    [CLUSTER.name, DISK.name, RESTORE.name, SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
 
 /// The commands when the binary is named `etcdutl`.
 static ETCDUTL: Command = group(
@@ -258,6 +260,7 @@ pub static ROOT: Command = group(
         ),
         native("backup", "Take a backup now, or send this board's backups to a disk or a bucket", Native::of::<Backup>()),
         RESTORE,
+        DISK,
         SNAPSHOT,
         VERIFY,
         native("migrate", "Create a data directory from etcd's, a snapshot or k3s's SQLite file", Native::of::<Migrate>()),

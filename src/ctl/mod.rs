@@ -30,6 +30,7 @@ mod command;
 mod commands;
 mod completion;
 mod discovery;
+mod disk;
 mod endpoint;
 mod flags;
 mod format;

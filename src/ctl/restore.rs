@@ -7,7 +7,8 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::snapshot::read_identities;
-use crate::board::restore::Request;
+use crate::board::restore::{self, Request};
+use crate::terminal::Consent;
 
 /// Restore this board's service from the newest good backup or salvage. Run it as root.
 #[derive(ArgsInfo, FromArgs)]
@@ -26,6 +27,12 @@ pub struct Restore {
     /// use the backups of this member, if the destination has those of several
     #[argh(option, arg_name = "name")]
     member: Option<String>,
+    /// use this history of the member, as `snapshot list` numbers them, even if the present store is newer
+    #[argh(option, arg_name = "number")]
+    history: Option<u64>,
+    /// on a new card, do not send further backups to the disk or bucket
+    #[argh(switch)]
+    no_resume: bool,
     /// do not put back the Kubernetes files that the backup carries
     #[argh(switch)]
     no_files: bool,
@@ -43,12 +50,14 @@ impl Run for Restore {
             return Err(Exit::bad_feature("restore supports only --write-out=simple"));
         }
         // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the default.
-        let argument = match &self.source[..] {
+        let source = match &self.source[..] {
             [] => None,
-            [argument] if !argument.is_empty() => Some(argument.as_str()),
+            [argument] if !argument.is_empty() => Some(argument.clone()),
             _ => return Err(Exit::bad_args("restore takes one FILE, DIR or URL. For the newest backup, name its directory")),
         };
         let identities = read_identities(&self.identity)?;
-        Request { member: self.member, no_files: self.no_files, dry_run: self.dry_run, yes: self.yes }.run(argument, identities)
+        let Restore { identity, member, history, no_resume, no_files, dry_run, yes, .. } = self;
+        let consent = Consent { dry_run, yes };
+        restore::run(&Request { source, identity, member, history, no_files, no_resume, consent }, identities)
     }
 }

@@ -28,4 +28,4 @@ pub mod progress;
 mod prompt;
 
 pub use exit::Exit;
-pub use prompt::{confirm, confirm_unless_flag};
+pub use prompt::{Consent, choose, confirm, confirm_unless_flag, label};

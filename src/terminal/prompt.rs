@@ -4,6 +4,43 @@ use std::io::{IsTerminal as _, stdin};
 
 use super::Exit;
 
+/// The flags that decide whether a command carries out its plan.
+#[derive(Clone, Copy)]
+pub struct Consent {
+    pub dry_run: bool,
+    pub yes: bool,
+}
+
+impl Consent {
+    /// Whether an operator is there to answer questions.
+    pub fn can_ask(self) -> bool {
+        !self.yes && stdin().is_terminal()
+    }
+
+    /// Prints the `risks` of a plan, and asks if there are any. Returns false for a dry run, and fails if the operator declines.
+    pub fn is_given_to(self, risks: &[String]) -> Result<bool, Exit> {
+        risks.iter().for_each(|risk| println_escaped!("Warning: {risk}."));
+        if self.dry_run {
+            println_lossy!("This was a dry run: nothing was changed.");
+            return Ok(false);
+        }
+        confirm("Go ahead?", self.yes || risks.is_empty()).map(|()| true)
+    }
+}
+
+/// The label of an item in a list to [`choose`] from: `a` to `z`, then `aa`. A number could be taken for part of the item.
+pub fn label(index: usize) -> String {
+    char::from(b'a' + (index % 26) as u8).to_string().repeat(index / 26 + 1)
+}
+
+/// Asks for one of `count` items, and returns its index.
+pub fn choose(count: usize) -> Result<usize, Exit> {
+    let answer = ask(&format!("Which one? [a-{}] ", label(count - 1)))?;
+    (0..count)
+        .find(|index| label(*index).eq_ignore_ascii_case(&answer))
+        .ok_or_else(|| Exit::error("none was chosen. Nothing was changed"))
+}
+
 /// Asks `question` on the terminal, unless `yes` has answered it. Fails unless the answer is yes.
 pub fn confirm(question: &str, yes: bool) -> Result<(), Exit> {
     if yes { Ok(()) } else { confirm_unless_flag(question, "--yes") }
@@ -16,13 +53,16 @@ pub fn confirm_unless_flag(question: &str, flag: &str) -> Result<(), Exit> {
             "there is no terminal on which to confirm this. Nothing was changed. To go ahead, add {flag}"
         )));
     }
-    let prompt = format!("{question} [y/N] ");
+    match ask(&format!("{question} [y/N] "))?.to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Exit::error("not confirmed. Nothing was changed")),
+    }
+}
+
+fn ask(prompt: &str) -> Result<String, Exit> {
     // Without the prompt, the answer still decides.
     _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
     let mut answer = String::new();
     stdin().read_line(&mut answer).map_err(|error| Exit::error(format!("cannot read the answer: {error}")))?;
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Exit::error("not confirmed. Nothing was changed")),
-    }
+    Ok(answer.trim().to_owned())
 }

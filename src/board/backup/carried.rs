@@ -1,79 +1,103 @@
-//! Finds the files without which Kubernetes cannot use a backup.
+//! Copies the files without which Kubernetes cannot use a backup into the data directory.
 //!
-//! Only root can read them, so systemd passes them to the service as credentials, which it copies at each start.
+//! Only root can read the originals. The server reads the copy for each backup, so a change needs no restart. On another disk, the
+//! copy also outlives the card together with its store.
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
 
+use crate::backup::{Attachments, Requests};
+use crate::board::service::Unit;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
-use crate::host::crc32c::crc32c;
 use crate::terminal::Exit;
 
 /// The token with which k3s encrypts its CAs in the store.
 pub const K3S_TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+/// The password with which this node proves its name to k3s. The store has its hash.
+pub const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 /// kubeadm's CAs, certificates and service account key.
 pub const KUBEADM_PKI: &str = "/etc/kubernetes/pki";
 /// With a number, the extension of a file that a restore has replaced. Such files are not carried.
 pub const KEPT_EXTENSION: &str = "before-restore-";
 
-/// The start of the names of the credentials.
-const CREDENTIAL_PREFIX: &str = "backup-file-";
-/// The directory in which the running service has its credentials.
-const CREDENTIALS_DIR: &str = "/run/credentials/bramble.service";
-/// The most bytes in all files. systemd does not start a service with more than 1 MiB of credentials.
-const MAX_BYTES: u64 = 256 << 10;
-/// The most files. kubeadm writes 22.
-const MAX_FILES: usize = 64;
+/// `bramble-files.path` watches the same paths.
+const PLACES: [&str; 3] = [K3S_TOKEN, NODE_PASSWORD, KUBEADM_PKI];
+/// Marks the entries of `ETCD_BACKUP_INCLUDE` by which release 0.3.0 passed these files.
+const CREDENTIAL_MARK: &str = "=backup-file-";
 /// The directory levels that are searched: the PKI directory, and `etcd` within it.
 const MAX_DEPTH: u8 = 2;
+/// How long the files must stay unchanged. An installation writes many, and a backup for each would push the older ones out.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// The paths of the files to carry, sorted. They need no quoting in a unit file or a list.
-pub struct Carried(Vec<String>);
-
-impl Carried {
-    /// Finds the files that this board has.
-    pub fn find() -> Result<Carried, Exit> {
-        let mut files = Vec::new();
-        [K3S_TOKEN, KUBEADM_PKI].into_iter().try_for_each(|path| collect(Path::new(path), MAX_DEPTH, &mut files))?;
-        files.sort();
-        if files.len() > MAX_FILES || files.iter().map(|(_, bytes)| bytes).sum::<u64>() > MAX_BYTES {
-            return Err(Exit::error(format!(
-                "{KUBEADM_PKI} has more than the {MAX_FILES} files or {} KiB that a backup carries: move other files out of it",
-                MAX_BYTES >> 10
-            )));
+/// Updates the copy in `dirs`. Returns whether it has changed.
+pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
+    let copy = Attachments::load(&dirs.carried_files()).ok();
+    let mut files = Vec::new();
+    for place in PLACES {
+        let mut paths = Vec::new();
+        collect(Path::new(place), MAX_DEPTH, &mut paths)?;
+        files.extend_from_slice(&Attachments::collect(&paths)?);
+        // The store still needs the files of a Kubernetes that was uninstalled, or lost with the card.
+        if let Some(copy) = copy.as_ref().filter(|_| paths.is_empty()) {
+            files.extend(copy.iter().filter(|file| file.path().starts_with(place)).cloned());
         }
-        Ok(Carried(files.into_iter().map(|(path, _)| path).collect()))
     }
-
-    /// Each file's path, and the name of its credential.
-    pub fn credentials(&self) -> impl Iterator<Item = (&str, String)> {
-        self.0.iter().map(|path| (path.as_str(), format!("{CREDENTIAL_PREFIX}{:08x}", crc32c(path.as_bytes()))))
+    let files = Attachments::new(files)?;
+    let has_changed = copy.as_ref() != Some(&files);
+    if has_changed {
+        files.store(&dirs.carried_files())?;
     }
+    Ok(has_changed)
+}
 
-    /// Whether the running service has the present contents of all files.
-    pub fn is_loaded(&self) -> bool {
-        self.credentials().all(|(path, name)| fs::read(path).ok() == fs::read(Path::new(CREDENTIALS_DIR).join(name)).ok())
+/// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when a backup matters most.
+pub fn refresh_or_warn(dirs: &DataDir) {
+    if let Err(Exit { text, .. }) = refresh(dirs) {
+        println_escaped!("Warning: backups may lack Kubernetes's current files: {text}");
     }
+}
 
-    /// Prints what backups carry.
-    pub fn report(&self) {
-        let places = [K3S_TOKEN, KUBEADM_PKI].into_iter().filter(|place| self.0.iter().any(|path| path.starts_with(place)));
-        match places.collect::<Vec<_>>().join(" and ").as_str() {
-            "" => println_lossy!("No k3s token or kubeadm PKI was found. After installing Kubernetes, run: sudo bramble backup"),
-            places => println_lossy!("They carry {places}. After a change there, run: sudo bramble backup"),
+/// The job of `bramble-files.service`: updates the copy, and asks for a backup if it has changed. It takes no lock, because it
+/// runs whenever another command starts the service.
+pub fn follow_change() -> Result<(), Exit> {
+    let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
+    let dirs = DataDir::at(Path::new(&data_dir));
+    if !dirs.member.exists() {
+        return Ok(());
+    }
+    // systemd does not watch while this runs, so the last step is always a comparison.
+    while refresh(&dirs)? {
+        sleep(SETTLE_TIME);
+        while refresh(&dirs)? {
+            sleep(SETTLE_TIME);
         }
+        println_lossy!("Kubernetes's files have changed. Asking for a backup.");
+        Requests::new(&dirs.member).submit()?;
+    }
+    Ok(())
+}
+
+/// Prints what backups carry.
+pub fn report(dirs: &DataDir) {
+    let copy = Attachments::load(&dirs.carried_files()).unwrap_or_default();
+    let places = PLACES.into_iter().filter(|place| copy.iter().any(|file| file.path().starts_with(place)));
+    match places.collect::<Vec<_>>().join(" and ").as_str() {
+        "" => println_lossy!("No k3s token or kubeadm PKI was found. Backups will carry them once Kubernetes is installed."),
+        places => println_lossy!("They carry {places}."),
     }
 }
 
 /// The entries of `ETCD_BACKUP_INCLUDE` that the operator has added.
-pub fn other_includes(list: Option<&str>) -> Vec<String> {
-    let is_other = |entry: &&str| !entry.contains(&format!("={CREDENTIAL_PREFIX}"));
-    list.into_iter().flat_map(|list| list.split(',')).filter(is_other).map(str::to_owned).collect()
+pub fn other_includes(list: &str) -> String {
+    list.split(',').filter(|entry| !entry.contains(CREDENTIAL_MARK)).collect::<Vec<_>>().join(",")
 }
 
-/// Appends the paths and sizes of the files at `path`, and up to `depth` levels below it.
-fn collect(path: &Path, depth: u8, files: &mut Vec<(String, u64)>) -> Result<(), Fault> {
+/// Appends the paths of the non-empty files at `path`, and up to `depth` levels below it.
+fn collect(path: &Path, depth: u8, files: &mut Vec<PathBuf>) -> Result<(), Fault> {
     let failed = |error| Fault::io("read", path, &error);
     let metadata = match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -84,12 +108,19 @@ fn collect(path: &Path, depth: u8, files: &mut Vec<(String, u64)>) -> Result<(),
             .map_err(failed)?
             .try_for_each(|entry| collect(&entry.map_err(failed)?.path(), depth - 1, files));
     }
-    let text = path.to_string_lossy();
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte));
-    if !metadata.is_file() || !is_plain {
-        println_escaped!("Warning: backups cannot carry {text}, because of its name, depth or type.");
-    } else if !text.contains(&format!(".{KEPT_EXTENSION}")) {
-        files.push((text.into_owned(), metadata.len()));
+    match path.to_str().filter(|text| metadata.is_file() && !text.contains(char::is_control)) {
+        None => println_escaped!("Warning: backups cannot carry {}, because of its name, depth or type.", path.display()),
+        Some(text) if text.contains(&format!(".{KEPT_EXTENSION}")) || metadata.len() == 0 => {}
+        Some(_) => files.push(path.to_owned()),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn path_unit_watches_every_place() {
+        let unit = include_str!("../../../systemd/bramble-files.path");
+        assert!(super::PLACES.iter().all(|place| unit.contains(&format!("PathChanged={place}\n"))));
+    }
 }

@@ -1,29 +1,24 @@
-//! Makes a directory writable for the service.
-//!
-//! Outside its state directories, a dynamic user cannot own files, because its id may change. systemd uses a fixed user named
-//! `bramble` instead if there is one, and gives it the state directories at the next start.
+//! Chooses the directory for backups, and gives it to the service's user.
 
 use std::fs::{self, DirBuilder};
-use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
 
-use super::settings::{DEFAULT_DIR, check_value};
+use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
 use crate::backup::{BackupFile, Destination, parent, sync_dir};
+use crate::board::access::{self, UNUSABLE, check_value};
+use crate::board::mounts::{Mount, Mounts};
 use crate::config::Config;
 use crate::error::Fault;
+use crate::host::{Disk as _, OsDisk, Owner, retry_as_owner};
 use crate::terminal::Exit;
 
 /// The directory for backups within one that is a mount point or has other uses.
 pub const SUBDIRECTORY: &str = "bramble";
 
-const USER: &str = "bramble";
-/// Directories that the unit's sandbox hides, or that a reboot empties.
-const UNUSABLE: [&str; 7] = ["/home", "/root", "/run", "/dev", "/tmp", "/var/tmp", "/var/lib/private"];
-
-/// Prepares `given`, or a subdirectory of it, for the backups of the service with `config`. Returns its absolute path.
-pub fn prepare(given: &Path, config: &Config) -> Result<PathBuf, Exit> {
+/// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with `config`. It may not exist yet.
+pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf, Exit> {
     let path = resolve(given)?;
     if fs::canonicalize(DEFAULT_DIR).is_ok_and(|default| path == default) {
         return Ok(DEFAULT_DIR.into());
@@ -34,19 +29,65 @@ pub fn prepare(given: &Path, config: &Config) -> Result<PathBuf, Exit> {
     }
     check_value(&path.to_string_lossy(), "the directory's path")?;
     // Under a missing mount, a missing subdirectory makes backups fail instead of filling the card.
-    let dir = if is_dedicated(&path)? { path } else { path.join(SUBDIRECTORY) };
-    match DirBuilder::new().mode(0o700).create(&dir) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(Fault::io("create", &dir, &error).into()),
-        _ => sync_dir(parent(&dir))?,
-    }
-    give_to_service(&dir, &config.name)?;
-    Ok(dir)
+    Ok(if is_dedicated(&path, mounts)? { path } else { path.join(SUBDIRECTORY) })
 }
 
-/// Whether two existing paths are on one file system.
-pub fn is_on_same_device(one: &Path, other: &Path) -> bool {
-    let device = |path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    device(one) == device(other)
+/// Whether `dir` is new, and on the card although its path suggests a disk.
+pub fn is_unmounted(dir: &Path, mounts: &Mounts) -> bool {
+    MOUNT_PARENTS.iter().any(|parent| dir.starts_with(parent)) && mounts.holding(dir).is_none() && !dir.exists()
+}
+
+/// Creates `dir` if it is missing, and gives it to the service's user. `members` are the names that this board has had.
+pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<(), Exit> {
+    if dir == Path::new(DEFAULT_DIR) {
+        return Ok(());
+    }
+    let is_share = mounts.above(dir).any(Mount::is_remote);
+    // A share may not let root change the owner, so a new card's user takes the old id.
+    let owner = access::ensure_user(Owner::of(dir).filter(|_| is_share).map(|owner| owner.user))?;
+    if !dir.exists() {
+        create(dir, owner).map_err(|error| Exit::error(format!("{}{}", Fault::io("create", dir, &error), advice(dir, owner))))?;
+        return Ok(sync_dir(parent(dir)).or_else(|_| owner.act(|| sync_dir(parent(dir))))?);
+    }
+    let backups = Destination::Directory(dir.to_owned()).backups()?;
+    let is_own = |file: &BackupFile| members.iter().any(|member| file.is_of(member));
+    // Another board may still write to a share, as its present owner.
+    let unshared = (!is_share || backups.iter().all(is_own)).then(|| dir.to_owned());
+    for path in backups.iter().filter(|file| is_own(file)).map(|file| dir.join(&file.name)).chain(unshared) {
+        give(&path, owner);
+    }
+    Ok(())
+}
+
+/// Removes `dir` if it is empty.
+pub fn remove_empty(dir: &Path) {
+    _ = retry_as_owner(dir, || fs::remove_dir(dir));
+}
+
+/// Sentences for the error of a backup to `dir`, if the directory does not belong to the service's user.
+pub fn ownership_advice(dir: &Path) -> Option<String> {
+    let owner = access::find_user().ok()??;
+    (dir != Path::new(DEFAULT_DIR) && Owner::of(dir)?.user != owner.user).then(|| advice(dir, owner))
+}
+
+fn advice(dir: &Path, owner: Owner) -> String {
+    format!(
+        ". {} must belong to the user bramble, whose id is {}. With NFS and root_squash, set that owner on the server. Mount FAT and \
+         SMB with uid=bramble. If another board uses the directory, name a new one",
+        dir.display(),
+        owner.user
+    )
+}
+
+/// The service's user tries first: with `root_squash`, root's directory would belong to `nobody` for good.
+fn create(dir: &Path, owner: Owner) -> io::Result<()> {
+    let create = || DirBuilder::new().mode(0o700).create(dir);
+    owner.act(create).or_else(|_| create().map(|()| give(dir, owner)))
+}
+
+fn give(path: &Path, owner: Owner) {
+    // FAT and SMB refuse, and take the owner from their mount options. The first backup shows whether those suffice.
+    _ = lchown(path, Some(owner.user), Some(owner.group));
 }
 
 /// Resolves links in `given`, of which only the last component may be missing.
@@ -57,52 +98,14 @@ fn resolve(given: &Path) -> Result<PathBuf, Exit> {
 }
 
 /// Whether the service may own `dir`: it is missing, it has backups and nothing else, or it is an empty [`SUBDIRECTORY`].
-fn is_dedicated(dir: &Path) -> Result<bool, Exit> {
-    let mut entries = match fs::read_dir(dir) {
+fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool, Exit> {
+    let names = match retry_as_owner(dir, || OsDisk.list(dir)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
-        entries => entries.map_err(|error| Fault::io("list", dir, &error))?.flatten(),
+        names => names.map_err(|error| Fault::io("list", dir, &error))?,
     };
     // Partial files have a further suffix.
-    let has_other_files = entries.any(|entry| !entry.file_name().to_string_lossy().contains(".db"));
-    let has_backups = !Destination::Directory(dir.to_owned()).backups()?.is_empty();
-    let is_named_so = dir.ends_with(SUBDIRECTORY) && is_on_same_device(dir, parent(dir));
+    let has_other_files = names.iter().any(|name| !name.contains(".db"));
+    let has_backups = names.iter().any(|name| BackupFile::parse(name, 0).is_some());
+    let is_named_so = dir.ends_with(SUBDIRECTORY) && mounts.holding(dir).is_none_or(|mount| mount.point != dir);
     Ok(has_backups && is_named_so || !has_other_files && (has_backups || is_named_so))
-}
-
-/// Gives `dir` and the backups of `member` in it to the service's user. On a new card, that user may have another id.
-fn give_to_service(dir: &Path, member: &str) -> Result<(), Exit> {
-    let (user, group) = fixed_user()?;
-    let backups = Destination::Directory(dir.to_owned()).backups()?;
-    let (own, others): (Vec<BackupFile>, Vec<BackupFile>) = backups.into_iter().partition(|file| file.is_of(member));
-    // Another board may still write to a shared directory, as its present owner.
-    let unshared = others.is_empty().then(|| dir.to_owned());
-    for path in own.iter().map(|file| dir.join(&file.name)).chain(unshared) {
-        // FAT and SMB refuse, and take the owner from their mount options. The first backup shows whether those suffice.
-        _ = lchown(path, Some(user), Some(group));
-    }
-    Ok(())
-}
-
-/// The user and group ids of [`USER`], which is created if it is missing.
-fn fixed_user() -> Result<(u32, u32), Exit> {
-    let id = |flag| Ok::<_, Exit>(String::from_utf8_lossy(&run("id", &[flag, USER])?.stdout).trim().parse::<u32>().ok());
-    if id("-u")?.is_none() {
-        let flags =
-            ["--system", "--user-group", "--no-create-home", "--home-dir=/nonexistent", "--shell=/usr/sbin/nologin", USER];
-        let output = run("useradd", &flags)?;
-        if !output.status.success() {
-            return Err(Exit::error(format!(
-                "cannot create the user {USER}: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            )));
-        }
-        println_lossy!("Created the system user {USER}, which owns the backups.");
-    }
-    id("-u")?.zip(id("-g")?).ok_or_else(|| Exit::error(format!("cannot find the ids of the user {USER}")))
-}
-
-fn run(program: &str, args: &[&str]) -> Result<Output, Exit> {
-    // Without this documented switch of nss-systemd, the running service's dynamic user would count as an existing one.
-    let output = Command::new(program).args(args).env("SYSTEMD_NSS_DYNAMIC_BYPASS", "1").stdin(Stdio::null()).output();
-    output.map_err(|error| Exit::error(format!("cannot run {program}: {error}")))
 }

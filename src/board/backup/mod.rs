@@ -1,29 +1,39 @@
 //! `backup`: has the installed service take a backup, or changes where its backups go.
 //!
 //! ```text
-//! carried.rs    the Kubernetes files that backups carry
+//! plan.rs       decides how the settings change
+//! change.rs     inspects what a change needs, and carries it out
 //! directory.rs  makes a directory writable for the service
 //! settings.rs   the service's backup settings, which are tried before they are kept
+//! carried.rs    the Kubernetes files that backups carry
+//! resume.rs     continues the backups of a lost card
+//! last.rs       the backup that a purge leaves
 //! ```
 //!
 //! The service takes every backup itself, so a success also proves its user, its sandbox and its credentials.
 
 mod carried;
+mod change;
 mod directory;
+mod last;
+mod plan;
+mod resume;
 mod settings;
 
 use std::ffi::OsString;
 use std::path::Path;
 
-use crate::backup::{Destination, Recipient, check_recipients, request_backup};
+use crate::backup::{Destination, Recipient, check_recipients};
 use crate::board::service::Service;
-use crate::terminal::Exit;
-use carried::Carried;
-use settings::Settings;
+use crate::terminal::{Consent, Exit};
+use change::{Change, back_up};
 
-pub use carried::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI};
+pub use carried::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
+pub use change::warn_of_shared_device;
 pub use directory::SUBDIRECTORY;
-pub use settings::DEFAULT_DIR;
+pub use last::save_stopped;
+pub use plan::DEFAULT_DIR;
+pub use resume::{Resumption, resume_on_new_card};
 
 /// The arguments of the command.
 pub struct Request {
@@ -31,25 +41,28 @@ pub struct Request {
     pub recipient: Vec<String>,
     pub no_encryption: bool,
     pub off: bool,
+    pub consent: Consent,
 }
 
 impl Request {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Exit> {
         self.check_arguments()?;
-        let service = open_running()?;
+        let service = open_running(self.consent)?;
         if self.off || self.has_new_settings() {
             return self.change(&service);
         }
-        current_destination(&service)?;
-        if settings::are_installed() && !Carried::find()?.is_loaded() {
-            println_lossy!("Kubernetes's files have changed since the service started.");
-            return self.change(&service);
+        let destination = current_destination(&service)?;
+        if self.consent.dry_run {
+            println_escaped!("Plan: take a backup in {destination}.");
+            return self.consent.is_given_to(&[]).map(drop);
         }
+        refresh_or_warn(&service.config.dirs());
         back_up(&service)
     }
 
-    fn has_new_settings(&self) -> bool {
+    /// Whether the arguments name a destination, or change the encryption.
+    pub fn has_new_settings(&self) -> bool {
         self.no_encryption || !self.destination.is_empty() || !self.recipient.is_empty()
     }
 
@@ -70,43 +83,23 @@ impl Request {
     }
 
     fn change(&self, service: &Service) -> Result<(), Exit> {
-        if service.variable("ETCD_CONFIG_FILE").is_some() {
-            return Err(Exit::error(
-                "bramble.service sets ETCD_CONFIG_FILE, so it ignores variables: set the backups in that file",
-            ));
-        }
-        if service.local_status().is_ok_and(|status| status.leader == 0) {
-            return Err(Exit::error(
-                "the cluster has no leader, so a restarted member would not serve: start the other boards first",
-            ));
-        }
         // Encryption ends only on request, so it also outlasts --off.
         let recipients = match &self.recipient[..] {
             [] if !self.no_encryption => service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default().to_owned(),
             given => given.join(","),
         };
-        let mut settings = Settings::new(&recipients, carried::other_includes(service.variable("ETCD_BACKUP_INCLUDE")));
-        if self.off {
-            settings.apply(service, &|| Ok(()))?;
-            println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_DIR}");
-            return Ok(());
-        }
-        let carried = Carried::find()?;
-        let destination = self.prepare_destination(service)?;
-        settings.send_to(&destination)?;
-        settings.carry(&carried);
-        settings.apply(service, &|| back_up(service))?;
-        report(service, &destination, &carried, !recipients.is_empty());
-        Ok(())
-    }
-
-    fn prepare_destination(&self, service: &Service) -> Result<Destination, Exit> {
-        let Some(text) = self.destination.first() else { return current_destination(service) };
-        Ok(match Destination::parse(text, &environment(service))? {
-            Destination::Directory(dir) => Destination::Directory(directory::prepare(&dir, &service.config)?),
-            // The listing finds a wrong URL or key without a restart.
-            bucket => bucket.backups().map(|_| bucket)?,
-        })
+        let change = match self.destination.first() {
+            Some(text) => {
+                let given = Destination::parse(text, &environment(service))?;
+                Change::to(service, given, &recipients, vec![service.config.name.clone()])?
+            }
+            None if self.off => Change::new(service, None, &recipients)?,
+            None => Change::new(service, Some(current_destination(service)?), &recipients)?,
+        };
+        let plan = change.plan(service)?;
+        let action = change.destination.as_ref().map_or("turn backups off".into(), |place| format!("send backups to {place}"));
+        println_escaped!("Plan: {action}, {} a restart.", if plan.restarts { "with" } else { "without" });
+        if self.consent.is_given_to(&plan.risks)? { change.apply(service, &plan) } else { Ok(()) }
     }
 }
 
@@ -131,11 +124,15 @@ pub fn environment(service: &Service) -> Vec<(String, String)> {
 }
 
 /// Opens the running service, after ending the trial of an interrupted run.
-fn open_running() -> Result<Service, Exit> {
-    let service = Service::open_to_reconfigure("backup")?;
+fn open_running(consent: Consent) -> Result<Service, Exit> {
+    // Trial settings may be invalid.
+    let service = Service::open("backup").or_else(|_| Service::open_to_reconfigure("backup"))?;
     if settings::is_on_trial() {
         println_lossy!("Discarding the trial settings of an interrupted run.");
-        settings::revert(&service)?;
+        if !consent.dry_run {
+            consent.is_given_to(service.quorum_risk().as_slice())?;
+            settings::revert(&service)?;
+        }
     } else if !service.found.is_running() {
         return Err(Exit::error("bramble.service takes the backups, and it is not running: run `sudo systemctl start bramble`"));
     }
@@ -144,24 +141,6 @@ fn open_running() -> Result<Service, Exit> {
 }
 
 fn current_destination(service: &Service) -> Result<Destination, Exit> {
-    let how = format!("sudo bramble backup DIR|URL, or for the default, sudo bramble backup {DEFAULT_DIR}");
-    installed_destination(service).ok_or_else(|| Exit::error(format!("backups are off. To turn them on: {how}")))
-}
-
-fn back_up(service: &Service) -> Result<(), Exit> {
-    let result = request_backup(&service.config.data_dir).map_err(|fault| Exit::error(format!("the backup failed: {fault}")))?;
-    println_escaped!("Backup: {result}");
-    Ok(())
-}
-
-fn report(service: &Service, destination: &Destination, carried: &Carried, is_encrypted: bool) {
-    println_escaped!("Scheduled backups now go to {destination}.");
-    carried.report();
-    match is_encrypted {
-        true => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
-        false => println_lossy!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
-    }
-    if matches!(destination, Destination::Directory(dir) if directory::is_on_same_device(dir, &service.config.data_dir)) {
-        println_lossy!("Warning: they are on the same device as the store, and would be lost with it.");
-    }
+    let how = format!("name a disk or a bucket, or run `sudo bramble backup {DEFAULT_DIR}`");
+    installed_destination(service).ok_or_else(|| Exit::error(format!("backups are off. To turn them on, {how}")))
 }

@@ -5,18 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::carried::Carried;
+use super::plan::writable_path;
 use crate::backup::{Destination, PendingFile, parent};
+use crate::board::access::{check_value, unit_text};
 use crate::board::folder;
+use crate::board::mounts::Mounts;
 use crate::board::service::{Restart, Service};
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
 use crate::terminal::Exit;
-
-/// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
-pub const DEFAULT_DIR: &str = "/var/lib/bramble-backups";
 
 /// The paths of one copy of the settings.
 struct Place {
@@ -31,8 +30,6 @@ const TRIAL: Place =
     Place { drop_in: "/run/systemd/system/bramble.service.d/backup.trial.conf", variables: "/run/bramble-backup.env" };
 
 const NOTICE: &str = "# Written by `bramble backup`, which overwrites changes.";
-/// The unit's own `ReadWritePaths`, and its directory for backups.
-const WRITABLE: [&str; 4] = ["/mnt", "/media", "/var/backups", DEFAULT_DIR];
 /// Variables that are always assigned, so that no value of an earlier destination stays in force.
 const CLEARED: [&str; 9] = [
     "ETCD_BACKUP_DEFAULT_DIR",
@@ -49,48 +46,44 @@ const CLEARED: [&str; 9] = [
 /// A complete set of backup settings.
 pub struct Settings {
     variables: BTreeMap<&'static str, String>,
-    /// The entries of `ETCD_BACKUP_INCLUDE`.
-    includes: Vec<String>,
     /// Lines of the drop-in.
-    directives: Vec<String>,
+    directives: String,
+    /// The path and the text of the service's copy of a bucket's CA.
+    ca: Option<(PathBuf, String)>,
 }
 
 impl Settings {
-    /// Settings without a destination, which turn backups off. `recipients` is separated by commas.
-    pub fn new(recipients: &str, includes: Vec<String>) -> Settings {
+    /// Without a destination, the settings turn backups off. `recipients` and `includes` are separated by commas.
+    pub fn new(destination: Option<&Destination>, recipients: &str, includes: String, mounts: &Mounts) -> Result<Settings, Exit> {
         let mut variables = BTreeMap::from(CLEARED.map(|name| (name, String::new())));
-        variables.insert("ETCD_BACKUP_RECIPIENT", recipients.to_owned());
-        Settings { variables, includes, directives: Vec::new() }
-    }
-
-    /// Sets the destination.
-    pub fn send_to(&mut self, destination: &Destination) -> Result<(), Exit> {
-        for (name, value) in destination.variables()? {
-            let value = if name == "AWS_CA_BUNDLE" && !value.is_empty() { install_ca(Path::new(&value))? } else { value };
-            self.variables.insert(name, value);
-        }
-        if let Destination::Directory(dir) = destination
-            && !WRITABLE.iter().any(|writable| dir.starts_with(writable))
+        variables.extend([("ETCD_BACKUP_RECIPIENT", recipients.to_owned()), ("ETCD_BACKUP_INCLUDE", includes)]);
+        variables.extend(destination.map(Destination::variables).transpose()?.unwrap_or_default());
+        let ca =
+            variables.get("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| read_ca(Path::new(file))).transpose()?;
+        variables.extend(ca.as_ref().map(|(copy, _)| ("AWS_CA_BUNDLE", copy.display().to_string())));
+        variables.iter().try_for_each(|(name, value)| check_value(value, name))?;
+        let mut directives = String::new();
+        if let Some(Destination::Directory(dir)) = destination
+            && let Some(path) = writable_path(dir, mounts).map_err(Exit::error)?
         {
-            let path = dir.to_string_lossy().replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
-            self.directives.push(format!("ReadWritePaths=\"-{path}\""));
+            directives += &format!("ReadWritePaths=\"-{}\"\n", unit_text(&path));
         }
-        Ok(())
+        Ok(Settings { variables, directives, ca })
     }
 
-    /// Makes backups carry these files.
-    pub fn carry(&mut self, carried: &Carried) {
-        for (path, name) in carried.credentials() {
-            // Without a fallback, deleting the file would keep the service from starting. systemd ignores an empty one.
-            self.directives.push(format!("SetCredential={name}:\\n\nLoadCredential={name}:{path}"));
-            self.includes.push(format!("{path}={name}"));
-        }
+    /// Whether a restart with these settings would change nothing. The sandbox's view of an added path may be outdated.
+    pub fn are_in_force(&self, service: &Service) -> Result<bool, Exit> {
+        let holds = |path, text| Ok::<_, Exit>(folder::read_if_exists(Path::new(path))? == Some(text));
+        let are_kept = holds(KEPT.variables, self.assignments())? && holds(KEPT.drop_in, self.drop_in(&KEPT))?;
+        let running = service.found.process_environment()?;
+        let is_backup_setting = |name: &&String| name.starts_with("ETCD_BACKUP_") || name.starts_with("AWS_");
+        let mut names = running.keys().chain(service.environment.iter().map(|(name, _)| name)).filter(is_backup_setting);
+        let are_loaded = names.all(|name| running.get(name).map_or("", String::as_str) == service.variable(name).unwrap_or(""));
+        Ok(are_kept && are_loaded && !self.directives.contains("ReadWritePaths"))
     }
 
-    /// Restarts the service with these settings, and keeps them if `prove` succeeds.
-    pub fn apply(mut self, service: &Service, prove: &dyn Fn() -> Result<(), Exit>) -> Result<(), Exit> {
-        self.variables.insert("ETCD_BACKUP_INCLUDE", self.includes.join(","));
-        self.variables.iter().try_for_each(|(name, value)| check_value(value, name))?;
+    /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has considered the quorum.
+    pub fn apply(&self, service: &Service, prove: &dyn Fn() -> Result<(), Exit>) -> Result<(), Exit> {
         println_lossy!("Restarting bramble.service with the new settings.");
         let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
         if let Err(Exit { text, .. }) = outcome {
@@ -99,6 +92,11 @@ impl Settings {
                 Err(second) => format!("{text}. Returning to the previous settings failed too: {}", second.text),
             }));
         }
+        self.keep(service)
+    }
+
+    /// Makes these the settings of every later start.
+    pub fn keep(&self, service: &Service) -> Result<(), Exit> {
         self.write(&KEPT)?;
         folder::remove_unsynced(TRIAL.drop_in)?;
         service.reload()?;
@@ -111,24 +109,34 @@ impl Settings {
         for dir in [parent(drop_in), parent(variables)].into_iter().filter(|dir| !dir.exists()) {
             folder::create_dir(dir, 0o755)?;
         }
-        let assignments: String = self.variables.iter().map(|(name, value)| format!("{name}='{value}'\n")).collect();
+        if let Some((copy, text)) = &self.ca {
+            folder::create_dir(parent(copy), 0o755)?;
+            folder::write(copy, text)?;
+        }
         let mut file = PendingFile::create(variables)?;
-        let written = write!(file, "{NOTICE} It overrides /etc/default/bramble.\n{assignments}");
-        written.map_err(|error| Fault::io("write", variables, &error))?;
+        file.write_all(self.assignments().as_bytes()).map_err(|error| Fault::io("write", variables, &error))?;
         file.commit()?;
-        let directives: String = self.directives.iter().map(|line| format!("{line}\n")).collect();
-        folder::write(drop_in, &format!("{NOTICE}\n[Service]\nEnvironmentFile=-{}\n{directives}", place.variables))
+        folder::write(drop_in, &self.drop_in(place))
     }
-}
 
-/// Whether `bramble backup` has configured the service.
-pub fn are_installed() -> bool {
-    Path::new(KEPT.drop_in).exists()
+    fn assignments(&self) -> String {
+        let lines: String = self.variables.iter().map(|(name, value)| format!("{name}='{value}'\n")).collect();
+        format!("{NOTICE} It overrides /etc/default/bramble.\n{lines}")
+    }
+
+    fn drop_in(&self, place: &Place) -> String {
+        format!("{NOTICE}\n[Service]\nEnvironmentFile=-{}\n{}", place.variables, self.directives)
+    }
 }
 
 /// Whether an interrupted run has left its trial settings.
 pub fn is_on_trial() -> bool {
     Path::new(TRIAL.variables).exists()
+}
+
+/// Whether there are trial settings, and no others.
+pub fn is_first_trial() -> bool {
+    is_on_trial() && !Path::new(KEPT.drop_in).exists()
 }
 
 /// Ends a trial, and restarts the service with the kept settings.
@@ -138,28 +146,16 @@ pub fn revert(service: &Service) -> Result<(), Exit> {
     folder::remove_unsynced(TRIAL.variables).map(drop)
 }
 
-/// Fails if `value` cannot stand between single quotes. The error does not quote it, because it may be a secret.
-pub fn check_value(value: &str, what: &str) -> Result<(), Exit> {
-    match value.contains(|c: char| c == '\'' || c == char::REPLACEMENT_CHARACTER || c.is_control()) {
-        true => Err(Exit::error(format!("{what} must be UTF-8 without single quotes and control characters"))),
-        false => Ok(()),
-    }
-}
-
 fn restart(service: &Service) -> Result<(), Exit> {
     service.reload()?;
     service.restart(Restart::Regardless)
 }
 
-/// Copies a CA file to where the service can read it. The name depends on the contents, so the old settings keep their copy.
-fn install_ca(file: &Path) -> Result<String, Exit> {
+/// Reads a CA file, and names the service's copy. The name depends on the contents, so the old settings keep their copy.
+fn read_ca(file: &Path) -> Result<(PathBuf, String), Exit> {
     let text = folder::read(file)?;
     if text.contains("PRIVATE KEY") {
         return Err(Exit::error(format!("{} holds a private key: name a file with only the CA's certificate", file.display())));
     }
-    let dir = parent(Path::new(KEPT.variables));
-    let copy = dir.join(format!("ca-{:08x}.crt", crc32c(text.as_bytes())));
-    folder::create_dir(dir, 0o755)?;
-    folder::write(&copy, &text)?;
-    Ok(copy.display().to_string())
+    Ok((Path::new(KEPT.variables).with_file_name(format!("ca-{:08x}.crt", crc32c(text.as_bytes()))), text))
 }

@@ -3,9 +3,11 @@
 //! States are ordered by revision and never by time, because a board's clock may be wrong. A revision only grows, and each
 //! restore raises it above all earlier ones. The exception is a reinstalled board, whose store starts again from 1. That store can
 //! overtake the lost one, for example by the revisions that it skips after a power cut, so it is recognised by its few keys.
+//! Once Kubernetes has filled it, dates and key counts only decide whether the operator is asked.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::SystemTime;
 
 use crate::backup::{BackupFile, Contents, RESTORE_MARGIN, is_far_behind};
 
@@ -14,13 +16,34 @@ const RESTORE_GAP: i64 = RESTORE_MARGIN as i64 / 10 * 9;
 /// A state counts as nearly empty if an earlier one has more than this many times its keys.
 const NEARLY_EMPTY_RATIO: usize = 4;
 
-/// A state that can be restored.
+/// The newest good state of one history, or the present store.
+#[derive(Clone, Copy)]
+pub struct Head<'f> {
+    /// `None` for the present store, or its salvage.
+    pub file: Option<&'f BackupFile>,
+    pub contents: Contents,
+    /// When the state was backed up.
+    pub time: Option<SystemTime>,
+    pub author: Author,
+}
+
+/// The store that a state comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Author {
+    Present,
+    /// Another member of this board's cluster, which has had the same writes.
+    Peer,
+    Unknown,
+}
+
+/// A choice among heads, by index.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Choice<'f, B> {
-    /// The present store, or its salvage.
-    Store,
-    /// A listed backup, and its opened form.
-    Backup(&'f BackupFile, B),
+pub struct Choice {
+    pub best: usize,
+    /// The heads of other histories that the operator could mean.
+    pub rivals: Vec<usize>,
+    /// A rival has more keys or a later date, so only the operator can choose.
+    pub is_contested: bool,
 }
 
 /// Selects the backups to choose from, the highest revision first. `is_own` recognises those of this board's cluster.
@@ -55,34 +78,53 @@ fn may_be_predecessor(other: &[&BackupFile], own: &[&BackupFile]) -> bool {
     is_far_behind(revision(own), revision(other)) && (last(other) < first(own) || last(own) < first(other))
 }
 
-/// Chooses between the present `store` and `files`, as ordered by [`relevant`]. `open` returns `None` for a damaged backup.
-pub fn newest<'f, B, E>(
-    store: Option<Contents>,
-    files: &[&'f BackupFile],
-    mut open: impl FnMut(&BackupFile) -> Result<Option<(B, Contents)>, E>,
-) -> Result<Option<Choice<'f, B>>, E> {
-    let mut candidates: Vec<(i64, Option<&BackupFile>)> = files.iter().map(|file| (file.revision, Some(*file))).collect();
-    candidates.extend(store.map(|store| (store.revision, None)));
-    candidates.sort_by_key(|(revision, file)| (Reverse(*revision), file.is_some()));
-    let mut best: Option<(Choice<'f, B>, Contents)> = None;
-    let mut seen_histories = BTreeSet::new();
-    for (revision, file) in candidates {
-        // Such a gap indicates a restore, and a restored store is the successor of the others, however small it is.
-        if best.as_ref().is_some_and(|(_, best)| best.revision - RESTORE_GAP > revision) {
-            break;
-        }
-        let candidate = match file {
-            None => store.map(|contents| (Choice::Store, contents)),
-            Some(file) if seen_histories.contains(&(&file.member, file.history())) => None,
-            Some(file) => open(file)?.map(|(opened, contents)| (Choice::Backup(file, opened), contents)),
-        };
-        let Some((choice, contents)) = candidate else { continue };
-        seen_histories.extend(file.map(|file| (&file.member, file.history())));
-        if best.as_ref().is_none_or(|(_, best)| best.keys * NEARLY_EMPTY_RATIO < contents.keys) {
-            best = Some((choice, contents));
-        }
+/// Whether `file` can matter, once the `heads` of the files before it in [`by_revision`] are known.
+pub fn is_worth_opening(file: &BackupFile, heads: &[Head<'_>]) -> bool {
+    let is_same_history = |other: &BackupFile| other.member == file.member && other.history() == file.history();
+    !heads
+        .iter()
+        .any(|head| head.file.is_some_and(is_same_history) || head.follows_restore(file.revision) && !head.is_before(file.time))
+}
+
+/// Chooses the newest state. Returns `None` if there are no heads.
+pub fn choose(heads: &[Head<'_>]) -> Option<Choice> {
+    let mut order: Vec<usize> = (0..heads.len()).collect();
+    order.sort_by_key(|index| (Reverse(heads[*index].contents.revision), heads[*index].file.is_some()));
+    let best = order.iter().copied().reduce(|best, next| {
+        let is_reinstalled =
+            heads[best].is_dwarfed_by(&heads[next]) && !heads[best].follows_restore(heads[next].contents.revision);
+        if is_reinstalled { next } else { best }
+    })?;
+    let chosen = &heads[best];
+    let rivals: Vec<usize> = order.into_iter().filter(|index| *index != best && chosen.has_rival(&heads[*index])).collect();
+    // Replacing the present store is what the operator has asked for, and is confirmed anyway.
+    let contests = |rival: &Head<'_>| {
+        rival.author != Author::Present && (rival.contents.keys > chosen.contents.keys || chosen.is_before(rival.time))
+    };
+    Some(Choice { best, is_contested: rivals.iter().any(|index| contests(&heads[*index])), rivals })
+}
+
+impl Head<'_> {
+    /// Whether the gap above `revision` indicates a restore. A restored store succeeds the others, however small it is.
+    fn follows_restore(&self, revision: i64) -> bool {
+        self.contents.revision - RESTORE_GAP > revision
     }
-    Ok(best.map(|(choice, _)| choice))
+
+    fn is_before(&self, time: Option<SystemTime>) -> bool {
+        self.time.is_some() && self.time < time
+    }
+
+    fn is_dwarfed_by(&self, other: &Head<'_>) -> bool {
+        self.contents.keys * NEARLY_EMPTY_RATIO < other.contents.keys
+    }
+
+    fn has_rival(&self, other: &Head<'_>) -> bool {
+        let is_related =
+            matches!((self.author, other.author), (Author::Peer, _) | (_, Author::Peer) | (Author::Present, Author::Present));
+        // A history that went on after a restore was not replaced by it: the restore was a rehearsal on another board.
+        let is_replaced = self.follows_restore(other.contents.revision) && !self.is_before(other.time);
+        !is_related && !is_replaced && !other.is_dwarfed_by(self)
+    }
 }
 
 #[cfg(test)]
@@ -100,16 +142,48 @@ mod tests {
         BackupFile { name, member: member.into(), sequence, time, revision, bytes: keys, is_encrypted: false }
     }
 
+    /// The present store has written the backups of pi1 with numbers below 5.
     fn choose(store: Option<(i64, usize)>, listed: &[BackupFile]) -> &str {
         let Some(files) = relevant(listed, |file| file.member.starts_with("pi")) else { return "ambiguous" };
-        let open = |file: &BackupFile| {
-            let contents = Contents { revision: file.revision, keys: file.bytes as usize };
-            Ok::<_, ()>((file.bytes != DAMAGED).then_some(((), contents)))
-        };
-        match newest(store.map(|(revision, keys)| Contents { revision, keys }), &files, open).unwrap() {
-            Some(Choice::Backup(file, ())) => &file.name,
-            Some(Choice::Store) => "store",
+        let store = store.map(|(revision, keys)| Contents { revision, keys });
+        let mut heads = Vec::from_iter(store.map(|contents| Head { file: None, contents, time: None, author: Author::Present }));
+        for file in files {
+            if file.bytes != DAMAGED && is_worth_opening(file, &heads) {
+                let contents = Contents { revision: file.revision, keys: file.bytes as usize };
+                let author = match (file.member.as_str(), file.sequence) {
+                    ("pi2", _) => Author::Peer,
+                    ("pi1", ..5) if store.is_some() => Author::Present,
+                    _ => Author::Unknown,
+                };
+                heads.push(Head { file: Some(file), contents, time: file.time, author });
+            }
+        }
+        match super::choose(&heads) {
+            Some(choice) if choice.is_contested => "contested",
+            Some(choice) => heads[choice.best].file.map_or("store", |file| &file.name),
             None => "nothing",
+        }
+    }
+
+    #[test]
+    fn operator_chooses_between_filled_histories() {
+        let lost = || file("pi1", 5, 10, 80_000, 1002);
+        let restored = 80_000 + i64::from(RESTORE_MARGIN);
+        for (store, later, expected) in [
+            (Some((1_000_400, 402)), None, "contested"),
+            (Some((400, 402)), None, "pi1-5"),
+            (Some((restored, 402)), None, "store"),
+            (None, Some((11, 1_000_400, 402)), "contested"),
+            (None, Some((11, 400, 900)), "contested"),
+            (None, Some((11, 1_000_400, 2000)), "pi1-10001"),
+            (None, Some((9, restored, 1002)), "contested"),
+        ] {
+            let later = later.map(|(day, revision, keys)| file("pi1", 10_001, day, revision, keys));
+            assert_eq!(
+                choose(store, &Vec::from_iter(later.clone().into_iter().chain([lost()]))),
+                expected,
+                "{store:?} {later:?}"
+            );
         }
     }
 
@@ -125,7 +199,7 @@ mod tests {
 
     #[test]
     fn reinstalled_store_loses_to_the_lost_one() {
-        for (revision, keys) in [(2, 1), (400, 900), (1_000_001, 0), (1_000_400, 200), (15_000_000, 0)] {
+        for (revision, keys) in [(2, 1), (400, 200), (1_000_001, 0), (1_000_400, 200), (15_000_000, 0)] {
             let files = [file("pi1", 5, 10, 80_000, 1000), file("pi1", 10_001, 11, revision, keys as u64)];
             assert_eq!(choose(Some((revision, keys)), &files), "pi1-5", "{revision}");
         }

@@ -3,23 +3,25 @@
 //! | File | Contents | Lifetime |
 //! |---|---|---|
 //! | `revision` | The revision of the last restored store, in decimal | Until the package is purged |
-//! | `unfinished` | The source of that restore, as reports name it | Until the service has started |
+//! | `unfinished` | The source of that restore, as reports name it, and the flags that select a state | Until the service has started |
 //! | `command` | Its command line, for `bramble status` | Until the next restore |
+//! | `backup` | The name of the scheduled backup that it has chosen, if any | Until the next restore |
 //! | `salvage.db` | A snapshot of the old store, if that is the state to restore | Until the service has started |
 //! | `files/` | Carried files that were not put back | Until the package is purged |
 
 use std::fs;
 use std::path::Path;
 
+use super::arguments::Request;
 use super::source::Source;
-use crate::backup::{DatedRevision, sync_dir};
+use crate::backup::{BackupFile, DatedRevision, sync_dir};
 use crate::board::folder;
-use crate::escape::shell_argument;
 use crate::terminal::Exit;
 
 const DIR: &str = "/var/lib/bramble-restore";
 const REVISION: &str = "/var/lib/bramble-restore/revision";
 const UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";
+const BACKUP: &str = "/var/lib/bramble-restore/backup";
 const COMMAND: &str = "/var/lib/bramble-restore/command";
 /// The salvage, which is saved before its store is moved aside.
 pub const SALVAGE: &str = "/var/lib/bramble-restore/salvage.db";
@@ -42,8 +44,8 @@ impl Journal {
 
     /// Whether a store at `revision` is the result of an interrupted restore from `source`. After a reboot, it may hold new
     /// writes.
-    pub fn has_restored(&self, source: &Source, revision: i64) -> bool {
-        self.unfinished == Some(source.to_string()) && revision >= self.last.revision
+    pub fn has_restored(&self, source: &Source, request: &Request, revision: i64) -> bool {
+        self.unfinished == Some(label(source, request)) && revision >= self.last.revision
     }
 
     /// Whether the last restore was interrupted or has failed.
@@ -58,24 +60,25 @@ pub fn create() -> Result<(), Exit> {
 }
 
 /// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
-pub fn begin(source: &Source, revision: i64) -> Result<(), Exit> {
+pub fn begin(source: &Source, request: &Request, file: Option<&BackupFile>, revision: i64) -> Result<(), Exit> {
     folder::write(Path::new(REVISION), &format!("{revision}\n"))?;
-    folder::write(Path::new(COMMAND), &command_line())?;
-    folder::write(Path::new(UNFINISHED), &source.to_string())
+    folder::write(Path::new(BACKUP), file.map_or("", |file| &file.name))?;
+    folder::write(Path::new(COMMAND), &(request.command() + if request.consent.yes { " --yes" } else { "" }))?;
+    folder::write(Path::new(UNFINISHED), &label(source, request))
 }
 
-/// The shell command that repeats an unfinished restore.
+/// The command that finishes an interrupted restore. Only root can read it.
 pub fn unfinished_command() -> Option<String> {
-    fs::read_to_string(COMMAND).ok().filter(|_| Journal::read().is_unfinished())
+    fs::read_to_string(COMMAND).ok().filter(|_| Path::new(UNFINISHED).exists())
 }
 
-/// This process's command, in a form that runs from any directory.
-fn command_line() -> String {
-    let args: Vec<String> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
-    let mut values = args.iter().flat_map(|arg| [arg.as_str(), arg.split_once('=').unwrap_or_default().1]).map(Path::new);
-    let dir = std::env::current_dir().ok().filter(|_| values.any(|path| path.is_relative() && path.exists()));
-    let change_dir = dir.map(|dir| format!("env -C {} ", shell_argument(&dir.to_string_lossy()))).unwrap_or_default();
-    args.iter().fold(format!("sudo {change_dir}bramble"), |line, arg| format!("{line} {}", shell_argument(arg)))
+/// The scheduled backup that the last restore has chosen.
+pub fn restored_file() -> Option<BackupFile> {
+    BackupFile::parse(&fs::read_to_string(BACKUP).ok()?, 0)
+}
+
+fn label(source: &Source, request: &Request) -> String {
+    format!("{source}{}", request.selection())
 }
 
 /// Removes a salvage that no longer stands for the old store.

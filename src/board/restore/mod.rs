@@ -1,76 +1,95 @@
 //! `restore`: replaces the installed service's store with the newest good state.
 //!
 //! ```text
-//! source.rs   what the argument names, and opening its backups
-//! present.rs  the state of a store, running or stopped
-//! choice.rs   which backups belong to this board, and which state is the newest
-//! plan.rs     what will be restored, and the report of it
-//! files.rs    the Kubernetes files that a backup carries
-//! journal.rs  what a later run needs to know about this one
-//! revision.rs the revision at which the restored store continues
-//! replace.rs  the steps that change the board
+//! arguments.rs  the arguments, and the command lines that repeat them
+//! source.rs     what the argument names, and opening its backups
+//! present.rs    the state of a store, running or stopped
+//! choice.rs     which backups belong to this board, and which state is the newest
+//! histories.rs  opens the competing histories, and asks which is meant
+//! plan.rs       what will be restored, and the report of it
+//! text.rs       describes a state
+//! files.rs      the Kubernetes files that a backup carries
+//! journal.rs    what a later run needs to know about this one
+//! revision.rs   the revision at which the restored store continues
+//! replace.rs    the steps that change the board
 //! ```
 //!
 //! Nothing changes until the chosen state has been read in full and the operator has agreed.
 
+mod arguments;
 mod choice;
 mod files;
-pub(super) mod journal;
+mod histories;
+mod journal;
 mod plan;
 mod present;
 mod replace;
 mod revision;
 mod source;
+mod text;
 
+use super::backup::Resumption;
 use super::service::Service;
-use crate::backup::{Identities, Staging, scratch_dir};
-use crate::terminal::{Exit, confirm};
-use files::Files;
+use crate::backup::{BackupFile, Identities, Staging, scratch_dir};
+use crate::terminal::progress::with_progress;
+use crate::terminal::{Consent, Exit, confirm};
 use journal::Journal;
 use plan::Plan;
 use present::Present;
 use revision::Traces;
-use source::{Reader, Source};
+use source::{Checked, Reader, Source};
 
-/// The options of the command.
-pub struct Request {
-    pub member: Option<String>,
-    pub no_files: bool,
-    pub dry_run: bool,
-    pub yes: bool,
+pub use arguments::Request;
+pub use files::Files;
+pub use journal::unfinished_command;
+pub use replace::print_kubernetes_step;
+
+/// Runs the command. `identities` are the keys in the request's files.
+pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
+    let service = &Service::open("restore")?;
+    service.check_disk_is_mounted()?;
+    let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
+    let source = Source::resolve(request.source.as_deref(), service)?;
+    let journal = Journal::read();
+    let present = Present::inspect(&service.config, reader)?;
+    let Consent { dry_run, yes } = request.consent;
+    let resumption = |file: Option<&BackupFile>| match request.no_resume {
+        true => Resumption::Settled,
+        false => Resumption::plan(service, source.destination().zip(file), reader.identities.recipients()),
+    };
+    if matches!(&present, Present::Intact(store) if journal.has_restored(&source, request, store.revision)) {
+        println_lossy!("An interrupted run has already restored the store from {source}. Only the start remains.");
+        return if dry_run { Ok(()) } else { replace::start(service, resumption(journal::restored_file().as_ref())) };
+    }
+    match service.check_others_are_down() {
+        Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {}.", refusal.text),
+        checked => checked?,
+    }
+    let Some(plan) = Plan::make(&source, &present, request, service, reader)? else { return Ok(()) };
+    Staging::check_replaceable(&service.config.data_dir)?;
+    let traces = Traces::gather(service, &plan, &journal);
+    let resumption = resumption(plan.file.as_ref());
+    plan.report(&present);
+    traces.report(&plan, &present);
+    let files = plan_files(&plan, request, service)?;
+    resumption.report();
+    if !request.consent.is_given_to(&[])? {
+        return Ok(());
+    }
+    confirm("Stop bramble.service and restore?", yes)?;
+    // The answer may have taken long.
+    service.check_others_are_down()?;
+    replace::replace(service, &source, request, plan, &files, &traces, reader)?;
+    replace::start(service, resumption)
 }
 
-impl Request {
-    /// Restores from the source that `argument` names.
-    pub fn run(&self, argument: Option<&str>, identities: Identities) -> Result<(), Exit> {
-        let service = Service::open("restore")?;
-        let reader = Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
-        self.restore(&service, argument, &reader)
-    }
-
-    fn restore(&self, service: &Service, argument: Option<&str>, reader: &Reader) -> Result<(), Exit> {
-        let source = Source::resolve(argument, service)?;
-        let journal = Journal::read();
-        let present = Present::inspect(&service.config, reader)?;
-        if matches!(&present, Present::Intact(store) if journal.has_restored(&source, store.revision)) {
-            println_lossy!("An interrupted run has already restored the store from {source}. Only the start remains.");
-            return if self.dry_run { Ok(()) } else { replace::start(service) };
-        }
-        service.check_others_are_down()?;
-        let Some(plan) = Plan::make(&source, &present, self.member.as_deref(), service, reader)? else { return Ok(()) };
-        let files = if self.no_files { Files::default() } else { Files::plan(plan.attachments())? };
-        Staging::check_replaceable(&service.config.data_dir)?;
-        let traces = Traces::gather(service, &plan, &journal);
-        plan.report(&present);
-        traces.report(&plan, &present);
-        files.report();
-        if self.dry_run {
-            println_lossy!("This was a dry run: nothing was changed.");
-            return Ok(());
-        }
-        confirm("Stop bramble.service and restore?", self.yes)?;
-        // The answer may have taken long.
-        service.check_others_are_down()?;
-        replace::replace(service, &source, plan, &files, &traces, reader)
-    }
+/// Chooses the files to put back, and reports them.
+fn plan_files(plan: &Plan, request: &Request, service: &Service) -> Result<Files, Exit> {
+    let Some(Checked { backup, .. }) = &plan.backup else { return Ok(Files::default()) };
+    let is_same_node = plan.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
+    let mut files = if request.no_files { Files::default() } else { Files::plan(&backup.attachments, is_same_node)? };
+    let warning = files.check_token(&with_progress(|progress| backup.keys_with_prefix(b"/bootstrap/", progress))?);
+    files.report();
+    warning.iter().for_each(|warning| println_lossy!("Warning: {warning}."));
+    Ok(files)
 }

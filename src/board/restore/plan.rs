@@ -1,25 +1,26 @@
 //! Decides what to restore, and tells the operator what that gains and loses.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::choice::{self, Choice};
+use super::arguments::Request;
+use super::histories::{Found, Histories, is_own};
 use super::present::Present;
 use super::source::{Checked, Reader, Source};
-use crate::backup::{Attachment, BackupFile, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT};
+use super::text::{age, describe};
+use crate::backup::{Attachments, BackupFile, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT};
 use crate::board::service::Service;
 use crate::data_dir::DataDir;
+use crate::escape::shell_word;
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
-
-/// The most backups that a report names beside the chosen one.
-const MAX_ALTERNATIVES: usize = 3;
 
 /// A restore that has been checked, but not started.
 pub struct Plan {
     /// `None` for the salvage of the present store, which is taken once the service has stopped.
     pub backup: Option<Checked>,
+    /// The scheduled backup that `backup` comes from, if any.
+    pub file: Option<BackupFile>,
     /// The revision and the time of the chosen state.
     pub state: DatedRevision,
     /// The same from the names of the related backups, damaged or not.
@@ -33,22 +34,19 @@ impl Plan {
     pub fn make(
         source: &Source,
         present: &Present,
-        member: Option<&str>,
+        request: &Request,
         service: &Service,
         reader: &Reader,
     ) -> Result<Option<Plan>, Exit> {
         match source {
-            Source::Newest(destination) => Plan::newest(destination, present, member, service, reader),
-            _ if member.is_some() => Err(Exit::bad_args("--member needs a directory or bucket of backups to choose from")),
+            Source::Newest(destination) => Plan::newest(destination, present, request, service, reader),
+            _ if request.member.is_some() || request.history.is_some() => {
+                Err(Exit::bad_args("--member and --history need a directory or bucket of backups to choose from"))
+            }
             Source::File(destination, name) => Plan::file(destination, name, present, service, reader).map(Some),
             Source::Store(dir) => Plan::other_store(dir, reader).map(Some),
             Source::Salvage(_) => Plan::present_store(present, service),
         }
-    }
-
-    /// The files that the chosen backup carries.
-    pub fn attachments(&self) -> &[Attachment] {
-        self.backup.as_ref().map_or(&[], |checked| &checked.backup.attachments)
     }
 
     /// Prints the present state, the chosen one and the losses.
@@ -63,36 +61,30 @@ impl Plan {
     fn newest(
         destination: &Destination,
         present: &Present,
-        member: Option<&str>,
+        request: &Request,
         service: &Service,
         reader: &Reader,
     ) -> Result<Option<Plan>, Exit> {
         let listed = destination.backups().map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
-        let files = own_backups(&listed, destination, member, service)?;
-        let mut highest_damaged = 0;
-        let choice = choice::newest(present.contents(), &files, |file| {
-            let opened = reader.open(destination, &file.name)?.inspect_err(|fault| {
-                highest_damaged = file.revision.max(highest_damaged);
-                println_escaped!("Skipping the damaged backup {}: {}", destination.locate(&file.name), fault.cause());
-            });
-            Ok::<_, Exit>(opened.ok().map(|checked @ Checked { contents, .. }| (checked, contents)))
-        })?;
-        let has_no_use = |store: &Contents| files.is_empty() || store.revision < highest_damaged;
-        let (plan, chosen) = match (choice, present) {
-            (Some(Choice::Backup(file, checked)), _) => {
-                (Some(Plan::of_backup(checked, &destination.locate(&file.name), file.time)), Some(file))
+        let histories = Histories { destination, listed: &listed, config: &service.config, reader };
+        let store = present.contents().filter(|_| request.history.is_none());
+        let Found { backup, related, highest_damaged, alternatives } = histories.search(request, store)?;
+        let is_intact = matches!(present, Present::Intact(_));
+        let plan = match (backup, store) {
+            (Some((file, checked)), _) => {
+                Some(Plan { file: Some(file.clone()), ..Plan::of_backup(checked, &destination.locate(&file.name), file.time) })
             }
-            (Some(Choice::Store), Present::Intact(store)) if has_no_use(store) => return Err(no_backup(destination, present)),
-            (Some(Choice::Store), _) => (Plan::present_store(present, service)?, None),
-            (None, _) => return Err(no_backup(destination, present)),
+            (None, Some(store)) if !is_intact || !related.is_empty() && store.revision >= highest_damaged => {
+                Plan::present_store(present, service)?
+            }
+            (None, _) => return Err(no_backup(destination, present, request)),
         };
-        let mut alternatives = alternatives(&files, chosen, destination);
         let Some(mut plan) = plan else {
             alternatives.iter().for_each(|line| println_escaped!("{line}"));
             return Ok(None);
         };
-        plan.listed = files.into_iter().map(dated).collect();
-        plan.lines.append(&mut alternatives);
+        plan.listed = related.into_iter().map(dated).collect();
+        plan.lines.extend(alternatives);
         Ok(Some(plan))
     }
 
@@ -106,8 +98,10 @@ impl Plan {
         let entry = listed.iter().find(|file| file.name == name);
         let modified = || crate::host::modified_time(&destination.local_path(name)?).ok();
         let mut plan = Plan::of_backup(checked, &location, entry.and_then(|file| file.time).or_else(modified));
+        plan.file = entry.cloned();
         // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
-        let is_related = |file: &BackupFile| is_own(file, service) || entry.is_some_and(|entry| entry.member == file.member);
+        let is_related =
+            |file: &BackupFile| is_own(file, &service.config) || entry.is_some_and(|entry| entry.member == file.member);
         plan.listed =
             listed.iter().filter(|file| is_related(file) || file.revision < REVISION_LIMIT_32_BIT / 2).map(dated).collect();
         if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
@@ -123,10 +117,11 @@ impl Plan {
         lines.extend(state.corruption.iter().map(|cause| format!("It is corrupt, and was salvaged: {cause}")));
         lines.extend(state.losses.iter().map(|loss| format!("Lost: {loss}")));
         lines.push("Lost: all writes that only the present store has".into());
-        let checked = with_progress(|progress| Checked::new(state.into_backup(&reader.scratch, progress)?, progress))?;
+        let mut checked = with_progress(|progress| Checked::new(state.into_backup(&reader.scratch, progress)?, progress))?;
+        checked.backup.attachments = Attachments::load(&DataDir::find(dir).carried_files()).unwrap_or_default();
         let db = DataDir::find(dir).db;
         let state = DatedRevision::of_checkpoint(contents.revision, &db, checked.lease_renewal);
-        Ok(Plan { backup: Some(checked), state, listed: Vec::new(), lines })
+        Ok(Plan { backup: Some(checked), state, file: None, listed: Vec::new(), lines })
     }
 
     fn present_store(present: &Present, service: &Service) -> Result<Option<Plan>, Exit> {
@@ -140,7 +135,7 @@ impl Plan {
         };
         let mut lines = vec![format!("Restoring: a salvage of the present store, {}", describe(contents))];
         lines.extend(losses.iter().map(|loss| format!("Lost: {loss}")));
-        Ok(Some(Plan { backup: None, state: DatedRevision::new(contents.revision, &[]), listed: Vec::new(), lines }))
+        Ok(Some(Plan { backup: None, state: DatedRevision::new(contents.revision, &[]), file: None, listed: Vec::new(), lines }))
     }
 
     fn of_backup(checked: Checked, location: &str, time: Option<SystemTime>) -> Plan {
@@ -150,34 +145,8 @@ impl Plan {
         ];
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
         let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
-        Plan { backup: Some(checked), state, listed: Vec::new(), lines }
+        Plan { backup: Some(checked), state, file: None, listed: Vec::new(), lines }
     }
-}
-
-/// The backups of `member` or, by default, of this board's cluster.
-fn own_backups<'l>(
-    listed: &'l [BackupFile],
-    destination: &Destination,
-    member: Option<&str>,
-    service: &Service,
-) -> Result<Vec<&'l BackupFile>, Exit> {
-    let members: BTreeSet<&str> = listed.iter().map(|file| file.member.as_str()).collect();
-    let members = Vec::from_iter(members).join(", ");
-    let files = match member {
-        Some(name) => {
-            let is_named = |file: &BackupFile| file.member == name || file.is_of(name);
-            let files = choice::by_revision(listed.iter().filter(|file| is_named(file)).collect());
-            (!files.is_empty() || listed.is_empty()).then_some(files)
-        }
-        None => choice::relevant(listed, |file| is_own(file, service)),
-    };
-    files.ok_or_else(|| Exit::error(format!("{destination} has the backups of {members}. Choose one of them with --member NAME")))
-}
-
-/// Whether a member of this board's cluster wrote `file`.
-fn is_own(file: &BackupFile, service: &Service) -> bool {
-    let config = &service.config;
-    config.initial_cluster.iter().map(|(name, _)| name).chain([&config.name]).any(|name| file.is_of(name))
 }
 
 fn dated(file: &BackupFile) -> DatedRevision {
@@ -186,18 +155,6 @@ fn dated(file: &BackupFile) -> DatedRevision {
 
 fn unix_time(time: Option<SystemTime>) -> Option<Duration> {
     time?.duration_since(UNIX_EPOCH).ok()
-}
-
-/// One line for the newest backup of each history but that of `chosen`.
-fn alternatives(files: &[&BackupFile], chosen: Option<&BackupFile>, destination: &Destination) -> Vec<String> {
-    let mut histories = BTreeSet::from_iter(chosen.map(|file| (&file.member, file.history())));
-    let heads = files.iter().filter(|file| histories.insert((&file.member, file.history()))).take(MAX_ALTERNATIVES);
-    let mut lines: Vec<String> =
-        heads.map(|file| format!("Not chosen: {}, {}", destination.locate(&file.name), age(file.time))).collect();
-    if !lines.is_empty() {
-        lines.push("To restore a backup that was not chosen, name its file.".into());
-    }
-    lines
 }
 
 fn report_present(present: &Present) {
@@ -219,40 +176,26 @@ fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<(),
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");
     }
     if service.config.initial_cluster.len() > 1 {
-        println_lossy!("If the cluster has lost its quorum for good: sudo bramble cluster recover");
+        println_lossy!("To keep this state and give up boards that are lost for good: sudo bramble cluster recover");
     }
     Ok(())
 }
 
-fn no_backup(destination: &Destination, present: &Present) -> Exit {
+fn no_backup(destination: &Destination, present: &Present, request: &Request) -> Exit {
     report_present(present);
+    let selection =
+        Some(request.selection()).filter(|flags| !flags.is_empty()).map_or(String::new(), |flags| format!(" for{flags}"));
     Exit::error(format!(
-        "{destination} has no usable scheduled backup, and nothing was changed. Name the disk or bucket that has them, or one \
-         snapshot file: sudo bramble restore FILE|DIR|URL"
+        "{destination} has no usable scheduled backup{selection}, and nothing was changed. Name the disk or bucket that has them, or one \
+         snapshot file, as in: sudo bramble restore /mnt/usb"
     ))
 }
 
 fn salvage_hint(present: &Present, service: &Service) -> String {
     match present {
         Present::Corrupt { .. } | Present::Salvaged(_) => {
-            format!(". To use only a salvage of the present store: sudo bramble restore {}", service.config.data_dir.display())
+            format!(". To use only a salvage of the present store: sudo bramble restore {}", shell_word(&service.config.data_dir))
         }
         _ => String::new(),
     }
-}
-
-fn describe(Contents { revision, keys }: Contents) -> String {
-    format!("{keys} keys at revision {revision}")
-}
-
-fn age(time: Option<SystemTime>) -> String {
-    let Some(time) = time else { return "of unknown age".into() };
-    let age = match crate::host::system_time().duration_since(time).map(|age| age.as_secs()) {
-        Ok(seconds @ 0..120) => format!("{seconds} s ago"),
-        Ok(seconds @ 0..7200) => format!("{} min ago", seconds / 60),
-        Ok(seconds @ 0..172_800) => format!("{} h ago", seconds / 3600),
-        Ok(seconds) => format!("{} days ago", seconds / 86_400),
-        Err(_) => "in the future, so a clock is wrong".into(),
-    };
-    format!("taken {} ({age})", crate::logging::timestamp(time, 0).replace(".Z", "Z"))
 }

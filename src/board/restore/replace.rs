@@ -7,28 +7,28 @@
 //!    source or, if it is a salvage, in the journal.
 //! 3. The restored store is in place, and the journal says that only its start remains.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use super::arguments::Request;
 use super::files::Files;
 use super::journal;
 use super::plan::Plan;
 use super::revision::Traces;
 use super::source::{Checked, Reader, Source};
-use crate::backup::{
-    DatedRevision, Encoding, RestoreOptions, SnapshotWriter, StoppedMember, Target, parent, record_restore, save, sync_dir,
-};
+use crate::backup::{DatedRevision, Encoding, RestoreOptions, SnapshotWriter, StoppedMember, Target, record_restore, save};
+use crate::board::backup::{Resumption, refresh_or_warn};
 use crate::board::service::Service;
-use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::board::store::block_empty_start;
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
 
-/// Stops the service, carries out `plan` and starts the service.
+/// Stops the service, and carries out `plan`.
 pub fn replace(
     service: &Service,
     source: &Source,
+    request: &Request,
     plan: Plan,
     files: &Files,
     traces: &Traces,
@@ -43,7 +43,7 @@ pub fn replace(
         let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
         files.put_back()?;
-        journal::begin(source, revision)?;
+        journal::begin(source, request, plan.file.as_ref(), revision)?;
         block_empty_start(&service.config.data_dir)?;
         Ok((state, revision))
     };
@@ -63,24 +63,23 @@ pub fn replace(
     record_restore(&service.config.data_dir, revision);
     restored.warnings.iter().for_each(|warning| println_escaped!("Warning: {warning}"));
     println_lossy!("Restored {} keys at revision {}.", restored.keys, restored.revision);
-    start(service)
+    Ok(())
 }
 
-/// Starts the service on the restored store, and prints the next steps.
-pub fn start(service: &Service) -> Result<(), Exit> {
+/// Starts the service on the restored store, resumes the backups and prints the next steps.
+pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
     let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
+    refresh_or_warn(&service.config.dirs());
     service.start()?;
     if device() != written_to {
         return Err(Exit::error("starting the service has mounted a disk over the restored store. Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
+    resumption.apply(service);
     service.print_rejoin_step();
-    println_lossy!("Next, on every control plane node: {}", kubernetes_restart());
-    if service.config.backups.as_ref().is_none_or(|backups| backups.is_default_dir) {
-        println_lossy!("Next, so that backups outlive this board: sudo bramble backup DIR|URL");
-    }
+    print_kubernetes_step();
     journal::finish()
 }
 
@@ -103,20 +102,16 @@ fn final_state(service: &Service, backup: Option<Checked>, reader: &Reader) -> R
     Ok((backup.map_or_else(|| reader.open_file(salvage), Ok)?, old_revision))
 }
 
-/// Creates the staging directory, so that a reboot does not start an empty store once the old one is gone.
-fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
-    // systemd's link remains if the directory behind it was deleted.
-    let dir = fs::read_link(data_dir).map_or_else(|_| data_dir.to_owned(), |target| parent(data_dir).join(target));
-    let staging = DataDir::at(&dir).staging();
-    DirBuilder::new().recursive(true).mode(0o700).create(&staging).map_err(|error| Fault::io("create", &staging, &error))?;
-    sync_dir(&dir)?;
-    sync_dir(parent(&dir))
-}
-
-fn kubernetes_restart() -> &'static str {
-    if Path::new("/var/lib/rancher/k3s").exists() {
-        "sudo systemctl restart k3s, or install k3s on a new card"
+/// Tells the operator how Kubernetes gets to use a replaced store.
+pub fn print_kubernetes_step() {
+    let has_k3s_unit = ["/etc", "/usr/lib"].iter().any(|dir| Path::new(dir).join("systemd/system/k3s.service").exists());
+    if has_k3s_unit {
+        println_lossy!("Next, on every control plane node: sudo systemctl restart k3s");
+    } else if Path::new("/var/lib/rancher/k3s").exists() {
+        println_lossy!("Next, install k3s with its old settings. On any other k3s server, restart it.");
     } else {
-        "restart kube-apiserver, kube-controller-manager, kube-scheduler and the kubelet, or any other clients"
+        println_lossy!(
+            "Next, restart kube-apiserver, kube-controller-manager, kube-scheduler and the kubelet, or any other clients."
+        );
     }
 }

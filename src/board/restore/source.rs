@@ -10,6 +10,7 @@ use crate::board::service::Service;
 use crate::config::lossless;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
+use crate::host::retry_as_owner;
 use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
 
@@ -26,6 +27,14 @@ pub enum Source {
 }
 
 impl Source {
+    /// The directory or bucket, if the source is one or is in one.
+    pub fn destination(&self) -> Option<&Destination> {
+        match self {
+            Source::Newest(destination) | Source::File(destination, _) => Some(destination),
+            Source::Store(_) | Source::Salvage(_) => None,
+        }
+    }
+
     /// Classifies the command's argument. Without one, the source is the service's backup destination.
     pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source, Exit> {
         let Some(text) = argument else {
@@ -38,7 +47,7 @@ impl Source {
         }
         let given = lossless::path(text);
         let data_dir = &service.config.data_dir;
-        let path = fs::canonicalize(&given).map_err(|error| Fault::io("open", &given, &error))?;
+        let path = retry_as_owner(&given, || fs::canonicalize(&given)).map_err(|error| Fault::io("open", &given, &error))?;
         if fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member) {
             return Ok(Source::Salvage(data_dir.clone()));
         }

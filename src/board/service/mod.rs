@@ -24,6 +24,10 @@ use unit::systemctl;
 pub use restart::Restart;
 pub use unit::{STARTING_STATUS, State, Unit};
 
+/// The unit's own data directory.
+pub const DEFAULT_DATA_DIR: &str = "/var/lib/bramble";
+/// The file in which `bramble disk` sets another one.
+pub const DISK_VARIABLES: &str = "/etc/bramble-disk.env";
 /// The directory whose lock excludes a second command.
 const UNIT_DIR: &str = "/etc/systemd/system";
 
@@ -87,6 +91,28 @@ impl Service {
     /// The non-empty value of one of the service's variables.
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Fails if the server ignores the variables that commands set.
+    pub fn check_uses_variables(&self) -> Result<(), Exit> {
+        match self.variable("ETCD_CONFIG_FILE") {
+            Some(_) => {
+                Err(Exit::error("bramble.service sets ETCD_CONFIG_FILE, so it ignores variables: make the change in that file"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the disk that `bramble disk` has chosen is missing. A new store would then land below its mount point.
+    pub fn check_disk_is_mounted(&self) -> Result<(), Exit> {
+        let dir = &self.config.data_dir;
+        if dir.exists() || dir == Path::new(DEFAULT_DATA_DIR) || !Path::new(DISK_VARIABLES).exists() {
+            return Ok(());
+        }
+        Err(Exit::error(format!(
+            "the store's directory {} is missing: mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`",
+            dir.display()
+        )))
     }
 
     /// Whether the service is stopped now. It is not while it starts, or exits and restarts.

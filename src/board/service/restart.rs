@@ -28,6 +28,12 @@ impl Service {
         systemctl("restart bramble").map(drop).map_err(|_| Exit::error(format!("bramble.service does not start: {SEE_LOG}")))
     }
 
+    /// The warning for the operator if stopping the member would pause its cluster.
+    pub fn quorum_risk(&self) -> Option<String> {
+        let why = self.found.is_running().then(|| self.check_is_spare().err())??;
+        Some(format!("the cluster has no quorum while this member restarts ({why})"))
+    }
+
     /// Fails if the other voters could keep the quorum while the running member is down, but too few of them serve now.
     pub fn check_is_spare(&self) -> Result<(), String> {
         // The member may still run with a key that is now revoked.

@@ -32,6 +32,8 @@ pub fn move_aside(data_dir: &Path, wal_dir: Option<&Path>, kind: Aside) -> Resul
     let moved = if DataDir::at(data_dir).member.exists() { Some(move_member(data_dir, label)?) } else { None };
     if let Some(target) = &moved {
         println_escaped!("Moved the {label} store to {}.", target.display());
+        // The old store needs its token, if there is one. A link takes no space, and the original is only ever replaced.
+        _ = fs::hard_link(DataDir::at(data_dir).carried_files(), DataDir::at(target).carried_files());
     }
     if let Some(target) = wal_dir.filter(|dir| dir.exists()).map(|dir| move_wal(dir, label)).transpose()?.flatten() {
         println_escaped!("Moved its WAL to {}.", target.display());
@@ -39,6 +41,16 @@ pub fn move_aside(data_dir: &Path, wal_dir: Option<&Path>, kind: Aside) -> Resul
     // This marker described the old store, and would keep an empty member from starting.
     DataDir::at(data_dir).clear(Marker::Restored)?;
     Ok(moved)
+}
+
+/// Creates the staging directory, so that a reboot does not start an empty store once the old one is gone.
+pub fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
+    // systemd's link remains if the directory behind it was deleted.
+    let dir = fs::read_link(data_dir).map_or_else(|_| data_dir.to_owned(), |target| parent(data_dir).join(target));
+    let staging = DataDir::at(&dir).staging();
+    DirBuilder::new().recursive(true).mode(0o700).create(&staging).map_err(|error| Fault::io("create", &staging, &error))?;
+    sync_dir(&dir)?;
+    sync_dir(parent(&dir))
 }
 
 fn move_member(data_dir: &Path, label: &str) -> Result<PathBuf, Fault> {

@@ -32,7 +32,7 @@ pub fn of_running(config: &Config, scratch: &Path) -> Result<TempDir, Exit> {
 }
 
 /// Copies regular files and directories in the order of their names, so `snap` precedes `wal`. Files may vanish meanwhile.
-fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     let mut entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);

@@ -14,7 +14,8 @@ use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 
-pub use aside::{Aside, move_aside};
+pub use aside::{Aside, block_empty_start, move_aside};
+pub use copy::copy_tree;
 
 /// How often a running member is copied before its corruption is believed.
 const COPY_ATTEMPTS: usize = 3;
@@ -80,6 +81,11 @@ impl Store {
         let mut member = StoppedMember::open(data_dir, wal_dir, &scratch_dir(data_dir))?;
         let store = with_elapsed("Reading the store", || Store::read(&mut member));
         Ok((store.unwrap_or_else(|fault| Store::Unreadable(fault.diagnosis())), Some(member)))
+    }
+
+    /// Reads a `member` directory under another name, which no server opens.
+    pub fn of_member(dir: &Path) -> Result<Store, Fault> {
+        with_elapsed("Reading the store", || Store::read(&mut StoppedMember::open(dir, None, &scratch_dir(dir))?))
     }
 
     /// The summary of an intact store.

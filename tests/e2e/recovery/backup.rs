@@ -1,6 +1,7 @@
 //! `bramble backup`: its settings, and what happens when they do not work.
 
-use super::{Board, PUBLIC_KEY, SECRET_KEY, TOKEN};
+use super::{Board, Boards, NODE_PASSWORD, PUBLIC_KEY, SECRET_KEY, TOKEN};
+use crate::support::wait::until;
 
 #[test]
 fn system_backup_keeps_only_proven_settings() {
@@ -10,7 +11,7 @@ fn system_backup_keeps_only_proven_settings() {
     board.ok("bramble put a 1; mkdir /mnt/full; mount -t tmpfs -o size=4k none /mnt/full; echo x >/mnt/full/file");
     board.run("bramble backup /mnt/full").failure(1, "The previous settings are back in force");
 
-    let pid = board.ok("cat /run/service/pid");
+    let before = board.footprint();
     for (arguments, code, cause) in [
         ("/mnt/unmounted/bramble", 1, "/mnt/unmounted does not exist"),
         ("/root", 1, "cannot keep backups below /root"),
@@ -24,9 +25,12 @@ fn system_backup_keeps_only_proven_settings() {
         output.failure(code, cause);
         assert!(!output.stderr.contains(SECRET_KEY));
     }
+    board.prints("bramble backup /mnt/usb/other --dry-run", &["send backups to /mnt/usb/other, with a restart"]);
+    board.prints("bramble backup /mnt/usb; test ! -e /mnt/full/bramble", &["without a restart"]);
     board.prints("bramble backup", &["/mnt/usb/bramble/board-"]);
-    assert_eq!(board.ok("cat /run/service/pid"), pid);
+    assert_eq!(board.footprint(), before);
     board.run("systemctl stop bramble; bramble backup").failure(1, "it is not running");
+    board.prints("systemctl start bramble; umount -l /mnt; bramble backup /mnt/absent --dry-run", &["no disk is mounted"]);
 }
 
 #[test]
@@ -45,14 +49,46 @@ fn system_backup_stays_encrypted_until_told_otherwise() {
 #[test]
 fn system_backup_follows_the_k3s_token() {
     let Some(board) = Board::boot() else { return };
-    board.prints("bramble put a 1; bramble backup /mnt/usb", &["No k3s token"]);
-    for token in ["installed", "rotated"] {
-        board.prints(&format!("mkdir -p $(dirname {TOKEN}); echo {token} >{TOKEN}; bramble backup"), &["files have changed"]);
-        board.ok(&format!(
-            "bramble snapshot files $(ls /mnt/usb/bramble/* | tail -1) --extract {token}; cmp {TOKEN} {token}{TOKEN}"
-        ));
+    let pid = board.ok("cat /run/service/pid");
+    let extract = "rm -rf out; bramble snapshot files $(ls /var/lib/bramble-backups/*.db.gz | tail -1) --extract out";
+    for password in ["installed", "rotated"] {
+        board.run_k3s(password);
+        let compare = format!("{extract}; cmp {TOKEN} out{TOKEN}; cmp {NODE_PASSWORD} out{NODE_PASSWORD}");
+        until("a backup with the token", || (board.run(&compare).code == Some(0)).then_some(()));
     }
-    assert!(!board.ok("bramble backup").contains("Restarting"));
-    board.ok(&format!("rm {TOKEN}; systemctl restart bramble"));
+    assert_eq!(board.ok("bramble backup --refresh-files; stat -c %a /var/lib/bramble/member.files"), "600\n");
+    board.ok("echo damaged >/var/lib/bramble/member.files; bramble backup");
+    board.prints(&format!("rm {TOKEN}; bramble put a 1; bramble backup; {extract}; cat out{TOKEN}"), &["server:rotated"]);
+    assert_eq!(board.ok("cat /run/service/pid"), pid);
+}
+
+/// Without these capabilities, root has the rights that NFS's `root_squash` leaves it.
+#[test]
+fn system_backup_and_restore_work_for_a_squashed_root() {
+    let Some(board) = Board::boot() else { return };
+    let squashed = "setpriv --bounding-set=-chown,-dac_override,-dac_read_search,-fowner bramble";
+    // A server that this command starts would inherit its limits.
+    board.ok("bramble backup /mnt/usb; rmdir /mnt/usb/bramble");
+    board.ok(&format!("bramble put a 1; {squashed} backup /mnt/usb; chown 999 /mnt/usb/bramble/*"));
+    assert_eq!(board.ok("stat -c %u:%a /mnt/usb/bramble"), "999:700\n");
+    board.reinstall();
+    board.prints(&format!("{squashed} restore /mnt/usb/bramble/*.db.gz --dry-run"), &["1 keys"]);
+    board.prints(&format!("{squashed} restore /mnt/usb --yes --no-resume"), &["Restored 1 keys"]);
     assert_eq!(board.keys(), "a");
+}
+
+#[test]
+fn system_backup_and_disk_ask_before_they_pause_a_cluster() {
+    let Some(boards) = Boards::boot(3) else { return };
+    boards.sh("bramble cluster init pi1 pi2 pi3 --ssh").success();
+    let board = Board::with_disk(boards);
+    board.ok("bramble put a 1; bramble backup /mnt/usb; bramble disk /mnt/usb --yes");
+    board.prints("bramble restore --history 1 --dry-run", &["a real run would refuse", "Restoring: /mnt/usb/bramble/pi1-"]);
+    board.0.on(3, "systemctl stop bramble").success();
+    until("a leader", || (board.run("bramble put b 1").code == Some(0)).then_some(()));
+    let before = board.footprint();
+    board.run("bramble backup /mnt/usb/other").failure(1, "add --yes");
+    board.prints("bramble disk /var/lib/bramble --dry-run", &["no quorum while this member restarts"]);
+    board.ok("bramble backup; bramble backup /mnt/usb");
+    assert_eq!(board.footprint(), before);
 }

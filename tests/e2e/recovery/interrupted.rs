@@ -1,7 +1,6 @@
-//! `bramble restore` and `bramble backup`, killed at every step and run again.
+//! `bramble restore`, `backup` and `disk`, killed at every step and run again.
 
 use super::{Board, TOKEN};
-use crate::support::wait::until;
 
 /// The exit code of a shell whose command was killed.
 const KILLED: Option<i32> = Some(128 + 9);
@@ -27,17 +26,6 @@ fn kill_at_every_step(board: &Board, command: &str, prepare: impl Fn(), check: i
     }
 }
 
-/// Starts the service as a reboot would. Returns whether it serves.
-fn reboot(board: &Board) -> bool {
-    board.ok(
-        "systemctl stop bramble; rm -rf /run/systemd /run/bramble-*; systemctl daemon-reload; systemctl start --no-block bramble",
-    );
-    until("the start", || {
-        let state = board.ok("systemctl show bramble");
-        (!state.contains("SubState=start")).then(|| state.contains("SubState=running"))
-    })
-}
-
 /// Returns a function that puts back `/var/lib` as it is now, with the service stopped.
 fn save_card(board: &Board) -> impl Fn() {
     board.ok("systemctl stop bramble; cp -a /var/lib card");
@@ -52,7 +40,7 @@ fn system_killed_salvage_continues() {
     let old_files = "cat $(find /var/lib -name *.wal | xargs grep -l broken-value) | sha256sum";
     let old_hash = board.ok(old_files);
     kill_at_every_step(&board, "bramble restore --yes", save_card(&board), || {
-        if reboot(&board) {
+        if board.reboot() {
             assert_eq!(board.keys(), "a b");
         }
         board.prints("bramble restore --yes", &["serves the restored store"]);
@@ -67,7 +55,7 @@ fn system_killed_restore_continues() {
     board.ok(&format!("mkdir -p $(dirname {TOKEN}); echo old >{TOKEN}; bramble put a 1"));
     board.ok(&format!("bramble snapshot save a.db.gz --include {TOKEN}; bramble put b 1; echo new >{TOKEN}"));
     kill_at_every_step(&board, "bramble restore a.db.gz --yes", save_card(&board), || {
-        let served = reboot(&board).then(|| board.keys());
+        let served = board.reboot().then(|| board.keys());
         let expected = match served.as_deref() {
             None | Some("a b") => "a",
             // The rerun must keep what the restored store has acknowledged.
@@ -106,7 +94,30 @@ fn system_killed_backup_keeps_working_settings() {
     kill_at_every_step(&board, "bramble backup /mnt/usb/new", prepare, || {
         board.prints("bramble backup", &["/mnt/usb/"]);
         board.prints("bramble backup /mnt/usb/new", &["now go to /mnt/usb/new"]);
-        assert!(reboot(&board));
+        assert!(board.reboot());
         board.prints("bramble backup", &["/mnt/usb/new/"]);
+    });
+}
+
+#[test]
+fn system_killed_move_loses_no_write() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1");
+    let put_back = save_card(&board);
+    let prepare = || {
+        put_back();
+        board.ok("rm -rf /mnt/usb/* /etc/bramble-* /etc/systemd/system/*; systemctl daemon-reload");
+    };
+    let command = "bramble disk /mnt/usb --yes";
+    kill_at_every_step(&board, command, prepare, || {
+        let expected = board.reboot().then(|| board.ok("bramble put b 1")).map_or("a", |_| "a b");
+        let rerun = board.run(command);
+        // That write has outdated a finished copy.
+        if rerun.code != Some(0) {
+            rerun.failure(1, "--keep present");
+            board.ok(&format!("{command} --keep present"));
+        }
+        assert_eq!(board.keys(), expected);
+        board.ok("test -d /mnt/usb/bramble-store/member; test ! -e /var/lib/bramble/member");
     });
 }

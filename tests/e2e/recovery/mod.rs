@@ -1,27 +1,36 @@
-//! `bramble restore` and `bramble backup` on a board in namespaces. `package/try.sh` and `package/try-recovery.sh` run them under the
+//! `bramble restore`, `backup` and `disk` on a board in namespaces. `package/try.sh` and `package/try-recovery.sh` run them under the
 //! real systemd.
 
 mod backup;
+mod disk;
 mod interrupted;
+mod new_card;
 mod restore;
 
 use super::cluster::setup::boards::Boards;
 use crate::support::command::Output;
+use crate::support::wait::until;
 
 /// A key pair that protects nothing.
 const SECRET_KEY: &str = "AGE-SECRET-KEY-1MP5X33NPMVZFCWGRGWK9WK5K4VQDKV7PCT96RRWHJDYGWSM2QDQQS7TM4M";
 const PUBLIC_KEY: &str = "age1tav90sp8egqjlhrtnqnucgpmtl3737kj36tayjtf4jducdprrgvsmhqrcm";
 const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 
 /// One board with the package, an empty disk at `/mnt/usb`, and the secret key in `key.txt`.
 struct Board(Boards);
 
 impl Board {
     fn boot() -> Option<Board> {
-        let board = Board(Boards::boot(1)?);
+        Boards::boot(1).map(Board::with_disk)
+    }
+
+    /// The first of `boards`.
+    fn with_disk(boards: Boards) -> Board {
+        let board = Board(boards);
         board.ok("mount -t tmpfs none /mnt; mkdir /mnt/usb; mount -t tmpfs none /mnt/usb");
         board.ok(&format!("echo bramble:x:999:999::/:/bin/false >/etc/passwd; echo {SECRET_KEY} >key.txt"));
-        Some(board)
+        board
     }
 
     fn run(&self, script: &str) -> Output {
@@ -50,9 +59,34 @@ impl Board {
         response["header"]["revision"].as_i64().unwrap()
     }
 
+    /// Leaves the traces of a k3s with this password, and does the job of `bramble-files.path`.
+    fn run_k3s(&self, password: &str) {
+        self.ok(&format!("mkdir -p $(dirname {TOKEN})/tls $(dirname {NODE_PASSWORD}); echo {password} >{NODE_PASSWORD}"));
+        self.ok(&format!(
+            "bramble del /bootstrap/ --prefix; bramble put /bootstrap/$(printf {password} | sha256sum | cut -c-12) ca"
+        ));
+        self.ok(&format!("echo K10f00d::server:{password} >{TOKEN}; bramble backup --refresh-files"));
+    }
+
+    /// The server's process, the settings, and the names on the card and the disks. A refusal changes none of them.
+    fn footprint(&self) -> String {
+        self.ok("cat /run/service/pid; find /etc -type f | xargs sha256sum; find /var/lib /mnt -maxdepth 2 -type d")
+    }
+
+    /// Starts the service as a reboot would. Returns whether it serves.
+    fn reboot(&self) -> bool {
+        self.ok(
+        "systemctl stop bramble; rm -rf /run/systemd /run/bramble-*; systemctl daemon-reload; systemctl start --no-block bramble",
+    );
+        until("the start", || {
+            let state = self.ok("systemctl show bramble");
+            (!state.contains("SubState=start")).then(|| state.contains("SubState=running"))
+        })
+    }
+
     /// Replaces everything on the card with a new installation. The disk and `/root` stay.
     fn reinstall(&self) {
-        self.ok("systemctl stop bramble; rm -rf /var/lib/* /etc/bramble-* /etc/kubernetes /etc/systemd/system/*");
+        self.ok("systemctl stop bramble; rm -rf /var/lib/* /etc/bramble-* /etc/kubernetes /etc/rancher /etc/systemd/system/*");
         self.ok("systemctl daemon-reload; systemctl start bramble");
     }
 

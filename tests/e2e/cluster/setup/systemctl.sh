@@ -26,6 +26,7 @@ run_server() {
         # shellcheck source=/dev/null
         [ ! -e "$file" ] || . "$file"
     done
+    sh -ec "$(directive ExecStartPre)"
     exec bramble
 }
 

@@ -1,0 +1,120 @@
+//! A change of the backup settings: inspects what it needs, and carries it out.
+
+use std::path::Path;
+
+use super::plan::{self, DEFAULT_DIR, Facts, Plan};
+use super::settings::Settings;
+use super::{carried, directory};
+use crate::backup::{Destination, Placement, request_backup};
+use crate::board::access;
+use crate::board::mounts::Mounts;
+use crate::board::service::Service;
+use crate::terminal::Exit;
+
+/// New settings that have been checked, but not written.
+pub struct Change {
+    /// `None` turns backups off.
+    pub destination: Option<Destination>,
+    /// The member names whose backups in the directory become the service's. If there are none, the directory stays as it is.
+    members: Vec<String>,
+    is_encrypted: bool,
+    settings: Settings,
+    mounts: Mounts,
+}
+
+impl Change {
+    /// Sends the backups to a destination that the operator has named. `members` are the names that this board has had.
+    pub fn to(service: &Service, given: Destination, recipients: &str, members: Vec<String>) -> Result<Change, Exit> {
+        let destination = match given {
+            Destination::Directory(dir) => Destination::Directory(directory::choose(&dir, &service.config, &Mounts::current()?)?),
+            // The listing finds a wrong URL or key without a restart.
+            bucket => bucket.backups().map(|_| bucket)?,
+        };
+        Ok(Change { members, ..Change::new(service, Some(destination), recipients)? })
+    }
+
+    /// Takes `destination` as it is. `recipients` is separated by commas.
+    pub fn new(service: &Service, destination: Option<Destination>, recipients: &str) -> Result<Change, Exit> {
+        service.check_uses_variables()?;
+        let mounts = Mounts::current()?;
+        let includes = carried::other_includes(service.variable("ETCD_BACKUP_INCLUDE").unwrap_or_default());
+        let settings = Settings::new(destination.as_ref(), recipients, includes, &mounts)?;
+        Ok(Change { destination, members: Vec::new(), is_encrypted: !recipients.is_empty(), settings, mounts })
+    }
+
+    /// Inspects the running member and its cluster.
+    pub fn plan(&self, service: &Service) -> Result<Plan, Exit> {
+        let lacks_user = self.new_dir().is_some_and(|dir| dir != Path::new(DEFAULT_DIR)) && access::find_user()?.is_none();
+        let is_in_force = !lacks_user && self.settings.are_in_force(service)?;
+        let facts = Facts {
+            is_in_force,
+            has_leader: !service.local_status().is_ok_and(|status| status.leader == 0),
+            quorum_risk: if is_in_force { None } else { service.quorum_risk() },
+            unmounted: self.new_dir().filter(|dir| directory::is_unmounted(dir, &self.mounts)).map(Path::to_owned),
+        };
+        plan::decide(&facts).map_err(Exit::error)
+    }
+
+    /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
+    pub fn apply(&self, service: &Service, plan: &Plan) -> Result<(), Exit> {
+        let created = self.new_dir().filter(|dir| !dir.exists());
+        self.prepare_directory()?;
+        carried::refresh_or_warn(&service.config.dirs());
+        let prove = || {
+            self.destination.iter().try_for_each(|_| back_up(service)).map_err(|Exit { text, .. }| {
+                Exit::error(text + &self.new_dir().and_then(directory::ownership_advice).unwrap_or_default())
+            })
+        };
+        let outcome = if plan.restarts { self.settings.apply(service, &prove) } else { prove() };
+        outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
+        self.report(service);
+        Ok(())
+    }
+
+    /// Writes the settings for the next start, without proving them.
+    pub fn write(&self, service: &Service) -> Result<(), Exit> {
+        self.prepare_directory()?;
+        self.settings.keep(service)
+    }
+
+    fn new_dir(&self) -> Option<&Path> {
+        match &self.destination {
+            Some(Destination::Directory(dir)) if !self.members.is_empty() => Some(dir),
+            _ => None,
+        }
+    }
+
+    fn prepare_directory(&self) -> Result<(), Exit> {
+        let members: Vec<&str> = self.members.iter().map(String::as_str).collect();
+        self.new_dir().map_or(Ok(()), |dir| directory::prepare(dir, &members, &self.mounts))
+    }
+
+    fn report(&self, service: &Service) {
+        let Some(destination) = &self.destination else {
+            return println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_DIR}");
+        };
+        println_escaped!("Scheduled backups now go to {destination}.");
+        carried::report(&service.config.dirs());
+        match self.is_encrypted {
+            true => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
+            false => println_lossy!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
+        }
+        warn_of_shared_device(destination, &service.config.data_dir);
+    }
+}
+
+/// Warns if one failed disk or card would lose both the backups in `destination` and the store in `data_dir`.
+pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
+    if let Destination::Directory(dir) = destination
+        && Placement::of(dir).zip(Placement::of(data_dir)).is_some_and(|(backups, store)| backups.shares_device(&store))
+    {
+        println_lossy!("Warning: the backups are on the same device as the store, and would be lost with it.");
+    }
+}
+
+/// Has the running member take a backup.
+pub fn back_up(service: &Service) -> Result<(), Exit> {
+    let result = request_backup(&service.config.data_dir).map_err(|fault| Exit::error(format!("the backup failed: {fault}")))?;
+    println_escaped!("Backup: {result}");
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! The last backup, which the package takes before its removal.
+
+use std::path::Path;
+
+use super::carried;
+use super::plan::DEFAULT_DIR;
+use crate::backup::{
+    BackupFile, Compression, Destination, Encoding, Ledger, Recipient, SnapshotWriter, Target, next_sequence, read_includes,
+    save, scratch_dir,
+};
+use crate::board::service::Service;
+use crate::board::store::Store;
+use crate::host::system_time;
+use crate::server::offline::StoppedMember;
+use crate::terminal::Exit;
+use crate::terminal::progress::with_progress;
+
+/// Saves the stopped service's store in `dir`, under the name of its next default backup. Success means that the store may be
+/// deleted: it is saved in full, or has never been used.
+pub fn save_stopped(dir: &Path) -> Result<(), Exit> {
+    let service = Service::open("backup")?;
+    let config = &service.config;
+    let dirs = config.dirs();
+    if Store::inspect(config)?.intact().is_some_and(|store| store.usage.is_none()) {
+        return Ok(());
+    }
+    let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
+    let store = member.verify()?;
+    carried::refresh(&dirs)?;
+    let includes = config.backups.as_ref().map_or(&[][..], |backups| &backups.includes);
+    let (attachments, warnings) = read_includes(&dirs.carried_files(), includes);
+    warnings.iter().for_each(|warning| println_escaped!("Warning: {warning}"));
+    let recipients = service.variable("ETCD_BACKUP_RECIPIENT").into_iter().flat_map(|list| list.split(',')).map(str::parse);
+    let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(Exit::error)?;
+
+    let mut earlier = Destination::Directory(DEFAULT_DIR.into()).backups().unwrap_or_default();
+    earlier.retain(|backup| backup.is_of(&config.name));
+    let sequence = next_sequence(earlier.last().filter(|backup| Ledger::load(&dirs.member).has(backup)), &earlier);
+    let path = dir.join(BackupFile::new(&config.name, sequence, system_time(), store.stats.current, !recipients.is_empty()).name);
+    let encoding = Encoding { compression: Compression::Gzip, recipients, attachments };
+    let writer = SnapshotWriter::new(Target::open(&path)?, &path, &encoding)?;
+    with_progress(|progress| save(store.view, writer, progress))?;
+    Ok(())
+}

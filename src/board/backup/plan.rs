@@ -1,0 +1,115 @@
+//! Decides how the backup settings change. This module does no I/O.
+
+use std::path::{Path, PathBuf};
+
+use crate::backup::parent;
+use crate::board::mounts::{Mount, Mounts};
+
+/// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
+pub const DEFAULT_DIR: &str = "/var/lib/bramble-backups";
+/// Where disks are mounted. The unit lets the service write below them.
+pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
+
+/// What the command has found.
+pub struct Facts {
+    /// The member already runs with the wanted settings.
+    pub is_in_force: bool,
+    pub has_leader: bool,
+    /// The warning if the cluster cannot spare the member.
+    pub quorum_risk: Option<String>,
+    /// The destination, if it is a new one below [`MOUNT_PARENTS`] and no disk is mounted there.
+    pub unmounted: Option<PathBuf>,
+}
+
+/// What the command does.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Plan {
+    pub restarts: bool,
+    /// The consequences to which the operator must agree.
+    pub risks: Vec<String>,
+}
+
+/// Returns the plan, or the reason for a refusal.
+pub fn decide(facts: &Facts) -> Result<Plan, &'static str> {
+    if facts.is_in_force && facts.unmounted.is_some() {
+        return Err("backups already go there, but the disk is missing: mount it");
+    }
+    if facts.is_in_force {
+        return Ok(Plan { restarts: false, risks: Vec::new() });
+    }
+    if !facts.has_leader {
+        return Err("the cluster has no leader, so a restarted member would not serve: start the other boards first");
+    }
+    let unmounted = facts.unmounted.iter().map(|dir| {
+        format!("no disk is mounted for {}. Backups would go to the card, and fail once a disk is mounted there", dir.display())
+    });
+    Ok(Plan { restarts: true, risks: unmounted.chain(facts.quorum_risk.clone()).collect() })
+}
+
+/// The path that the unit must add to `ReadWritePaths` for backups in `dir`, if any.
+///
+/// systemd resolves that path before it runs the server, so it must not be on a share, whose outage would block the start.
+pub fn writable_path(dir: &Path, mounts: &Mounts) -> Result<Option<PathBuf>, String> {
+    let outermost = mounts.above(dir).filter(|mount| mount.is_remote()).min_by_key(|mount| mount.point.components().count());
+    let refusal = |Mount { point, .. }: &Mount| {
+        format!(
+            "an outage of the share at {} would keep the service from starting: mount it at /mnt/nas instead",
+            point.display()
+        )
+    };
+    if let Some(writable) = MOUNT_PARENTS.iter().chain(&["/var/backups", DEFAULT_DIR]).find(|writable| dir.starts_with(writable))
+    {
+        return outermost.filter(|share| share.point == Path::new(writable)).map_or(Ok(None), |share| Err(refusal(share)));
+    }
+    // systemd cannot make the root writable.
+    let above = outermost.or_else(|| mounts.holding(dir)).map(|mount| parent(&mount.point)).filter(|dir| dir.parent().is_some());
+    match (above, outermost) {
+        (None, Some(share)) => Err(refusal(share)),
+        _ => Ok(Some(above.unwrap_or(dir).to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_harmful_change_needs_consent() {
+        // In force, has a leader, quorum at risk, unmounted; whether it restarts, and the number of risks.
+        for (facts, expected) in [
+            ([true, false, true, false], Some((false, 0))),
+            ([true, true, false, true], None),
+            ([false, false, false, false], None),
+            ([false, true, false, false], Some((true, 0))),
+            ([false, true, true, false], Some((true, 1))),
+            ([false, true, false, true], Some((true, 1))),
+            ([false, true, true, true], Some((true, 2))),
+        ] {
+            let [is_in_force, has_leader, is_needed, is_unmounted] = facts;
+            let quorum_risk = is_needed.then(String::new);
+            let plan = decide(&Facts { is_in_force, has_leader, quorum_risk, unmounted: is_unmounted.then(PathBuf::new) });
+            assert_eq!(plan.ok().map(|plan| (plan.restarts, plan.risks.len())), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn unit_names_no_path_on_a_share() {
+        let mounts = Mounts::parse(
+            "a / ext4\nn /nas nfs4\nn /srv/nas cifs\nn /srv/nas/a/b nfs\nn /mnt/nas nfs\nn /media nfs\nb /data ext4\nc /opt/usb ext4\n\
+             s /auto autofs\nd /auto ext4",
+        );
+        for (dir, expected) in [
+            ("/mnt/nas/x", Some(None)),
+            ("/srv/nas/x", Some(Some("/srv"))),
+            ("/srv/nas/a/b/x", Some(Some("/srv"))),
+            ("/opt/usb/x", Some(Some("/opt"))),
+            ("/data/x", Some(Some("/data/x"))),
+            ("/srv/x", Some(Some("/srv/x"))),
+            ("/nas/x", None),
+            ("/auto/x", None),
+            ("/media/x", None),
+        ] {
+            assert_eq!(writable_path(Path::new(dir), &mounts).ok(), expected.map(|path| path.map(PathBuf::from)), "{dir}");
+        }
+    }
+}

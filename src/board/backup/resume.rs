@@ -1,0 +1,144 @@
+//! Continues the backups of a lost card on its successor.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use super::change::Change;
+use super::directory::SUBDIRECTORY;
+use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
+use super::settings;
+use crate::backup::{BackupFile, Destination, Recipient};
+use crate::board::mounts::{Mount, Mounts};
+use crate::board::service::Service;
+use crate::escape::shell_word;
+use crate::terminal::Exit;
+
+/// How long the search waits for a mount, which may be a dead share or a sleeping disk.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most entries at the top of a mount that are searched.
+const MAX_ENTRIES: usize = 200;
+const HOW_TO_SET_UP: &str = "So that they outlive the card, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb";
+
+/// What a restore does about the backups.
+pub enum Resumption {
+    /// The operator has already chosen a destination, or turned backups off.
+    Settled,
+    Possible(Box<Change>),
+    /// The backups stay on the card, for this reason, if there was a destination to resume.
+    Impossible(Option<String>),
+}
+
+impl Resumption {
+    /// Plans to continue after a backup in a destination. `public_keys` are those of the identities that can read it.
+    pub fn plan(service: &Service, earlier: Option<(&Destination, &BackupFile)>, public_keys: &[Recipient]) -> Resumption {
+        // The trial of an interrupted run would end with the next reboot.
+        if !has_default_backups(service) && !settings::is_first_trial() {
+            return Resumption::Settled;
+        }
+        let Some((destination, backup)) = earlier else { return Resumption::Impossible(None) };
+        let public_keys = public_keys.iter().map(Recipient::to_string).collect::<Vec<_>>().join(",");
+        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(if backup.is_encrypted { &public_keys } else { "" });
+        if backup.is_encrypted && recipients.is_empty() {
+            return Resumption::Impossible(Some("they were encrypted, so they need --recipient".into()));
+        }
+        match Change::to(service, destination.clone(), recipients, vec![service.config.name.clone(), backup.member.clone()]) {
+            Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_DIR) => {
+                Resumption::Impossible(None)
+            }
+            Ok(change) => Resumption::Possible(Box::new(change)),
+            Err(Exit { text, .. }) => Resumption::Impossible(Some(text)),
+        }
+    }
+
+    /// Prints the plan.
+    pub fn report(&self) {
+        if let Resumption::Possible(change) = self
+            && let Some(destination) = &change.destination
+        {
+            println_escaped!("Backups will resume to {destination}. If this is only a rehearsal, add --no-resume.");
+        }
+    }
+
+    /// Changes the settings of the running service, or says what the backups need. The restore has succeeded either way.
+    pub fn apply(self, service: &Service) {
+        match self {
+            Resumption::Settled => {}
+            Resumption::Impossible(why) => report_not_resumed(why),
+            Resumption::Possible(change) => {
+                let outcome = change.plan(service).and_then(|plan| match plan.risks.first() {
+                    Some(risk) => Err(Exit::error(risk.clone())),
+                    None => change.apply(service, &plan),
+                });
+                outcome.unwrap_or_else(|exit| report_not_resumed(Some(exit.text)));
+            }
+        }
+    }
+}
+
+/// Finds the earlier backups of `member` on the mounted disks, and makes the next start continue them. Otherwise prints what they
+/// need. It restarts nothing.
+pub fn resume_on_new_card(service: &Service, member: &str) {
+    if has_default_backups(service) {
+        resume_found(service, member).unwrap_or_else(|exit| report_not_resumed(Some(exit.text)));
+    }
+}
+
+fn resume_found(service: &Service, member: &str) -> Result<(), Exit> {
+    let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| backup.is_of(member));
+    let newest = found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence));
+    let (dir, backup) = newest.ok_or_else(|| Exit::error(format!("no mounted disk has backups of {member}")))?;
+    let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
+    let word = shell_word(&dir);
+    if backup.is_encrypted && recipients.is_empty() {
+        println_escaped!(
+            "The earlier backups are encrypted. To resume them, add your public key to: sudo bramble backup {word} --recipient"
+        );
+        return Ok(());
+    }
+    Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?.write(service)?;
+    println_escaped!("Backups resume to {word}, which has the earlier ones of {member}.");
+    Ok(())
+}
+
+fn has_default_backups(service: &Service) -> bool {
+    let is_set = |name| service.variable(name).is_some();
+    is_set("ETCD_BACKUP_DEFAULT_DIR") && !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_URL")
+}
+
+fn report_not_resumed(why: Option<String>) {
+    let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+    println_escaped!("Backups stay on this card{why}.");
+    println_lossy!("{HOW_TO_SET_UP}");
+}
+
+/// The backups near the top of each disk and share, with their directories.
+fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
+    let is_disk = |mount: &Mount| {
+        let is_storage = mount.source.starts_with("/dev/") || mount.is_remote();
+        // Pods can write to their volumes, which are mounted below /var/lib.
+        let is_system =
+            mount.point.parent().is_none() || ["/var/lib", "/proc", "/run"].iter().any(|dir| mount.point.starts_with(dir));
+        is_storage && !is_system || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
+    };
+    let (sender, results) = mpsc::channel();
+    for mount in mounts.0.into_iter().filter(is_disk) {
+        let sender = sender.clone();
+        // A mount that gets no thread, or answers too late, counts as having no backups.
+        _ = thread::Builder::new().spawn(move || _ = sender.send(search_below(&mount.point)));
+    }
+    drop(sender);
+    std::iter::from_fn(|| results.recv_timeout(SEARCH_TIMEOUT).ok()).flatten().collect()
+}
+
+fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
+    let entries = fs::read_dir(top).into_iter().flatten().flatten().take(MAX_ENTRIES).map(|entry| entry.path());
+    let mut found = Vec::new();
+    for dir in entries.chain([top.to_owned()]).flat_map(|dir| [dir.join(SUBDIRECTORY), dir]) {
+        let backups = Destination::Directory(dir.clone()).backups().unwrap_or_default();
+        found.extend(backups.into_iter().map(|backup| (dir.clone(), backup)));
+    }
+    found
+}

@@ -1,0 +1,190 @@
+//! `disk`: moves the service's store to another disk, or adopts the store that is there. It deletes and overwrites no store.
+//!
+//! ```text
+//! place.rs   the new data directory, and its settings
+//! plan.rs    which store the service uses
+//! switch.rs  the steps that change the board
+//! ```
+
+mod place;
+mod plan;
+mod switch;
+
+use std::path::PathBuf;
+
+use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
+use super::restore::{Files, print_kubernetes_step};
+use super::service::Service;
+use super::store::Store;
+use crate::backup::{Attachments, Staging, parent};
+use crate::data_dir::DataDir;
+use crate::escape::shell_word;
+use crate::host::volatility;
+use crate::server::offline::check_stopped;
+use crate::terminal::{Consent, Exit};
+use place::Place;
+use plan::{Refusal, Step};
+
+pub use plan::Keep;
+
+/// The arguments of the command.
+pub struct Request {
+    pub dir: PathBuf,
+    pub keep: Option<Keep>,
+    pub consent: Consent,
+}
+
+impl Request {
+    /// Runs the command.
+    pub fn run(&self) -> Result<(), Exit> {
+        let service = Service::open("disk")?;
+        service.check_uses_variables()?;
+        if service.config.wal_dir.is_some() || service.config.dirs().wal.is_symlink() {
+            return Err(Exit::error("the WAL is in a separate directory, and `bramble disk` moves only a whole store"));
+        }
+        let place = Place::resolve(&self.dir)?;
+        if place.is(&service.config.data_dir) {
+            return self.stay(&service);
+        }
+        Staging::check_replaceable(&place.dir)?;
+        let present = Store::inspect(&service.config)?;
+        let (disk, _) = Store::lock(&place.found, None)?;
+        println_escaped!("Present store, in {}: {}", service.config.data_dir.display(), describe(&present));
+        println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
+        let step = self.decide(&present, &disk)?;
+        let files = match step {
+            Step::Adopt | Step::AdoptInstead => files_of(&DataDir::at(&place.found), &disk)?,
+            Step::Move | Step::AwaitRestore => Files::default(),
+        };
+        report(step, &place);
+        files.report();
+        place.warn_unless_in_fstab()?;
+        if self.consent.is_given_to(&risks(&service, &place, step))? {
+            self.switch(&service, &place, step, &disk, &files)?;
+            finish(&service, &place, step, &disk)?;
+        }
+        Ok(())
+    }
+
+    fn decide(&self, present: &Store, disk: &Store) -> Result<Step, Exit> {
+        let command = format!("sudo bramble disk {}", shell_word(&self.dir));
+        plan::decide(present, disk, self.keep).map_err(|refusal| {
+            Exit::error(match refusal {
+                Refusal::BothHoldData => format!(
+                    "both stores have been used. Choose one, and the other is moved aside: `{command} --keep disk` or `{command} --keep present`"
+                ),
+                Refusal::WouldServeEmpty => format!("the only store is empty. To use it, run `{command} --keep disk`"),
+                Refusal::NothingToKeep => format!("--keep names a store that does not exist. Run `{command}`"),
+                Refusal::PresentIsDamaged => "the present store is damaged. Repair it first, as `sudo bramble status` says".into(),
+                Refusal::PresentIsMember => format!("this board's cluster relies on the present store. Run `{command} --keep present`"),
+            })
+        })
+    }
+
+    fn switch(&self, service: &Service, place: &Place, step: Step, disk: &Store, files: &Files) -> Result<(), Exit> {
+        service.stop()?;
+        let prepare = || {
+            let (present, lock) = Store::lock(&service.config.data_dir, None)?;
+            // Clients could write until the stop.
+            if self.decide(&present, disk)? != step {
+                return Err(Exit::error("the present store has changed meanwhile. Run this command again"));
+            }
+            switch::fill(place, step, &service.config.dirs(), &present, disk)?;
+            Ok((present, lock))
+        };
+        let (present, _lock) = prepare().map_err(|Exit { text, .. }| {
+            service.undo_stop();
+            Exit::error(format!("{text}. The service keeps its present store"))
+        })?;
+        files.put_back()?;
+        if matches!(step, Step::Adopt | Step::AdoptInstead) {
+            resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name));
+        }
+        switch::commit(place, service, &present)
+    }
+
+    /// Serves from the data directory that the service already has.
+    fn stay(&self, service: &Service) -> Result<(), Exit> {
+        let data_dir = &service.config.data_dir;
+        println_escaped!("The service already keeps its store in {}.", data_dir.display());
+        let is_served = service.found.is_running() && check_stopped(data_dir).is_err();
+        if is_served || !self.consent.is_given_to(&[])? {
+            return Ok(());
+        }
+        if service.found.is_running() {
+            return Err(Exit::error(
+                "a mount hides the store that is being served. Mount that disk below /mnt instead, and name it",
+            ));
+        }
+        start(service, &Store::inspect(&service.config)?).map(drop)
+    }
+}
+
+/// The files beside an adopted store that the board lacks.
+fn files_of(dirs: &DataDir, store: &Store) -> Result<Files, Exit> {
+    let files = Attachments::load(&dirs.carried_files()).inspect_err(|fault| println_escaped!("Warning: {fault}"));
+    Files::plan(&files.unwrap_or_default(), store.intact().is_some_and(|store| store.is_alone()))
+}
+
+fn member_name(store: &Store) -> Option<&str> {
+    let store = store.intact()?;
+    store.members.iter().find(|member| member.id == store.member_id).map(|member| member.name.as_str())
+}
+
+fn describe(store: &Store) -> String {
+    match store {
+        Store::Missing => "none".into(),
+        Store::Unreadable(cause) | Store::Corrupt { cause, .. } => format!("damaged: {cause}"),
+        Store::Intact(store) if store.usage.is_none() => "unused".into(),
+        Store::Intact(store) => format!("{} keys at revision {}", store.keys, store.revision),
+    }
+}
+
+fn report(step: Step, place: &Place) {
+    let action = match step {
+        Step::Move => "Moving the present store to",
+        Step::Adopt | Step::AdoptInstead => "Adopting the store in",
+        Step::AwaitRestore => "Changing the data directory to",
+    };
+    println_escaped!("{action} {}. The service stops meanwhile, and no store is deleted.", place.dir.display());
+}
+
+/// The consequences to which the operator must agree.
+fn risks(service: &Service, place: &Place, step: Step) -> Vec<String> {
+    let risks = [
+        service.quorum_risk(),
+        volatility(parent(&place.dir)).map(|volatility| format!("the store would be {volatility}")),
+        (step == Step::AwaitRestore).then(|| "the service gives up its missing store, and waits for a restore".to_owned()),
+    ];
+    risks.into_iter().flatten().collect()
+}
+
+fn finish(service: &Service, place: &Place, step: Step, disk: &Store) -> Result<(), Exit> {
+    let is_serving = match step {
+        Step::Move => service.start().map(|()| true)?,
+        Step::Adopt | Step::AdoptInstead => start(service, disk)?,
+        Step::AwaitRestore => start(service, &Store::Missing)?,
+    };
+    if is_serving {
+        println_escaped!("bramble.service serves the store in {}.", place.dir.display());
+        installed_destination(service).iter().for_each(|destination| warn_of_shared_device(destination, &place.dir));
+        if step != Step::Move {
+            print_kubernetes_step();
+        }
+    }
+    Ok(())
+}
+
+/// Starts the service on `store`, or prints the step that must come first. Returns whether it serves.
+fn start(service: &Service, store: &Store) -> Result<bool, Exit> {
+    let is_clustered = service.config.initial_cluster.len() > 1;
+    match store {
+        Store::Intact(store) if !store.is_alone() && !is_clustered && service.boards.is_none() => {
+            println_lossy!("The store is a cluster member's. Next, where the cluster's directory is: bramble cluster sync --ssh");
+        }
+        Store::Intact(_) => return service.start().map(|()| true),
+        _ if is_clustered => println_lossy!("Next: sudo bramble cluster rejoin"),
+        _ => println_lossy!("Next: sudo bramble restore"),
+    }
+    Ok(false)
+}

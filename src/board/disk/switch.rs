@@ -1,0 +1,83 @@
+//! The steps that change the board. An interruption leaves one of three states, and a rerun continues from each:
+//!
+//! 1. The present store is in place, and a reboot starts it. The disk may have a copy, or part of one.
+//! 2. The disk has the store. The old data directory has only a staging directory, on which the server refuses to start. That
+//!    stays, so that lost settings start neither an empty store nor an old one.
+//! 3. The settings name the disk, and only the start remains.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use super::place::Place;
+use super::plan::{Step, holds_data, is_copy};
+use crate::backup::{Attachments, DatedRevision, Staging, record_restore};
+use crate::board::folder;
+use crate::board::service::Service;
+use crate::board::store::{self, Aside, Store};
+use crate::data_dir::{DataDir, FIXTURES, Marker};
+use crate::error::Fault;
+use crate::terminal::Exit;
+use crate::terminal::progress::with_elapsed;
+
+/// Puts the chosen store into `place`, and leaves the `present` one, in `from`, as it is.
+pub fn fill(place: &Place, step: Step, from: &DataDir, present: &Store, disk: &Store) -> Result<(), Exit> {
+    let to = DataDir::at(&place.dir);
+    place.create()?;
+    folder::remove(&to.moved_link())?;
+    match step {
+        Step::Move => {
+            move_aside(&to.root, disk)?;
+            copy(from, &to, present)?;
+        }
+        Step::AwaitRestore => store::block_empty_start(&to.root)?,
+        // The marker makes the next start skip past the recorded revision.
+        Step::AdoptInstead if disk.intact().is_some_and(|store| store.is_alone()) => {
+            present.intact().into_iter().for_each(|store| record_restore(&to.root, store.revision));
+            to.set(Marker::Restored)?;
+        }
+        Step::Adopt | Step::AdoptInstead => {}
+    }
+    place.give_to_service()
+}
+
+/// Takes the `present` store out of service, and points the service at `place`.
+pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<(), Exit> {
+    if service.config.data_dir.exists() {
+        store::block_empty_start(&service.config.data_dir)?;
+        let link = service.config.dirs().moved_link();
+        folder::remove_unsynced(&link)?;
+        // The link only improves the advice of `bramble status`.
+        _ = std::os::unix::fs::symlink(&place.dir, link);
+        move_aside(&service.config.data_dir, present)?;
+    }
+    place.configure(service)
+}
+
+fn move_aside(data_dir: &Path, store: &Store) -> Result<(), Fault> {
+    store::move_aside(data_dir, None, if holds_data(store) { Aside::Old } else { Aside::Unused }).map(drop)
+}
+
+/// The copy gets its name only once it is durable and verified.
+fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<(), Exit> {
+    let staging = Staging::create(&to.root, None)?;
+    let copied = with_elapsed("Copying the store", || {
+        let dir = File::open(&to.root)?;
+        store::copy_tree(&from.member, &staging.member)?;
+        if from.root.join(FIXTURES).exists() {
+            store::copy_tree(&from.root.join(FIXTURES), &to.root.join(FIXTURES))?;
+        }
+        fs::set_permissions(&staging.member, from.member.metadata()?.permissions())?;
+        Ok(rustix::fs::syncfs(dir)?)
+    });
+    copied.map_err(|error| Fault::io("copy the store to", &to.root, &error))?;
+    let copy = Store::of_member(&staging.member)?;
+    let last_index = |store: &Store| store.intact().map(|store| store.last_index);
+    if !is_copy(original, &copy) || last_index(original) != last_index(&copy) {
+        return Err(Exit::error(format!("the copy in {} differs from the store: check the disk", to.root.display())));
+    }
+    // The next start replaces a damaged copy.
+    Attachments::load(&from.carried_files()).unwrap_or_default().store(&to.carried_files())?;
+    DatedRevision::of_last_restore(&from.root).into_iter().for_each(|last| record_restore(&to.root, last.revision));
+    staging.commit()?;
+    Ok(if from.has(Marker::Restored) { to.set(Marker::Restored) } else { Ok(()) }?)
+}

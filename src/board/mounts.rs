@@ -1,0 +1,72 @@
+//! The mounted file systems, and those of `/etc/fstab`. Reading them touches no mount, so a dead share cannot block it.
+
+use std::path::{Path, PathBuf};
+
+use super::folder;
+use crate::terminal::Exit;
+
+/// One line of fstab(5), whose format the kernel's list shares.
+#[derive(Clone, Debug, Default)]
+pub struct Mount {
+    pub source: String,
+    pub point: PathBuf,
+    /// The type of the file system.
+    pub kind: String,
+}
+
+impl Mount {
+    /// Whether an access can wait for another machine, or for a mount on demand.
+    pub fn is_remote(&self) -> bool {
+        let kinds = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "autofs", "fuse"];
+        kinds.contains(&self.kind.as_str()) || self.kind.starts_with("fuse.")
+    }
+}
+
+/// A table of mounts, in the order of mounting.
+pub struct Mounts(pub Vec<Mount>);
+
+impl Mounts {
+    /// What is mounted now.
+    pub fn current() -> Result<Mounts, Exit> {
+        Ok(Mounts::parse(&folder::read(Path::new("/proc/self/mounts"))?))
+    }
+
+    /// What `/etc/fstab` mounts.
+    pub fn configured() -> Result<Mounts, Exit> {
+        Ok(Mounts::parse(&folder::read_if_exists(Path::new("/etc/fstab"))?.unwrap_or_default()))
+    }
+
+    /// Skips comments and incomplete lines.
+    pub fn parse(text: &str) -> Mounts {
+        let parse = |line: &str| {
+            let mut fields = line.split_ascii_whitespace();
+            let source = fields.next().filter(|source| !source.starts_with('#'))?.to_owned();
+            let point = fields.next()?.replace(r"\040", " ").replace(r"\134", r"\").into();
+            Some(Mount { source, point, kind: fields.next()?.to_owned() })
+        };
+        Mounts(text.lines().filter_map(parse).collect())
+    }
+
+    /// The mounts that lead to `path`, apart from the root.
+    pub fn above(&self, path: &Path) -> impl Iterator<Item = &Mount> {
+        self.0.iter().filter(move |mount| path.starts_with(&mount.point) && mount.point.parent().is_some())
+    }
+
+    /// The mount that holds `path`. `None` stands for the root file system.
+    pub fn holding(&self, path: &Path) -> Option<&Mount> {
+        self.above(path).max_by_key(|mount| mount.point.components().count())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn innermost_and_latest_mount_holds_a_path() {
+        let mounts =
+            Mounts::parse("a / ext4\n#b /srv ext4\ns /mnt/my\\040nas autofs rw\nn:/ /mnt/my\\040nas nfs4 rw\nc /mnt xfs\nbad");
+        let kind = |path: &str| mounts.holding(Path::new(path)).map(|mount| mount.kind.as_str());
+        assert_eq!(["/srv", "/mnt/my nas/x", "/mnt/my nas2"].map(kind), [None, Some("nfs4"), Some("xfs")]);
+    }
+}

@@ -1,0 +1,43 @@
+//! The arguments of `disk`.
+
+use argh::{ArgsInfo, FromArgs};
+
+use super::Exit;
+use super::flags::CommandLine;
+use super::native::Run;
+use super::output::Format;
+use crate::board::disk::{Keep, Request};
+use crate::config::lossless;
+use crate::terminal::Consent;
+
+/// Move this board's store to another disk, or adopt the store that is there. Run it as root.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    help_triggers("-h", "--help"),
+    example = "sudo {command_name} /mnt/ssd\nsudo {command_name} /var/lib/bramble",
+    note = "No store is overwritten or deleted. After an interruption, run the same command again."
+)]
+pub struct Disk {
+    /// where the disk is mounted, or /var/lib/bramble to return to the card
+    #[argh(positional)]
+    dir: String,
+    /// the store to use if both have data; the other is moved aside
+    #[argh(option, arg_name = "disk|present")]
+    keep: Option<Keep>,
+    /// show the plan, but change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+impl Run for Disk {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        if Format::requested(line)? != Format::Simple {
+            return Err(Exit::bad_feature("disk supports only --write-out=simple"));
+        }
+        Request { dir: lossless::path(&self.dir), keep: self.keep, consent: Consent { dry_run: self.dry_run, yes: self.yes } }
+            .run()
+    }
+}

@@ -1,0 +1,72 @@
+//! `bramble disk`. The disks are in memory, so each change needs `--yes`.
+
+use super::{Board, TOKEN};
+
+#[test]
+fn system_disk_moves_the_store_and_a_new_card_adopts_it() {
+    let Some(board) = Board::boot() else { return };
+    board.run_k3s("old");
+    board.ok("mkdir /mnt/ssd; mount -t tmpfs none /mnt/ssd; bramble backup /mnt/usb");
+    board.prints("bramble disk /mnt/ssd --yes", &["Moving", "fstab does not list", "serves the store in /mnt/ssd/bramble-store"]);
+    board.prints("bramble put a 1; bramble disk /mnt/ssd", &["already"]);
+    let keys = board.keys();
+
+    board.ok("echo ETCD_NAME=renamed >/etc/default/bramble; sed -i s/999/998/g /etc/passwd");
+    board.reinstall();
+    board.prints("bramble disk /mnt/ssd --yes", &["Adopting", "Backups resume to /mnt/usb/bramble"]);
+    assert_eq!(board.keys(), keys);
+    board.prints(&format!("cat {TOKEN}; bramble backup"), &["server:old", "/mnt/usb/bramble/renamed-"]);
+    assert_eq!(board.ok("stat -c %u /mnt/ssd/bramble-store/member/snap/db /mnt/usb/bramble | xargs"), "998 998\n");
+    board.ok("bramble disk /var/lib/bramble --yes; umount /mnt/ssd; systemctl restart bramble");
+    assert_eq!(board.keys(), keys);
+}
+
+#[test]
+fn system_disk_overwrites_no_store() {
+    let Some(board) = Board::boot() else { return };
+    // The disk was once mounted as the data directory.
+    board.ok("bramble put a 1; bramble put b 1; systemctl stop bramble; cp -a /var/lib/bramble/. /mnt/usb; chmod 700 /mnt/usb");
+    board.reinstall();
+    board.ok("bramble put c 1; mkdir /mnt/small; mount -t tmpfs -o size=16k none /mnt/small; mkdir -m 700 /mnt/closed");
+    let before = board.footprint();
+    for (arguments, cause) in [
+        ("/mnt/usb --yes", "`sudo bramble disk /mnt/usb --keep disk`"),
+        ("/mnt/small", "add --yes"),
+        ("/mnt/small --keep disk", "does not exist"),
+        ("/mnt/small --keep both", "expected present or disk"),
+        ("/mnt/absent", "Mount the disk first"),
+        ("/mnt/closed", "sudo chmod o+x /mnt/closed"),
+        ("/opt --dry-run", "no disk is mounted"),
+        ("/root", "below /mnt"),
+        ("key.txt", "not a directory"),
+    ] {
+        board.run(&format!("bramble disk {arguments}")).failure(1, cause);
+    }
+    board.prints("bramble disk /mnt/usb --keep disk --dry-run", &["1 keys at revision 2", "2 keys at revision 3"]);
+    assert_eq!(board.footprint(), before);
+    board.run("bramble disk /mnt/small --yes").failure(1, "keeps its present store");
+
+    board.ok("bramble disk /mnt/usb --keep disk --yes");
+    assert_eq!(board.keys(), "a b");
+    assert!(board.revision() > 20_000_000);
+    board.prints("bramble verify --data-dir /var/lib/bramble.old-1", &["1 key"]);
+    board.reinstall();
+    board.ok("bramble put d 1; bramble disk /mnt/usb --keep present --yes");
+    assert_eq!(board.keys(), "d");
+    board.prints("bramble verify --data-dir /mnt/usb/bramble-store.old-1", &["2 keys"]);
+}
+
+#[test]
+fn system_missing_disk_serves_nothing_until_a_restore() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble disk /mnt/usb --yes; bramble put b 1; bramble backup; mv /etc/bramble-disk.env .");
+    assert!(!board.reboot(), "lost settings must not bring the card's store back");
+    board.prints("bramble status 2>&1 || true", &["sudo bramble disk /mnt/usb/bramble-store"]);
+    board.ok("systemctl stop bramble; mv bramble-disk.env /etc; umount /mnt/usb");
+    assert!(!board.reboot());
+    board.run("bramble restore --yes").failure(1, "`sudo bramble disk /var/lib/bramble`");
+    board.prints("bramble disk /var/lib/bramble --yes", &["gives up its missing store", "Next: sudo bramble restore"]);
+    assert!(!board.reboot());
+    board.ok("bramble restore --yes; rmdir /mnt/usb");
+    assert_eq!(board.keys(), "a b");
+}
