@@ -13,11 +13,12 @@ as_root() {
     inside "${@:2}"
 }
 
-# attempt MACHINE COMMAND_LINE: runs it as the user pi, without a terminal. The output is also kept for `said`.
+# attempt MACHINE COMMAND_LINE: runs it as the user pi, without a terminal. The output is also kept for `said`, and is
+# printed without the progress lines that a terminal would erase.
 attempt() {
     echo "$1\$ $2"
     as_root "$1" timeout 300 setpriv --reuid=pi --regid=pi --init-groups env -C /home/pi HOME=/home/pi USER=pi bash -ec "$2" \
-        </dev/null 2>&1 | tee "$box/output" | sed -u 's/^/    /'
+        </dev/null 2>&1 | tee "$box/output" | sed -u 's/.*\x1b\[K//; s/^/    /'
 }
 
 # on MACHINE COMMAND_LINE

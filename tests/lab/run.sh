@@ -8,9 +8,10 @@ set -Eeuo pipefail
 
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
-# The last release builds the first cluster. `new-card` returns to one board, which `grow` makes a cluster again.
-sequence=(quick-start grow-released upgrade client replace forgotten-disk board-down revoke old-directory move recover restore-cluster
-    every-card-new laptop-lost k3s-rejected new-card backups refill token ssd old-ssd reinstall purge grow purge-member remove-add leave)
+# The last release builds the first cluster. `refill` returns to one board, which `grow` makes a cluster again.
+sequence=(quick-start grow-released upgrade replace move k3s-rejected
+    refill token new-card backups ssd old-ssd reinstall purge
+    grow client forgotten-disk board-down revoke old-directory recover restore-cluster every-card-new laptop-lost purge-member remove-add leave)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh

@@ -57,8 +57,6 @@ task_new_card() {
     uid=$(as_root pi1 stat -c %u /mnt/usb/bramble)
     password=$(as_root pi1 cat /etc/rancher/node/password)
     check_backs_up pi1 /mnt/usb/bramble
-    cut_power "${members[@]}" laptop
-    members=(pi1)
     flash pi1 raspberrypi
     on pi1 "sudo useradd --system --uid $uid printer"
     install_package pi1
@@ -72,13 +70,15 @@ task_new_card() {
     check_backs_up pi1 /mnt/usb/bramble
 }
 
-# k3s fills a new card's store before the owner thinks of restoring, and a power cut then raises its revision.
+# k3s fills a new card's store before the owner thinks of restoring, and a power cut then raises its revision above the
+# backup's. That needs a store whose revision no restore has raised yet.
 task_refill() {
     local keys namespace
     check_backs_up pi1 /mnt/usb/bramble
     keys=$(as_root pi1 bramble get '' --prefix --count-only -w fields | sed -n 's/^"Count" : //p')
-    flash pi1 "$(as_root pi1 hostname)"
-    install_package pi1
+    cut_power "${members[@]}" laptop
+    members=(pi1)
+    set_up pi1
     install_k3s pi1
     for namespace in kube-system kube-public default; do
         put_objects pi1 $namespace 120 >/dev/null
@@ -90,7 +90,7 @@ task_refill() {
     mount_disk pi1 usb
     refused pi1 'sudo bramble restore /mnt/usb --yes' '362 keys'
     said "$keys keys"
-    on pi1 "sudo bramble restore /mnt/usb --yes --history $(grep -m1 "$keys keys" "$box/output" | grep -Eo '[0-9]+' | head -n 1)"
+    answering y pi1 "$(grep -A1 "$keys keys" "$box/output" | tail -n 1)"
     check_token pi1
     follow pi1 'sudo systemctl .*k3s'
     check_healthy
@@ -133,6 +133,10 @@ task_old_ssd() {
     rehearsed pi1 'sudo bramble disk /mnt/ssd'
     check_token pi1
     install_k3s pi1
+    # The store was not shut down cleanly.
+    reports pi1 power-cut
+    reboot_board pi1
+    check_data
     check_backs_up pi1 /mnt/usb/bramble
     check_healthy
 }

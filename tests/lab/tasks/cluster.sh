@@ -181,9 +181,8 @@ task_laptop_lost() {
     check_healthy
 }
 
-# k3s loses its certificate settings, and the status must notice. Auth goes off, because the single board that follows has no TLS.
+# k3s loses its certificate settings, and the status must notice.
 task_k3s_rejected() {
-    on pi1 'sudo bramble auth disable'
     on pi2 'sudo sed -i "/certfile\|keyfile/d" /etc/rancher/k3s/config.yaml.d/bramble.yaml; sudo systemctl restart --no-block k3s'
     reports pi2 client-rejected
     follow laptop 'bramble cluster'
@@ -212,13 +211,13 @@ task_remove_add() {
     check_healthy
 }
 
-# "The way back" of docs/migration.md, to one etcd member.
+# "The way back" of docs/migration.md, to one etcd member without TLS.
 task_leave() {
     local board
     for board in "${members[@]}"; do
         on "$board" 'sudo systemctl stop k3s'
     done
-    on pi1 'sudo bramble snapshot save back.db'
+    on pi1 'sudo bramble auth disable; sudo bramble snapshot save back.db'
     switch_off pi2 pi3
     members=(pi1)
     on pi1 'sudo dpkg --purge bramble; sudo rm -f /etc/rancher/k3s/config.yaml.d/bramble.yaml'
