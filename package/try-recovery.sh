@@ -175,7 +175,8 @@ fill_board() {
     create_objects blog
     objects >"$box/objects-before"
     [ "$(grep -c -e ' shop/' -e ' blog/' "$box/objects-before")" -ge 404 ] || fail "the objects should be listed"
-    sleep 2
+    # A time selects the last upload before it.
+    sleep $((interval + 5))
     before_deletion=$(date -u +%FT%TZ)
     sleep 2
     kubectl delete namespace shop --timeout=5m
