@@ -36,7 +36,7 @@ pub(crate) mod units;
 pub mod url;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod value;
-mod yaml;
+pub(crate) mod yaml;
 
 #[cfg(test)]
 mod tests;
@@ -65,6 +65,8 @@ pub const ETCD_VERSION: &str = "3.7.3";
 
 /// The directory in which `bramble cluster install` puts a board's certificates and settings.
 pub(crate) const CLUSTER_DIR: &str = "/etc/bramble-cluster";
+/// The files in [`CLUSTER_DIR`] that boards read from each other: the roster, the issued and revoked keys, and the history.
+pub(crate) const CLUSTER_RECORD_FILES: [&str; 4] = ["boards.txt", "issued.txt", "revoked.txt", "history.txt"];
 
 /// The name under which the binary runs. It selects the log format and the `--version` output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

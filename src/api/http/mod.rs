@@ -9,6 +9,7 @@
 //! Every endpoint except the gateway responds within the server's request timeout.
 
 mod access;
+mod board_files;
 mod findings;
 mod gateway;
 mod metrics;
@@ -141,6 +142,8 @@ pub struct HttpEndpoints {
     /// Whether the listener also serves gRPC. With neither gRPC nor the gateway, reaching it gives
     /// no access to keys.
     serves_grpc: bool,
+    /// Whether `bramble cluster install` has set up the listener, whose clients then all have certificates.
+    is_on_board: bool,
 }
 
 impl HttpEndpoints {
@@ -173,6 +176,11 @@ impl HttpEndpoints {
             serves_grpc: access.is_some() && config.listen_client_http_urls.is_empty(),
             access,
             gateway: None,
+            is_on_board: config
+                .client_tls
+                .trusted_ca_file
+                .as_ref()
+                .is_some_and(|file| file.starts_with(crate::config::CLUSTER_DIR)),
         }
     }
 
@@ -190,6 +198,9 @@ impl HttpEndpoints {
                 "/debug/vars" if request.method() == Method::GET => vars::serve(self).await,
                 "/debug/vars" => method_not_allowed(),
                 "/v3" if self.gateway.is_some() => redirect::to_path(request, "/v3/".to_owned()).unwrap_or_else(not_found),
+                path if self.is_on_board && request.method() == Method::GET && path.starts_with("/board/") => {
+                    board_files::serve(&path["/board/".len()..]).await
+                }
                 _ => self.route_common(peer, request).await,
             }
         };

@@ -97,6 +97,7 @@ fn endpoints(fake: Fake, access: Option<Access>) -> Arc<HttpEndpoints> {
         access,
         gateway: None,
         serves_grpc: false,
+        is_on_board: false,
     })
 }
 
