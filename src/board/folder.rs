@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use crate::backup::{PendingFile, parent, sync_dir};
+use crate::config::CLUSTER_RECORD_FILES;
 use crate::error::Fault;
 use crate::host::unix_time;
 use crate::terminal::Exit;
@@ -16,11 +17,13 @@ pub const MEMBER_CERT: &str = "member.crt";
 pub const MEMBER_KEY: &str = "member.key";
 pub const CLIENT_CERT: &str = "client.crt";
 pub const CLIENT_KEY: &str = "client.key";
-pub const ROSTER: &str = "boards.txt";
+pub const ROSTER: &str = CLUSTER_RECORD_FILES[0];
 /// The revoked keys, in the CA's directory and in each board's folder. Members use it as their revocation list.
-pub const REVOKED: &str = "revoked.txt";
-/// Every key that the CA has certified, in the CA's directory. It outlives a folder that is deleted or overwritten.
-pub const ISSUED: &str = "issued.txt";
+pub const REVOKED: &str = CLUSTER_RECORD_FILES[2];
+/// Every key that the CA has certified. It outlives a folder that is deleted or overwritten.
+pub const ISSUED: &str = CLUSTER_RECORD_FILES[1];
+/// A hash of each state that the CA's directory has had, in the format of a key list.
+pub const HISTORY: &str = CLUSTER_RECORD_FILES[3];
 /// In the first board's folder: when `init` created the CA, in milliseconds since 1970.
 pub const CREATED: &str = "created";
 
@@ -60,10 +63,18 @@ pub fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
 /// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode 0600, and any other
 /// 0644, whatever the umask.
 pub fn write(path: &Path, text: &str) -> Result<(), Exit> {
+    write_with_mode(path, text, if path.extension().is_some_and(|extension| extension == "key") { 0o600 } else { 0o644 })
+}
+
+/// Like [`write()`], for a file that may hold secrets.
+pub fn write_private(path: &Path, text: &str) -> Result<(), Exit> {
+    write_with_mode(path, text, 0o600)
+}
+
+fn write_with_mode(path: &Path, text: &str, mode: u32) -> Result<(), Exit> {
     if read_if_exists(path)?.as_deref() == Some(text) {
         return Ok(());
     }
-    let mode = if path.extension().is_some_and(|extension| extension == "key") { 0o600 } else { 0o644 };
     let mut file = PendingFile::create(path)?;
     let written = file.write_all(text.as_bytes()).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
     written.map_err(|error| Fault::io("write", path, &error))?;

@@ -8,6 +8,7 @@
 //! members/   requests to running members
 //! store/     inspects a store, and moves it aside
 //! service/   the systemd service: its state, its settings and its restart
+//! k3s/       k3s's datastore settings
 //! backup/    `backup`
 //! restore/   `restore`
 //! disk/      `disk`
@@ -25,6 +26,7 @@ pub mod backup;
 pub mod cluster;
 pub mod disk;
 pub mod folder;
+mod k3s;
 mod members;
 mod mounts;
 pub mod outage;

@@ -1,5 +1,6 @@
 //! The installed service. Only this module runs `systemctl`.
 
+pub mod k3s;
 mod restart;
 mod unit;
 
@@ -225,6 +226,9 @@ impl Service {
         let names: Vec<String> = self.other_boards().into_iter().map(|board| board.name).collect();
         if !names.is_empty() {
             println_lossy!("Next, on {}: sudo bramble cluster rejoin {}", names.join(" and "), self.config.name);
+        }
+        if names.len() > 1 {
+            println_lossy!("Switch on and rejoin one board at a time. Together they could serve their old data again.");
         }
     }
 

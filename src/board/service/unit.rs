@@ -61,7 +61,14 @@ impl Unit {
         systemctl(&format!("show bramble --property={PROPERTIES}")).map(Unit::parse)
     }
 
-    fn parse(properties: String) -> Unit {
+    /// Reads another service, if it exists.
+    pub(super) fn query_other(name: &str) -> Option<Unit> {
+        let unit = Unit::parse(systemctl(&format!("show {name} --property={PROPERTIES}")).ok()?);
+        (unit.property("LoadState") == "loaded").then_some(unit)
+    }
+
+    /// Parses the output of `systemctl show`.
+    pub fn parse(properties: String) -> Unit {
         let mut unit = Unit { state: State::Starting, properties };
         unit.state = match unit.property("SubState") {
             "running" if !unit.property("StatusText").starts_with(STARTING_STATUS) => State::Running,

@@ -1,0 +1,36 @@
+//! Queries and controls `k3s.service`, which a k3s server has and an agent has not.
+
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::unit::{Unit, systemctl};
+use crate::board::RETRY_DELAY;
+use crate::terminal::Exit;
+
+/// The directories in which k3s's installer and distributions' packages put the unit.
+const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
+/// How long a start is awaited. The unit itself has no limit.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The unit, if k3s is installed as a server.
+pub fn query() -> Option<Unit> {
+    UNIT_DIRS.iter().any(|dir| Path::new(dir).join("k3s.service").exists()).then(|| Unit::query_other("k3s"))?
+}
+
+/// Begins a restart.
+pub fn restart() -> Result<(), Exit> {
+    systemctl("restart --no-block k3s").map(drop)
+}
+
+/// Waits until k3s has reported that it is ready. Returns whether it has.
+pub fn wait_until_ready() -> bool {
+    let start = Instant::now();
+    while start.elapsed() < START_TIMEOUT {
+        sleep(RETRY_DELAY);
+        if query().is_some_and(|unit| unit.is_running() && matches!(unit.property("Job"), "" | "0")) {
+            return true;
+        }
+    }
+    false
+}
