@@ -28,4 +28,4 @@ pub mod progress;
 mod prompt;
 
 pub use exit::Exit;
-pub use prompt::{Consent, choose, confirm, confirm_unless_flag, label};
+pub use prompt::{Consent, DRY_RUN, choose, confirm, confirm_unless_flag, label};

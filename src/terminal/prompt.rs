@@ -21,7 +21,7 @@ impl Consent {
     pub fn is_given_to(self, risks: &[String]) -> Result<bool, Exit> {
         risks.iter().for_each(|risk| println_escaped!("Warning: {risk}."));
         if self.dry_run {
-            println_lossy!("This was a dry run: nothing was changed.");
+            println_lossy!("{DRY_RUN}");
             return Ok(false);
         }
         confirm("Go ahead?", self.yes || risks.is_empty()).map(|()| true)
@@ -40,6 +40,9 @@ pub fn choose(count: usize) -> Result<usize, Exit> {
         .find(|index| label(*index).eq_ignore_ascii_case(&answer))
         .ok_or_else(|| Exit::error("none was chosen. Nothing was changed"))
 }
+
+/// The last line of a command with `--dry-run`.
+pub const DRY_RUN: &str = "Dry run: nothing was changed.";
 
 /// Asks `question` on the terminal, unless `yes` has answered it. Fails unless the answer is yes.
 pub fn confirm(question: &str, yes: bool) -> Result<(), Exit> {

@@ -1,33 +1,35 @@
 //! `cluster client`: issues the certificates of an application.
 
 use super::workspace::{Options, Workspace};
-use crate::board::folder::{self, CLIENT_CERT};
+use crate::board::folder::CLIENT_CERT;
 use crate::board::pki::certificates::{CLIENT_NAME, GATEWAY_CERT};
 use crate::board::pki::client_folder::{folder_name, is_name};
 use crate::go::quote;
-use crate::terminal::Exit;
+use crate::terminal::{DRY_RUN, Exit};
 
 /// Writes the folder of the client `name`. If it exists, it keeps its key and gets new certificates.
-pub fn issue(options: Options, name: &str) -> Result<(), Exit> {
+pub fn issue(options: &Options, name: &str) -> Result<(), Exit> {
     if !is_name(name) {
         return Err(Exit::bad_args(format!(
             "{} is not a valid client name: use up to 64 letters, digits and the characters . _ - @",
             quote(name)
         )));
     }
-    let workspace = Workspace::open(options)?;
+    let mut workspace = Workspace::open(options, false)?;
     // A member's certificate has the board's name as its common name, so it would have the rights of this user.
-    if workspace.knows_board(name)? {
+    if workspace.directory.knows_board(name) {
         return Err(Exit::bad_args(format!("{name} is the name of a board: give the client another name")));
     }
-    let dir = workspace.path(&folder_name(name));
-    folder::create_dir(&dir, 0o700)?;
-    workspace.save(&[folder_name(name)])?;
-    println_escaped!(
-        "Wrote {}, with certificates for {} days. Copy it to the application.",
-        dir.display(),
-        workspace.options.days
-    );
+    let dir = options.dir.join(folder_name(name));
+    if options.dry_run {
+        println_escaped!("This would write {}. {DRY_RUN}", dir.display());
+        return Ok(());
+    }
+    let mut directory = workspace.directory.clone();
+    directory.clients.retain(|client| client != name);
+    directory.clients.push(name.to_owned());
+    workspace.save(directory, &[folder_name(name)])?;
+    println_escaped!("Copy {} to the application.", dir.display());
     print_usage(name);
     Ok(())
 }
@@ -51,9 +53,4 @@ fn print_usage(name: &str) {
          sudo bramble user grant-role root root\n  \
          sudo bramble auth enable"
     );
-}
-
-/// Whether `name` is a client, or was one before its folder was deleted.
-pub fn exists(workspace: &Workspace, name: &str) -> Result<bool, Exit> {
-    Ok(is_name(name) && !workspace.keys_of(&folder_name(name))?.0.is_empty())
 }

@@ -1,19 +1,53 @@
-//! The cluster commands that run where the CA's key is.
+//! The cluster commands that run where the CA's key is. Each inspects, plans, asks, and only then acts.
 //!
 //! ```text
-//! workspace.rs     the directory with the CA
-//! places.rs        gives a board its place in the roster
-//! prepare.rs       `init`, `add`, `replace`, `renew`, `move` and `remove`, which write the folders
-//! revoke.rs        `revoke`, which ends the access of a card or a client
-//! clients.rs       `client`, which writes an application's folder
-//! steps.rs         the installs that follow these commands
-//! ssh.rs           runs them on the boards
+//! facts.rs      the input of a plan
+//! workspace.rs  reads and writes the CA's directory
+//! survey.rs     inspects the boards
+//! plan/         derives the new directory and the installs, without I/O
+//! steps.rs      runs or prints the installs
+//! ssh.rs        reaches the boards
+//! clients.rs    `client`, which changes no board
 //! ```
+//!
+//! Without `--ssh` they use no network. `install` then compares the folder with the boards.
 
 pub mod clients;
-pub mod places;
-pub mod prepare;
-pub mod revoke;
+pub mod facts;
+pub mod plan;
 pub mod ssh;
-pub mod steps;
+mod steps;
+pub mod survey;
 pub mod workspace;
+
+use crate::terminal::{DRY_RUN, Exit, confirm};
+use facts::Survey;
+use plan::Command;
+use steps::Steps;
+use workspace::{Options, Workspace};
+
+/// Runs a command.
+pub fn run(command: &Command, options: &Options) -> Result<(), Exit> {
+    let mut workspace = Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
+    let inspect = |address: &str| {
+        let machine = survey::inspect(&options.ssh, address);
+        println_escaped!("{address}: {}", survey::describe(&machine));
+        machine
+    };
+    let directory = &workspace.directory;
+    let survey =
+        if options.ssh.is_enabled { survey::explore(command.addresses(directory), directory, &inspect) } else { Survey::new() };
+    let plan = plan::plan(command, directory, &survey)?;
+    plan.notes.iter().flat_map(|note| note.lines()).for_each(|line| println_escaped!("{line}"));
+    let steps = Steps { plan: &plan, options };
+    if options.dry_run {
+        steps.describe();
+        println_lossy!("{DRY_RUN}");
+        return Ok(());
+    }
+    if let Some(question) = plan.question {
+        confirm(question, options.yes)?;
+    }
+    workspace.save(plan.directory.clone(), &plan.renewed)?;
+    steps.take()
+}

@@ -4,7 +4,7 @@
 //! runs a shell that writes the files to a temporary directory, and deletes them when its input ends. They are therefore
 //! deleted even if this process is killed. No key is on a command line.
 
-use std::io::{BufRead as _, BufReader, IsTerminal as _, Write as _, stdin};
+use std::io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _, stdin};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::{fs, thread};
@@ -25,6 +25,10 @@ trap 'exit 1' HUP INT PIPE TERM
 "#;
 /// The exit code with which `ssh` reports its own failure.
 const SSH_FAILED: i32 = 255;
+/// The options for a board that may be switched off.
+const CONNECT_TIMEOUT: [&str; 2] = ["-o", "ConnectTimeout=10"];
+/// The most output of a remote script that is read.
+const MAX_OUTPUT_BYTES: u64 = 4 << 20;
 
 /// How the boards are reached.
 #[derive(Default)]
@@ -72,11 +76,23 @@ impl Ssh {
         self.run(host, &[], &format!("{sudo}bramble cluster install {}{flags}", shell_word(Path::new(&copy.dir))))
     }
 
+    /// Runs `script` without privileges on `host`, which may be switched off. Returns the start of its output.
+    pub fn output_of(&self, host: &str, script: &str) -> Result<String, String> {
+        let mut ssh = self.command(host, false, &CONNECT_TIMEOUT);
+        let mut shell = ssh.arg("sh").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(cannot_run)?;
+        // The script fits in the pipe. A failure means that ssh has exited, and its status tells why.
+        _ = shell.stdin.take().expect("it is piped").write_all(script.as_bytes());
+        let mut output = Vec::new();
+        _ = shell.stdout.take().expect("it is piped").take(MAX_OUTPUT_BYTES).read_to_end(&mut output);
+        let status = shell.wait().map_err(cannot_run)?;
+        if status.success() { Ok(String::from_utf8_lossy(&output).into_owned()) } else { Err(describe(status, host)) }
+    }
+
     /// Runs `command` as root if `condition` holds on `host`, which may be switched off. Neither may have a single quote.
     pub fn run_as_root_if(&self, host: &str, condition: &str, command: &str) -> Result<(), String> {
         // The login shell may not be a POSIX shell.
         let script = format!("sh -c '{condition} && if [ $(id -u) = 0 ]; then {command}; else sudo {command}; fi'");
-        self.run(host, &["-o", "ConnectTimeout=10"], &script)
+        self.run(host, &CONNECT_TIMEOUT, &script)
     }
 
     /// Runs a remote command, on a terminal if this process has one.

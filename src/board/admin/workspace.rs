@@ -4,6 +4,7 @@
 //! ca.crt, ca.key            the CA
 //! boards.txt                the roster
 //! issued.txt, revoked.txt   the lists of keys
+//! history.txt               a hash of each state of the above
 //! pi1/                      a board's folder. That of a former board stays, so that its keys can be revoked
 //! client_app/               the folder of the client `app`
 //! ```
@@ -11,17 +12,19 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use super::facts::Directory;
 use super::ssh::Ssh;
 use crate::board::cluster::configuration;
-use crate::board::folder::{self, CA_CERT, ISSUED, REVOKED, ROSTER};
+use crate::board::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, ROSTER};
 use crate::board::pki::certificates::{self, Authority, Issuance};
-use crate::board::pki::roster::{Board, Roster, RosterFile};
-use crate::board::pki::{client_folder, keys};
-use crate::net::tls::key_list::KeyList;
+use crate::board::pki::client_folder;
+use crate::board::pki::record::Record;
+use crate::board::pki::roster::{Board, RosterFile};
+use crate::error::Fault;
+use crate::net::tls::key_list::Fingerprint;
 use crate::terminal::Exit;
 
-/// Marks the folder of a board that has had no card since its revocation. The revoked card may still respond at the
-/// board's address, and must not be sent the new keys.
+/// Marks the folder of a board in [`Directory::vacant`].
 const VACANT: &str = "vacant";
 
 /// The options that the commands share.
@@ -31,152 +34,173 @@ pub struct Options {
     /// The validity of the certificates to issue.
     pub days: u16,
     pub ssh: Ssh,
+    pub dry_run: bool,
+    /// Whether the operator has answered all questions in advance.
+    pub yes: bool,
 }
 
-/// The locked directory. Changes to the roster and the generation take effect with [`Workspace::save`].
-pub struct Workspace {
-    pub options: Options,
-    pub roster: Roster,
-    /// See [`RosterFile::generation`].
-    generation: u64,
-    authority: Authority,
-    _lock: File,
+/// The directory. It is locked if it exists.
+pub struct Workspace<'a> {
+    options: &'a Options,
+    pub directory: Directory,
+    lock: Option<File>,
 }
 
-impl Workspace {
-    /// Creates the directory with a CA, or opens the one that an earlier run has created for the same boards. Also returns
-    /// whether the CA is new.
-    pub fn create(options: Options, roster: Roster) -> Result<(Workspace, bool), Exit> {
+impl<'a> Workspace<'a> {
+    /// Reads the directory, and changes nothing. With `may_create`, it may be missing, empty, or have no CA yet.
+    pub fn open(options: &'a Options, may_create: bool) -> Result<Workspace<'a>, Exit> {
         let dir = &options.dir;
-        if !dir.exists() {
-            folder::create_dir(dir, 0o700)?;
-        }
-        let lock = folder::lock(dir)?;
-        let file = RosterFile { roster, ..RosterFile::default() };
-        if is_empty(dir) {
-            folder::write(&dir.join(ROSTER), &file.to_text())?;
-        } else if !RosterFile::read(dir).is_ok_and(|existing| existing == file) {
+        if !dir.exists() && !may_create {
             return Err(Exit::error(format!(
-                "{} is not empty, and init overwrites nothing: choose another --out, or grow its cluster with `bramble cluster add`",
+                "{} does not exist. Set --out to the directory from `bramble cluster init`. If that is lost, run `bramble cluster \
+                 new-ca --ssh` with the address of a board",
                 dir.display()
             )));
         }
-        // A second CA would not match the folders that exist.
-        let is_new = !dir.join(CA_CERT).exists() && !dir.join(&file.roster.boards[0].name).exists();
-        if is_new {
-            Authority::create(dir)?;
-            folder::write_creation_time(&dir.join(&file.roster.boards[0].name))?;
+        let lock = dir.exists().then(|| folder::lock(dir)).transpose()?;
+        if may_create && !dir.join(ROSTER).exists() {
+            check_is_empty(dir)?;
+            return Ok(Workspace { options, directory: Directory::default(), lock });
         }
-        Ok((Workspace::load(options, file, lock)?, is_new))
-    }
-
-    /// Opens an existing directory.
-    pub fn open(options: Options) -> Result<Workspace, Exit> {
-        let dir = &options.dir;
-        let lock = folder::lock(dir).map_err(|exit| match dir.exists() {
-            true => exit,
-            false => Exit::error(format!("{}. Set --out to the directory from `bramble cluster init`", exit.text)),
-        })?;
-        let file = RosterFile::read(dir)?;
-        if file.this.is_some() {
+        let (record, None) = Record::read(dir)? else {
             return Err(Exit::error(format!("{} is a board's folder: set --out to the directory with the CA", dir.display())));
+        };
+        let mut directory = read_folders(dir, record)?;
+        // A second CA would not match the folders that exist.
+        if !may_create || dir.join(CA_CERT).exists() || !directory.folders.is_empty() {
+            directory.ca = certificates::certified_key(&Authority::load(dir)?.certificate);
         }
-        Workspace::load(options, file, lock)
+        Ok(Workspace { options, directory, lock })
     }
 
-    fn load(options: Options, file: RosterFile, lock: File) -> Result<Workspace, Exit> {
-        let authority = Authority::load(&options.dir)?;
-        // A damaged list must fail the command before it changes anything.
-        for list in [ISSUED, REVOKED] {
-            keys::read(&options.dir.join(list))?;
-        }
-        Ok(Workspace { options, roster: file.roster, generation: file.generation, authority, _lock: lock })
-    }
-
-    /// The path of a file or folder in the directory.
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.options.dir.join(name)
-    }
-
-    /// Makes all earlier folders outdated.
-    pub fn raise_generation(&mut self) {
-        self.generation = self.generation.saturating_add(1);
-    }
-
-    /// Every known key of the folder `name`, including those that it no longer holds. `name` must be a valid folder name.
-    pub fn keys_of(&self, name: &str) -> Result<KeyList, Exit> {
-        let mut found = keys::read(&self.path(ISSUED))?;
-        found.0.retain(|_, owner| owner == name);
-        found.0.extend(certificates::fingerprints(&self.path(name))?.into_iter().map(|key| (key, name.to_owned())));
-        Ok(found)
-    }
-
-    /// Whether `name` is or was a board.
-    pub fn knows_board(&self, name: &str) -> Result<bool, Exit> {
-        Ok(self.roster.get(name).is_some() || Board::is_name(name) && !self.keys_of(name)?.0.is_empty())
-    }
-
-    /// The error for a name that is no board.
-    pub fn unknown_board(&self, name: &str) -> Exit {
-        let names = self.roster.join(", ", &|board| board.name.clone());
-        Exit::bad_args(format!("there is no board named {}: the boards are {names}", name.escape_debug()))
-    }
-
-    /// Whether the board `name` has had no card since its revocation.
-    pub fn is_vacant(&self, name: &str) -> bool {
-        self.path(name).join(VACANT).exists()
-    }
-
-    /// Records whether the board `name` has a card.
-    pub fn set_vacant(&self, name: &str, is_vacant: bool) -> Result<(), Exit> {
-        let dir = self.path(name);
-        if !is_vacant {
-            return folder::remove(&dir.join(VACANT));
-        }
-        folder::create_dir(&dir, 0o700)?;
-        folder::write(&dir.join(VACANT), &format!("Install this folder with `bramble cluster replace {name}`.\n"))
-    }
-
-    /// Writes the roster and all folders. Existing certificates are kept, except in the folders that `renewed` names. A revoked
+    /// Writes `new` with all its folders. Existing certificates are kept, except in the folders that `renewed` names. A revoked
     /// key is replaced.
-    pub fn save(&self, renewed: &[String]) -> Result<(), Exit> {
-        self.save_roster()?;
-        let revoked = keys::read(&self.path(REVOKED))?;
-        let issuance = |name: &String| Issuance { days: self.options.days, renew: renewed.contains(name), revoked: &revoked };
-        for board in &self.roster.boards {
-            let dir = self.write_keys(&board.name, &|dir| self.authority.issue(board, dir, &issuance(&board.name)))?;
-            folder::write(&dir.join(REVOKED), &revoked.to_text())?;
-            configuration::write(&dir, &self.roster, board, self.generation)?;
+    pub fn save(&mut self, new: Directory, renewed: &[String]) -> Result<(), Exit> {
+        let Options { dir, days, .. } = self.options;
+        if self.lock.is_none() {
+            folder::create_dir(dir, 0o700)?;
+            self.lock = Some(folder::lock(dir)?);
+            check_is_empty(dir)?;
         }
-        for client in client_folder::list(&self.options.dir)? {
-            let name = client_folder::folder_name(&client);
-            let dir = self.write_keys(&name, &|dir| self.authority.issue_client(&client, dir, &issuance(&name)))?;
-            client_folder::write_environment(&dir, &self.roster)?;
+        let old = std::mem::replace(&mut self.directory, new);
+        // The generation comes first, so that no folder with a revocation has a roster that release 0.2.0 accepts.
+        let roster = self.write_roster()?;
+        for name in &self.directory.vacant {
+            folder::create_dir(&dir.join(name), 0o700)?;
+            folder::write(
+                &dir.join(name).join(VACANT),
+                &format!("Install this folder with `bramble cluster replace {name}`.\n"),
+            )?;
+        }
+        self.directory.record.write_keys(dir)?;
+        old.vacant.difference(&self.directory.vacant).try_for_each(|name| folder::remove(&dir.join(name).join(VACANT)))?;
+        if old.ca.is_none() {
+            self.create_ca()?;
+        }
+        self.issue(renewed)?;
+        self.write_folders(roster)?;
+        match renewed {
+            [] => println_escaped!("Wrote the folders in {}.", dir.display()),
+            _ => println_escaped!("Wrote the folders in {}, with certificates for {days} days.", dir.display()),
         }
         Ok(())
     }
 
-    /// Writes the roster if it has changed. An unchanged file keeps its comments.
-    pub fn save_roster(&self) -> Result<(), Exit> {
-        let text = self.roster.to_text_at(None, self.generation);
-        if RosterFile::read(&self.options.dir)?.to_text() == text { Ok(()) } else { folder::write(&self.path(ROSTER), &text) }
+    /// Writes the roster if it has changed, and returns its text. An unchanged file keeps its comments.
+    fn write_roster(&self) -> Result<String, Exit> {
+        let record = &self.directory.record;
+        let text = record.roster.to_text_at(None, record.generation);
+        if !RosterFile::read(&self.options.dir).is_ok_and(|file| file.to_text() == text) {
+            folder::write(&self.options.dir.join(ROSTER), &text)?;
+        }
+        Ok(text)
     }
 
-    /// Creates the folder `name` with the CA's certificate, and lets `issue` complete it. Returns its path.
-    fn write_keys(&self, name: &str, issue: &dyn Fn(&Path) -> Result<(), Exit>) -> Result<PathBuf, Exit> {
-        let dir = self.path(name);
-        folder::create_dir(&dir, 0o700)?;
-        folder::write(&dir.join(CA_CERT), &self.authority.certificate)?;
-        // If a key is missing, its certificate is the last record of it, and is about to be overwritten.
-        keys::extend(&self.path(ISSUED), &self.keys_of(name)?)?;
-        issue(&dir)?;
-        keys::extend(&self.path(ISSUED), &self.keys_of(name)?)?;
-        Ok(dir)
+    fn create_ca(&self) -> Result<(), Exit> {
+        let dir = &self.options.dir;
+        Authority::create(dir)?;
+        println_escaped!("Wrote a CA to {}. Keep it private and backed up: the other commands need its {CA_KEY}.", dir.display());
+        let record = &self.directory.record;
+        // A CA that replaces another already has a cluster.
+        let founder = record.roster.boards.iter().find(|board| board.is_founder && record.revoked.0.is_empty());
+        founder.map_or(Ok(()), |board| folder::write_creation_time(&dir.join(&board.name)))
+    }
+
+    /// Gives each folder its keys and certificates, and records the keys.
+    fn issue(&mut self, renewed: &[String]) -> Result<(), Exit> {
+        let Options { dir, days, .. } = self.options;
+        let authority = Authority::load(dir)?;
+        let Record { roster, issued, revoked, .. } = &mut self.directory.record;
+        let mut fill = |name: &String, write: &dyn Fn(&Path, &Issuance<'_>) -> Result<(), Exit>| {
+            let path = dir.join(name);
+            folder::create_dir(&path, 0o700)?;
+            folder::write(&path.join(CA_CERT), &authority.certificate)?;
+            write(&path, &Issuance { days: *days, renew: renewed.contains(name), revoked })?;
+            issued.0.extend(certificates::fingerprints(&path)?.into_iter().map(|key| (key, name.clone())));
+            folder::write(&dir.join(ISSUED), &issued.to_text())
+        };
+        for board in &roster.boards {
+            fill(&board.name, &|path, issuance| authority.issue(board, path, issuance))?;
+        }
+        for client in &self.directory.clients {
+            fill(&client_folder::folder_name(client), &|path, issuance| {
+                authority.issue_client(client, path, issuance)?;
+                client_folder::write_environment(path, roster)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Adds the present state to the history, and gives each board's folder its settings and the record.
+    fn write_folders(&mut self, roster: String) -> Result<(), Exit> {
+        let dir = &self.options.dir;
+        let record = &mut self.directory.record;
+        let mut state = roster + &record.issued.to_text() + &record.revoked.to_text();
+        for board in &record.roster.boards {
+            state += &folder::read(&dir.join(&board.name).join(MEMBER_CERT))?;
+        }
+        record.history.0.insert(Fingerprint::of_key(state.as_bytes()), format!("generation {}", record.generation));
+        for board in &record.roster.boards {
+            let path = dir.join(&board.name);
+            record.write_keys(&path)?;
+            configuration::write(&path, &record.roster, board, record.generation)?;
+            record.write_history(&path)?;
+        }
+        record.write_history(dir)
     }
 }
 
-/// Whether the directory holds nothing but the remains of an interrupted first write.
-fn is_empty(dir: &Path) -> bool {
+/// Completes `record` from the folders in `dir`. Release 0.2.0 has recorded their keys nowhere else.
+fn read_folders(dir: &Path, record: Record) -> Result<Directory, Exit> {
+    let mut directory = Directory { record, clients: client_folder::list(dir)?, ..Directory::default() };
+    let entries = fs::read_dir(dir).map_err(|error| Fault::io("list", dir, &error))?;
+    let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let mut folders: Vec<String> = names.filter(|name| Board::is_name(name) && dir.join(name).is_dir()).collect();
+    folders.extend(directory.clients.iter().map(|name| client_folder::folder_name(name)));
+    for name in folders {
+        let path = dir.join(&name);
+        match RosterFile::read(&path).ok().and_then(|file| file.this) {
+            // The operator's copy of another folder.
+            Some(board) if board.name != name => continue,
+            board => directory.folders.extend(board),
+        }
+        for key in certificates::fingerprints(&path)? {
+            directory.record.issued.0.entry(key).or_insert_with(|| name.clone());
+        }
+        directory.vacant.extend(path.join(VACANT).exists().then_some(name));
+    }
+    Ok(directory)
+}
+
+/// Fails if the directory holds more than the remains of an interrupted first write.
+fn check_is_empty(dir: &Path) -> Result<(), Exit> {
     let partial = format!("{ROSTER}.part");
-    fs::read_dir(dir).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == *partial)))
+    let is_empty = |mut entries: fs::ReadDir| entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == *partial));
+    if !dir.exists() || fs::read_dir(dir).is_ok_and(is_empty) {
+        return Ok(());
+    }
+    Err(Exit::error(format!(
+        "{} is not empty, and init overwrites nothing, nor does new-ca: choose another --out",
+        dir.display()
+    )))
 }

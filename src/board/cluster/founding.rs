@@ -9,39 +9,24 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::board::folder::{self, CREATED, DROP_IN, FOUNDING_SETTINGS};
 use crate::board::pki::roster::{Board, PEER_PORT};
-use crate::host::{OsRandom, Random as _, unix_time};
-use crate::terminal::{Exit, confirm_unless_flag};
+use crate::data_dir::DataDir;
+use crate::host::{OsRandom, Random as _, modified_time, unix_time};
+use crate::terminal::Exit;
 
 /// How long a folder counts as just created. The limit excludes a spare card that was prepared before the cluster.
 const NEW_FOLDER_AGE: Duration = Duration::from_secs(3600);
 
-/// Fails unless `board`, whose folder is `dir` and whose store is missing or has no keys, may found an empty cluster.
-pub fn check(
-    dir: &Path,
-    board: &Board,
-    store_time: Option<SystemTime>,
-    is_installed: bool,
-    is_confirmed: bool,
-) -> Result<(), Exit> {
+/// Whether the folder `dir` may found an empty cluster without a question, on the board whose store is in `data_dir`.
+pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool, Exit> {
     // An interrupted founding may continue.
-    if is_confirmed || Path::new(FOUNDING_SETTINGS).exists() {
-        return Ok(());
-    }
-    let remedies = format!("run `sudo bramble restore`, or run `bramble cluster replace {}`", board.name);
-    if is_installed {
-        return Err(Exit::error(format!(
-            "this board has lost its store, and no other board in this folder runs the cluster. Mount its disk, {remedies}. To \
-             start an empty cluster, add --new-cluster"
-        )));
+    if Path::new(FOUNDING_SETTINGS).exists() {
+        return Ok(true);
     }
     let created = folder::read_if_exists(&dir.join(CREATED))?.and_then(|text| parse_time(&text));
+    // The directory's last new or removed entry is no older than the store.
+    let store = modified_time(data_dir).ok().filter(|_| DataDir::at(data_dir).member.exists());
     // The drop-in shows that this card has been in a cluster.
-    if !Path::new(DROP_IN).exists() && is_first_installation(created, store_time, UNIX_EPOCH + unix_time()) {
-        return Ok(());
-    }
-    println_lossy!("No board in this folder runs a cluster, so this would found a new, EMPTY one.");
-    println_lossy!("If the cluster already exists, start its other boards instead. Then {remedies}.");
-    confirm_unless_flag("Found a new, empty cluster?", "--new-cluster")
+    Ok(!Path::new(DROP_IN).exists() && is_first_installation(created, store, UNIX_EPOCH + unix_time()))
 }
 
 /// Makes the service's next start found the cluster.

@@ -11,25 +11,15 @@ use crate::board::service::{Service, Unit};
 use crate::board::store::{Store, Summary};
 use crate::data_dir::Marker;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::{Exit, confirm};
+use crate::terminal::{DRY_RUN, Exit, confirm};
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
 
 /// Recovers the cluster on this board, and returns when it serves.
 pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
-    let service = Service::open("recover")?;
+    let service = &Service::open("recover")?;
     service.check_is_not_forced()?;
-    let unit = service.settled_unit()?;
-    if service.config.dirs().verdict().is_none() || unit.is_stopped() {
-        return recover_member(&service, &unit, yes, dry_run);
-    }
-    // A member with a verdict serves nothing, but locks its store.
-    service.stop()?;
-    let recovered = Unit::query().and_then(|stopped| recover_member(&service, &stopped, yes, dry_run));
-    recovered.and(service.start_in_background())
-}
-
-fn recover_member(service: &Service, unit: &Unit, yes: bool, dry_run: bool) -> Result<(), Exit> {
+    let unit = &service.settled_unit()?;
     let own = read_own_member(service, unit)?;
     let verdict = service.config.dirs().verdict();
     let is_needed = own.members.len() > 1 || verdict.is_some();
@@ -55,7 +45,7 @@ fn recover_member(service: &Service, unit: &Unit, yes: bool, dry_run: bool) -> R
         describe_plan(&own, &others);
     }
     if dry_run {
-        println_lossy!("Dry run: nothing was changed.");
+        println_lossy!("{DRY_RUN}");
         return Ok(());
     }
     if is_needed {
@@ -74,15 +64,17 @@ fn recover_member(service: &Service, unit: &Unit, yes: bool, dry_run: bool) -> R
 fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe, Exit> {
     let target = service.local_target();
     let stop_first = |why: &str| Exit::error(format!("{why}. Run `sudo systemctl stop bramble`, and then this again"));
-    if unit.is_starting() {
+    // A member with a verdict serves nothing, and may wait for ever.
+    let may_serve = service.config.dirs().verdict().is_none();
+    if may_serve && unit.is_starting() {
         return Err(stop_first("this board's member is still starting"));
     }
-    if unit.is_running() {
+    if may_serve && unit.is_running() {
         let own =
             probe::one(&target, &service.tls).map_err(|why| stop_first(&format!("cannot ask this board's member: {why}")))?;
         return if own.members.is_empty() { Err(stop_first("this board's member is a learner")) } else { Ok(own) };
     }
-    let problem = match Store::lock(&service.config.data_dir, service.config.wal_dir.as_deref())?.0 {
+    let problem = match Store::inspect(&service.config)? {
         Store::Intact(store) if store.members.iter().any(|member| member.id == store.member_id) => {
             let Summary { cluster_id, member_id, revision, last_index: index, members, .. } = store;
             return Ok(Probe { target, cluster_id, member_id, revision, index, members, has_quorum: false });
@@ -144,7 +136,7 @@ fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], unit: &Unit) {
 }
 
 /// Fails if the others have a quorum, or would have one with this member.
-fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) -> Result<(), Exit> {
+pub fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) -> Result<(), Exit> {
     let completes_quorum = own.members.len() > 1 && probe::is_majority(own, others.iter().chain([own]));
     if has_verdict && (completes_quorum || probe::include_quorum(others)) {
         return Err(Exit::error(format!(

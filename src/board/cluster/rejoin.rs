@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use crate::board::folder::{self, FOUNDING_SETTINGS};
-use crate::board::members::membership::{self, Quorum};
+use crate::board::members::membership::{self, ClusterView, Quorum};
 use crate::board::members::probe::{self, Probe, Target};
 use crate::board::members::waiting::{self, Waiting};
 use crate::board::pki::roster::{Board, PEER_PORT, Roster};
@@ -18,7 +18,7 @@ use crate::board::store::{Store, Summary};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
 use crate::error::{Fault, Verdict};
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::{Exit, confirm};
+use crate::terminal::{DRY_RUN, Exit, confirm};
 
 /// One run of the command.
 struct Rejoiner<'a> {
@@ -29,6 +29,7 @@ struct Rejoiner<'a> {
     sources: Vec<Target>,
     /// Whether the operator has agreed to give up data that the cluster may lack.
     is_confirmed: bool,
+    dry_run: bool,
 }
 
 /// The cluster to join.
@@ -39,7 +40,7 @@ struct Found {
 }
 
 /// Joins the cluster of the board `source`, or of any other board. Returns when this board is a voting member.
-pub fn rejoin(source: Option<&str>, yes: bool) -> Result<(), Exit> {
+pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<(), Exit> {
     let service = Service::open("rejoin")?;
     service.check_is_not_forced()?;
     let Some((roster, board)) = &service.boards else {
@@ -48,14 +49,20 @@ pub fn rejoin(source: Option<&str>, yes: bool) -> Result<(), Exit> {
         ));
     };
     let sources = sources(&service, board, source)?;
-    let mut rejoiner = Rejoiner { service: &service, roster, board, sources, is_confirmed: yes };
+    let mut rejoiner = Rejoiner { service: &service, roster, board, sources, is_confirmed: yes || dry_run, dry_run };
     let unit = service.settled_unit()?;
     let own = unit.is_running().then(|| probe::one(&service.local_target(), &service.tls).ok()).flatten();
+    if dry_run {
+        return rejoiner.describe(own.as_ref(), source.is_some());
+    }
     let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| service.undo_stop());
     let Found { mut quorum, source } = prepared?;
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
     quorum.complete(board, identity.member_id)?;
-    quorum.report(roster, board, &|_| format!("rejoin {source}"));
+    match super::report::voters(&quorum.members, roster, board, &service.tls).first() {
+        Some(next) => println_lossy!("Next, on {}: sudo bramble cluster rejoin {source}", next.name),
+        None => println_lossy!("Next: sudo bramble status"),
+    }
     Ok(())
 }
 
@@ -72,6 +79,33 @@ fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec
 }
 
 impl Rejoiner<'_> {
+    /// Prints what the command would do.
+    fn describe(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<(), Exit> {
+        // A board that yields exits first, and waits only after its restart.
+        let start = Instant::now();
+        while is_source_named && start.elapsed() < CHANGE_TIMEOUT && !self.source_has_yielded() && self.find_once()?.is_err() {
+            sleep(RETRY_DELAY);
+        }
+        let source = if is_source_named && self.source_has_yielded() {
+            // Its cluster cannot be inspected until it serves again.
+            println_lossy!("The named board has yielded to its former cluster, whose later writes would be given up.");
+            self.sources[0].name.clone()
+        } else {
+            self.prepare(own, is_source_named)?.source
+        };
+        println_lossy!("{} would join the cluster of {source}, and move any other store aside.\n{DRY_RUN}", self.board.name);
+        Ok(())
+    }
+
+    /// The peer URL of the named source.
+    fn source_url(&self) -> String {
+        self.roster.get(&self.sources[0].name).expect("the sources are from the roster").url(PEER_PORT)
+    }
+
+    fn source_has_yielded(&self) -> bool {
+        Waiting::at(&self.source_url(), &self.service.peer_tls()).is_some_and(|report| report.has_rival())
+    }
+
     /// Makes this board a learner of the cluster, with that learner's store or none. `own` is its running member.
     fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<Found, Exit> {
         let healthy = own.filter(|own| own.has_quorum);
@@ -79,27 +113,20 @@ impl Rejoiner<'_> {
             self.leave_quorum(own, is_source_named)?;
         }
         let mut found = self.find(is_source_named)?;
+        let cluster = found.quorum.view();
         let running = own.filter(|_| healthy.is_none());
-        if let Some(member) = running.and_then(|own| self.listed(&found.quorum, own.cluster_id, own.member_id)) {
+        if let Some(member) = running.and_then(|own| listed(&cluster, self.board, own.cluster_id, own.member_id)) {
             return check_is_learner(member).map(|()| found);
+        }
+        let config = &self.service.config;
+        if !self.agree(&Store::inspect(config)?, &found)? || self.dry_run {
+            return Ok(found);
         }
         self.service.stop()?;
-        let (store, _lock) = Store::lock(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
-        let store = store.intact().cloned().unwrap_or_default();
-        let verdict = self.service.config.dirs().verdict();
-        if verdict == Some(Verdict::Clone) {
-            return Err(Exit::error(format!(
-                "this board is a copy of {}, which a rejoin would evict. Nothing was changed",
-                self.board.name
-            )));
-        }
-        if let Some(member) = self.member_of_store(&found.quorum, &store).filter(|_| verdict.is_none()) {
-            return check_is_learner(member).map(|()| found);
-        }
-        let was_alone = store.is_alone() && store.usage.is_some();
-        if was_alone || verdict == Some(Verdict::Conflict) || has_abandoned(&store, &found.quorum) {
-            println_lossy!("This board has a history of its own, up to revision {}.", store.revision);
-            confirm(&format!("Give up its writes for the data of {}?", found.source), self.is_confirmed)?;
+        // The member may have written since its inspection.
+        let (store, _lock) = Store::lock(&config.data_dir, config.wal_dir.as_deref())?;
+        if !self.agree(&store, &found)? {
+            return Ok(found);
         }
         println_lossy!("Joining the cluster of {}.", found.source);
         folder::remove(Path::new(FOUNDING_SETTINGS))?;
@@ -107,6 +134,18 @@ impl Rejoiner<'_> {
         self.service.move_store_aside()?;
         self.remove_unfinished_restore()?;
         Ok(found)
+    }
+
+    /// Returns whether the store is to be moved aside, after asking if that gives up writes.
+    fn agree(&mut self, store: &Store, found: &Found) -> Result<bool, Exit> {
+        let store = store.intact().cloned().unwrap_or_default();
+        let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view())?;
+        if fate == Fate::GiveUp && (self.dry_run || !self.is_confirmed) {
+            println_lossy!("This board has a history of its own, up to revision {}.", store.revision);
+            confirm(&format!("Give up its writes for the data of {}?", found.source), self.is_confirmed)?;
+            self.is_confirmed = true;
+        }
+        Ok(fate != Fate::Keep)
     }
 
     /// Stops a member that has a quorum, if the operator has named a board of another cluster, or one that may be waiting
@@ -132,13 +171,13 @@ impl Rejoiner<'_> {
         );
         confirm(&format!("Give up that cluster's writes for the data of {}?", source.name), self.is_confirmed)?;
         self.is_confirmed = true;
-        self.service.stop()
+        if self.dry_run { Ok(()) } else { self.service.stop() }
     }
 
     /// Waits for a source with a quorum.
     fn find(&mut self, is_source_named: bool) -> Result<Found, Exit> {
         let mut start = Instant::now();
-        let mut may_choose = is_source_named;
+        let mut may_choose = is_source_named && !self.dry_run;
         loop {
             if may_choose && self.choose_source()? {
                 may_choose = false;
@@ -161,15 +200,13 @@ impl Rejoiner<'_> {
     /// Lets the named source serve again, if it has yielded to its former cluster. Returns whether it has been told so.
     fn choose_source(&mut self) -> Result<bool, Exit> {
         let name = &self.sources[0].name;
-        let url = self.roster.get(name).expect("the sources are from the roster").url(PEER_PORT);
-        let tls = self.service.peer_tls();
-        if !Waiting::at(&url, &tls).is_some_and(|report| report.has_rival()) {
+        if !self.source_has_yielded() {
             return Ok(false);
         }
         println_lossy!("{name} has stopped, because its former cluster has had a quorum since it was recovered or restored.");
         confirm(&format!("Give up that cluster's writes for the data of {name}?"), self.is_confirmed)?;
         self.is_confirmed = true;
-        Ok(waiting::choose(&url, &tls))
+        Ok(waiting::choose(&self.source_url(), &self.service.peer_tls()))
     }
 
     /// The inner error says why no source has a quorum now.
@@ -190,21 +227,6 @@ impl Rejoiner<'_> {
         Ok(quorum.map(|quorum| Found { quorum, source: first.target.name.clone() }))
     }
 
-    /// The cluster's member with these ids, if it is at this board.
-    fn listed<'q>(&self, quorum: &'q Quorum, cluster_id: u64, member_id: u64) -> Option<&'q Member> {
-        let is_own = |member: &&Member| member.id == member_id && member.peer_ur_ls.contains(&self.board.url(PEER_PORT));
-        quorum.members.iter().find(is_own).filter(|_| quorum.cluster_id == cluster_id)
-    }
-
-    /// The cluster's member to which the store belongs. The ids are not enough: a forced cluster keeps them, and so does a
-    /// restore with the old token.
-    fn member_of_store<'q>(&self, quorum: &'q Quorum, store: &Summary) -> Option<&'q Member> {
-        let Summary { cluster_id, member_id, .. } = *store;
-        let is_restored =
-            store.members.iter().any(|own| own.id == member_id && !own.name.is_empty() && own.client_ur_ls.is_empty());
-        self.listed(quorum, cluster_id, member_id).filter(|_| !store.is_alone() && !has_abandoned(store, quorum) && !is_restored)
-    }
-
     /// The server refuses to start on the temporary files of an interrupted restore.
     fn remove_unfinished_restore(&self) -> Result<(), Fault> {
         let staging = self.service.config.dirs().staging();
@@ -222,9 +244,42 @@ fn is_same_cluster(one: &Probe, other: &Probe) -> bool {
     one.cluster_id == other.cluster_id && lists(one, other) && lists(other, one)
 }
 
-/// Whether a store has removed a member that the cluster still has, which only a forced new cluster does.
-fn has_abandoned(store: &Summary, quorum: &Quorum) -> bool {
-    quorum.members.iter().any(|member| store.removed.contains(&member.id))
+/// The fate of the board's store.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It is that of a learner of the cluster.
+    Keep,
+    /// It moves aside.
+    Replace,
+    /// It moves aside if the operator agrees, because it has a history of its own.
+    GiveUp,
+}
+
+/// Decides, without I/O, how `board` joins `cluster`. `store` is the default unless it is intact.
+pub fn decide(store: &Summary, verdict: Option<Verdict>, board: &Board, cluster: &ClusterView) -> Result<Fate, Exit> {
+    if verdict == Some(Verdict::Clone) {
+        return Err(Exit::error(format!(
+            "this board is a copy of {}, which a rejoin would evict. Nothing was changed",
+            board.name
+        )));
+    }
+    // Only a forced new cluster removes a member that the cluster still has.
+    let has_abandoned = cluster.members.iter().any(|member| store.removed.contains(&member.id));
+    let is_restored =
+        store.members.iter().any(|own| own.id == store.member_id && !own.name.is_empty() && own.client_ur_ls.is_empty());
+    // The ids are not enough: a forced cluster keeps them, and so does a restore with the old token.
+    let may_be_member = verdict.is_none() && !store.is_alone() && !has_abandoned && !is_restored;
+    if let Some(member) = listed(cluster, board, store.cluster_id, store.member_id).filter(|_| may_be_member) {
+        return check_is_learner(member).map(|()| Fate::Keep);
+    }
+    let has_own_history = store.is_alone() && store.usage.is_some() || verdict == Some(Verdict::Conflict) || has_abandoned;
+    Ok(if has_own_history { Fate::GiveUp } else { Fate::Replace })
+}
+
+/// The cluster's member with these ids, if it is at `board`.
+fn listed<'c>(cluster: &'c ClusterView, board: &Board, cluster_id: u64, member_id: u64) -> Option<&'c Member> {
+    let is_own = |member: &&Member| member.id == member_id && member.peer_ur_ls.contains(&board.url(PEER_PORT));
+    cluster.members.iter().find(is_own).filter(|_| cluster.id == cluster_id)
 }
 
 /// A learner is the work of an interrupted run, and only lacks its promotion.

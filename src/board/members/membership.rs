@@ -32,10 +32,17 @@ pub struct Quorum {
     pub members: Vec<Member>,
 }
 
+/// The facts about a [`Quorum`] that a plan needs.
+#[derive(Clone)]
+pub struct ClusterView {
+    pub id: u64,
+    pub members: Vec<Member>,
+}
+
 /// The state of the other boards.
-pub enum Others {
+pub enum Others<Cluster = Box<Quorum>> {
     /// They run a cluster with this folder's CA.
-    Running(Box<Quorum>),
+    Running(Cluster),
     /// Each of them is reachable, and runs no member.
     Idle,
     /// They may run a cluster. The text says why that is not known.
@@ -105,6 +112,15 @@ pub fn is_listening(authority: &str) -> Result<bool, String> {
 }
 
 impl Others {
+    /// The same state, without the connection.
+    pub fn view(&self) -> Others<ClusterView> {
+        match self {
+            Others::Running(quorum) => Others::Running(quorum.view()),
+            Others::Idle => Others::Idle,
+            Others::Unknown(why) => Others::Unknown(why.clone()),
+        }
+    }
+
     /// Asks every board but `this` one, until one responds with a quorum.
     pub fn find(roster: &Roster, this: &Board, tls: &Tls) -> Others {
         let mut problems = Vec::new();
@@ -151,20 +167,9 @@ impl Quorum {
         self.converge(&|members| Ok(members.iter().find(|member| member.id == id).map(dismiss)))
     }
 
-    /// Reports that `this` board is a voter. `command` gives the subcommand for the next board that is none.
-    pub fn report(&self, roster: &Roster, this: &Board, command: &dyn Fn(&Board) -> String) {
-        let voters: Vec<&Member> = self.members.iter().filter(|member| !member.is_learner).collect();
-        println_lossy!(
-            "{} is a voting member. Voters: {}, of which {} may fail.",
-            this.name,
-            voters.len(),
-            (voters.len() - 1) / 2
-        );
-        let is_voter = |board: &Board| voters.iter().any(|voter| voter.peer_ur_ls.contains(&board.url(PEER_PORT)));
-        match roster.boards.iter().find(|board| !is_voter(board)) {
-            Some(next) => println_lossy!("Next, on {}: sudo bramble cluster {}", next.name, command(next)),
-            None => println_lossy!("Next: sudo bramble status"),
-        }
+    /// The cluster's id and members, as of the last request.
+    pub fn view(&self) -> ClusterView {
+        ClusterView { id: self.cluster_id, members: self.members.clone() }
     }
 
     fn refresh(&mut self) -> Result<(), Failure> {
@@ -247,7 +252,8 @@ fn peer_url_step(member: &Member, board: &Board) -> Option<Step> {
     (member.peer_ur_ls != [url.as_str()]).then_some(Step::SetPeerUrl(member.id, url))
 }
 
-fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Result<Option<Step>, Exit> {
+/// The next step towards making `this` board, which has no store, a member that has not started yet.
+pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Result<Option<Step>, Exit> {
     if let [only] = members {
         let Some(board) = roster.get(&only.name) else {
             return Err(Exit::error(format!("the cluster's only member, {}, is not one of this folder's boards", only.name)));
@@ -261,14 +267,14 @@ fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Result<O
     if let Some(dead) = members.iter().find(|member| this.replaces.contains(&member.name)) {
         return remove(dead);
     }
-    match members.iter().find(|member| member.peer_ur_ls.contains(&url)) {
+    match members.iter().find(|member| member.name == *name || member.peer_ur_ls.contains(&url)) {
         None => Ok(Some(Step::AddLearner(url))),
         // A member publishes its name at its first start.
         Some(member) if member.name.is_empty() => Ok(None),
         Some(member) if member.is_learner => remove(member),
         Some(_) => Err(Exit::error(format!(
             "{name} is already a member, but this board does not have its store. Mount its disk, or run `bramble cluster \
-             replace {name}` and install the new folder"
+             replace {name} --ssh`"
         ))),
     }
 }

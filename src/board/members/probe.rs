@@ -3,11 +3,14 @@
 use std::thread;
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use super::membership::{REQUEST_TIMEOUT, client, describe, is_listening};
+use crate::board::pki::record::Record;
 use crate::board::pki::roster::{Board, CLIENT_PORT, Roster};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
-use crate::client::Client;
-use crate::config::{Tls, Url};
+use crate::client::{Client, block_on, timeout_after};
+use crate::config::{CLUSTER_RECORD_FILES, Tls, Url};
 use crate::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 
 /// A member to ask.
@@ -34,6 +37,12 @@ pub struct Probe {
 }
 
 impl Target {
+    /// A member at its board's address, or else at the URL that it has published.
+    pub fn of_member(member: &Member, roster: &Roster) -> Target {
+        let published = || Target { name: member.name.clone(), url: member.client_ur_ls.first().cloned().unwrap_or_default() };
+        roster.get(&member.name).map_or_else(published, Target::of)
+    }
+
     /// The member on `board`.
     pub fn of(board: &Board) -> Target {
         Target { name: board.name.clone(), url: board.url(CLIENT_PORT) }
@@ -93,11 +102,7 @@ pub fn is_at(id: u64, board: &Board, tls: &Tls) -> bool {
 /// too few of them run. The error names the others.
 pub fn wait_for_voters(members: &[Member], excluded: u64, count: usize, roster: &Roster, tls: &Tls) -> Result<(), String> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner && member.id != excluded).collect();
-    let target = |voter: &&Member| match roster.get(&voter.name) {
-        Some(board) => Target::of(board),
-        None => Target { name: voter.name.clone(), url: voter.client_ur_ls.first().cloned().unwrap_or_default() },
-    };
-    let targets: Vec<Target> = voters.iter().map(target).collect();
+    let targets: Vec<Target> = voters.iter().map(|voter| Target::of_member(voter, roster)).collect();
     let start = Instant::now();
     loop {
         let results = all(&targets, tls);
@@ -118,10 +123,35 @@ pub fn wait_for_voters(members: &[Member], excluded: u64, count: usize, roster: 
     }
 }
 
-/// Asks all `targets` at the same time, so that boards without power cost one timeout in all. An error names its target.
+/// Asks all `targets`. An error names its target.
 pub fn all(targets: &[Target], tls: &Tls) -> Vec<Result<Probe, String>> {
+    in_parallel(targets, &|target| one(target, tls).map_err(|why| format!("{}: {why}", target.name)))
+}
+
+/// The records of those `targets` that serve one. Release 0.3.0 does not.
+pub fn records(targets: &[Target], tls: &Tls) -> Vec<Record> {
+    let fetch = |target: &Target| {
+        let mut client = connect(&target.url, tls).ok()?;
+        let mut texts = std::collections::BTreeMap::new();
+        for name in CLUSTER_RECORD_FILES {
+            texts.insert(name, http(&mut client, "GET", &format!("/board/{name}")).ok()?.unwrap_or_default());
+        }
+        Some(Record::parse(&|name| String::from_utf8_lossy(&texts[name]).into_owned()).ok()?.0)
+    };
+    in_parallel(targets, &fetch).into_iter().flatten().collect()
+}
+
+/// Sends an HTTP request. Returns the body if the status is 200.
+pub fn http(client: &mut Client, method: &str, path: &str) -> Result<Option<Bytes>, String> {
+    let connection = block_on(client.connection(REQUEST_TIMEOUT.map(|timeout| Instant::now() + timeout))).map_err(describe)?;
+    let response = block_on(timeout_after(REQUEST_TIMEOUT, connection.request(method, path, "application/json")));
+    let (code, body) = response.and_then(Result::ok).ok_or("it has not responded")?;
+    Ok((code == 200).then_some(body))
+}
+
+/// Boards without power then cost one timeout in all.
+fn in_parallel<T: Send>(targets: &[Target], ask: &(dyn Fn(&Target) -> T + Sync)) -> Vec<T> {
     thread::scope(|scope| {
-        let ask = |target: &Target| one(target, tls).map_err(|why| format!("{}: {why}", target.name));
         let threads: Vec<_> = targets.iter().map(|target| scope.spawn(move || ask(target))).collect();
         threads.into_iter().map(|thread| thread.join().expect("a panic aborts the process")).collect()
     })

@@ -1,13 +1,9 @@
 //! Talks to members that wait at startup. They serve no clients, and respond only at their peer URLs.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use serde::Deserialize;
 
-use super::membership::REQUEST_TIMEOUT;
-use super::probe::connect;
-use crate::client::{block_on, timeout_after};
+use super::probe::{connect, http};
 use crate::config::Tls;
 use crate::error::Verdict;
 
@@ -39,9 +35,5 @@ pub fn choose(peer_url: &str, tls: &Tls) -> bool {
 }
 
 fn request(method: &str, peer_url: &str, tls: &Tls) -> Option<Bytes> {
-    let mut client = connect(peer_url, tls).ok()?;
-    let connection = block_on(client.connection(REQUEST_TIMEOUT.map(|timeout| Instant::now() + timeout))).ok()?;
-    let (code, body) =
-        block_on(timeout_after(REQUEST_TIMEOUT, connection.request(method, "/waiting", "application/json")))?.ok()?;
-    (code == 200).then_some(body)
+    http(&mut connect(peer_url, tls).ok()?, method, "/waiting").ok()?
 }

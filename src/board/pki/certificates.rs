@@ -57,7 +57,11 @@ impl Authority {
         let (certificate, path) = (folder::read(&dir.join(CA_CERT))?, dir.join(CA_KEY));
         match load_key(&path)? {
             Some(key) if certifies(&certificate, &key) => Ok(Authority { certificate, issuer: Issuer::new(ca_params(), key) }),
-            _ => Err(Exit::error(format!("{} is missing or is not the key of {CA_CERT}: put the CA's key back", path.display()))),
+            _ => Err(Exit::error(format!(
+                "{} is missing or is not the key of {CA_CERT}: put the CA's key back, or move the directory away \
+                 and run `bramble cluster new-ca --ssh` with the address of a board",
+                path.display()
+            ))),
         }
     }
 
@@ -172,11 +176,16 @@ pub fn fingerprints(dir: &Path) -> Result<Vec<Fingerprint>, Exit> {
     let mut found = Vec::new();
     for (cert_file, key_file) in [(MEMBER_CERT, MEMBER_KEY), (CLIENT_CERT, CLIENT_KEY)] {
         let certificate = folder::read_if_exists(&dir.join(cert_file))?.unwrap_or_default();
-        found.extend(Fingerprint::of_certificate(&first_block(&certificate)));
+        found.extend(certified_key(&certificate));
         let key = folder::read_if_exists(&dir.join(key_file))?.unwrap_or_default();
         found.extend(parse_key(&key).as_ref().map(fingerprint));
     }
     Ok(found)
+}
+
+/// The key of a PEM certificate.
+pub fn certified_key(certificate: &str) -> Option<Fingerprint> {
+    Fingerprint::of_certificate(&first_block(certificate))
 }
 
 fn fingerprint(key: &KeyPair) -> Fingerprint {

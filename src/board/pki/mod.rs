@@ -3,11 +3,11 @@
 //! ```text
 //! roster.rs        the boards of a cluster, and the file that lists them
 //! certificates.rs  the CA, and the certificates that it issues
-//! keys.rs          the lists of issued and revoked keys
+//! record.rs        the roster with the issued and revoked keys, and how two copies merge
 //! client_folder.rs the folder of an application
 //! ```
 
 pub mod certificates;
 pub mod client_folder;
-pub mod keys;
+pub mod record;
 pub mod roster;

@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::board::folder::{self, CA_CERT, CA_KEY, ISSUED, REVOKED, ROSTER};
+use crate::board::folder::{self, CA_CERT, CA_KEY, HISTORY, ISSUED, REVOKED, ROSTER};
 use crate::go::quote;
 use crate::net::tls::key_list::word_lines;
 use crate::terminal::Exit;
@@ -41,14 +41,14 @@ pub struct Board {
     pub name: String,
     /// Host names or IP addresses, at least one. URLs use the first, and the certificate has all.
     pub addresses: Vec<String>,
-    /// Whether this board may found the cluster, or bring its data into it.
+    /// Whether `init` has chosen this board to found the cluster. Any other needs a confirmation for that.
     pub is_founder: bool,
     /// The names of the dead members that this board removes before it joins.
     pub replaces: Vec<String>,
 }
 
 /// The boards of one cluster.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     /// In the order in which they were added.
     pub boards: Vec<Board>,
@@ -84,7 +84,7 @@ impl Board {
     /// Whether `text` can name a board, and so a folder beside the CA's files.
     pub(crate) fn is_name(text: &str) -> bool {
         let lowercase = text.to_ascii_lowercase();
-        let is_reserved = [CA_CERT, CA_KEY, ROSTER, ISSUED, REVOKED].iter().any(|file| lowercase.starts_with(file));
+        let is_reserved = [CA_CERT, CA_KEY, ROSTER, HISTORY, ISSUED, REVOKED].iter().any(|file| lowercase.starts_with(file));
         is_host_name(text) && text.len() <= MAX_NAME_BYTES && !is_reserved
     }
 
@@ -112,7 +112,7 @@ fn is_host_name(text: &str) -> bool {
 }
 
 /// Returns the canonical form of an address at which other machines can reach a board.
-fn parse_address(text: &str) -> Result<String, String> {
+pub(crate) fn parse_address(text: &str) -> Result<String, String> {
     let (address, is_remote) = match text.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(ip) => (ip.to_string(), !ip.is_loopback() && !ip.is_unspecified() && !ip.is_multicast()),
         // A mistyped IPv4 address is no host name.
@@ -197,7 +197,8 @@ impl RosterFile {
         self.roster.to_text_at(self.this.as_ref(), self.generation)
     }
 
-    fn parse(text: &str) -> Result<RosterFile, String> {
+    /// Like [`Roster::parse`].
+    pub fn parse(text: &str) -> Result<RosterFile, String> {
         let mut lines = word_lines(text);
         let has_generation = match lines.next().as_deref() {
             Some([MAGIC, "1"]) => false,

@@ -19,6 +19,8 @@ pub use copy::copy_tree;
 
 /// How often a running member is copied before its corruption is believed.
 const COPY_ATTEMPTS: usize = 3;
+/// The usage of a store in which nothing is left.
+const ONLY_REVISIONS: &str = "has had writes, or a power cut";
 
 /// The state of a data directory.
 #[derive(Clone)]
@@ -127,6 +129,11 @@ impl Summary {
         Contents { revision: self.revision, keys: self.keys }
     }
 
+    /// Whether the store has more to lose than its revision.
+    pub fn has_contents(&self) -> bool {
+        self.usage.is_some_and(|usage| usage != ONLY_REVISIONS)
+    }
+
     /// Whether the store lists its own member and no other.
     pub fn is_alone(&self) -> bool {
         matches!(&self.members[..], [only] if only.id == self.member_id)
@@ -141,7 +148,7 @@ fn usage(Verified { stats, view, .. }: &Verified) -> Option<&'static str> {
         (!view.leases.is_empty(), "holds leases"),
         (view.tables.auth.is_used(), "has had users or roles"),
         // Deleted keys leave their revisions behind. So does a power cut, which may have destroyed writes.
-        (stats.current > 1, "has had writes, or a power cut"),
+        (stats.current > 1, ONLY_REVISIONS),
     ];
     evidence.into_iter().find_map(|(is_found, phrase)| is_found.then_some(phrase))
 }

@@ -2,8 +2,11 @@
 
 use argh::{ArgsInfo, FromArgs};
 
+use crate::board::admin;
+use crate::board::admin::plan::Command;
 use crate::board::admin::ssh::Ssh;
 use crate::board::admin::workspace::Options;
+use crate::board::pki::roster::{Board, parse_address};
 use crate::config::lossless;
 use crate::ctl::Exit;
 
@@ -20,7 +23,7 @@ macro_rules! folder_command {
         #[argh(subcommand, help_triggers("-h", "--help"))]
         pub struct $name {
             $($fields)*
-            /// copy and install the folders through ssh, instead of printing the steps
+            /// inspect the boards and install the folders through ssh, instead of printing the steps
             #[argh(switch)]
             ssh: bool,
             /// the user on the boards (default: as ssh is configured)
@@ -32,12 +35,19 @@ macro_rules! folder_command {
             /// validity of the new certificates (default: 3650)
             #[argh(option)]
             days: Option<u16>,
+            /// show what would happen, and change nothing
+            #[argh(switch)]
+            dry_run: bool,
+            /// do not ask for confirmation
+            #[argh(switch)]
+            yes: bool,
         }
 
         impl $name {
-            /// Validates the shared options.
-            pub fn options(&self) -> Result<Options, Exit> {
-                options(self.out.as_deref(), self.days, Ssh::new(self.ssh, self.ssh_user.as_deref())?)
+            /// Runs `command` with the shared options.
+            pub fn run(&self, command: &Command) -> Result<(), Exit> {
+                let ssh = Ssh::new(self.ssh, self.ssh_user.as_deref())?;
+                admin::run(command, &Options { ssh, yes: self.yes, ..options(self.out.as_deref(), self.days, self.dry_run)? })
             }
         }
     };
@@ -50,7 +60,7 @@ folder_command! {
         example = "{command_name} pi1 pi2 pi3 --ssh\n{command_name} pi1=192.168.1.11 pi2=pi2.local pi3=192.168.1.13,10.0.0.13"
     )]
     struct Init {
-        /// NAME or NAME=ADDRESS[,ADDRESS...]; the first board keeps its data
+        /// NAME or NAME=ADDRESS[,ADDRESS...]; the one with data keeps it (without --ssh, name it first)
         #[argh(positional, arg_name = "board")]
         pub boards: Vec<String>,
     }
@@ -121,6 +131,26 @@ folder_command! {
     }
 }
 
+folder_command! {
+    /// Update this directory from the boards, and give every board its current folder.
+    #[argh(name = "sync", example = "{command_name} --ssh")]
+    struct Sync {
+        /// the address of a board, if all have moved since this copy of the directory
+        #[argh(positional, arg_name = "address")]
+        pub addresses: Vec<String>,
+    }
+}
+
+folder_command! {
+    /// Replace a lost directory and its CA. Every board keeps its store.
+    #[argh(name = "new-ca", example = "{command_name} pi1 --ssh")]
+    struct NewCa {
+        /// the address of any board
+        #[argh(positional, arg_name = "address")]
+        pub addresses: Vec<String>,
+    }
+}
+
 /// Issue the certificates of an application.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "client", help_triggers("-h", "--help"), example = "{command_name} app")]
@@ -134,19 +164,36 @@ pub struct Client {
     /// validity of the new certificates (default: 3650)
     #[argh(option)]
     days: Option<u16>,
+    /// show what would happen, and change nothing
+    #[argh(switch)]
+    dry_run: bool,
 }
 
 impl Client {
     /// Validates the options.
     pub fn options(&self) -> Result<Options, Exit> {
-        options(self.out.as_deref(), self.days, Ssh::default())
+        options(self.out.as_deref(), self.days, self.dry_run)
     }
 }
 
-fn options(out: Option<&str>, days: Option<u16>, ssh: Ssh) -> Result<Options, Exit> {
+fn options(out: Option<&str>, days: Option<u16>, dry_run: bool) -> Result<Options, Exit> {
     match (out.unwrap_or(DEFAULT_DIR), days.unwrap_or(DEFAULT_DAYS)) {
         ("", _) => Err(Exit::bad_args("--out must name a directory")),
         (_, 0) => Err(Exit::bad_args("--days must be at least 1")),
-        (dir, days) => Ok(Options { dir: lossless::path(dir), days, ssh }),
+        (dir, days) => Ok(Options { dir: lossless::path(dir), days, ssh: Ssh::default(), dry_run, yes: false }),
     }
+}
+
+/// Parses at least one `NAME` or `NAME=ADDRESS`.
+pub fn parse_boards(texts: &[String]) -> Result<Vec<Board>, Exit> {
+    if texts.is_empty() {
+        return Err(Exit::bad_args("name at least one board, as NAME or NAME=ADDRESS"));
+    }
+    texts.iter().map(|text| Board::parse(text).map_err(Exit::bad_args)).collect()
+}
+
+/// Parses addresses of boards. As in the other commands, a name may precede each.
+pub fn parse_addresses(texts: &[String]) -> Result<Vec<String>, Exit> {
+    let parse = |text: &String| parse_address(text.split_once('=').map_or(text, |(_, address)| address));
+    texts.iter().map(|text| parse(text).map_err(Exit::bad_args)).collect()
 }

@@ -9,10 +9,12 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use crate::board::admin::{clients, prepare, revoke};
+use crate::board::admin::clients;
+use crate::board::admin::plan::Command;
 use crate::board::cluster::{install, recover, rejoin};
+use crate::board::pki::roster::Board;
 use crate::config::lossless;
-use arguments::{Add, Client, Init, Move, Remove, Renew, Replace, Revoke};
+use arguments::{Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses, parse_boards};
 
 pub use defaults::use_installed_certificates;
 
@@ -40,6 +42,8 @@ enum Subcommand {
     Remove(Remove),
     Client(Client),
     Revoke(Revoke),
+    Sync(Sync),
+    NewCa(NewCa),
     Recover(Recover),
     Rejoin(Rejoin),
 }
@@ -51,7 +55,7 @@ struct Install {
     /// the copy of this board's folder
     #[argh(positional)]
     folder: String,
-    /// found an empty cluster without asking, if no board runs one
+    /// found the cluster without asking, if no board runs one
     #[argh(switch)]
     new_cluster: bool,
     /// succeed without a quorum, as while several boards move
@@ -60,6 +64,12 @@ struct Install {
     /// remove the member of this removed or revoked board (repeatable)
     #[argh(option, arg_name = "name")]
     remove: Vec<String>,
+    /// move a store with other data aside without asking
+    #[argh(switch)]
+    yes: bool,
+    /// show what would happen, and change nothing
+    #[argh(switch)]
+    dry_run: bool,
 }
 
 /// Continue with this board alone after the quorum is lost for good. Run it as root on one board.
@@ -84,6 +94,9 @@ struct Rejoin {
     /// do not ask for confirmation
     #[argh(switch)]
     yes: bool,
+    /// show what would happen, and change nothing
+    #[argh(switch)]
+    dry_run: bool,
 }
 
 impl Run for Cluster {
@@ -92,21 +105,28 @@ impl Run for Cluster {
             return Err(Exit::bad_feature("cluster supports only --write-out=simple"));
         }
         match self.command {
-            Subcommand::Init(init) => prepare::init(init.options()?, &init.boards),
-            Subcommand::Install(Install { folder, new_cluster, no_wait, remove }) => {
-                install::install(&lossless::path(&folder), &install::Options { new_cluster, no_wait, remove })
+            Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?)),
+            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
+                install::install(&lossless::path(&folder), &install::Options { new_cluster, no_wait, remove, yes, dry_run })
             }
-            Subcommand::Add(add) => prepare::add(add.options()?, &add.boards),
+            Subcommand::Add(add) => add.run(&Command::Add(parse_boards(&add.boards)?)),
             Subcommand::Replace(replace) => {
-                prepare::replace(replace.options()?, &replace.dead, replace.board.as_deref(), replace.revoke)
+                let successor = replace.board.as_deref().map(Board::parse).transpose().map_err(Exit::bad_args)?;
+                replace.run(&Command::Replace { dead: replace.dead.clone(), successor, revokes: replace.revoke })
             }
-            Subcommand::Renew(renew) => prepare::renew(renew.options()?),
-            Subcommand::Move(moved) => prepare::move_boards(moved.options()?, &moved.boards),
-            Subcommand::Remove(remove) => prepare::remove(remove.options()?, &remove.boards),
-            Subcommand::Client(client) => clients::issue(client.options()?, &client.name),
-            Subcommand::Revoke(revoke) => revoke::revoke(revoke.options()?, &revoke.name, revoke.keep),
+            Subcommand::Renew(renew) => renew.run(&Command::Renew),
+            Subcommand::Move(moved) if moved.boards.is_empty() || moved.boards.iter().any(|text| !text.contains('=')) => {
+                Err(Exit::bad_args("name each board with its new address, as NAME=ADDRESS"))
+            }
+            Subcommand::Move(moved) => moved.run(&Command::Move(parse_boards(&moved.boards)?)),
+            Subcommand::Remove(remove) if remove.boards.is_empty() => Err(Exit::bad_args("name at least one board")),
+            Subcommand::Remove(remove) => remove.run(&Command::Remove(remove.boards.clone())),
+            Subcommand::Client(client) => clients::issue(&client.options()?, &client.name),
+            Subcommand::Revoke(revoke) => revoke.run(&Command::Revoke { name: revoke.name.clone(), keeps_card: revoke.keep }),
+            Subcommand::Sync(sync) => sync.run(&Command::Sync(parse_addresses(&sync.addresses)?)),
+            Subcommand::NewCa(new_ca) => new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?)),
             Subcommand::Recover(Recover { yes, dry_run }) => recover::recover(yes, dry_run),
-            Subcommand::Rejoin(Rejoin { board, yes }) => rejoin::rejoin(board.as_deref(), yes),
+            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => rejoin::rejoin(board.as_deref(), yes, dry_run),
         }
     }
 }

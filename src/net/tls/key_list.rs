@@ -70,6 +70,23 @@ impl KeyList {
         format!("{MAGIC} {VERSION}\n{entries}")
     }
 
+    /// Adds the keys of `other`. A key that is already listed keeps its owner.
+    pub fn merge(&mut self, other: &KeyList) {
+        for (key, owner) in &other.0 {
+            self.0.entry(key.clone()).or_insert_with(|| owner.clone());
+        }
+    }
+
+    /// The number of keys in `other` that this list lacks.
+    pub fn count_missing(&self, other: &KeyList) -> usize {
+        other.0.keys().filter(|key| !self.contains(key)).count()
+    }
+
+    /// The keys of one owner.
+    pub fn owned_by(&self, name: &str) -> KeyList {
+        KeyList(self.0.clone().into_iter().filter(|(_, owner)| owner == name).collect())
+    }
+
     /// Whether the list has this key.
     pub fn contains(&self, key: &Fingerprint) -> bool {
         self.0.contains_key(key)

@@ -214,7 +214,7 @@ fn refused_revocation_changes_nothing() {
     cluster(&dir.join("pi1"), "revoke", &["pi2"]).failure(1, "is a board's folder");
     fs::write(dir.join("revoked.txt"), "").unwrap();
     cluster(dir, "revoke", &["pi2"]).failure(1, "Put a good copy back");
-    assert!(changed(dir, &before).is_empty());
+    assert_eq!(changed(dir, &before), ["revoked.txt"]);
 }
 
 #[test]

@@ -19,7 +19,6 @@ fn system_install_replaces_no_used_store() {
 
     for (history, cause) in [
         ("bramble put a b", "holds keys"),
-        ("bramble put a b; bramble del a; bramble compaction 3; systemctl stop bramble", "has had writes"),
         ("bramble put a b; kill -9 $(cat /run/service/pid)", "holds keys"),
         ("bramble lease grant 1000", "holds leases"),
         ("bramble role add r; bramble role delete r", "has had users or roles"),
@@ -132,8 +131,8 @@ fn system_own_settings_are_kept() {
 
     // The server refuses this variable together with the generated restriction of host names.
     set("ETCD_PEER_CERT_ALLOWED_CN=pi1");
-    // The sixth call of systemctl is the restart, after all files are written.
-    boards.on(1, "echo 6 >/run/interrupt").success();
+    // The fifth call of systemctl is the restart, after all files are written.
+    boards.on(1, "echo 5 >/run/interrupt").success();
     assert_ne!(boards.install(1).code, Some(0));
     boards.on(1, "! grep ALLOWED_HOSTNAME /etc/bramble-cluster/bramble.env").success();
     assert!(boards.install(1).success().contains("Restarting the member for its new settings"));

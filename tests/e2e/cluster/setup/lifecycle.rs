@@ -3,17 +3,17 @@
 use super::boards::Boards;
 use crate::support::wait::until;
 
-const INIT: &str = "bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 pi3=10.79.0.3 --ssh";
+pub const INIT: &str = "bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 pi3=10.79.0.3 --ssh";
 
 /// Three installed boards that have the key `a`.
-fn three_boards() -> Option<Boards> {
+pub fn three_boards() -> Option<Boards> {
     let boards = Boards::boot(3)?;
     boards.sh(INIT).success();
     boards.on(1, "bramble put a b").success();
     Some(boards)
 }
 
-fn assert_serves(boards: &Boards, number: u8) {
+pub fn assert_serves(boards: &Boards, number: u8) {
     until("a read", || (boards.on(number, "bramble get a").text() == "a\nb\n").then_some(()));
 }
 
@@ -121,7 +121,7 @@ fn soak_new_keys_and_removals_cost_no_quorum() {
     let refused = boards.sh("bramble cluster remove pi3 --ssh");
     assert!(refused.code == Some(1) && refused.stderr.contains("would have no quorum"), "{refused:?}");
     assert_eq!(boards.voters(3), ["pi1", "pi2", "pi3"]);
-    boards.sh("bramble cluster add pi3=10.79.0.3; bramble cluster remove pi2 --ssh").success();
+    boards.sh("bramble cluster remove pi2 --ssh").success();
     assert_eq!(boards.voters(3), ["pi1", "pi3"]);
     boards.sh("bramble cluster remove pi1 --ssh").success();
     assert_eq!(boards.voters(3), ["pi3"]);

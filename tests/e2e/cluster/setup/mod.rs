@@ -5,6 +5,7 @@ mod changes;
 mod install;
 mod lifecycle;
 mod load;
+mod order;
 mod page;
 mod recovery;
 mod ssh;
@@ -42,6 +43,15 @@ fn changed(dir: &Path, before: &BTreeMap<String, String>) -> Vec<String> {
     before.iter().filter(|(name, text)| now.get(*name) != Some(text)).map(|(name, _)| name.clone()).collect()
 }
 
+/// Like [`changed`], without the lists that record new keys and certificates. Asserts that those have only grown.
+fn changed_except_lists(dir: &Path, before: &BTreeMap<String, String>) -> Vec<String> {
+    let (lists, others): (Vec<String>, Vec<String>) =
+        changed(dir, before).into_iter().partition(|name| name.ends_with("issued.txt") || name.ends_with("history.txt"));
+    let now = files(dir);
+    assert!(!lists.is_empty() && lists.iter().all(|name| before[name].lines().all(|line| now[name].contains(line))));
+    others
+}
+
 /// The start and the end of a certificate's validity, in Unix seconds.
 fn validity(pem: &str) -> (i64, i64) {
     let (_, pem) = parse_x509_pem(pem.as_bytes()).unwrap();
@@ -70,15 +80,15 @@ fn init_writes_private_folders_and_overwrites_nothing() {
     fs::rename(dir.join("pi2/member.crt"), dir.join("pi2/member.crt.part")).unwrap();
     cluster(&dir, "init", &boards).success();
     assert_eq!(
-        changed(&dir, &written),
-        ["issued.txt", "pi2/member.crt", "pi3/client.crt", "pi3/client.key", "pi3/member.crt", "pi3/member.key"]
+        changed_except_lists(&dir, &written),
+        ["pi2/member.crt", "pi3/client.crt", "pi3/client.key", "pi3/member.crt", "pi3/member.key"]
     );
 
+    cluster(&dir, "init", &["pi1"]).failure(1, "init overwrites nothing");
     fs::remove_file(dir.join("ca.key")).unwrap();
     let written = files(&dir);
     cluster(&dir, "init", &boards).failure(1, "put the CA's key back");
     cluster(&dir, "add", &["pi4"]).failure(1, "put the CA's key back");
-    cluster(&dir, "init", &["pi1"]).failure(1, "init overwrites nothing");
     cluster(parent.path(), "init", &["pi1"]).failure(1, "init overwrites nothing");
     assert_eq!(files(&dir), written);
 }
@@ -133,7 +143,7 @@ fn add_replace_and_renew_can_be_repeated() {
     assert_eq!(before["boards.txt"], "bramble-cluster 1\npi3=pi3\npi5=pi5 replaces=pi4\npi2=pi2\npi1=pi1 replaces=pi1\n");
     cluster(dir, "renew --days 5000", &[]).success();
     let renewed = ["pi1", "pi2", "pi3", "pi5"].map(|name| [format!("{name}/client.crt"), format!("{name}/member.crt")]);
-    assert_eq!(changed(dir, &before), renewed.concat());
+    assert_eq!(changed_except_lists(dir, &before), renewed.concat());
     assert!(validity(&files(dir)["pi1/member.crt"]).1 > validity(&before["pi1/member.crt"]).1);
 }
 

@@ -96,6 +96,10 @@ fn soak_move_revoke_and_remove() {
     follow(&boards, "Move to other addresses");
     assert_eq!(boards.members(1)[2][2], "https://192.168.2.13:2380");
 
+    follow(&boards, "An old copy of the directory");
+    boards.sh("rm -r bramble-cluster").success();
+    follow(&boards, "A lost directory");
+
     follow(&boards, "Clients");
     boards.sh("scp -r bramble-cluster/client_app pi1:").success();
     assert!(boards.accepts(1, "client_app/client", "https://192.168.2.12:2379/version"));

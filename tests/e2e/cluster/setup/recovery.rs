@@ -89,6 +89,7 @@ fn system_three_boards_recover_from_a_lost_quorum() {
     boards.on(3, "bramble cluster rejoin pi1").failure(1, "add --yes");
     boards.on(1, "bramble cluster rejoin").failure(1, "add --yes");
     let rejoin = "bramble cluster rejoin pi1 --yes";
+    assert!(boards.on(3, "bramble cluster rejoin pi1 --dry-run; bramble get unseen").success().contains("would be given up"));
     interrupt(&boards, 3, rejoin, 4);
     assert!(boards.on(3, rejoin).success().contains("Next, on pi2: sudo bramble cluster rejoin pi1"));
     interrupt(&boards, 2, "bramble cluster rejoin", 5);

@@ -34,10 +34,11 @@ cd "$RIG/home" && exec sh -c "$*""#,
     ("id", r#"[ -e "$RIG/$HOST.root" ] && echo 0 || echo 1000"#),
     ("sudo", r#"echo "$HOST" >>"$RIG/sudo.log"; exec "$@""#),
     ("grep", r#"[ "$2" = "this $HOST" ] && [ ! -e "$RIG/$HOST.other" ]"#),
-    ("systemctl", r#"echo "$HOST systemctl $*" >>"$RIG/steps.log""#),
+    ("systemctl", r#"[ "$1" = show ] || echo "$HOST systemctl $*" >>"$RIG/steps.log""#),
     (
         "bramble",
-        r#"dir=$3; shift 3
+        r#"[ "$2" = install ] || exit 1
+dir=$3; shift 3
 [ "$(stat -c %a "$dir" "$dir/member.key" | xargs)" = "700 600" ] || exit 9
 [ ! -e "$RIG/$HOST.refuses" ] || { echo "Error: no quorum" >&2; exit 1; }
 while [ -e "$RIG/$HOST.slow" ]; do echo installing; sleep 0.05; done
@@ -104,12 +105,15 @@ fn ssh_takes_the_printed_steps() {
     assert_eq!(rig.take("steps.log"), ["pi1 install pi1 --new-cluster", "pi2 install pi2", "pi3 install pi3"]);
     assert_eq!(rig.take("sudo.log"), ["pi1", "pi3"]);
     assert_eq!(files(&rig.path("installed/pi1")), files(&rig.path(WORKSPACE).join("pi1")));
-    assert!(rig.take("ssh.log").iter().all(|line| line.starts_with("-T pi") && !line.contains("PRIVATE KEY")));
+    assert!(rig.take("ssh.log").iter().all(|line| line.starts_with("-T ") && !line.contains("PRIVATE KEY")));
 
     // The cluster may exist when init is repeated, so no step founds one.
     for command in
         ["init pi1 pi2 pi3", "add pi4", "renew", "move pi3=fd00::3", "revoke pi2", "replace pi2 --revoke", "remove pi4"]
     {
+        let before = files(&rig.path(WORKSPACE));
+        assert!(rig.run(&format!("{command} --ssh --dry-run")).success().contains("Would install"));
+        assert_eq!(files(&rig.path(WORKSPACE)), before, "{command}");
         let printed = steps(&rig.run(command).success());
         assert!(rig.take("steps.log").is_empty() && !printed.is_empty());
         rig.run(&format!("{command} --ssh")).success();
@@ -121,13 +125,18 @@ fn ssh_takes_the_printed_steps() {
 fn first_failure_stops_the_steps() {
     let rig = Rig::new();
     rig.run("init pi1 pi2 pi3").success();
-    for (state, cause) in [("pi2.down", "ssh cannot connect or log in to pi2"), ("pi2.refuses", "has exited with code 1")] {
+    // A board that the inspection has not reached comes last.
+    for (state, cause, order, done) in [
+        ("pi2.down", "ssh cannot connect or log in to pi2", [1, 3, 2], 2),
+        ("pi2.refuses", "has exited with code 1", [1, 2, 3], 1),
+    ] {
+        let order = order.map(|number| format!("pi{number} install pi{number}"));
         rig.set(state, true);
         let output = rig.run("renew --ssh");
         output.failure(1, cause);
         output.failure(1, "run this command again");
-        assert_eq!(rig.take("steps.log"), ["pi1 install pi1"]);
-        assert_eq!(steps(&output.text()), ["pi2 install pi2", "pi3 install pi3"]);
+        assert_eq!(rig.take("steps.log"), order[..done]);
+        assert_eq!(steps(&output.text()), order[done..]);
         rig.set(state, false);
     }
     rig.set("pi3.down", true);
@@ -177,5 +186,5 @@ fn user_is_validated_and_passed_on() {
     let output = rig.run("init pi1=fd00::1 --ssh-user pi").success();
     assert!(output.contains(" 'pi@[fd00::1]:' && ssh -t pi@fd00::1 sudo"), "{output}");
     rig.run("renew --ssh --ssh-user pi").success();
-    assert_eq!(rig.take("ssh.log")[0], "-T -l pi fd00::1 sh");
+    assert_eq!(rig.take("ssh.log")[..2], ["-T -o ConnectTimeout=10 -l pi fd00::1 sh", "-T -l pi fd00::1 sh"]);
 }
