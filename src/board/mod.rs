@@ -34,6 +34,8 @@ pub mod pki;
 pub mod restore;
 pub mod service;
 mod store;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
