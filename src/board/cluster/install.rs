@@ -14,6 +14,7 @@ use super::restart::StartedWith;
 use super::settings::Settings;
 use super::{configuration, founding, peer_urls, rejoin, removal, report};
 use crate::backup::parent;
+use crate::board::backup::resume_on_new_card;
 use crate::board::folder::{
     self, CA_CERT, CLIENT_CERT, CLIENT_KEY, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
 };
@@ -64,6 +65,7 @@ pub fn install(dir: &Path, options: &Options) -> Result<(), Exit> {
     certificates::check(dir)?;
     check_is_this_board(&board)?;
     let mut service = Service::open_to_reconfigure("install")?;
+    service.check_disk_is_mounted()?;
     service.boards = Some((folder.record.roster.clone(), board.clone()));
     service.tls = client_tls(dir, &folder.record);
     let (facts, others) = inspect(&service, dir, folder, options)?;
@@ -212,6 +214,9 @@ impl Installer<'_> {
     fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader, Exit> {
         self.service.stop()?;
         self.prepare_store(decision, others).inspect_err(|_| self.service.undo_stop())?;
+        if let Some(dead) = self.facts.folder.board.replaces.last().filter(|_| self.facts.installed.is_none()) {
+            resume_on_new_card(&self.service, dead);
+        }
         self.write_files()?;
         self.service.start_and_ask(&|| membership::local_identity(&self.service.tls))
     }

@@ -19,6 +19,7 @@ const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramb
 pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
     let service = &Service::open("recover")?;
     service.check_is_not_forced()?;
+    service.check_disk_is_mounted()?;
     let unit = &service.settled_unit()?;
     let own = read_own_member(service, unit)?;
     let verdict = service.config.dirs().verdict();

@@ -43,6 +43,7 @@ struct Found {
 pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<(), Exit> {
     let service = Service::open("rejoin")?;
     service.check_is_not_forced()?;
+    service.check_disk_is_mounted()?;
     let Some((roster, board)) = &service.boards else {
         return Err(Exit::error(
             "this board has no cluster settings: copy its folder here, and run `sudo bramble cluster install`",
