@@ -51,6 +51,11 @@ impl<'a> Planner<'a> {
             || self.survey.values().filter_map(Machine::card).any(|card| self.plan.directory.owns(card) && card.has_leader())
     }
 
+    /// Whether a card's member runs, and is not cut off from a leader that others know.
+    pub(super) fn is_connected(&self, card: &Card) -> bool {
+        card.is_running && (card.has_leader() || card.members.is_empty() || !self.members.iter().any(|member| member.is_leader))
+    }
+
     /// The voters that do not run, as a phrase.
     pub(super) fn voters_down(&self) -> String {
         let down: Vec<&str> = self.voters().into_iter().filter(|name| !self.is_running(name)).collect();
@@ -71,7 +76,10 @@ impl<'a> Planner<'a> {
     /// Fails if ssh reaches none of the boards other than `excluded`, so that the directory may be outdated.
     pub(super) fn check_some_are_reachable(&self, excluded: &[String]) -> Result<(), Exit> {
         let mut boards = self.roster().boards.iter().filter(|board| !excluded.contains(&board.name)).peekable();
-        if boards.peek().is_none() || !boards.all(|board| matches!(self.machine(board), Some(Machine::Unreachable(_)))) {
+        if self.cards.iter().any(|card| !excluded.contains(&card.name))
+            || boards.peek().is_none()
+            || !boards.all(|board| matches!(self.machine(board), Some(Machine::Unreachable(_))))
+        {
             return Ok(());
         }
         Err(refusal(

@@ -80,6 +80,15 @@ impl Planner<'_> {
         }
     }
 
+    /// The address at which the survey has found the running card of `name`.
+    fn other_address(&self, name: &str) -> Option<&String> {
+        let card = self.card(name).filter(|card| card.is_running)?;
+        self.survey
+            .iter()
+            .find(|(_, machine)| machine.card().is_some_and(|found| found.keys == card.keys))
+            .map(|(address, _)| address)
+    }
+
     /// Whether the machine at the board's address may be sent its folder. If not, this reports why.
     fn may_get_keys(&mut self, board: &Board) -> bool {
         let name = &board.name;
@@ -94,6 +103,9 @@ impl Planner<'_> {
             }
             Some(card) if card.is_revoked_by(&directory.record) => {
                 format!("its card has revoked keys. If it is yours, run `bramble cluster revoke {name} --keep --ssh`")
+            }
+            None if let Some(new) = self.other_address(name) => {
+                format!("it has moved: run `bramble cluster move {name}={new} --ssh`")
             }
             _ => return true,
         };

@@ -44,7 +44,7 @@ impl Planner<'_> {
         if had_quorum
             && !installs.is_empty()
             && !lost.is_empty()
-            && !self.is_majority(&removed, &|card| card.is_running && !is_cut_off(card))
+            && !self.is_majority(&removed, &|card| self.is_connected(card) && !is_cut_off(card))
         {
             let lost = Vec::from_iter(lost).join(" and ");
             self.note(format!(
