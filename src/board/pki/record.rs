@@ -99,3 +99,20 @@ fn newest_first<'r>(records: &[&'r Record]) -> Vec<&'r Record> {
     sorted.sort_by_key(|record| Reverse((record.generation, record.history.0.len(), record.roster.boards.len())));
     sorted
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_1_outdates_a_copy_with_a_higher_generation() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/record1");
+        let (board, _) = Record::read(&dir).unwrap();
+        assert_eq!((board.history.0.len(), board.issued.0.len()), (3, 6));
+        let mut copy = Record { generation: 9, ..board.clone() };
+        copy.roster.boards.pop();
+        assert!(!copy.merge(&[&board]) && copy.roster != board.roster);
+        copy.history.0.pop_first();
+        assert!(copy.merge(&[&board]) && copy.roster == board.roster && copy.covers(&board));
+    }
+}
