@@ -14,6 +14,7 @@ pub mod etcdctl;
 pub mod fixtures;
 pub mod grpc;
 pub mod http;
+pub mod interrupt;
 pub mod kubernetes;
 #[allow(dead_code, reason = "some items are used only by the benchmarks")]
 pub mod load;

@@ -1,12 +1,10 @@
 //! A conversion is killed before each of its syncs, links, renames and removals in turn.
-//!
-//! An `LD_PRELOAD` library (`interrupt.c`) does that, so these tests use the dynamically linked binary that cargo builds.
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
-use tempfile::TempDir;
 
 use super::*;
 use crate::support::dataset::{dump, hash};
+use crate::support::interrupt::Interrupter;
 use crate::support::requests::put;
 
 const CONVERTED: &str = "converted etcd's data directory";
@@ -15,34 +13,23 @@ const CONVERTED: &str = "converted etcd's data directory";
 struct Rig {
     etcd: Server,
     expected: (u32, i64, i64),
-    library: PathBuf,
-    _dir: TempDir,
+    interrupter: Interrupter,
 }
 
 impl Rig {
     fn new() -> Rig {
-        let dir = tempfile::tempdir().unwrap();
-        let (library, source) = (dir.path().join("interrupt.so"), "tests/e2e/etcd_directory/interrupt.c");
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
-        run(Path::new("cc"), &["-shared", "-fPIC", "-o", library.to_str().unwrap(), source.to_str().unwrap()]).success();
         let mut etcd = populated("etcd", &RARE_COMMITS);
         let expected = hash(&etcd.client());
         etcd.kill();
-        Rig { etcd, expected, library, _dir: dir }
+        Rig { etcd, expected, interrupter: Interrupter::new() }
     }
 
     /// Converts a copy of the directory, with a kill before `step`. Returns the stopped server and its log.
     fn convert(&self, step: usize) -> (Server, String) {
         let target = Server::builder().prepare();
         copy_dir(self.etcd.data_dir(), target.data_dir());
-        let builder = Server::builder().binary(env!("CARGO_BIN_EXE_bramble").into()).data_dir(target.data_dir().to_owned());
-        let mut server = builder.env("LD_PRELOAD", &self.library).env("KILL_AT", step.to_string()).prepare();
-        server.spawn();
-        until("the kill or the end of the conversion", || {
-            (server.has_exited() || server.log().contains(CONVERTED)).then_some(())
-        });
-        server.kill();
-        (target, server.log())
+        let log = self.interrupter.run(Server::builder(), target.data_dir(), step, CONVERTED);
+        (target, log)
     }
 }
 

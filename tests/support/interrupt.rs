@@ -1,0 +1,37 @@
+//! Kills a starting server before one of its syncs, links, renames and removals.
+//!
+//! An `LD_PRELOAD` library (`interrupt.c`) does that, so this uses the dynamically linked binary that cargo builds.
+
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use super::command::run;
+use super::server::Builder;
+use super::wait::until;
+
+/// The compiled library.
+pub struct Interrupter {
+    library: PathBuf,
+    _dir: TempDir,
+}
+
+impl Interrupter {
+    pub fn new() -> Interrupter {
+        let dir = TempDir::new().unwrap();
+        let library = dir.path().join("interrupt.so");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/interrupt.c");
+        run(Path::new("cc"), &["-shared", "-fPIC", "-o", library.to_str().unwrap(), source]).success();
+        Interrupter { library, _dir: dir }
+    }
+
+    /// Runs a server on `data_dir` until call number `step`, or until it logs `end`. Returns its log.
+    pub fn run(&self, builder: Builder, data_dir: &Path, step: usize, end: &str) -> String {
+        let builder = builder.binary(env!("CARGO_BIN_EXE_bramble").into()).data_dir(data_dir.to_owned());
+        let mut server = builder.env("LD_PRELOAD", &self.library).env("KILL_AT", step.to_string()).prepare();
+        server.spawn();
+        until("the kill or the last step", || (server.has_exited() || server.log().contains(end)).then_some(()));
+        server.kill();
+        server.log()
+    }
+}
