@@ -9,6 +9,7 @@
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use flate2::Compression;
 use flate2::bufread::DeflateDecoder;
@@ -126,10 +127,19 @@ pub(super) fn settle(disk: &dyn Disk, dir: &Path, sequence: u64) -> Result<Optio
 }
 
 /// A folded segment in memory: a read-only file with the original's length.
+///
+/// It is decompressed by the first read beyond its header, because a search may open hundreds of pinned segments.
 struct Folded {
-    /// Offsets and contents, in ascending order. The last is the trailer.
-    extents: Vec<(u64, Vec<u8>)>,
+    compressed: Vec<u8>,
+    /// The first extent alone, which is the header.
+    head: Extents,
+    len: u64,
+    /// `None` if they are invalid.
+    extents: OnceLock<Option<Extents>>,
 }
+
+/// Offsets and contents, in ascending order. The last is the trailer.
+type Extents = Vec<(u64, Vec<u8>)>;
 
 impl Folded {
     /// Returns `None` if there is no file at `path`.
@@ -153,12 +163,18 @@ impl Folded {
                 path.display()
             )));
         };
-        Folded::decode(compressed).map(Some).ok_or_else(|| corrupt("the folded segment's extents are invalid"))
+        let head = Folded::decode(compressed, (EXTENT_HEADER + SECTOR) as u64).unwrap_or_default();
+        let sector = head.first().and_then(|(_, content)| <&[u8; SECTOR]>::try_from(&content[..]).ok());
+        let sector = sector.ok_or_else(|| corrupt("the folded segment's extents are invalid"))?;
+        // The caller reports an invalid header.
+        let len = Header::decode(sector).map_or(SECTOR as u64, |header| header.len);
+        Ok(Some(Folded { compressed: compressed.to_vec(), head, len, extents: OnceLock::new() }))
     }
 
-    fn decode(compressed: &[u8]) -> Option<Folded> {
+    /// Decodes the extents within the first `limit` bytes.
+    fn decode(compressed: &[u8], limit: u64) -> Option<Extents> {
         let mut bytes = Vec::new();
-        DeflateDecoder::new(compressed).take(MAX_BYTES).read_to_end(&mut bytes).ok()?;
+        DeflateDecoder::new(compressed).take(limit).read_to_end(&mut bytes).ok()?;
         let mut extents = Vec::new();
         let mut rest = &bytes[..];
         let mut end = 0;
@@ -170,7 +186,7 @@ impl Folded {
             end = at + content.len() as u64;
             rest = after;
         }
-        Some(Folded { extents })
+        Some(extents)
     }
 }
 
@@ -180,9 +196,12 @@ impl File for Folded {
         if end > self.len()? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        let all = || self.extents.get_or_init(|| Folded::decode(&self.compressed, MAX_BYTES)).as_ref();
+        // Invalid extents read like an unreadable sector, which counts as corruption.
+        let extents = if end <= SECTOR as u64 { &self.head } else { all().ok_or(rustix::io::Errno::IO)? };
         buf.fill(0);
-        let first = self.extents.partition_point(|(at, content)| at + content.len() as u64 <= offset);
-        for (at, content) in self.extents[first..].iter().take_while(|(at, _)| *at < end) {
+        let first = extents.partition_point(|(at, content)| at + content.len() as u64 <= offset);
+        for (at, content) in extents[first..].iter().take_while(|(at, _)| *at < end) {
             let source = &content[usize::try_from(offset.saturating_sub(*at)).expect("within the extent")..];
             let target = &mut buf[usize::try_from(at.saturating_sub(offset)).expect("within the buffer")..];
             let count = source.len().min(target.len());
@@ -200,7 +219,7 @@ impl File for Folded {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.extents.last().map_or(0, |(at, content)| at + content.len() as u64))
+        Ok(self.len)
     }
 
     fn set_len(&self, _: u64) -> io::Result<()> {
