@@ -38,6 +38,8 @@ pub(crate) enum Marker {
     Recover,
     /// The member was converted from etcd, and must compare its hash with the others' before it serves.
     Unverified,
+    /// `--restore-if-empty` is writing the checkpoint and the WAL of a member that had none.
+    Filling,
     /// The member has stopped for this reason.
     Verdict(Verdict),
 }
@@ -87,6 +89,11 @@ impl DataDir {
         self.member.join("repair.json")
     }
 
+    /// The position of the newest full backup in the WAL.
+    pub fn anchor(&self) -> PathBuf {
+        self.member.join("anchor")
+    }
+
     /// The record of how the last process ended.
     pub fn boot_marker(&self) -> PathBuf {
         self.member.join("boot")
@@ -127,6 +134,7 @@ impl DataDir {
         match marker {
             Marker::Restored => self.root.join(RESTORED),
             Marker::Recover => self.member.join("recover"),
+            Marker::Filling => self.member.join("filling"),
             Marker::Unverified => self.snap.join("unverified"),
             Marker::Verdict(verdict) => self.member.join(format!("verdict.{}", verdict.name())),
         }

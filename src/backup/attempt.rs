@@ -21,7 +21,7 @@ use crate::error::Fault;
 use crate::host;
 use crate::metrics::BACKUPS;
 use crate::pb::etcdserverpb::AlarmType;
-use crate::server::{Handle, StateView, bootstrap_key};
+use crate::server::{Anchor, Handle, StateView, bootstrap_key};
 
 /// The result of a successful attempt.
 pub struct Report {
@@ -177,7 +177,9 @@ impl BackupJob {
         }
         BACKUPS.set_warnings(warnings.clone());
         self.warnings = warnings;
-        let encoding = Encoding { compression: Compression::Gzip, recipients: self.recipients.clone(), attachments };
+        let is_single_member = self.server.members().len() == 1;
+        let encoding =
+            Encoding { compression: Compression::Gzip, recipients: self.recipients.clone(), attachments, is_single_member };
         Ok(Survey { all, own, encoding, reserve })
     }
 
@@ -212,7 +214,9 @@ impl BackupJob {
     fn is_current(&self, survey: &Survey) -> Result<bool, Fault> {
         let has_revision = survey.own.last().is_some_and(|newest| newest.revision == self.server.revision());
         let Some(last) = self.last_written(survey).filter(|_| has_revision) else { return Ok(false) };
-        let snapshot = self.transfer.watchdog.suspended(|| Export::new(self.view()?, &mut || Ok(()))?.write(&mut |_| Ok(())));
+        let view = self.transfer.watchdog.suspended(|| self.view())?;
+        let anchor = self.server.begin_anchor(&view);
+        let snapshot = self.transfer.watchdog.suspended(|| Export::new(view, &mut || Ok(()))?.write(&mut |_| Ok(())));
         let snapshot = snapshot.map_err(|fault| self.server.on_read_fault(fault))?;
         if digest_text(&snapshot) != last.snapshot {
             return Ok(false);
@@ -223,7 +227,18 @@ impl BackupJob {
             Ok(()) => log::info!(path:%; "no backup is needed: the newest one is intact and up to date"),
             Err(fault) => log::warn!(error:% = fault; "the newest backup is unusable"),
         }
-        Ok(verified.is_ok())
+        Ok(verified.inspect(|()| self.set_anchor(anchor)).is_ok())
+    }
+
+    /// Records that the last backup, which is verified, is the state at `anchor`.
+    fn set_anchor(&self, mut anchor: Option<Anchor>) {
+        if let Some((anchor, last)) = anchor.as_mut().zip(self.ledger.last.as_ref()) {
+            anchor.name.clone_from(&last.name);
+            anchor.digest.clone_from(&last.snapshot);
+        }
+        if let Err(fault) = self.server.set_anchor(anchor.as_ref()) {
+            log::warn!(error:% = fault; "cannot record the backup's position in the WAL; it cannot repair this member");
+        }
     }
 
     fn view(&self) -> Result<StateView, Fault> {
@@ -270,6 +285,7 @@ impl BackupJob {
         let previous = survey.own.last();
         let view = self.transfer.watchdog.suspended(|| self.view())?;
         let revision = view.keyspace.revision();
+        let anchor = self.server.begin_anchor(&view);
         let sequence = next_sequence(previous, &survey.all);
         let backup = BackupFile::new(&self.member, sequence, host::system_time(), revision, !self.recipients.is_empty());
         let mut stream = match self.transfer.destination {
@@ -296,6 +312,7 @@ impl BackupJob {
         self.ledger.add(written, &survey.own);
         self.ledger.save();
         self.transfer.commit(&backup.name, encoded)?;
+        self.set_anchor(anchor);
         if self.ledger.upload.take_if(|upload| upload.name == backup.name).is_some() {
             self.ledger.save();
         }
@@ -319,9 +336,10 @@ fn expected_bytes(last_backup_bytes: u64, last_store_bytes: Option<u64>, store_b
     scaled.unwrap_or(last_backup_bytes).min(store_bytes)
 }
 
-/// A digest of the recipients and the attached files. A change to them calls for a new backup.
+/// A digest of the recipients, the attached files and the mark of a single member. A change to them calls for a new backup.
 fn fingerprint(encoding: &Encoding) -> String {
     let recipients: Vec<String> = encoding.recipients.iter().map(Recipient::to_string).collect();
-    let bytes = [recipients.join(",").into_bytes(), encoding.attachments.encode()].join(&0);
+    let mut bytes = [recipients.join(",").into_bytes(), encoding.attachments.encode()].join(&0);
+    bytes.extend(encoding.is_single_member.then_some(1));
     digest_text(ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref())
 }

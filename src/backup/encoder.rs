@@ -42,6 +42,8 @@ pub struct Encoding {
     pub recipients: Vec<Recipient>,
     /// These require [`Compression::Gzip`].
     pub attachments: Attachments,
+    /// Marks a gzip file as one that `--restore-if-empty` may use.
+    pub is_single_member: bool,
 }
 
 /// Takes a snapshot with its SHA-256, and writes the backup file to `W`. The file is incomplete until [`Encoder::finish`].
@@ -61,12 +63,12 @@ enum Encrypter<W> {
 impl<W: Write> Encoder<W> {
     /// Starts the file.
     pub fn new(output: W, encoding: &Encoding) -> io::Result<Encoder<W>> {
-        let Encoding { compression, recipients, attachments } = encoding;
+        let Encoding { compression, recipients, attachments, is_single_member } = encoding;
         assert!(attachments.is_empty() || *compression == Compression::Gzip, "only gzip carries attachments");
         let output = if recipients.is_empty() { Encrypter::None(output) } else { Encrypter::Age(encrypt(output, recipients)?) };
         Ok(Encoder(match compression {
             Compression::None => Compressor::None(output),
-            Compression::Gzip => Compressor::Gzip(Box::new(gzip::compress(output, attachments)?)),
+            Compression::Gzip => Compressor::Gzip(Box::new(gzip::compress(output, attachments, *is_single_member)?)),
             Compression::Zip => {
                 let mut archive = ZipWriter::new_stream(output);
                 let options = SimpleFileOptions::default().compression_level(Some(1)).large_file(true).unix_permissions(0o600);

@@ -18,20 +18,29 @@ use crate::error::Fault;
 const SUBFIELD_ID: [u8; 2] = *b"Br";
 /// Bytes of encoded attachments per header.
 const PART_BYTES: usize = 60 << 10;
+/// The headers' comment in a scheduled backup of a member without peers.
+const SINGLE_MEMBER: &[u8] = b"single member";
 
 /// Writes `attachments`, and returns the writer of the snapshot.
-pub fn compress<W: Write>(mut output: W, attachments: &Attachments) -> io::Result<GzEncoder<W>> {
+pub fn compress<W: Write>(mut output: W, attachments: &Attachments, is_single_member: bool) -> io::Result<GzEncoder<W>> {
+    let header = || if is_single_member { GzBuilder::new().comment(SINGLE_MEMBER) } else { GzBuilder::new() };
+    let header_with = |part: &[u8]| header().extra([&SUBFIELD_ID[..], &(part.len() as u16).to_le_bytes(), part].concat());
     let encoded = attachments.encode();
     let mut parts = encoded.chunks(PART_BYTES);
     let last = parts.next_back();
     for part in parts {
         output = header_with(part).write(output, Compression::fast()).finish()?;
     }
-    Ok(last.map_or_else(GzBuilder::new, header_with).write(output, Compression::fast()))
+    Ok(last.map_or_else(header, header_with).write(output, Compression::fast()))
 }
 
-fn header_with(part: &[u8]) -> GzBuilder {
-    GzBuilder::new().extra([&SUBFIELD_ID[..], &(part.len() as u16).to_le_bytes(), part].concat())
+/// Whether the first header says that a member without peers wrote the backup.
+pub fn is_of_single_member(backup: impl Read) -> io::Result<bool> {
+    let mut decoder = GzDecoder::new(BufReader::new(backup));
+    match decoder.header() {
+        Some(header) => Ok(header.comment() == Some(SINGLE_MEMBER)),
+        None => decoder.read(&mut [0]).map(|_| false),
+    }
 }
 
 /// Decompresses all members of a gzip file, and collects the attachments on the way.

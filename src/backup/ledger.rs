@@ -70,6 +70,11 @@ impl Ledger {
         Ledger { path, version: VERSION, ..ledger }
     }
 
+    /// Makes the store in `member_dir` the owner of `backups`, whose history it continues.
+    pub fn inherit<'a>(member_dir: &Path, backups: impl Iterator<Item = &'a BackupFile>) {
+        Ledger { names: backups.map(|backup| backup.name.clone()).collect(), ..Ledger::load(member_dir) }.save();
+    }
+
     /// Stores the ledger. A failure is only logged: a full or failing data disk is when a backup matters most.
     pub fn save(&self) {
         let write = || {

@@ -9,6 +9,7 @@
 //! | [`encoder`], [`target`], [`output`] | Add the layers; write to a file or a stream; create a file atomically |
 //! | [`encryption`], [`gzip`], [`attachments`] | The layers: age, and gzip with the attached files in its headers |
 //! | [`member_state`] | The newest consistent state of a stopped member |
+//! | [`roll_forward`], [`startup`] | Bring a backup up to date with the WAL; repair or fill a starting member |
 //! | [`status`] | The figures of `snapshot status` |
 //! | [`keyspace`] | Read a snapshot's keys and their history without restoring it |
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
@@ -42,10 +43,12 @@ mod output;
 mod request;
 mod restore;
 mod retention;
+mod roll_forward;
 mod s3;
 mod schedule;
 pub(crate) mod schema;
 mod staging;
+mod startup;
 mod status;
 mod stream;
 mod target;
@@ -77,6 +80,7 @@ pub(crate) use restore::restore_with;
 pub use restore::{RestoreOptions, Restored, restore};
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
 pub(crate) use staging::{Staging, chown_tree};
+pub(crate) use startup::OwnBackups;
 pub use status::SnapshotStatus;
 pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};

@@ -61,7 +61,7 @@ pub fn restore_with(
     let build = || -> Result<Restored, Fault> {
         let backup = Backup::open(snapshot, ReadOptions { identities, scratch: &staging.member, check }, progress)
             .map_err(OpenError::into_fault)?;
-        let mut restored = backup.build(&staging, cluster, options.bump_revision, progress)?;
+        let mut restored = backup.build(&staging.dirs(), cluster, options.bump_revision, progress)?;
         restored.warnings.extend(backup.describe_attachments());
         Ok(restored)
     };
@@ -76,7 +76,7 @@ impl Backup {
         let cluster = new_cluster(config)?;
         let staging = Staging::create(&config.data_dir, config.wal_dir.as_deref())?;
         let restored =
-            self.build(&staging, cluster, options.bump_revision, progress).map_err(|fault| Fault::new(fault.cause()))?;
+            self.build(&staging.dirs(), cluster, options.bump_revision, progress).map_err(|fault| Fault::new(fault.cause()))?;
         staging.commit()?;
         Ok(restored)
     }
@@ -91,14 +91,15 @@ impl Backup {
         Some(format!("the backup also carries {files}, which `bramble snapshot files` extracts"))
     }
 
-    fn build(
+    /// Writes the checkpoint and the WAL of `dirs`.
+    pub(super) fn build(
         &self,
-        staging: &Staging,
+        dirs: &DataDir,
         (identity, members): (Identity, Vec<Member>),
         bump_revision: u64,
         progress: Progress<'_>,
     ) -> Result<Restored, Fault> {
-        let mut checkpoint = CheckpointBuilder::create(&DataDir::of_member(&staging.member).db, self.database.size())?;
+        let mut checkpoint = CheckpointBuilder::create(&dirs.db, self.database.size())?;
         let Imported { mut state, warnings } = import(&self.database, members, &mut checkpoint, progress)?;
         if bump_revision > 0 {
             // Half of the range stays free for the writes to come.
@@ -107,7 +108,7 @@ impl Backup {
                 bumped.ok_or_else(|| Fault::new("--bump-revision is too large: the revision must stay below 2^61"))?;
             state.compacted = state.revision;
         }
-        let stats = checkpoint.install(state, identity, &staging.wal)?;
+        let stats = checkpoint.install(state, identity, &dirs.wal)?;
         Ok(Restored { identity, revision: stats.current, keys: stats.keys, warnings: [self.warnings.clone(), warnings].concat() })
     }
 }

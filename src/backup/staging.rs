@@ -83,6 +83,10 @@ impl Staging {
         Ok(staging)
     }
 
+    pub(super) fn dirs(&self) -> DataDir {
+        DataDir::of_member(&self.member).with_wal(Some(&self.wal))
+    }
+
     fn record_wal_dir(&self) -> Result<(), Fault> {
         let path = self.member.join(WAL_DIR_RECORD);
         let write = |mut file: File| file.write_all(self.wal.as_os_str().as_bytes()).and_then(|()| file.sync_all());

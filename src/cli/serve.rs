@@ -158,8 +158,12 @@ fn start(
         let owned_config = &owned_config;
         let discover = extra.member_source.as_ref().map(|source| move || discover(owned_config, source));
         let endpoints = acceptor.endpoints.clone();
-        let hooks =
-            StartupHooks { find_members: discover.as_ref().map(|discover| discover as _), status: Some(endpoints.wait_status()) };
+        let backups = backup::OwnBackups::of(owned_config);
+        let hooks = StartupHooks {
+            find_members: discover.as_ref().map(|discover| discover as _),
+            status: Some(endpoints.wait_status()),
+            backups: backups.as_ref().map(|backups| backups as _),
+        };
         let started = migrate::prepare_data_dir(owned_config).and_then(|()| {
             Server::start_with_extra(owned_config, &extra, hooks, host, Arc::new(Metered), &transport_context, |own, links| {
                 // The data directory is locked by now.

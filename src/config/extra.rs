@@ -45,12 +45,31 @@ pub(crate) struct ExtraConfig {
     pub auto_disarm_nospace: bool,
     /// `--auto-defrag`
     pub auto_defrag: bool,
+    /// `--restore-if-empty`
+    pub restore_if_empty: bool,
     /// `--dial-initial-cluster`
     pub dial_initial_cluster: bool,
     /// The feature gate `SetMemberLocalAddr`, or else `--default-member-local-addr`.
     pub sets_member_local_addr: bool,
     /// The `--discovery-*` flags. If set, [`Config::initial_cluster`] is empty.
     pub member_source: Option<MemberSource>,
+}
+
+/// Refuses settings under which the flag could not work, while the store still exists.
+fn restore_if_empty(raw: &RawArgs) -> Result<bool, String> {
+    if raw.restore_if_empty != Some(true) {
+        return Ok(false);
+    }
+    if [&raw.backup_dir, &raw.backup_url, &raw.backup_default_dir].into_iter().flatten().all(String::is_empty) {
+        return Err("--restore-if-empty needs --backup-dir or --backup-url".into());
+    }
+    if raw.backup_recipient.as_ref().is_some_and(|recipients| !recipients.0.is_empty()) {
+        return Err("--restore-if-empty cannot be combined with --backup-recipient: the server has no secret key".into());
+    }
+    if MemberSource::from_flags(raw).is_some() {
+        return Err("--restore-if-empty restores only a single member, and cannot be combined with discovery".into());
+    }
+    Ok(true)
 }
 
 impl ExtraConfig {
@@ -61,6 +80,7 @@ impl ExtraConfig {
             on_corruption: OnCorruption::Repair,
             auto_disarm_nospace: false,
             auto_defrag: false,
+            restore_if_empty: false,
             dial_initial_cluster: false,
             sets_member_local_addr: false,
             member_source: None,
@@ -85,6 +105,7 @@ impl ExtraConfig {
             on_corruption,
             auto_disarm_nospace: raw.auto_disarm_nospace.unwrap_or(false),
             auto_defrag: raw.auto_defrag.unwrap_or(false),
+            restore_if_empty: restore_if_empty(raw)?,
             scrub_interval: scrub_interval.map_or(DEFAULT_SCRUB_INTERVAL, Nanos::to_duration),
             dial_initial_cluster: raw.dial_initial_cluster.unwrap_or(false),
             sets_member_local_addr: local_addr_gate.or(raw.default_member_local_addr).unwrap_or(false),
@@ -97,8 +118,8 @@ impl ExtraConfig {
     pub(crate) fn discard(self, config: &mut Config) {
         if self != ExtraConfig::of(config) {
             let message = "this program ignores --on-corruption, --scrub-interval, --auto-disarm-nospace, --auto-defrag, \
-                           --dial-initial-cluster, --discovery-*, SetMemberLocalAddr and --corrupt-check-time=0: \
-                           it must call cli::main";
+                           --restore-if-empty, --dial-initial-cluster, --discovery-*, SetMemberLocalAddr and \
+                           --corrupt-check-time=0: it must call cli::main";
             config.notices.push(Notice::warn(message));
         }
     }

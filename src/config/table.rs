@@ -334,6 +334,7 @@ flags! {
         "backup-keep-weekly" backup_keep_weekly: u64 = "0", "also keep the last backup of this many weeks that have one.";
         "backup-recipient" backup_recipient: List = "", "comma-separated public keys of the age tool (age1...) to encrypt the backups to. May be repeated.";
         "backup-include" backup_include: List = "", "comma-separated files or directories that each backup carries, such as k3s's token. PATH=SOURCE reads PATH from another place, or from the systemd credential called SOURCE. May be repeated.";
+        "restore-if-empty" restore_if_empty: bool = "false", "if a single member has no data, restore its newest backup at startup, with a revision bump. It waits for one instead of starting empty.";
     }
     "Quota (not in etcd)" {
         "auto-disarm-nospace" auto_disarm_nospace: bool = "false", "recover from a full store: admit the writes that Kubernetes needs to delete and compact, compact its history early, and clear the NOSPACE alarm below 90% of --quota-backend-bytes. The packaged service sets it.";

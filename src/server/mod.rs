@@ -73,7 +73,7 @@ pub(crate) use kubernetes::{REVISION_LIMIT_32_BIT, bootstrap_key, lease_renewal}
 pub use peer::NoResponse;
 #[cfg(test)]
 pub(crate) use repair_log::PowerCut;
-pub(crate) use startup::{MAX_32_BIT_QUOTA, StartupHooks};
+pub(crate) use startup::{BackupError, MAX_32_BIT_QUOTA, StartupBackups, StartupHooks};
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
 pub use state::alarm::Alarms;
@@ -81,6 +81,7 @@ pub use state::apply::Response;
 pub(crate) use state::membership::Membership;
 pub use state::membership::{Change, Member, cluster_id, member_id};
 pub(crate) use state::tables::Tables;
+pub(crate) use storage::anchor::Anchor;
 pub(crate) use storage::restore_revision::{DatedRevision, RESTORE_MARGIN, record_restore};
 pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
 pub(crate) use waiting::{WaitState, WaitStatus};

@@ -47,7 +47,7 @@ pub(crate) struct Record {
     /// The form in which release 0.3.0 records [`Verdict::Diverged`](crate::error::Verdict::Diverged).
     pub is_diverged: bool,
     pub replacement: Option<Replacement>,
-    /// When the recent repairs from the peers happened, in Unix seconds.
+    /// When the recent repairs from the peers or a backup happened, in Unix seconds.
     pub replaced_at: Vec<u64>,
     /// This member was restored or forced into a new cluster, which has had no second voter since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -66,7 +66,7 @@ pub(crate) struct Record {
     /// The failure to rebuild the checkpoint from this member's files, if any since the last start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_rebuild: Option<FailedRepair>,
-    /// The same for storing a peer's state.
+    /// The same for storing the state of a peer or a backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_transfer: Option<FailedRepair>,
     #[serde(skip_serializing_if = "History::is_empty")]

@@ -22,7 +22,7 @@ use crate::host::Host;
 use crate::lease::Lessor;
 use crate::mvcc::watch::WatchHub;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
-use crate::raft::{Index, MemberId};
+use crate::raft::{Index, LogId, MemberId};
 
 /// One member's thread-safe components. Each synchronizes its own state.
 pub(super) struct Shared {
@@ -129,10 +129,10 @@ impl Shared {
     }
 
     /// Starts a snapshot of the applied state. Only the event loop may call this.
-    pub fn snapshot_reader(self: &Arc<Self>) -> SnapshotReader {
+    pub fn snapshot_reader(self: &Arc<Self>, applied: LogId) -> SnapshotReader {
         let shared = self.clone();
         let tokens = self.state.auth.read().tokens.to_snapshot(self.host.clock.now());
-        SnapshotReader::new(self.state.view(), &tokens, Box::new(move |fault| shared.on_read_fault(fault)))
+        SnapshotReader::new(self.state.view(applied), &tokens, Box::new(move |fault| shared.on_read_fault(fault)))
     }
 
     /// Proposes the NOSPACE alarm for this member.

@@ -17,6 +17,8 @@ pub(crate) enum WaitState {
     CorruptCheckpoint,
     /// It needs a majority that replaces it.
     CorruptWal,
+    /// It is empty, and needs a backup that `--restore-if-empty` can use. No peer learns of this state.
+    Empty,
     Verdict(Verdict),
 }
 
@@ -26,6 +28,7 @@ impl WaitState {
         match self {
             WaitState::CorruptCheckpoint => "corrupt-checkpoint",
             WaitState::CorruptWal => "corrupt-wal",
+            WaitState::Empty => "empty",
             WaitState::Verdict(verdict) => verdict.name(),
         }
     }
@@ -50,6 +53,7 @@ impl fmt::Display for WaitReport {
         let reason = match self.state {
             WaitState::CorruptCheckpoint => "its checkpoint is corrupt",
             WaitState::CorruptWal => "its WAL is corrupt",
+            WaitState::Empty => "it has no data",
             WaitState::Verdict(verdict) => verdict.reason(),
         };
         write!(f, "waits at log index {}, because {reason}", self.last_index)

@@ -28,6 +28,7 @@ mod fold;
 mod frame;
 mod open;
 mod page_loss;
+mod pin;
 mod record;
 mod recover;
 mod relaxed;
@@ -62,6 +63,7 @@ use spare::{Closed, Form, Pool};
 pub(crate) use boot::BootMarker;
 pub(crate) use open::{Checkpointed, Layout, Recovery, Unopened};
 pub(crate) use page_loss::{MAX_LOST_ENTRIES, MAX_LOST_TERMS};
+pub(crate) use pin::Pin;
 pub(crate) use recover::inspect::{Suffix, read_only, readable_prefix};
 pub(crate) use recover::scrub::scrub;
 pub use spare::{FileJob, FileJobResult};
@@ -187,6 +189,9 @@ pub struct Wal {
     pool: Pool,
     /// The highest index passed to [`Wal::release`].
     released_to: Index,
+    pin: Pin,
+    /// When [`Wal::review_pin`] acts next.
+    pin_review_at: Duration,
     buffer: Buffer,
     last: LogId,
     hard_state: HardState,
@@ -378,7 +383,8 @@ impl Wal {
             self.released_to = up_to;
             self.pool.end_hold();
         }
-        while let Some(segment) = self.closed.pop_front_if(|segment| segment.until <= up_to && segment.form != Form::Folding) {
+        for _ in 0..self.releasable(up_to) {
+            let Some(segment) = self.closed.pop_front_if(|segment| segment.form != Form::Folding) else { break };
             self.pool.release(segment, self.host.clock.now());
         }
     }
@@ -396,9 +402,11 @@ impl Wal {
     /// The caller must pass its result to [`Wal::finish_file_job`]; at most one job is outstanding.
     /// A spare is prepared once the current segment is half full.
     pub fn next_file_job(&mut self) -> Option<FileJob> {
+        let now = self.host.clock.now();
+        self.review_pin(now);
         let wanted = self.current.end >= self.current.header.len / 2;
         let foldable = (self.folds && self.unsealed.is_none()).then_some(&mut self.closed);
-        self.pool.next_file_job(wanted, foldable, self.host.clock.now())
+        self.pool.next_file_job(wanted, foldable, now)
     }
 
     /// Accepts the result of the outstanding file job.

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::error::Fault;
 use crate::host::Host;
@@ -16,7 +17,7 @@ use super::relaxed::Run;
 use super::rotation::{Start, first_segment};
 use super::segment::{FLASH_PAGE, Header, Name, SECTOR, Segment};
 use super::spare::{Closed, Form, Pool};
-use super::{AppendError, Identity, Options, Recovered, Wal};
+use super::{AppendError, Identity, Options, Pin, Recovered, Wal};
 
 /// [`Options`], and the page size that the WAL keeps its syncs apart by.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +67,7 @@ pub(crate) struct Unopened<'a> {
     layout: Layout,
     listing: Listing,
     replayed: Replayed,
+    pin: Pin,
 }
 
 impl<'a> Unopened<'a> {
@@ -87,7 +89,20 @@ impl<'a> Unopened<'a> {
         let last_exit = marker.map(BootMarker::last_exit).transpose()?;
         let replay = if may_repair { recover::replay } else { recover::replay_intact };
         let replayed = replay(disk, dir, &listing, Wanted { checkpoint, last_exit })?;
-        Ok(Unopened { host, dir: dir.to_owned(), checkpoint, layout: layout.normalized(), listing, replayed })
+        Ok(Unopened {
+            host,
+            dir: dir.to_owned(),
+            checkpoint,
+            layout: layout.normalized(),
+            listing,
+            replayed,
+            pin: Pin::default(),
+        })
+    }
+
+    /// Applies `pin` to the segments that opening releases, and to later ones.
+    pub(crate) fn with_pin(self, pin: &Pin) -> Unopened<'a> {
+        Unopened { pin: pin.clone(), ..self }
     }
 
     pub(crate) fn recovery(&self) -> &Recovery {
@@ -97,7 +112,7 @@ impl<'a> Unopened<'a> {
     /// Prepares the WAL for the next append. If the tail is suspect, it stays so on every start until
     /// the caller calls [`Wal::start_running`].
     pub(crate) fn open(self, marker: Option<&mut BootMarker>) -> Result<(Wal, Recovery), Fault> {
-        let Unopened { host, dir, checkpoint, layout, listing, replayed } = self;
+        let Unopened { host, dir, checkpoint, layout, listing, replayed, pin } = self;
         let dir = dir.as_path();
         let Replayed {
             recovery,
@@ -130,7 +145,7 @@ impl<'a> Unopened<'a> {
         let pool = open_pool(host, dir, &listing, layout.options)?;
         let Recovered { last, hard_state, .. } = recovery.log;
         let mut wal =
-            Wal { unsealed, closed: closed.into(), last, hard_state, clean, ..Wal::new(host, dir, layout, pool, current) };
+            Wal { unsealed, closed: closed.into(), last, hard_state, clean, pin, ..Wal::new(host, dir, layout, pool, current) };
         missing_header.into_iter().try_for_each(|at| wal.restore_header(at))?;
         let is_rewritten = rewrite_after.map_or(Ok(false), |base| wal.rewrite_after(base, &recovery.log.entries))?;
         if !(is_rewritten || recovery.is_tail_suspect && wal.leave_suspect_segment(restart)?) {
@@ -214,6 +229,8 @@ impl Wal {
             closed: VecDeque::new(),
             pool,
             released_to: Index(0),
+            pin: Pin::default(),
+            pin_review_at: Duration::ZERO,
             buffer: Buffer::new(options.buffer_bytes),
             last: header.base,
             hard_state: header.hard_state,

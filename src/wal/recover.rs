@@ -368,10 +368,11 @@ impl Older {
             let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
             let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
             let mut sector = [0; SECTOR];
-            if file.read_at(&mut sector, 0).is_ok() && Header::decode(&sector).is_ok_and(|header| header.sequence != sequence) {
-                older.stale.push(path);
-            } else {
-                older.closed.push(Closed { len, ..closed });
+            match file.read_at(&mut sector, 0).ok().and_then(|()| Header::decode(&sector).ok()) {
+                Some(header) if header.sequence != sequence => older.stale.push(path),
+                // A pinned segment may still be worth folding.
+                Some(header) if header.len == len => older.closed.push(Closed::of(&header, closed.until)),
+                _ => older.closed.push(Closed { len, ..closed }),
             }
         }
         Ok(older)

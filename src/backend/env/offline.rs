@@ -56,6 +56,11 @@ impl Backend {
         Head::path(path).exists()
     }
 
+    /// The applied index in the copy of the head of the file at `path`; 0 without an intact copy.
+    pub(crate) fn index_in_head(path: &Path) -> u64 {
+        Head::read(path).map_or(0, |head| head.seal.applied)
+    }
+
     /// Whether the file is missing, empty or zeroed.
     pub(crate) fn is_blank(path: &Path) -> Result<bool, Fault> {
         Ok(!has_content(path)?)

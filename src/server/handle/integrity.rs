@@ -3,6 +3,8 @@
 use super::Handle;
 use crate::error::Fault;
 use crate::server::repair_log::{RECENT_DAYS, is_recent};
+use crate::server::state::StateView;
+use crate::server::storage::anchor::Anchor;
 
 /// The corruption that a member has found.
 #[derive(Clone, Debug, Default)]
@@ -24,10 +26,20 @@ pub(crate) struct Integrity {
 }
 
 impl Handle {
-    /// Stops the member if `fault`, from a read of a [`StateView`](crate::server::StateView), is corruption. Returns it for the
+    /// Stops the member if `fault`, from a read of a [`StateView`], is corruption. Returns it for the
     /// caller's own error.
     pub(crate) fn on_read_fault(&self, fault: Fault) -> Fault {
         self.shared.on_read_fault(fault)
+    }
+
+    /// Starts to keep the WAL for a backup of `view`. Returns `None` if the member has peers.
+    pub(crate) fn begin_anchor(&self, view: &StateView) -> Option<Anchor> {
+        self.shared.storage.begin_anchor(view.applied, &view.tables.membership)
+    }
+
+    /// Records the backup from which this member can repair itself. Blocks on the disk.
+    pub(crate) fn set_anchor(&self, anchor: Option<&Anchor>) -> Result<(), Fault> {
+        self.shared.storage.set_anchor(anchor)
     }
 
     /// Summarises the repair log and the last comparison of hashes.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::replay::Replay;
 use super::{CheckpointBuilder, InitialState, LEASE_CONFIG, LogStart};
-use crate::backend::{Backend, WriteError};
+use crate::backend::Backend;
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
@@ -16,7 +16,7 @@ use crate::mvcc::Stats;
 use crate::raft::{Entry, LogId};
 use crate::server::state::tables::Tables;
 use crate::server::state::{LoadedState, ReplicatedState};
-use crate::server::storage::checkpoint::{CheckpointBatch, Stored};
+use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::wal_dir;
 use crate::wal::{self, AppendError, Wal};
 
@@ -148,16 +148,7 @@ impl MemberBuilder {
         if self.committed.is_some() || !is_final && state.store.stats().recent_bytes < BATCH_BYTES {
             return Ok(());
         }
-        let batch = CheckpointBatch {
-            position: self.start.position(*applied),
-            has_moved: true,
-            rows: state.store.checkpoint(),
-            leases: state.lessor().take_changed().into_iter().collect(),
-            tables: Some(state.tables()),
-            has_auth: state.auth.epoch().is_used(),
-        };
-        self.backend.write(|writer| batch.write(writer)).map_err(WriteError::into_fault)?;
-        state.store.on_checkpoint_durable(&batch.rows);
+        self.replay.write_checkpoint(&self.backend, self.start.position(*applied))?;
         self.committed = is_final.then(|| Expected::of(state, *applied));
         Ok(())
     }

@@ -6,6 +6,7 @@ mod member;
 mod member_builder;
 mod repair;
 mod replay;
+mod roll_forward;
 mod running;
 mod salvage;
 
@@ -18,6 +19,7 @@ pub(crate) use defrag::defragment;
 pub(crate) use member::{StoppedMember, Verified, read_checkpoint};
 pub(crate) use member_builder::{MemberBuilder, StagedMember};
 pub(crate) use repair::{reached_index, repair_checkpoint};
+pub(crate) use roll_forward::{RollForward, RolledForward};
 pub(crate) use running::{check_stopped, check_wal_dir_stopped, member_of_checkpoint};
 pub(crate) use salvage::Salvage;
 

@@ -34,6 +34,12 @@ pub(super) struct Reached {
 }
 
 impl Reached {
+    /// The traces in the checkpoint `db` and in the copy of its head, either of which may be missing.
+    pub fn by_path(db: &Path) -> Result<Reached, Fault> {
+        let of_head = || Reached { index: Index(Backend::index_in_head(db)), revision: 0 };
+        Ok(unless_corrupt(DamagedFile::open(db))?.flatten().map_or_else(of_head, |file| Reached::by(&file)))
+    }
+
     pub fn by(file: &DamagedFile) -> Reached {
         let revision = file.last_row().and_then(|key| Revision::from_key(key.get(..Revision::KEY_BYTES)?));
         Reached { index: Index(file.applied()), revision: revision.map_or(0, |revision| revision.main) }
@@ -42,7 +48,7 @@ impl Reached {
 
 /// The highest applied index of which the checkpoint `db` has a trace, however damaged it is.
 pub(crate) fn reached_index(db: &Path) -> Result<Index, Fault> {
-    Ok(unless_corrupt(DamagedFile::open(db))?.flatten().map_or(Index(0), |file| Reached::by(&file).index))
+    Ok(Reached::by_path(db)?.index)
 }
 
 /// Repairs the checkpoint in the directory `member`, and returns a sentence on what it did. Returns

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::backend::{Backend, WriteError};
 use crate::error::Fault;
 use crate::host::BootClock;
 use crate::raft::{Entry, EntryKind, LogId};
@@ -9,6 +10,7 @@ use crate::server::state::apply::Applier;
 use crate::server::state::command::Command;
 use crate::server::state::request::Request;
 use crate::server::state::{LoadedState, ReplicatedState, StateView};
+use crate::server::storage::checkpoint::{CheckpointBatch, Position};
 use crate::server::storage::revision_skip::TailLoss;
 use crate::wal::Recovery;
 
@@ -56,10 +58,26 @@ impl Replay {
         Ok(matches!(applier.batch(&self.state, &clock).apply(Request::decode(data)?.0, false)?, Ok(Ok(_))))
     }
 
+    /// Writes the changes since the last call to `backend`, from which the state was loaded.
+    pub fn write_checkpoint(&self, backend: &Backend, position: Position) -> Result<(), Fault> {
+        let state = &self.state;
+        let batch = CheckpointBatch {
+            position,
+            has_moved: true,
+            rows: state.store.checkpoint(),
+            leases: state.lessor().take_changed().into_iter().collect(),
+            tables: Some(state.tables()),
+            has_auth: state.auth.epoch().is_used(),
+        };
+        backend.write(|writer| batch.write(writer)).map_err(WriteError::into_fault)?;
+        state.store.on_checkpoint_durable(&batch.rows);
+        Ok(())
+    }
+
     /// Finishes any pending compaction and takes a view.
     pub fn view(&self) -> StateView {
         while self.state.store.prune_step() {}
-        self.state.view()
+        self.state.view(self.applied)
     }
 
     /// A command that the state machine rejects was rejected in the same way when the member ran.

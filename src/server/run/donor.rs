@@ -50,7 +50,7 @@ impl Donor {
             None => {
                 let applied = digest_at(core, core.applied()).expect("the log reaches back to the applied entry");
                 log::info!(to:% = to, applied:% = applied.id(); "sending the state to a member that repairs itself");
-                Arc::new(Mutex::new(ChunkedSnapshot::new(shared.snapshot_reader(), applied)))
+                Arc::new(Mutex::new(ChunkedSnapshot::new(shared.snapshot_reader(applied.id()), applied)))
             }
         };
         io.checkpointer.submit(Job::ReadChunk(snapshot.clone(), request.offset, responder));

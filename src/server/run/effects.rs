@@ -218,7 +218,7 @@ impl EventLoop {
         self.outgoing.on_started(to, self.applied.index);
         let body = Body::Snapshot { last: self.applied, conf: self.core.conf().clone() };
         let message = Message { from: self.core.id(), to, term: self.core.term(), body };
-        self.io.peers.send_snapshot(message, Box::new(self.shared.snapshot_reader()));
+        self.io.peers.send_snapshot(message, Box::new(self.shared.snapshot_reader(self.applied)));
     }
 
     /// Offers a received snapshot to Raft, which either installs or ignores it.

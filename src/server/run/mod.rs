@@ -338,7 +338,7 @@ impl EventLoop {
             }
             Input::View(responder) => {
                 // A member that has just joined has no state yet, and an empty backup would look valid.
-                let view = (self.applied.index > Index(0)).then(|| self.shared.state.view());
+                let view = (self.applied.index > Index(0)).then(|| self.shared.state.view(self.applied));
                 respond(responder, view.ok_or(Error::NoLeader));
             }
             Input::Hash(revision, responder) => self.io.checkpointer.submit(Job::Hash(revision, Some(responder))),

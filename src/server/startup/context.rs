@@ -12,9 +12,11 @@ use crate::error::{Fault, Verdict};
 use crate::host::Host;
 use crate::lease;
 use crate::pb::etcdserverpb::ClusterState;
+use crate::server::offline::{RollForward, RolledForward};
 use crate::server::repair_log::RepairLog;
 use crate::server::state::membership::Member;
-use crate::server::waiting::WaitStatus;
+use crate::server::storage::anchor::Anchor;
+use crate::server::waiting::{WaitReport, WaitStatus};
 use crate::transport::{DiscoveryFailure, TransportContext};
 use crate::wal::{self, Identity};
 
@@ -39,6 +41,28 @@ pub(crate) trait StartupIo {
     }
 }
 
+/// The scheduled backups of a starting member. Every method may block.
+pub(crate) trait StartupBackups {
+    /// Reads the anchored backup, and replays the WAL onto it in a staged checkpoint.
+    fn roll_forward(&self, plan: &RollForward<'_>) -> Result<RolledForward, BackupError>;
+    /// Writes the member's newest state to its checkpoint and a new WAL, with a revision bump.
+    fn restore_newest(&self) -> Result<(), BackupError>;
+}
+
+/// Why a start cannot use the backups.
+pub(crate) enum BackupError {
+    /// The cause may pass, as with a late mount or network.
+    Unavailable(Fault),
+    /// Another attempt would only repeat the download and the writes.
+    Failed(Fault),
+}
+
+impl From<Fault> for BackupError {
+    fn from(fault: Fault) -> BackupError {
+        BackupError::Failed(fault)
+    }
+}
+
 /// A starting member's access to the other members.
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterAccess<'a> {
@@ -57,6 +81,8 @@ pub(crate) struct StartupHooks<'a> {
     pub find_members: Option<FindMembers<'a>>,
     /// Present if the peer listeners run during the start.
     pub status: Option<&'a WaitStatus>,
+    /// Present if backups are scheduled.
+    pub backups: Option<&'a dyn StartupBackups>,
 }
 
 impl<'a> From<Discovery<'a>> for ClusterAccess<'a> {
@@ -69,6 +95,11 @@ impl<'a> From<Discovery<'a>> for ClusterAccess<'a> {
 pub(super) struct Startup<'a> {
     pub config: &'a Config,
     pub on_corruption: OnCorruption,
+    /// `--restore-if-empty`
+    pub restore_if_empty: bool,
+    /// `None` unless backups are scheduled.
+    pub anchor: Option<Anchor>,
+    pub pin: &'a wal::Pin,
     pub host: &'a Host,
     pub dirs: &'a DataDir,
     pub repairs: &'a RepairLog,
@@ -79,6 +110,11 @@ pub(super) struct Startup<'a> {
 }
 
 impl Startup<'_> {
+    /// Tells the peers and the service manager that the member waits, or no longer does.
+    pub fn publish(&self, report: Option<WaitReport>) {
+        self.cluster.hooks.status.into_iter().for_each(|status| status.set_report(report));
+    }
+
     /// Forgets all verdicts, once the files that they apply to are superseded or the operator has overruled them.
     pub fn clear_verdicts(&self) -> Result<(), Fault> {
         self.repairs.record().is_diverged = false;

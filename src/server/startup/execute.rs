@@ -39,6 +39,7 @@ impl Startup<'_> {
     pub fn run(&self, first: &FirstStart<'_>) -> Result<Started, Fault> {
         // A repair counts only once its result has passed verification.
         let mut repair: Option<String> = None;
+        self.discard_unfinished_restore()?;
         loop {
             let Inspection { files, defect, loaded } = self.inspect()?;
             let mut facts = self.facts(files, defect.as_ref());
@@ -47,6 +48,10 @@ impl Startup<'_> {
                 return self.open(facts, loaded.expect("such files can be loaded"), first, repair);
             }
             drop(loaded);
+            if step == Step::Restore {
+                self.restore()?;
+                continue;
+            }
             let cause = self.record_cause(facts, defect);
             if step == Step::Rebuild {
                 // A repaired checkpoint that fails verification would otherwise be rebuilt for ever.
@@ -60,10 +65,11 @@ impl Startup<'_> {
                 facts.has_tried_rebuild = true;
                 step = decide(facts);
             }
-            if step == Step::Refuse {
-                return Err(self.refusal(cause));
-            }
-            repair = self.wait_for_peers(step, facts, cause)?;
+            repair = match step {
+                Step::Refuse => return Err(self.refusal(cause)),
+                Step::RollForward => Some(self.roll_forward(&cause).map_err(|why| self.refusal_after_backup(cause, &why))?),
+                _ => self.wait_for_peers(step, facts, cause)?,
+            };
         }
     }
 
@@ -82,6 +88,8 @@ impl Startup<'_> {
             may_repair: self.on_corruption == OnCorruption::Repair,
             has_peers: self.cluster.io.is_some() && !self.peer_urls().is_empty(),
             has_tried_rebuild: defect.is_some_and(|defect| self.failed_rebuild(defect).is_some()),
+            has_anchor: self.anchor.is_some(),
+            wants_restore: self.restore_if_empty && !self.config.join_existing && record.stage().is_none(),
         }
     }
 
@@ -92,7 +100,12 @@ impl Startup<'_> {
             self.repairs.save_or_warn();
         }
         let verdict = facts.verdict.map(|found| verdict::fault(found).with_remedy(verdict::remedy(self.dirs, found)));
-        defect.or(verdict).unwrap_or_else(|| Fault::corrupt("an earlier start has found this member's data corrupt"))
+        defect.or(verdict).unwrap_or_else(|| match facts.wants_restore {
+            true => Fault::new(
+                "--restore-if-empty restores only a single member, but --initial-cluster names others: remove one flag",
+            ),
+            false => Fault::corrupt("an earlier start has found this member's data corrupt"),
+        })
     }
 
     /// Rebuilds the checkpoint from the member's own files, if that loses nothing. Returns a description of the repair.
@@ -119,6 +132,13 @@ impl Startup<'_> {
         let Some(error) = failure.describe() else { return cause };
         let cause = if failure.free_bytes.is_some() { Fault::of(FaultKind::NoSpace, cause.cause()) } else { cause };
         cause.and(&format!("Its repair has failed: {error}"))
+    }
+
+    /// Like [`Startup::refusal`], with the reason `why` the backup has not repaired the member either.
+    fn refusal_after_backup(&self, cause: Fault, why: &Fault) -> Fault {
+        let refusal = self.refusal(cause);
+        let refusal = if why.is_no_space() { why.leading_to(refusal.cause()) } else { refusal };
+        refusal.and(&format!("Its last backup cannot repair it: {}", why.cause()))
     }
 
     /// Takes a step that depends on the peers. Returns a description of the repair, if it has completed one.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::context::Startup;
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
-use crate::server::repair_log::FailedRepair;
+use crate::server::repair_log::{FailedRepair, RECENT_DAYS, is_recent};
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::wal::Wal;
 
@@ -28,6 +28,16 @@ impl Startup<'_> {
     pub fn would_fail_again(&self, failure: &FailedRepair, defect: &Fault) -> bool {
         failure.circumstances == self.circumstances(defect)
             && failure.free_bytes.is_none_or(|then| self.free_bytes() < then.saturating_add(FREED_BYTES))
+    }
+
+    /// The reason to refuse another repair, if the member has had `limit` recent ones.
+    pub fn repaired_too_often(&self, limit: usize) -> Option<String> {
+        let now = self.host.clock.unix_time();
+        let mut record = self.repairs.record();
+        record.replaced_at.retain(|time| is_recent(*time, now));
+        let count = record.replaced_at.len();
+        let why = format!("this member was already rebuilt {count} times within {RECENT_DAYS} days, so its disk is failing");
+        (count >= limit).then_some(why)
     }
 
     fn circumstances(&self, defect: &Fault) -> u32 {

@@ -17,7 +17,7 @@ use prost::Message;
 
 use super::own_log::{Fit, OwnLog};
 use super::recovery::append_fault;
-use super::wait::{MAX_REPAIRS, Obstacle, Survey, Waiter};
+use super::wait::{MAX_REPAIRS, MAX_REPAIRS_FOR_QUORUM, Obstacle, Survey, Waiter};
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
 use crate::raft::{HardState, LogId, MemberId, Term};
 use crate::server::repair_protocol::{Chunk, ChunkRequest, LogReport, RepairRequest, RepairResponse};
@@ -28,8 +28,6 @@ use crate::server::storage::{Storage, next_wal_number};
 use crate::server::{progress, verdict};
 use crate::wal::Wal;
 
-/// The limit on recent repairs while the other members have no quorum, and so need even a failing disk.
-const MAX_REPAIRS_FOR_QUORUM: usize = 10;
 /// How often a chunk is requested. The donor's checkpoint thread may be busy for longer than one request may take.
 const CHUNK_ATTEMPTS: usize = 12;
 const CHUNK_RETRY_DELAY: Duration = Duration::from_millis(250);

@@ -97,7 +97,7 @@ impl<'a> Startup<'a> {
         // A member that has crashed while installing its first snapshot has two WALs as well, but has never had a checkpoint.
         let has_lost_checkpoint = stored.identity.is_none()
             && (was_blank || Backend::has_had_commit(&self.dirs.db) || self.repairs.record().unrepaired().is_some());
-        if !Wal::exists(self.host, &dir)? || has_lost_checkpoint && OwnLog::follows_snapshot(self.host, self.dirs)? {
+        if !Wal::exists(self.host, &dir)? || has_lost_checkpoint && OwnLog::follows_snapshot(self)? {
             let orphaned = format!(
                 "{} holds a WAL that continues a checkpoint, but {snap} holds none: put the checkpoint back",
                 dir.display()
@@ -141,7 +141,7 @@ impl<'a> Startup<'a> {
     fn classify(&self, defect: Fault, has_wal: bool) -> Result<Inspection<'a>, Fault> {
         let record = self.repairs.record().clone();
         let if_absent = if record.has_separate_wal || self.dirs.is_wal_separate() { Files::WrongDisk } else { Files::BadWal };
-        let files = match OwnLog::read(self.host, self.dirs)? {
+        let files = match OwnLog::read(self)? {
             None if has_wal => Files::BadWal,
             None => if_absent,
             Some(log) if record.member_id != 0 && log.identity != record.identity() => Files::WrongDisk,

@@ -1,8 +1,9 @@
 //! Starts a member: bootstraps or recovers its data directory, and spawns its threads.
 //!
 //! `inspect` gathers the facts, `plan` decides, and `execute` acts: through `recovery` if the member can start, and otherwise
-//! through `hold`, `fetch` or `replace`, which all poll the peers in `wait`.
+//! through `hold`, `fetch` or `replace`, which all poll the peers in `wait`. A single member turns to its `backups`.
 
+mod backups;
 mod bootstrap;
 mod context;
 mod directories;
@@ -48,7 +49,7 @@ use bootstrap::FindMembers;
 use discovery::{StartupLinks, discover_cluster};
 
 pub use bootstrap::{Discovery, merge_cluster_views};
-pub(crate) use context::StartupHooks;
+pub(crate) use context::{BackupError, StartupBackups, StartupHooks};
 pub(super) use context::{ClusterAccess, StartupIo};
 pub(super) use guard::Guard;
 pub(crate) use open::MAX_32_BIT_QUOTA;

@@ -31,6 +31,7 @@ use crate::server::shared::{RequestIds, Shared, removal_fault};
 use crate::server::state::ReplicatedState;
 use crate::server::status::{Lifecycle, RaftStatus};
 use crate::server::storage::Storage;
+use crate::server::storage::anchor::Anchor;
 use crate::server::storage::relaxed::RelaxedPolicy;
 use crate::server::verdict;
 use crate::wal;
@@ -75,7 +76,9 @@ pub(crate) fn open(
         if config.wal_dir.is_some() {
             dirs.check_wal_is_empty(host)?;
         }
-        dirs.origin(&first)?;
+        if !extra.restore_if_empty || config.join_existing {
+            dirs.origin(&first)?;
+        }
     }
     dirs.create(&*host.disk)?;
     let locks = dirs.acquire_locks(config.wal_dir.is_some())?;
@@ -86,9 +89,15 @@ pub(crate) fn open(
     let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
     let wal_layout = wal_layout(config, tuning);
     let repairs = RepairLog::load(&dirs, config.unsafe_no_fsync);
+    let anchor = cluster.hooks.backups.and_then(|_| Anchor::load(&dirs));
+    let pin = wal::Pin::default();
+    pin.set(anchor.as_ref().map(|anchor| anchor.applied().index));
     let start = Startup {
         config,
         on_corruption: extra.on_corruption,
+        restore_if_empty: extra.restore_if_empty,
+        anchor,
+        pin: &pin,
         host,
         dirs: &dirs,
         repairs: &repairs,
@@ -114,7 +123,7 @@ pub(crate) fn open(
     state.store.count_writes_after(i64::MAX);
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, state.store.backend().map_bytes()?);
-    let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.clone(), options, wal_layout, stored.log));
+    let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.clone(), options, wal_layout, stored.log).with_pin(pin));
     let limits = Limits {
         quota_bytes,
         memory_bytes: config.memory_limit,

@@ -1,12 +1,14 @@
 //! The Raft log of a member that cannot start, and its comparison with a peer's.
 
-use crate::data_dir::DataDir;
+use super::context::Startup;
 use crate::error::Fault;
-use crate::host::Host;
 use crate::raft::HardState;
 use crate::server::repair_protocol::{EntryDigest, LogReport};
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::wal::{Identity, Suffix, Wal};
+
+/// The segments that a member without peers reads. It compares its log with no other, and may have pinned hundreds.
+const SINGLE_MEMBER_DEPTH: usize = 3;
 
 /// The intact end of a member's WAL, without the entries' data.
 pub(super) struct OwnLog {
@@ -36,11 +38,11 @@ impl OwnLog {
     ///
     /// The installation of a snapshot can leave a second WAL. That one counts from its first frame on, which carries the hard
     /// state over. From then on it holds every promise of the older one, and is at least as up to date.
-    pub fn read(host: &Host, dirs: &DataDir) -> Result<Option<OwnLog>, Fault> {
+    pub fn read(start: &Startup<'_>) -> Result<Option<OwnLog>, Fault> {
         let mut logs = Vec::new();
         // The first WAL may be half removed once it is superseded.
-        let numbers = &WAL_NUMBERS[usize::from(OwnLog::follows_snapshot(host, dirs)?)..];
-        for (number, suffix) in read_suffixes(host, dirs, numbers)? {
+        let numbers = &WAL_NUMBERS[usize::from(OwnLog::follows_snapshot(start)?)..];
+        for (number, suffix) in read_suffixes(start, numbers)? {
             let Some(suffix) = suffix else { return Ok(None) };
             if suffix.is_used || number == 0 {
                 let entries =
@@ -57,11 +59,8 @@ impl OwnLog {
     }
 
     /// Whether a WAL that follows an installed snapshot has frames. The member's first WAL is then a leftover.
-    pub fn follows_snapshot(host: &Host, dirs: &DataDir) -> Result<bool, Fault> {
-        Ok(read_suffixes(host, dirs, &WAL_NUMBERS[1..])?
-            .into_iter()
-            .filter_map(|(_, suffix)| suffix)
-            .any(|suffix| suffix.is_used))
+    pub fn follows_snapshot(start: &Startup<'_>) -> Result<bool, Fault> {
+        Ok(read_suffixes(start, &WAL_NUMBERS[1..])?.into_iter().filter_map(|(_, suffix)| suffix).any(|suffix| suffix.is_used))
     }
 
     pub fn base(&self) -> EntryDigest {
@@ -106,12 +105,14 @@ impl OwnLog {
 }
 
 /// The number and the intact end of each of these WALs that exists.
-fn read_suffixes(host: &Host, dirs: &DataDir, numbers: &[u64]) -> Result<Vec<(u64, Option<Suffix>)>, Fault> {
+fn read_suffixes(start: &Startup<'_>, numbers: &[u64]) -> Result<Vec<(u64, Option<Suffix>)>, Fault> {
+    let Startup { host, dirs, .. } = *start;
+    let depth = if start.peer_urls().is_empty() { SINGLE_MEMBER_DEPTH } else { usize::MAX };
     let mut suffixes = Vec::new();
     for &number in numbers {
         let dir = wal_dir(&dirs.wal, number);
         if Wal::exists(host, &dir)? {
-            suffixes.push((number, Wal::intact_suffix(&*host.disk, &dir, &dirs.member)?));
+            suffixes.push((number, Wal::intact_suffix(&*host.disk, &dir, &dirs.member, depth)?));
         }
     }
     Ok(suffixes)

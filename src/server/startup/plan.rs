@@ -15,6 +15,10 @@ pub(super) struct Facts {
     pub has_peers: bool,
     /// A rebuild of the checkpoint from these files has failed, and nothing has changed since.
     pub has_tried_rebuild: bool,
+    /// Backups are scheduled, and the position of one in the WAL is known.
+    pub has_anchor: bool,
+    /// `--restore-if-empty` is set, and the member is not joining a cluster.
+    pub wants_restore: bool,
 }
 
 /// The condition of the checkpoint and the WAL.
@@ -67,6 +71,10 @@ pub(super) enum Step {
     Hold(Verdict),
     /// Rebuild the checkpoint from this member's files.
     Rebuild,
+    /// Rebuild the checkpoint from this member's backup and its WAL.
+    RollForward,
+    /// Restore this member's newest backup.
+    Restore,
     /// Fetch a state that the WAL continues, from any peer.
     Fetch,
     /// Fetch a state that covers the logs of all peers.
@@ -82,10 +90,13 @@ pub(super) fn decide(facts: Facts) -> Step {
         (_, Some(verdict)) if !verdict.is_repairable() => Step::Hold(verdict),
         _ if facts.is_replacement_requested && may_ask_peers => Step::Replace,
         (Files::WrongDisk, _) => Step::Refuse,
+        (Files::Empty, None) if facts.wants_restore && facts.has_peers => Step::Refuse,
+        (Files::Empty, None) if facts.wants_restore => Step::Restore,
         (Files::Empty, None) => Step::Create,
         (Files::Intact, None) => Step::Open,
         (Files::LostTail, None) if facts.mode.forces_new_cluster() => Step::Open,
         (Files::BadCheckpoint | Files::BadWal, None) if facts.may_repair && !facts.has_tried_rebuild => Step::Rebuild,
+        (Files::BadCheckpoint, None) if facts.may_repair && !facts.has_peers && facts.has_anchor => Step::RollForward,
         _ if !may_ask_peers => Step::Refuse,
         (Files::BadCheckpoint, None) => Step::Fetch,
         (Files::Intact | Files::BadCheckpoint, Some(Verdict::Outdated)) => Step::CatchUp,
@@ -104,10 +115,20 @@ mod tests {
         for files in [Files::Empty, Files::Intact, Files::WrongDisk, Files::BadCheckpoint, Files::LostTail, Files::BadWal] {
             for mode in [Mode::Normal, Mode::Force, Mode::Recover] {
                 for verdict in Verdict::ALL.map(Some).into_iter().chain([None]) {
-                    all.extend((0..16).map(|bits| {
-                        let [is_replacement_requested, may_repair, has_peers, has_tried_rebuild] =
-                            [1, 2, 4, 8].map(|bit| bits & bit != 0);
-                        Facts { files, mode, verdict, is_replacement_requested, may_repair, has_peers, has_tried_rebuild }
+                    all.extend((0..64).map(|bits| {
+                        let [is_replacement_requested, may_repair, has_peers, has_tried_rebuild, has_anchor, wants_restore] =
+                            [1, 2, 4, 8, 16, 32].map(|bit| bits & bit != 0);
+                        Facts {
+                            files,
+                            mode,
+                            verdict,
+                            is_replacement_requested,
+                            may_repair,
+                            has_peers,
+                            has_tried_rebuild,
+                            has_anchor,
+                            wants_restore,
+                        }
                     }));
                 }
             }
@@ -131,6 +152,9 @@ mod tests {
             "forced" => facts.mode != Mode::Normal,
             "repairs on" => facts.may_repair,
             "rebuild not tried" => !facts.has_tried_rebuild,
+            "no peers" => !facts.has_peers,
+            "anchored" => facts.has_anchor,
+            "restore wanted" => facts.wants_restore,
             other => panic!("unknown condition {other}"),
         };
         lists(row[1], &format!("{:?}", facts.files)) && lists(row[2], verdict) && row[3].split(", ").all(holds)
@@ -154,7 +178,9 @@ mod tests {
     fn no_step_exceeds_what_the_facts_allow() {
         for facts in all_facts() {
             let is_sound = match decide(facts) {
-                Step::Create => facts.files == Files::Empty,
+                Step::Create => facts.files == Files::Empty && !facts.wants_restore,
+                Step::Restore => facts.files == Files::Empty && facts.wants_restore && !facts.has_peers,
+                Step::RollForward => facts.files == Files::BadCheckpoint && facts.may_repair && !facts.has_peers,
                 Step::Open => facts.mode.forces_new_cluster() || facts.files == Files::Intact && facts.verdict.is_none(),
                 Step::Refuse | Step::Hold(_) => true,
                 Step::Rebuild => facts.may_repair && !facts.has_tried_rebuild,

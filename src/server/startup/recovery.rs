@@ -74,7 +74,7 @@ pub(super) fn open_wal(
             // These are left over from a snapshot installation that finished or was interrupted.
             let mut others = WAL_NUMBERS.into_iter().filter(|number| *number != stored.log);
             others.try_for_each(|number| Wal::remove(start.host, &wal_dir(&start.dirs.wal, number)))?;
-            let (wal, recovery) = unopened.open(Some(&mut marker))?;
+            let (wal, recovery) = unopened.with_pin(start.pin).open(Some(&mut marker))?;
             resume(start, mode, stored, store, first, wal, recovery)?
         }
         None => create(start, mode, first)?,
@@ -93,7 +93,8 @@ fn create(start: &Startup<'_>, mode: Mode, first: &FirstStart<'_>) -> Result<Rec
     if !config.unsafe_no_fsync {
         dirs.sync_ancestors(&*host.disk)?;
     }
-    let wal = Wal::create_with(host, &dirs.wal, origin.identity, LogId::default(), wal_layout)?;
+    let mut wal = Wal::create_with(host, &dirs.wal, origin.identity, LogId::default(), wal_layout)?;
+    wal.set_pin(start.pin);
     bootstrap(config, wal, origin)
 }
 

@@ -12,7 +12,6 @@ use crate::raft::{Index, MemberId};
 use crate::server::health::Setup;
 use crate::server::offline::reached_index;
 use crate::server::progress;
-use crate::server::repair_log::{RECENT_DAYS, is_recent};
 use crate::server::repair_protocol::{LogQuery, LogReport, RepairRequest, RepairResponse};
 use crate::server::state::membership::Member;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
@@ -20,13 +19,15 @@ use crate::server::waiting::{WaitReport, WaitState};
 use crate::transport::LogThrottle;
 use crate::wal::{Identity, Wal};
 
-/// Most repairs from the peers within [`RECENT_DAYS`].
+/// Most repairs from the peers within [`RECENT_DAYS`](crate::server::repair_log::RECENT_DAYS).
 pub(super) const MAX_REPAIRS: usize = 3;
+/// The same limit if nothing serves without this member, so that even a failing disk is needed.
+pub(super) const MAX_REPAIRS_FOR_QUORUM: usize = 10;
 /// The delay between two polls. It is a tenth of the time waited, within these bounds.
 const POLL_DELAY: Duration = Duration::from_millis(250);
 const POLL_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often the same reason for waiting is logged.
-const LOG_INTERVAL: Duration = Duration::from_secs(3600);
+pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Why an attempt has not ended the wait.
 pub(super) enum Obstacle {
@@ -85,7 +86,7 @@ pub(super) struct Waiter<'a> {
 
 impl<'a> Waiter<'a> {
     pub fn new(start: &'a Startup<'a>, io: &'a dyn StartupIo, state: WaitState, cause: &'a Fault) -> Result<Waiter<'a>, Fault> {
-        let log = OwnLog::read(start.host, start.dirs)?;
+        let log = OwnLog::read(start)?;
         let reached = reached_index(&start.dirs.db)?;
         let last_seen =
             || WAL_NUMBERS.into_iter().map(|number| Wal::last_seen(&wal_dir(&start.dirs.wal, number))).fold(reached, Index::max);
@@ -101,12 +102,11 @@ impl<'a> Waiter<'a> {
 
     /// Repeats `attempt` until it succeeds or is refused.
     pub fn run<T>(&self, mut attempt: impl FnMut() -> Result<T, Obstacle>) -> Result<T, Fault> {
-        let publish = |report| self.start.cluster.hooks.status.into_iter().for_each(|status| status.set_report(report));
         let clock = &self.start.host.clock;
         let since = clock.now();
         let throttle = LogThrottle::default();
         let cause = self.cause.leading_to(self.cause.cause());
-        publish(Some(self.report));
+        self.start.publish(Some(self.report));
         progress::report(&format!("this member {}", self.report));
         let result = loop {
             let status = match attempt() {
@@ -125,7 +125,7 @@ impl<'a> Waiter<'a> {
                 break Err(cause.and(&format!("This member {status}")));
             }
         };
-        publish(None);
+        self.start.publish(None);
         result
     }
 
@@ -189,14 +189,7 @@ impl<'a> Waiter<'a> {
 
     /// Fails if the member has been repaired from its peers `limit` times recently. Further repairs would hide a failing disk.
     pub fn check_repair_count(&self, limit: usize) -> Result<(), Obstacle> {
-        let now = self.start.host.clock.unix_time();
-        let mut record = self.start.repairs.record();
-        record.replaced_at.retain(|time| is_recent(*time, now));
-        let count = record.replaced_at.len();
-        if count < limit {
-            return Ok(());
-        }
-        let why = format!("this member was already rebuilt {count} times within {RECENT_DAYS} days, so its disk is failing");
+        let Some(why) = self.start.repaired_too_often(limit) else { return Ok(()) };
         Err(Obstacle::Refused(why, Remedy::ReplaceDisk(self.start.config.name.clone())))
     }
 }

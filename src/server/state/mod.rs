@@ -20,6 +20,7 @@ use crate::backend::Backend;
 use crate::error::Fault;
 use crate::lease::{self, LeaseId, LeaseRecord, Lessor};
 use crate::mvcc::{Store, StoreSnapshot};
+use crate::raft::LogId;
 use alarm::Alarms;
 use auth::LiveAuth;
 use command::Command;
@@ -38,6 +39,8 @@ pub(crate) struct ReplicatedState {
 
 /// The state at one applied index. Index pruning is suspended while a view exists, so its lifetime must be bounded.
 pub(crate) struct StateView {
+    /// The last entry that the state includes.
+    pub applied: LogId,
     pub keyspace: StoreSnapshot,
     pub leases: Vec<LeaseRecord>,
     pub tables: Tables,
@@ -104,9 +107,9 @@ impl ReplicatedState {
     }
 
     /// Takes a point-in-time view. Only the applying thread may call this, between two entries.
-    pub fn view(&self) -> StateView {
+    pub fn view(&self, applied: LogId) -> StateView {
         let leases = self.lessor().records().collect();
-        StateView { keyspace: self.store.snapshot(), leases, tables: self.tables() }
+        StateView { applied, keyspace: self.store.snapshot(), leases, tables: self.tables() }
     }
 
     /// Copies the small tables.

@@ -1,5 +1,6 @@
 //! A member's files: the checkpoint, Raft snapshots, damaged files, and the policy for relaxed WAL writes.
 
+pub(super) mod anchor;
 pub(super) mod checkpoint;
 pub(super) mod damaged;
 pub(super) mod relaxed;
@@ -48,6 +49,8 @@ pub(crate) struct Storage {
     dirs: DataDir,
     db_options: backend::Options,
     wal_layout: wal::Layout,
+    /// Keeps the WAL back to the [`anchor`].
+    pin: wal::Pin,
     /// The number of the WAL that the checkpoint on disk names.
     wal_number: AtomicU64,
     /// Whether a [`ReceivePermit`] exists.
@@ -83,10 +86,16 @@ impl Storage {
             dirs,
             db_options,
             wal_layout,
+            pin: wal::Pin::default(),
             wal_number: wal_number.into(),
             receiving: false.into(),
             snapshot_needs: Mutex::default(),
         }
+    }
+
+    /// Shares the pin of the open WAL.
+    pub fn with_pin(self, pin: wal::Pin) -> Storage {
+        Storage { pin, ..self }
     }
 
     /// The cluster and member that the files belong to.
@@ -146,6 +155,7 @@ impl Storage {
         Wal::remove(&self.host, &dir)?;
         let mut wal = Wal::create_with(&self.host, &dir, self.identity, applied, self.wal_layout)?;
         wal.retain_released();
+        wal.set_pin(&self.pin);
         Ok(wal)
     }
 

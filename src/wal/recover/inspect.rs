@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::{HeaderAt, Listing, Log, Wanted, open_segment, replay, replay_intact};
+use super::{HeaderAt, Listing, Log, Wanted, open_earlier, open_newest, open_segment, replay, replay_intact};
 use crate::error::Fault;
 use crate::host::{Disk, ReadOnlyDisk};
 use crate::raft::{Entry, Index, LogId};
@@ -32,14 +32,50 @@ impl Wal {
         Ok(replay(disk, dir, &Listing::read_if_exists(disk, dir)?, wanted)?.recovery)
     }
 
-    /// Reads as much of the end of the WAL in `dir` as is intact, without a checkpoint. Returns `None` if the newest segment is
-    /// corrupt or has lost synced frames, because the hard state and the last entry are then unknown.
-    pub(crate) fn intact_suffix(disk: &dyn Disk, dir: &Path, marker_dir: &Path) -> Result<Option<Suffix>, Fault> {
+    /// Passes the committed entries after `after` to `each`, and returns the last. Only one segment is in memory at a time.
+    ///
+    /// # Errors
+    /// Corruption, unless the WAL holds `after` and is intact from there to its newest segment.
+    pub(crate) fn for_each_committed(
+        disk: &dyn Disk,
+        dir: &Path,
+        identity: Identity,
+        after: LogId,
+        each: &mut dyn FnMut(Entry) -> Result<(), Fault>,
+    ) -> Result<LogId, Fault> {
+        let listing = Listing::read_if_exists(disk, dir)?;
+        let checkpoint = Checkpointed { identity: Some(identity), kept: after.index, applied: after };
+        let (newest, _) = open_newest(disk, dir, &listing, Wanted { checkpoint, last_exit: None })?;
+        let earlier = open_earlier(disk, dir, &listing, &newest, checkpoint)?;
+        let mut log = Log::new(&earlier.first().unwrap_or(&newest).header, after.index);
+        let mut last = after;
+        let mut segments = earlier.into_iter().chain([newest]).peekable();
+        while let Some(mut segment) = segments.next() {
+            log.read(&mut segment)?;
+            segments.peek().map_or(Ok(()), |next| log.check_continuity(&segment, next))?;
+            if log.base != Some(last) {
+                // A later segment may still replace the entry at that index.
+                continue;
+            }
+            let committed = log.entries.partition_point(|entry| entry.id.index <= log.hard_state.commit);
+            for entry in log.entries.drain(..committed) {
+                last = entry.id;
+                each(entry)?;
+            }
+            log.after = last.index;
+            log.base = Some(last);
+        }
+        log.base.filter(|base| *base == last).ok_or_else(|| Fault::corrupt(format!("{} lacks entry {last}", dir.display())))
+    }
+
+    /// Reads as much of the last `depth` segments in `dir` as is intact, without a checkpoint. Returns `None` if the newest segment
+    /// is corrupt or has lost synced frames, because the hard state and the last entry are then unknown.
+    pub(crate) fn intact_suffix(disk: &dyn Disk, dir: &Path, marker_dir: &Path, depth: usize) -> Result<Option<Suffix>, Fault> {
         let listing = Listing::read_if_exists(disk, dir)?;
         let last_exit = Some(LastExit::read(disk, marker_dir)?);
         // No checkpoint makes up for a lost tail, and a chain may start anywhere.
         let applied = LogId { index: Index(u64::MAX), ..LogId::default() };
-        for &sequence in &listing.segments {
+        for &sequence in &listing.segments[listing.segments.len().saturating_sub(depth)..] {
             let replayed =
                 open_segment(disk, Name::Segment(sequence).path(dir), sequence, None, HeaderAt::Start).and_then(|first| {
                     let checkpoint = Checkpointed { identity: None, kept: first.header.base.index, applied };

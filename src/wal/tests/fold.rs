@@ -6,7 +6,7 @@ use crate::host::sim::FlashPages;
 use crate::wal::fold::open_either;
 use crate::wal::record::{self, Record};
 use crate::wal::tail::Window;
-use crate::wal::{Checkpointed, Layout, Recovery, Unopened, scrub};
+use crate::wal::{Checkpointed, Layout, Pin, Recovery, Unopened, scrub};
 
 /// Each segment holds six runs.
 fn layout() -> Layout {
@@ -136,4 +136,59 @@ fn nearly_full_disk_is_relieved_by_folding_and_leaves_a_reserve_for_recovery() {
     disk.set_capacity(Some(0));
     assert!(matches!(append_up_to(&mut wal, &disk, 300), Err(AppendError::Full)));
     (2..6).for_each(|term| assert!(wal.append_in_recovery(state(term, 1, 0), &[]).is_ok()));
+}
+
+/// A WAL of 400 entries that is pinned after `after`. Its checkpoints, like a server's, keep the latest entries.
+fn checkpointed(after: Option<u64>) -> (Wal, SimDisk, Pin) {
+    let (mut wal, disk) = sample(1, 0);
+    let pin = Pin::default();
+    pin.set(after.map(Index));
+    wal.set_pin(&pin);
+    for last in (50..=400).step_by(50) {
+        append_up_to(&mut wal, &disk, last).unwrap();
+        wal.release(Index(last - 30));
+    }
+    (wal, disk, pin)
+}
+
+fn committed_after(disk: &SimDisk, after: LogId) -> Result<Vec<Entry>, Fault> {
+    let mut found = Vec::new();
+    Wal::for_each_committed(disk, dir(), IDENTITY, after, &mut |entry| {
+        found.push(entry);
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+#[test]
+fn pin_keeps_folded_segments_without_a_write() {
+    let (_, unpinned, _) = checkpointed(None);
+    assert!(committed_after(&unpinned, id(1, 20)).is_err());
+    let (_, disk, pin) = checkpointed(Some(20));
+    assert_eq!(disk.counts().bytes, unpinned.counts().bytes);
+    disk.power_cut();
+    let host = next_host(&disk, 2);
+    let checkpoint = Checkpointed { identity: Some(IDENTITY), kept: Index(400), applied: id(1, 400) };
+    let (mut wal, _) = Unopened::read(&host, dir(), checkpoint, layout(), None, true).unwrap().with_pin(&pin).open(None).unwrap();
+    append_up_to(&mut wal, &disk, 450).unwrap();
+    for after in [20, 24, 449] {
+        assert!(committed_after(&disk, id(1, after)).unwrap() == entries(449)[after as usize..]);
+    }
+    assert!([id(1, 2), id(2, 20), id(1, 451)].into_iter().all(|other| committed_after(&disk, other).is_err()));
+}
+
+#[test]
+fn pin_yields_to_a_newer_one_to_its_limit_and_to_a_full_disk() {
+    let ends: [fn(&mut Wal, &SimDisk, &Pin); 3] = [
+        |_, _, pin| pin.set(Some(Index(300))),
+        |wal, _, _| (401..420).for_each(|index| _ = wal.append(None, &[entry(1, index, 60_000)]).unwrap()),
+        |_, disk, _| disk.set_capacity(Some(1 << 20)),
+    ];
+    for end in ends {
+        let (mut wal, disk, pin) = checkpointed(Some(20));
+        end(&mut wal, &disk, &pin);
+        wal.release(wal.last().index);
+        run_file_jobs(&mut wal);
+        assert!(committed_after(&disk, id(1, 20)).unwrap_err().cause().contains("is missing"));
+    }
 }

@@ -3,8 +3,10 @@
 mod bucket;
 mod commands;
 mod encodings;
+mod heal;
 mod interchange;
 mod live_copy;
+mod restore_if_empty;
 mod scheduled;
 mod sources;
 mod verify;

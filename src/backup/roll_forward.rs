@@ -1,0 +1,63 @@
+//! Reads the backup that a single member's anchor names, and brings it up to date with that member's WAL.
+
+use std::path::Path;
+
+use super::Progress;
+use super::checksum::Checksum;
+use super::destination::Destination;
+use super::import::import_member;
+use super::input::{Backup, OpenError, ReadOptions};
+use super::names::BackupFile;
+use super::transfer::digest_text;
+use crate::error::Fault;
+use crate::server::offline::{RollForward, RolledForward};
+
+/// Returns the member's newest state, in a checkpoint in `scratch` if that is given, and otherwise beside the old one.
+pub fn roll_forward(
+    plan: &RollForward<'_>,
+    destination: &Destination,
+    options: ReadOptions<'_>,
+    scratch: Option<&Path>,
+    progress: Progress<'_>,
+) -> Result<RolledForward, OpenError> {
+    let anchor = plan.anchor;
+    let all = destination.backups().map_err(OpenError::Unavailable)?;
+    // A copy that the operator has decrypted sorts first.
+    let file = all.iter().find(|file| file.name == anchor.name || Some(&*file.name) == anchor.name.strip_suffix(".age"));
+    let file =
+        file.ok_or_else(|| OpenError::Unavailable(Fault::new(format!("{} is missing", destination.locate(&anchor.name)))))?;
+    let backup = open(destination, file, options, progress)?;
+    let database = &backup.database;
+    // Opening has verified this trailer.
+    if digest_text(&database.value_at(database.size(), size_of::<Checksum>())?) != anchor.digest {
+        return Err(Fault::new(format!("{} holds another state than this member saved", destination.locate(&file.name))).into());
+    }
+    let mut builder = plan.builder(database.size(), scratch)?;
+    let state = import_member(database, anchor.membership(), &mut builder, progress)?.state;
+    drop(backup);
+    let rolled = plan.replay(builder, state)?;
+    // Only the later backups show that the anchor and the WAL are both from an old image of the card.
+    let mut history = all.iter().filter(|other| other.member == file.member && other.history() == file.history());
+    history.try_for_each(|other| rolled.check_reaches(other.revision))?;
+    Ok(rolled)
+}
+
+/// Opens a scheduled backup. The error names it.
+pub fn open(
+    destination: &Destination,
+    file: &BackupFile,
+    options: ReadOptions<'_>,
+    progress: Progress<'_>,
+) -> Result<Backup, OpenError> {
+    let named = |fault: Fault| fault.leading_to(format!("cannot use {}: {}", destination.locate(&file.name), fault.cause()));
+    let opened = match destination.local_path(&file.name) {
+        // An unreadable sector makes a file unusable, whereas a broken download may pass.
+        Some(path) => Backup::open(&path, options, progress),
+        None => Backup::from_reader(&mut destination.open(&file.name).map_err(OpenError::Unavailable)?, options, progress),
+    };
+    opened.map_err(|error| match error {
+        OpenError::NeedsIdentity(fault) => OpenError::NeedsIdentity(named(fault)),
+        OpenError::Unavailable(fault) => OpenError::Unavailable(named(fault)),
+        OpenError::Unusable(fault) => OpenError::Unusable(named(fault)),
+    })
+}

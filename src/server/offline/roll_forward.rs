@@ -1,0 +1,132 @@
+//! Rebuilds a single member's checkpoint from its anchored backup and its own WAL.
+//!
+//! That loses nothing: the backup is the state at the anchor's entry, and the WAL is an unbroken chain from that entry to at
+//! least as far as any trace in the old checkpoint shows that the member had come.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::repair::Reached;
+use super::replay::Replay;
+use super::{CheckpointBuilder, InitialState, LEASE_CONFIG};
+use crate::backend::Backend;
+use crate::data_dir::DataDir;
+use crate::error::Fault;
+use crate::host::ReadOnlyDisk;
+use crate::raft::{Entry, LogId};
+use crate::server::state::LoadedState;
+use crate::server::storage::anchor::Anchor;
+use crate::server::storage::checkpoint::Position;
+use crate::server::storage::{WAL_NUMBERS, wal_dir};
+use crate::wal::{self, Checkpointed, Recovery, Wal};
+
+/// Bytes of rows per checkpoint transaction, which are held in memory until then.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// An anchor that the member's WAL is known to continue.
+pub(crate) struct RollForward<'a> {
+    pub anchor: &'a Anchor,
+    pub dirs: &'a DataDir,
+    reached: Reached,
+    /// The size of the entries to replay.
+    log_bytes: u64,
+}
+
+/// A staged checkpoint at the WAL's commit index, and in memory the state at the WAL's end.
+pub(crate) struct RolledForward {
+    backend: Arc<Backend>,
+    replay: Replay,
+}
+
+impl<'a> RollForward<'a> {
+    /// Checks everything that needs neither the backup nor a write. The caller holds the data directory's lock.
+    pub fn check(dirs: &'a DataDir, anchor: &'a Anchor) -> Result<RollForward<'a>, Fault> {
+        let plan = RollForward { anchor, dirs, reached: Reached::by_path(&dirs.db)?, log_bytes: 0 };
+        let mut log_bytes = 0;
+        let recovery = plan.read_wal(&mut |entry| {
+            log_bytes += (entry.data.len() + size_of::<Entry>()) as u64;
+            Ok(())
+        });
+        let recovery =
+            recovery.map_err(|fault| Fault::new(format!("the WAL does not continue that backup ({})", fault.cause())))?;
+        let last = recovery.log.last.index;
+        let mut others = WAL_NUMBERS.into_iter().filter(|number| *number != anchor.wal_number);
+        let is_superseded = others.any(|number| Wal::last_seen(&wal_dir(&dirs.wal, number)) > last);
+        if recovery.has_lost_synced_frames || last < plan.reached.index || is_superseded {
+            return Err(Fault::new(format!("the WAL ends at index {last}, and the member had come further")));
+        }
+        Ok(RollForward { log_bytes, ..plan })
+    }
+
+    /// Starts the checkpoint for a backup of `backup_bytes`: in `scratch` if that is given, and otherwise beside the old one.
+    pub fn builder(&self, backup_bytes: u64, scratch: Option<&Path>) -> Result<CheckpointBuilder, Fault> {
+        // One short entry can add a tombstone for every key.
+        let bytes = 2 * (backup_bytes + self.log_bytes);
+        scratch.map_or_else(|| CheckpointBuilder::create(&self.dirs.db, bytes), |dir| CheckpointBuilder::unnamed(dir, bytes))
+    }
+
+    /// Replays the WAL onto the backup, whose rows are in `builder`.
+    pub fn replay(&self, mut builder: CheckpointBuilder, state: InitialState) -> Result<RolledForward, Fault> {
+        builder.write_state(&state, self.position(self.anchor.applied()))?;
+        let backend = builder.into_backend()?;
+        let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?.check_leases()?;
+        let mut replay = Replay::new(loaded, self.anchor.applied());
+        let mut recovery = self.read_wal(&mut |entry| {
+            replay.apply(vec![entry])?;
+            if replay.state.store.stats().recent_bytes < BATCH_BYTES { Ok(()) } else { self.write(&replay, &backend) }
+        })?;
+        self.write(&replay, &backend)?;
+        replay.apply_recovered(&mut recovery)?;
+        let rolled = RolledForward { backend, replay };
+        rolled.check_reaches(self.reached.revision)?;
+        if rolled.replay.state.members().list().len() > 1 {
+            return Err(Fault::new("the member has had peers since that backup, and they may hold later writes"));
+        }
+        Ok(rolled)
+    }
+
+    /// Visits the committed entries after the anchor, and recovers the others.
+    fn read_wal(&self, each: &mut dyn FnMut(Entry) -> Result<(), Fault>) -> Result<Recovery, Fault> {
+        let dir = wal_dir(&self.dirs.wal, self.anchor.wal_number);
+        let identity = self.anchor.identity();
+        let applied = Wal::for_each_committed(&ReadOnlyDisk, &dir, identity, self.anchor.applied(), each)?;
+        wal::read_only(&dir, Checkpointed { identity: Some(identity), kept: applied.index, applied }, Some(&self.dirs.member))
+    }
+
+    /// Writes the replayed changes. Rows that a replayed compaction has removed are left out.
+    fn write(&self, replay: &Replay, backend: &Backend) -> Result<(), Fault> {
+        let store = &replay.state.store;
+        while store.prune_step() {}
+        loop {
+            replay.write_checkpoint(backend, self.position(replay.applied))?;
+            if !store.has_compaction_backlog() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn position(&self, applied: LogId) -> Position {
+        Position { identity: self.anchor.identity(), applied, log: self.anchor.wal_number, kept: applied }
+    }
+}
+
+impl RolledForward {
+    /// Fails if the state ends before `revision`, which the member is known to have had.
+    pub fn check_reaches(&self, revision: i64) -> Result<(), Fault> {
+        match self.replay.state.store.current() {
+            last if last < revision => {
+                Err(Fault::new(format!("the WAL ends at revision {last}, and the member had reached {revision}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Syncs the checkpoint and verifies it on the device, ready to be installed.
+    pub(in crate::server) fn into_verified(self) -> Result<Arc<Backend>, Fault> {
+        let RolledForward { backend, replay } = self;
+        drop(replay);
+        backend.sync()?;
+        backend.scrub(&mut |_| true)?;
+        Ok(backend)
+    }
+}
