@@ -78,6 +78,7 @@ pub(crate) use request::{Requests, request_backup};
 pub(crate) use restore::new_cluster;
 pub(crate) use restore::restore_with;
 pub use restore::{RestoreOptions, Restored, restore};
+pub(crate) use roll_forward::salvage_with_backup;
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
 pub(crate) use staging::{Staging, chown_tree};
 pub(crate) use startup::OwnBackups;

@@ -9,8 +9,23 @@ use super::import::import_member;
 use super::input::{Backup, OpenError, ReadOptions};
 use super::names::BackupFile;
 use super::transfer::digest_text;
+use crate::data_dir::DataDir;
 use crate::error::Fault;
-use crate::server::offline::{RollForward, RolledForward};
+use crate::server::Anchor;
+use crate::server::offline::{RollForward, RolledForward, Salvage};
+
+/// The newest state of the member in `dirs`, whatever its checkpoint holds. It changes none of the member's files. Returns `None`
+/// if the member has no anchor.
+pub fn salvage_with_backup(
+    dirs: &DataDir,
+    destination: &Destination,
+    options: ReadOptions<'_>,
+    progress: Progress<'_>,
+) -> Result<Option<Salvage>, OpenError> {
+    let Some(anchor) = Anchor::load(dirs) else { return Ok(None) };
+    let rolled = roll_forward(&RollForward::check(dirs, &anchor)?, destination, options, Some(options.scratch), progress)?;
+    Ok(Some(rolled.into_salvage()))
+}
 
 /// Returns the member's newest state, in a checkpoint in `scratch` if that is given, and otherwise beside the old one.
 pub fn roll_forward(

@@ -51,7 +51,10 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
     let source = Source::resolve(request.source.as_deref(), service)?;
     let journal = Journal::read();
-    let present = Present::inspect(&service.config, reader)?;
+    let mut present = Present::inspect(&service.config, reader)?;
+    if request.selection().is_empty() {
+        present = present.or_rolled_forward(&source, &service.config, reader)?;
+    }
     let Consent { dry_run, yes } = request.consent;
     let resumption = |file: Option<&BackupFile>| match request.no_resume {
         true => Resumption::Settled,

@@ -19,6 +19,8 @@ use crate::terminal::progress::{with_elapsed, with_progress};
 pub struct Plan {
     /// `None` for the salvage of the present store, which is taken once the service has stopped.
     pub backup: Option<Checked>,
+    /// Whether that salvage starts from the store's last backup.
+    pub rolls_forward: bool,
     /// The scheduled backup that `backup` comes from, if any.
     pub file: Option<BackupFile>,
     /// The revision and the time of the chosen state.
@@ -121,21 +123,31 @@ impl Plan {
         checked.backup.attachments = Attachments::load(&DataDir::find(dir).carried_files()).unwrap_or_default();
         let db = DataDir::find(dir).db;
         let state = DatedRevision::of_checkpoint(contents.revision, &db, checked.lease_renewal);
-        Ok(Plan { backup: Some(checked), state, file: None, listed: Vec::new(), lines })
+        Ok(Plan { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines })
     }
 
     fn present_store(present: &Present, service: &Service) -> Result<Option<Plan>, Exit> {
         let (contents, losses) = match present {
-            Present::Corrupt { contents, losses, .. } if losses.is_empty() => (*contents, vec!["nothing".to_owned()]),
-            Present::Corrupt { contents, losses, .. } => (*contents, losses.clone()),
+            Present::Corrupt { contents, losses, .. } | Present::RolledForward { contents, losses } => {
+                (*contents, if losses.is_empty() { vec!["nothing".to_owned()] } else { losses.clone() })
+            }
             Present::Salvaged(contents) => (*contents, vec!["what the interrupted run has reported".to_owned()]),
             Present::Intact(_) => return report_nothing_to_restore(present, service).map(|()| None),
             Present::Missing => return Err(Exit::error("there is no store to salvage. Name a backup")),
             Present::Unreadable(why) => return Err(Exit::error(format!("cannot salvage the present store: {why}"))),
         };
-        let mut lines = vec![format!("Restoring: a salvage of the present store, {}", describe(contents))];
+        let rolls_forward = matches!(present, Present::RolledForward { .. });
+        let origin = if rolls_forward { "the last backup and the present store's WAL" } else { "a salvage of the present store" };
+        let mut lines = vec![format!("Restoring: {origin}, {}", describe(contents))];
         lines.extend(losses.iter().map(|loss| format!("Lost: {loss}")));
-        Ok(Some(Plan { backup: None, state: DatedRevision::new(contents.revision, &[]), file: None, listed: Vec::new(), lines }))
+        Ok(Some(Plan {
+            backup: None,
+            rolls_forward,
+            state: DatedRevision::new(contents.revision, &[]),
+            file: None,
+            listed: Vec::new(),
+            lines,
+        }))
     }
 
     fn of_backup(checked: Checked, location: &str, time: Option<SystemTime>) -> Plan {
@@ -145,7 +157,7 @@ impl Plan {
         ];
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
         let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
-        Plan { backup: Some(checked), state, file: None, listed: Vec::new(), lines }
+        Plan { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines }
     }
 }
 
@@ -161,6 +173,7 @@ fn report_present(present: &Present) {
     match present {
         Present::Missing => println_lossy!("Present store: none"),
         Present::Salvaged(_) => println_lossy!("Present store: moved aside by an interrupted restore"),
+        Present::RolledForward { .. } => println_lossy!("Present store: corrupt, but its WAL continues its last backup"),
         Present::Unreadable(why) => println_escaped!("Present store: unreadable: {why}"),
         Present::Intact(contents) => println_lossy!("Present store: intact, {}", describe(*contents)),
         Present::Corrupt { contents, cause, .. } => {

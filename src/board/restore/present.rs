@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::journal;
-use super::source::Reader;
-use crate::backup::Contents;
+use super::source::{Reader, Source};
+use crate::backup::{Contents, OpenError, Salvage};
 use crate::board::store::Store;
 use crate::config::Config;
 use crate::terminal::Exit;
@@ -19,6 +19,11 @@ pub enum Present {
     Corrupt {
         contents: Contents,
         cause: String,
+        losses: Vec<String>,
+    },
+    /// The checkpoint is corrupt, but the last backup and the WAL yield this state.
+    RolledForward {
+        contents: Contents,
         losses: Vec<String>,
     },
     /// An interrupted restore has salvaged this state, and moved the store aside.
@@ -39,11 +44,33 @@ impl Present {
         })
     }
 
+    /// Improves on a salvage with losses, if the store's WAL continues its last backup in `source`.
+    pub fn or_rolled_forward(self, source: &Source, config: &Config, reader: &Reader) -> Result<Present, Exit> {
+        let has_losses = matches!(&self, Present::Corrupt { losses, .. } if !losses.is_empty());
+        if !has_losses && !matches!(self, Present::Unreadable(_)) {
+            return Ok(self);
+        }
+        match reader.roll_forward(source, &config.dirs()) {
+            Ok(None) => Ok(self),
+            Ok(Some(Salvage { stats, losses, .. })) => {
+                Ok(Present::RolledForward { contents: Contents { revision: stats.current, keys: stats.keys }, losses })
+            }
+            Err(OpenError::NeedsIdentity(fault)) => Err(fault.into()),
+            Err(error) => {
+                println_escaped!("Note: the last backup cannot repair the present store: {}.", error.into_fault().cause());
+                Ok(self)
+            }
+        }
+    }
+
     /// The newest consistent state in the store, if there is one.
     pub fn contents(&self) -> Option<Contents> {
         match self {
             Present::Missing | Present::Unreadable(_) => None,
-            Present::Intact(contents) | Present::Corrupt { contents, .. } | Present::Salvaged(contents) => Some(*contents),
+            Present::Intact(contents)
+            | Present::Corrupt { contents, .. }
+            | Present::RolledForward { contents, .. }
+            | Present::Salvaged(contents) => Some(*contents),
         }
     }
 }

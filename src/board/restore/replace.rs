@@ -17,7 +17,9 @@ use super::journal;
 use super::plan::Plan;
 use super::revision::Traces;
 use super::source::{Checked, Reader, Source};
-use crate::backup::{DatedRevision, Encoding, RestoreOptions, SnapshotWriter, StoppedMember, Target, record_restore, save};
+use crate::backup::{
+    DatedRevision, Encoding, OpenError, RestoreOptions, SnapshotWriter, StoppedMember, Target, record_restore, save,
+};
 use crate::board::backup::{Resumption, refresh_or_warn};
 use crate::board::service::Service;
 use crate::board::store::block_empty_start;
@@ -39,7 +41,7 @@ pub fn replace(
     let prepare = || {
         journal::create()?;
         let planned = plan.backup.is_some().then_some(plan.state);
-        let (state, old_revision) = final_state(service, plan.backup, reader)?;
+        let (state, old_revision) = final_state(service, plan.backup, plan.rolls_forward.then_some(source), reader)?;
         let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
         files.put_back()?;
@@ -84,14 +86,26 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
 }
 
 /// Returns the state to restore, and the revision of the stopped store, which may have had writes since it was inspected.
-fn final_state(service: &Service, backup: Option<Checked>, reader: &Reader) -> Result<(Checked, i64), Exit> {
+/// A salvage starts from the last backup in `base`, if that is given.
+fn final_state(
+    service: &Service,
+    backup: Option<Checked>,
+    base: Option<&Source>,
+    reader: &Reader,
+) -> Result<(Checked, i64), Exit> {
     let config = &service.config;
     let salvage = Path::new(journal::SALVAGE);
     let mut old_revision = 0;
     if config.dirs().member.exists() {
         let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &reader.scratch)?;
         journal::remove_salvage()?;
-        let store = with_elapsed("Reading the store", || member.salvage(false));
+        let store = match base {
+            Some(source) => {
+                let rolled = reader.roll_forward(source, &config.dirs()).map_err(OpenError::into_fault)?;
+                Ok(rolled.ok_or_else(|| Exit::error("the store has changed meanwhile. Run this command again"))?)
+            }
+            None => with_elapsed("Reading the store", || member.salvage(false)),
+        };
         old_revision = store.as_ref().map_or(0, |store| store.stats.current);
         if backup.is_none() {
             let view = store?.view;

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, fs};
 
-use crate::backup::{Backup, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, parent};
+use crate::backup::{
+    Backup, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, Salvage, parent, salvage_with_backup,
+};
 use crate::board::backup::{DEFAULT_DIR, SUBDIRECTORY, environment, installed_destination};
 use crate::board::service::Service;
 use crate::config::lossless;
@@ -121,6 +123,13 @@ impl Reader {
                 Err(other) => Err(Exit::error(format!("cannot read {location}: {}", other.into_fault().cause()))),
             }
         })
+    }
+
+    /// Replays the WAL of the member in `dirs` onto its last backup, if `source` may have that.
+    pub fn roll_forward(&self, source: &Source, dirs: &DataDir) -> Result<Option<Salvage>, OpenError> {
+        let Source::Newest(destination) = source else { return Ok(None) };
+        let options = ReadOptions { identities: &self.identities, scratch: &self.scratch, check: HashCheck::Required };
+        with_progress(|progress| salvage_with_backup(dirs, destination, options, progress))
     }
 
     /// Checks the file at `path`.

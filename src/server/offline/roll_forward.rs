@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::repair::Reached;
 use super::replay::Replay;
+use super::salvage::{Salvage, describe_tail};
 use super::{CheckpointBuilder, InitialState, LEASE_CONFIG};
 use crate::backend::Backend;
 use crate::data_dir::DataDir;
@@ -36,6 +37,10 @@ pub(crate) struct RollForward<'a> {
 pub(crate) struct RolledForward {
     backend: Arc<Backend>,
     replay: Replay,
+    /// The revision of the WAL's last entry, before any skip for a power cut.
+    revision: i64,
+    /// The writes that even an intact WAL may lack at its end, as after a power cut.
+    tail_loss: Option<String>,
 }
 
 impl<'a> RollForward<'a> {
@@ -76,8 +81,11 @@ impl<'a> RollForward<'a> {
             if replay.state.store.stats().recent_bytes < BATCH_BYTES { Ok(()) } else { self.write(&replay, &backend) }
         })?;
         self.write(&replay, &backend)?;
+        replay.apply(std::mem::take(&mut recovery.log.entries))?;
+        let revision = replay.state.store.current();
+        let tail_loss = describe_tail(&recovery, revision);
         replay.apply_recovered(&mut recovery)?;
-        let rolled = RolledForward { backend, replay };
+        let rolled = RolledForward { backend, replay, revision, tail_loss };
         rolled.check_reaches(self.reached.revision)?;
         if rolled.replay.state.members().list().len() > 1 {
             return Err(Fault::new("the member has had peers since that backup, and they may hold later writes"));
@@ -113,7 +121,7 @@ impl<'a> RollForward<'a> {
 impl RolledForward {
     /// Fails if the state ends before `revision`, which the member is known to have had.
     pub fn check_reaches(&self, revision: i64) -> Result<(), Fault> {
-        match self.replay.state.store.current() {
+        match self.revision {
             last if last < revision => {
                 Err(Fault::new(format!("the WAL ends at revision {last}, and the member had reached {revision}")))
             }
@@ -121,9 +129,14 @@ impl RolledForward {
         }
     }
 
+    pub fn into_salvage(self) -> Salvage {
+        let RolledForward { replay, tail_loss, .. } = self;
+        Salvage { stats: replay.state.store.stats(), view: replay.view(), losses: Vec::from_iter(tail_loss), has_peers: false }
+    }
+
     /// Syncs the checkpoint and verifies it on the device, ready to be installed.
     pub(in crate::server) fn into_verified(self) -> Result<Arc<Backend>, Fault> {
-        let RolledForward { backend, replay } = self;
+        let RolledForward { backend, replay, .. } = self;
         drop(replay);
         backend.sync()?;
         backend.scrub(&mut |_| true)?;

@@ -26,6 +26,7 @@ use crate::server::storage::checkpoint::Stored;
 use damage::Damage;
 use keys::KeyList;
 use log::Log;
+pub(super) use log::describe_tail;
 
 /// TTL of a lease that has to be recreated. Its keys were meant to expire, and their owner gets time to renew.
 const RECREATED_LEASE_SECS: i64 = 60;

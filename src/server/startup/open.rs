@@ -143,7 +143,7 @@ pub(crate) fn open(
         raft: RaftStatus::new(log.hard_state.term, log.hard_state.commit.max(applied), applied),
         lifecycle,
         credentials,
-        health: health_state(config, host, &repairs, log.power_cut),
+        health: health_state(config, extra, host, &repairs, log.power_cut),
         repairs,
         wal_progress: Default::default(),
         request_ids: RequestIds::new(host.random.next_u64()),
@@ -172,12 +172,20 @@ pub(crate) fn open(
 }
 
 /// Also records `power_cut` in the repair log, which the event loop saves when it starts.
-fn health_state(config: &Config, host: &Host, repairs: &RepairLog, power_cut: Option<PowerCut>) -> HealthState {
+fn health_state(
+    config: &Config,
+    extra: &ExtraConfig,
+    host: &Host,
+    repairs: &RepairLog,
+    power_cut: Option<PowerCut>,
+) -> HealthState {
     let history = &mut repairs.record().history;
     if let Some(power_cut) = power_cut {
         history.add_power_cut(power_cut);
     }
-    HealthState::new(Setup::inspect(config), history, power_cut, host.clock.now())
+    // A store in RAM is then intended. The default directory, however, is as volatile as the store.
+    let is_restored = extra.restore_if_empty && config.backups.as_ref().is_some_and(|backups| !backups.is_default_dir);
+    HealthState::new(if is_restored { Setup::of(config) } else { Setup::inspect(config) }, history, power_cut, host.clock.now())
 }
 
 /// The LMDB map size: the quota, plus space for the pages that copy-on-write needs while it frees others.

@@ -229,6 +229,7 @@ fn outdated_files_never_take_the_member_back() {
     assert_refuses_to_start(&mut rig.server, "lacks entry");
 
     replace_dir(image.path(), &rig.member());
+    change_boot_id(rig.server.data_dir());
     ruin(&rig.db());
     rig.assert_refuses("and the member had reached");
 }

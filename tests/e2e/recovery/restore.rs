@@ -133,6 +133,21 @@ fn system_restore_prefers_the_lost_store_to_the_reinstalled_one() {
 }
 
 #[test]
+fn system_restore_replays_the_wal_onto_an_encrypted_backup() {
+    let Some(board) = Board::boot() else { return };
+    // After a restore, the WAL does not reach back to the first write.
+    board.ok("bramble put a 1; bramble snapshot save a.db; bramble restore a.db --yes");
+    board.ok(&format!("bramble backup /mnt/usb --recipient {PUBLIC_KEY}; bramble put b 1; kill -9 $(cat /run/service/pid)"));
+    board.ok("systemctl stop bramble; rm /var/lib/bramble/member/snap/db*");
+    let phrases = ["the last backup and the present store's WAL, 2 keys", "Lost: nothing"];
+    board.prints("bramble restore --identity key.txt --dry-run", &phrases);
+    board.ok("systemctl start --no-block bramble");
+    board.run("bramble restore --yes").failure(1, "--identity");
+    board.prints("bramble restore --identity key.txt --yes", &phrases);
+    assert_eq!(board.keys(), "a b");
+}
+
+#[test]
 fn system_restore_puts_back_only_kubernetes_files() {
     let Some(board) = Board::boot() else { return };
     let write = |path: &str, text: &str| board.ok(&format!("mkdir -p $(dirname {path}); echo {text} >{path}"));

@@ -110,7 +110,7 @@ fn for_each_write_of(entry: &Entry, each: &mut dyn FnMut(Write<'_>)) {
 }
 
 /// The writes that a WAL without corruption may still lack at its end.
-fn describe_tail(recovery: &Recovery, revision: i64) -> Option<String> {
+pub fn describe_tail(recovery: &Recovery, revision: i64) -> Option<String> {
     if recovery.has_lost_synced_frames {
         return Some(format!("any writes after revision {revision}: the WAL has lost frames that were synced"));
     }
