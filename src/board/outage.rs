@@ -67,11 +67,17 @@ fn unfinished_move(dirs: &DataDir) -> Option<Cause> {
 
 fn unfinished_restore(dirs: &DataDir) -> Option<Cause> {
     let has_no_store = dirs.staging().exists() && !dirs.member.exists();
-    let command = has_no_store.then(unfinished_command)?.unwrap_or_else(|| "sudo bramble restore".to_owned());
-    let caveat = if command.contains(" --at") { " An age in --at counts from now." } else { "" };
-    let message =
-        format!("bramble.service has no store, because a restore has not finished: unless it still runs, repeat it.{caveat}");
-    Some(Cause { id: "restore-unfinished", message, command })
+    let repeat = "a restore has not finished: unless it still runs, repeat it";
+    let (advice, command) = match has_no_store.then(unfinished_command)? {
+        Some(command) if command.contains(" --at") => (format!("{repeat}. An age in --at counts from now"), command),
+        Some(command) => (repeat.to_owned(), command),
+        // `bramble disk` leaves this state when it gives up a dead disk.
+        None if InstalledRoster::read().is_some_and(|roster| roster.boards.len() > 1) => {
+            ("it awaits its data: copy that from the other boards".to_owned(), "sudo bramble cluster rejoin".to_owned())
+        }
+        None => ("it awaits its data: restore a backup".to_owned(), "sudo bramble restore".to_owned()),
+    };
+    Some(Cause { id: "restore-unfinished", message: format!("bramble.service has no store, because {advice}."), command })
 }
 
 #[cfg(test)]

@@ -114,4 +114,7 @@ fn system_printed_commands_follow_the_loss_of_the_board_with_the_backups() {
     boards.on(1, &remedy(&boards, 1, "off-board-backups-ended")).success();
     boards.sh(&remedy(&boards, 1, "board-not-member").replace(" rejoin ", " rejoin --yes ")).success();
     expect_findings(&boards, 1, &["no-fault-tolerance"]);
+
+    boards.on(2, "systemctl stop bramble; cd /var/lib/bramble; rm -r member; mkdir member.restoring").success();
+    assert_eq!(remedy(&boards, 2, "restore-unfinished"), "sudo bramble cluster rejoin");
 }
