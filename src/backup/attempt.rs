@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 
+use super::changes::{Base, Chain, Link, LogSender, Summary, remove_log};
 use super::destination::Destination;
 use super::directory::{self, Placement, Reserve};
 use super::encoder::{Compression, Encoding};
 use super::encryption::{Recipient, check_recipients};
 use super::export::Export;
-use super::ledger::{Ledger, OpenUpload, Written};
+use super::ledger::{Ledger, Written};
 use super::names::{BackupFile, is_far_behind, next_sequence};
 use super::stream::SnapshotStream;
 use super::transfer::{Transfer, digest_text};
 use super::watchdog::Watchdog;
-use super::{includes, retention, s3};
+use super::{includes, retention};
 use crate::config::{Backups, Config};
 use crate::error::Fault;
 use crate::host;
@@ -40,6 +41,7 @@ pub struct BackupJob {
     ledger: Ledger,
     carried_files: PathBuf,
     server: Handle,
+    link: Link,
     /// The data directory, and any separate WAL directory.
     store_dirs: Vec<PathBuf>,
     /// The member gets its data from a cluster, so it may start far behind its old backups.
@@ -66,7 +68,7 @@ struct Survey {
 
 impl BackupJob {
     /// Fails if a recipient is invalid. It does not touch the destination.
-    pub fn new(config: &Config, settings: &Backups, server: Handle, watchdog: Watchdog) -> Result<BackupJob, Fault> {
+    pub fn new(config: &Config, settings: &Backups, server: Handle, watchdog: Watchdog, link: Link) -> Result<BackupJob, Fault> {
         let recipients = settings.recipients.iter().map(|text| text.parse()).collect::<Result<Vec<Recipient>, _>>();
         let recipients = recipients.and_then(|recipients| check_recipients(&recipients).map(|()| recipients));
         let mut destination = Destination::of(settings);
@@ -81,6 +83,7 @@ impl BackupJob {
             ledger: Ledger::load(&config.dirs().member),
             carried_files: config.dirs().carried_files(),
             server,
+            link,
             store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
             is_joining: config.join_existing,
             is_probed: false,
@@ -88,6 +91,12 @@ impl BackupJob {
             has_outgrown_estimate: false,
             warnings: Vec::new(),
         })
+    }
+
+    /// The writer of the log that continues these backups.
+    pub fn log_sender(&self, config: &Config) -> LogSender {
+        let ledger = Ledger::load_for_log(&config.dirs().member);
+        LogSender::new(self.transfer.destination.clone(), self.recipients.clone(), self.server.clone(), self.link.clone(), ledger)
     }
 
     /// Returns the age of this store's newest backup, or `None` if the clock is behind it. The age is [`Duration::MAX`] if the
@@ -98,6 +107,7 @@ impl BackupJob {
         let time = self.transfer.destination.local_path(&newest.name).map_or(newest.time, |path| host::modified_time(&path).ok());
         let age = time.and_then(|time| host::system_time().duration_since(time).ok());
         BACKUPS.succeeded(newest.revision, age);
+        self.offer_base(&survey, false);
         if self.last_written(&survey).is_some() {
             publish_tokens(&survey.encoding);
         }
@@ -127,8 +137,9 @@ impl BackupJob {
             );
         }
         let mut survey = self.survey()?;
-        self.abort_open_upload();
-        let outcome = if self.is_current(&survey)? {
+        self.ledger.abort_upload(&self.transfer.destination);
+        let is_current = !self.link.needs_full() && self.is_current(&survey)?;
+        let outcome = if is_current {
             if is_requested {
                 self.transfer.probe(&self.member)?;
             }
@@ -142,7 +153,12 @@ impl BackupJob {
         };
         let newest = survey.own.last().expect("a backup was found or written");
         BACKUPS.succeeded(newest.revision, Some(Duration::ZERO));
+        self.offer_base(&survey, !is_current);
         publish_tokens(&survey.encoding);
+        if self.settings.log_interval.is_some() && self.settings.retention == 1 {
+            // A piece that arrived after the removal of its chain would stay for ever.
+            self.transfer.watchdog.suspended(|| self.link.wait_for_switch(self.transfer.watchdog.timeout));
+        }
         for expired in retention::expired(&survey.own, self.settings.retention, self.settings.periods) {
             self.remove(expired)?;
         }
@@ -162,7 +178,7 @@ impl BackupJob {
         let mut all = self.transfer.destination.backups()?;
         all.retain(|backup| backup.is_of(&self.member));
         let revision = self.server.revision();
-        let own = self.ledger.claim(&all, revision);
+        let own = self.ledger.claim(&all, if self.link.take_gone_back() { 0 } else { revision });
         let (attachments, mut warnings) = includes::read(&self.carried_files, &self.settings.includes);
         let ahead = all.iter().max_by_key(|backup| backup.revision).filter(|backup| is_far_behind(revision, backup.revision));
         warnings.extend(ahead.filter(|_| !self.is_joining || revision > 1).map(|backup| {
@@ -195,15 +211,6 @@ impl BackupJob {
         Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::default() })
     }
 
-    /// Discards the parts that a crash or an unreachable server has left behind.
-    fn abort_open_upload(&mut self) {
-        let (Destination::Bucket(bucket), Some(upload)) = (&self.transfer.destination, &self.ledger.upload) else { return };
-        match bucket.abort(&upload.name, &upload.id) {
-            Ok(()) => self.ledger.upload = None,
-            Err(fault) => log::warn!(error:% = fault; "the parts of an unfinished backup still take space"),
-        }
-    }
-
     /// The record of the newest backup, if that has the current recipients and files.
     fn last_written(&self, survey: &Survey) -> Option<&Written> {
         let newest = survey.own.last()?;
@@ -214,7 +221,7 @@ impl BackupJob {
     fn is_current(&self, survey: &Survey) -> Result<bool, Fault> {
         let has_revision = survey.own.last().is_some_and(|newest| newest.revision == self.server.revision());
         let Some(last) = self.last_written(survey).filter(|_| has_revision) else { return Ok(false) };
-        let view = self.transfer.watchdog.suspended(|| self.view())?;
+        let view = self.transfer.watchdog.suspended(|| trusted_view(&self.server))?;
         let anchor = self.server.begin_anchor(&view);
         let snapshot = self.transfer.watchdog.suspended(|| Export::new(view, &mut || Ok(()))?.write(&mut |_| Ok(())));
         let snapshot = snapshot.map_err(|fault| self.server.on_read_fault(fault))?;
@@ -241,16 +248,16 @@ impl BackupJob {
         }
     }
 
-    fn view(&self) -> Result<StateView, Fault> {
-        let view = block_on(self.server.state_view()).map_err(|_| Fault::new("the member is stopping or has no data yet"))?;
-        let own = self.server.header(0).member_id;
-        if view.tables.alarms.list().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == own) {
-            return Err(Fault::new("this member has a CORRUPT alarm, so its data must not replace the existing backups"));
+    /// Lets the log continue the newest backup, if that has the current recipients and files.
+    fn offer_base(&self, survey: &Survey, is_fresh: bool) {
+        if let (Some(file), Some(Written { snapshot, mark: Some(mark), .. })) = (survey.own.last(), self.last_written(survey)) {
+            let reserve = survey.reserve.clone();
+            self.link.set_base(Base { file: file.clone(), digest: snapshot.clone(), mark: *mark, reserve, is_fresh });
         }
-        Ok(view)
     }
 
     fn remove(&mut self, backup: &BackupFile) -> Result<(), Fault> {
+        remove_log(&self.transfer.destination, backup, &|| self.transfer.watchdog.note_progress())?;
         self.transfer.destination.remove(&backup.name)?;
         self.ledger.forget(&backup.name);
         self.transfer.watchdog.note_progress();
@@ -266,9 +273,9 @@ impl BackupJob {
         let expected = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
         // An estimate that was too low would otherwise be repeated for ever.
         let wanted = if std::mem::take(&mut self.has_outgrown_estimate) { store_bytes } else { expected };
-        let removable: u64 = older.iter().map(|backup| backup.bytes).sum();
+        let log_bytes = |backup| Chain::list(&self.transfer.destination, backup).map_or(0, |chain| chain.log_bytes());
         if survey.reserve.shortfall(wanted) > 0
-            && survey.reserve.shortfall(expected) < removable
+            && survey.reserve.shortfall(expected) < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>()
             && record.is_some_and(|record| self.transfer.check(&record.name, &record.file).is_ok())
         {
             while survey.own.len() > 1 && survey.reserve.shortfall(wanted) > 0 {
@@ -283,24 +290,20 @@ impl BackupJob {
     /// Writes, verifies and commits a backup.
     fn write_backup(&mut self, survey: &Survey, store_bytes: u64) -> Result<BackupFile, Fault> {
         let previous = survey.own.last();
-        let view = self.transfer.watchdog.suspended(|| self.view())?;
+        let mut view = self.transfer.watchdog.suspended(|| trusted_view(&self.server))?;
         let revision = view.keyspace.revision();
         let anchor = self.server.begin_anchor(&view);
         let sequence = next_sequence(previous, &survey.all);
         let backup = BackupFile::new(&self.member, sequence, host::system_time(), revision, !self.recipients.is_empty());
-        let mut stream = match self.transfer.destination {
-            Destination::Directory(_) => SnapshotStream::start(view, ())?,
-            Destination::Bucket(_) => SnapshotStream::with_stall_timeout(view, s3::REQUEST_TIMEOUT)?,
-        };
+        let summary = self.settings.log_interval.map(|_| Summary::of(&mut view, revision)).transpose();
+        let summary = summary.map_err(|fault| self.server.on_read_fault(fault))?;
+        let mut stream = SnapshotStream::with_stall_timeout(view, self.transfer.destination.stall_timeout())?;
         let mut next_chunk = || {
             survey.reserve.check(0).inspect_err(|_| self.has_outgrown_estimate = true)?;
             let chunk = self.transfer.watchdog.suspended(|| block_on(stream.next()));
             Ok(chunk.map_err(|fault| self.server.on_read_fault(fault))?.map(|chunk| chunk.bytes))
         };
-        let mut record_upload = |id: &str| {
-            self.ledger.upload = Some(OpenUpload { name: backup.name.clone(), id: id.to_owned() });
-            self.ledger.save();
-        };
+        let mut record_upload = |id: &str| self.ledger.begin_upload(&backup.name, id);
         let encoded = self.transfer.encode(&backup.name, &survey.encoding, &mut next_chunk, &mut record_upload)?;
         let written = Written {
             name: backup.name.clone(),
@@ -308,20 +311,29 @@ impl BackupJob {
             snapshot: encoded.snapshot_digest.clone(),
             encoding: fingerprint(&survey.encoding),
             store_bytes: Some(store_bytes),
+            mark: summary.map(|summary| summary.mark(&encoded.snapshot_digest)),
         };
         self.ledger.add(written, &survey.own);
         self.ledger.save();
         self.transfer.commit(&backup.name, encoded)?;
         self.set_anchor(anchor);
-        if self.ledger.upload.take_if(|upload| upload.name == backup.name).is_some() {
-            self.ledger.save();
-        }
+        self.ledger.end_upload(&backup.name);
         log::info!(path:% = self.transfer.destination.locate(&backup.name), revision; "saved a backup");
         if previous.is_none() && !survey.all.is_empty() {
             log::info!(count = survey.all.len(); "the backups of this member's earlier histories are kept until you remove them");
         }
         Ok(backup)
     }
+}
+
+/// Takes a view of the store for a backup.
+pub fn trusted_view(server: &Handle) -> Result<StateView, Fault> {
+    let view = block_on(server.state_view()).map_err(|_| Fault::new("the member is stopping or has no data yet"))?;
+    let own = server.header(0).member_id;
+    if view.tables.alarms.list().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == own) {
+        return Err(Fault::new("this member has a CORRUPT alarm, so its data must not replace the existing backups"));
+    }
+    Ok(view)
 }
 
 /// Tells the health checks which of k3s's tokens the newest backup carries.

@@ -3,13 +3,19 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::directory;
+use super::input::WatchedReader;
 use super::names::BackupFile;
 use super::output::PendingFile;
-use super::s3::{Bucket, Upload};
+use super::s3::{Bucket, REQUEST_TIMEOUT, Upload};
+use super::stream::STALL_TIMEOUT;
 use crate::config::{Backups, BucketSettings, Env, lossless};
 use crate::error::Fault;
+
+/// Where `bramble backup` puts its files in a directory that has others, such as a mount point.
+pub const SUBDIRECTORY: &str = "bramble";
 
 /// A flat set of named files. Every operation blocks. `Display` gives the path, or the URL without its options.
 #[derive(Clone, Debug)]
@@ -44,11 +50,44 @@ impl Destination {
     /// Lists the scheduled backups of all members, by member and then oldest first.
     pub fn backups(&self) -> Result<Vec<BackupFile>, Fault> {
         let mut backups = match self {
-            Destination::Directory(dir) => directory::backups(dir)?,
+            Destination::Directory(dir) => directory::list(dir, BackupFile::parse)?,
             Destination::Bucket(bucket) => bucket.list(BackupFile::parse)?,
         };
         backups.sort_unstable();
         Ok(backups)
+    }
+
+    /// The [`SUBDIRECTORY`] if that has backups, and otherwise this destination.
+    pub fn or_nested(self) -> Result<Destination, Fault> {
+        let nested = self.join(SUBDIRECTORY);
+        let exists = self.local_path(SUBDIRECTORY).is_some_and(|dir| dir.is_dir());
+        Ok(if exists && !nested.backups()?.is_empty() { nested } else { self })
+    }
+
+    /// The subdirectory called `name`.
+    pub(super) fn join(&self, name: &str) -> Destination {
+        match self {
+            Destination::Directory(dir) => Destination::Directory(dir.join(name)),
+            Destination::Bucket(bucket) => Destination::Bucket(bucket.join(name)),
+        }
+    }
+
+    /// Returns what `select` makes of the name and size of each file. A missing directory is empty, as in a bucket.
+    pub(super) fn list_if_present<T>(&self, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
+        match self {
+            Destination::Directory(dir) => {
+                directory::list(dir, select).or_else(|fault| directory::size(dir)?.map_or(Ok(Vec::new()), |_| Err(fault)))
+            }
+            Destination::Bucket(bucket) => bucket.list(select),
+        }
+    }
+
+    /// How long one write to a new file may take.
+    pub(super) fn stall_timeout(&self) -> Duration {
+        match self {
+            Destination::Directory(_) => STALL_TIMEOUT,
+            Destination::Bucket(_) => REQUEST_TIMEOUT,
+        }
     }
 
     /// The path or URL of the file called `name`, for messages.
@@ -103,7 +142,8 @@ impl Destination {
         }
     }
 
-    /// Finishes `file`, which is called `name`, if `verify` accepts what is read back. Otherwise it leaves no file.
+    /// Finishes `file`, which is called `name`, if `verify` accepts what is read back. Otherwise it leaves no file, except
+    /// for an object that could not be read back: that is probably intact, and may be the only backup.
     pub(super) fn commit(
         &self,
         name: &str,
@@ -118,7 +158,13 @@ impl Destination {
             NewFile::Remote(upload) => {
                 // An object cannot be read before it is complete, nor renamed afterwards.
                 upload.finish()?;
-                self.open(name).and_then(|mut object| verify(&mut object)).inspect_err(|_| _ = self.remove(name))
+                let kept = |fault| Fault::new(format!("{fault}. The upload is kept, but not verified"));
+                let mut object = self.open(name).map_err(kept)?;
+                let mut download = WatchedReader { reader: &mut object, failure: None };
+                match verify(&mut download) {
+                    Err(fault) if download.failure.is_some() => Err(kept(fault)),
+                    verified => verified.inspect_err(|_| _ = self.remove(name)),
+                }
             }
         }
     }

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::names::BackupFile;
-use super::output::PARTIAL_SUFFIX;
+use super::output::{PARTIAL_SUFFIX, parent, sync_dir};
 use crate::error::Fault;
 use crate::go::format_bytes;
 use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
@@ -16,14 +16,31 @@ const RESERVED_BYTES: u64 = 64 << 20;
 /// Backups in the default directory leave a tenth of that file system free, up to this much. With less, the kubelet evicts pods.
 const MAX_DEFAULT_RESERVED_BYTES: u64 = 4 << 30;
 
-/// Lists the backups of all members.
-pub fn backups(dir: &Path) -> Result<Vec<BackupFile>, Fault> {
-    let describe = |name: &String| {
-        let backup = BackupFile::parse(name, 0)?;
-        // A backup that its member has pruned meanwhile is left out.
-        Some(BackupFile { bytes: retry_as_owner(dir, || fs::metadata(dir.join(name))).ok()?.len(), ..backup })
-    };
-    Ok(names(dir)?.iter().filter_map(describe).collect())
+/// Returns what `select` makes of the name and size of each file.
+pub fn list<T>(dir: &Path, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
+    let mut selected = Vec::new();
+    for name in names(dir)?.iter().filter(|name| select(name, 0).is_some()) {
+        // A file that its member has pruned meanwhile is left out.
+        selected.extend(size(&dir.join(name))?.and_then(|bytes| select(name, bytes)));
+    }
+    Ok(selected)
+}
+
+/// The size of a file or directory, or `None` if it does not exist.
+pub fn size(path: &Path) -> Result<Option<u64>, Fault> {
+    match retry_as_owner(path, || fs::metadata(path)) {
+        Ok(metadata) => Ok(Some(metadata.len())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Fault::io("inspect", path, &error)),
+    }
+}
+
+/// Creates a subdirectory of the destination, unless it exists.
+pub fn create(dir: &Path) -> Result<(), Fault> {
+    match fs::create_dir(dir) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(Fault::io("create", dir, &error)),
+        _ => sync_dir(parent(dir)),
+    }
 }
 
 /// Removes the partial files that interrupted attempts of `member` have left.
@@ -54,7 +71,7 @@ pub fn remove(path: &Path) -> Result<(), Fault> {
 }
 
 /// A directory, and the bytes that backups must leave free in it. The default reserves nothing.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Reserve(Option<(PathBuf, u64)>);
 
 impl Reserve {

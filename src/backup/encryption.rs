@@ -107,6 +107,10 @@ impl Identities {
         &self.recipients
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
     /// Reads the header from `input`, which starts with `head`, and returns the reader of the contents.
     pub(super) fn decrypt<R: BufRead>(&self, head: &[u8], input: R) -> Result<impl Read + use<R>, OpenError> {
         if !has_bounded_header(head) {

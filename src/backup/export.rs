@@ -15,7 +15,7 @@ use crate::server::{StateView, Tables};
 /// etcd keeps the page size of a restored file, and small pages cost it the fewest writes.
 const PAGE_BYTES: usize = 4096;
 /// Bytes of rows that are read from the store at a time.
-const BATCH_BYTES: usize = 128 << 10;
+pub const BATCH_BYTES: usize = 128 << 10;
 
 /// A snapshot whose size is known and whose bytes have yet to be produced.
 pub struct Export<'a> {
@@ -95,7 +95,7 @@ fn write_buckets(
     builder.end_bucket(schema::KEY)?;
 
     for lease in leases {
-        let record = schema::Lease { id: lease.id.0, ttl: lease.ttl_secs, remaining_ttl: lease.remaining_secs.unwrap_or(0) };
+        let record = schema::Lease::of(lease);
         builder.put(&record.id.to_be_bytes(), &record.encode_to_vec())?;
     }
     builder.end_bucket(schema::LEASE)?;

@@ -8,7 +8,7 @@ use super::Progress;
 use super::schema::{self, RevisionKey, corrupt};
 use crate::bbolt::Database;
 use crate::error::Fault;
-use crate::lease::{LeaseId, LeaseRecord, MAX_TTL_SECS};
+use crate::lease::{LeaseRecord, MAX_TTL_SECS};
 use crate::mvcc::{Revision, RowFields, encode_row};
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::server::offline::{CheckpointBuilder, InitialState};
@@ -72,7 +72,7 @@ pub fn check_supported(database: &Database) -> Result<(), Fault> {
     Ok(())
 }
 
-fn read_alarms(database: &Database) -> Result<Alarms, Fault> {
+pub fn read_alarms(database: &Database) -> Result<Alarms, Fault> {
     let mut alarms = Vec::new();
     database.scan(schema::ALARM, &mut |key, _| {
         alarms.push(AlarmMember::decode(key).map_err(|_| corrupt("an alarm cannot be decoded"))?);
@@ -81,13 +81,12 @@ fn read_alarms(database: &Database) -> Result<Alarms, Fault> {
     Ok(Alarms::of(alarms))
 }
 
-fn read_leases(database: &Database) -> Result<Vec<LeaseRecord>, Fault> {
+pub fn read_leases(database: &Database) -> Result<Vec<LeaseRecord>, Fault> {
     let mut leases = Vec::new();
     database.scan(schema::LEASE, &mut |key, value| {
         let is_valid = |lease: &schema::Lease| lease.id != 0 && key == lease.id.to_be_bytes() && lease.ttl <= MAX_TTL_SECS;
         let lease = schema::Lease::decode(value).ok().filter(is_valid).ok_or_else(|| corrupt("a lease is malformed"))?;
-        let remaining_secs = (lease.remaining_ttl > 0).then_some(lease.remaining_ttl.min(MAX_TTL_SECS));
-        leases.push(LeaseRecord { id: LeaseId(lease.id), ttl_secs: lease.ttl.max(1), remaining_secs });
+        leases.push(lease.record());
         Ok(())
     })?;
     Ok(leases)

@@ -52,6 +52,13 @@ impl From<Fault> for OpenError {
 }
 
 impl OpenError {
+    /// Names the file in the message.
+    pub(super) fn about(mut self, location: &str) -> OpenError {
+        let (OpenError::NeedsIdentity(fault) | OpenError::Unavailable(fault) | OpenError::Unusable(fault)) = &mut self;
+        *fault = fault.leading_to(format!("cannot use {location}: {}", fault.cause()));
+        self
+    }
+
     pub fn into_fault(self) -> Fault {
         let (OpenError::NeedsIdentity(fault) | OpenError::Unavailable(fault) | OpenError::Unusable(fault)) = self;
         fault
@@ -208,9 +215,9 @@ fn unreadable(error: io::Error) -> Fault {
 }
 
 /// Records a reader's error, which the decoders above it would report as corruption.
-struct WatchedReader<'a> {
-    reader: &'a mut dyn Read,
-    failure: Option<Fault>,
+pub struct WatchedReader<'a> {
+    pub reader: &'a mut dyn Read,
+    pub failure: Option<Fault>,
 }
 
 impl Read for WatchedReader<'_> {

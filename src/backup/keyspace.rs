@@ -72,7 +72,7 @@ impl Backup {
 }
 
 /// Checks and visits every row, and returns the store's revision.
-fn check_rows(database: &Database, progress: Progress<'_>, visit: &mut dyn FnMut(&RowFields<'_>)) -> Result<i64, Fault> {
+pub fn check_rows(database: &Database, progress: Progress<'_>, visit: &mut dyn FnMut(&RowFields<'_>)) -> Result<i64, Fault> {
     import::check_supported(database)?;
     let mut revision = schema::compacted(database)?.max(1);
     let mut done = 0;

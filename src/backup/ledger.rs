@@ -8,11 +8,15 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::changes::Mark;
+use super::destination::Destination;
 use super::names::BackupFile;
 use super::output::PendingFile;
 use crate::error::Fault;
 
 const FILE: &str = "backups.json";
+/// The same format, for the thread of the backup log. It is written only for a piece of several parts.
+const LOG_FILE: &str = "backup-log.json";
 const VERSION: u32 = 1;
 /// Most names kept of backups that the destination lacks. They may be on a disk that comes back.
 const MAX_ABSENT: usize = 256;
@@ -28,7 +32,7 @@ pub struct Ledger {
     /// The backup that was written last.
     pub last: Option<Written>,
     /// A multipart upload that may be neither complete nor aborted.
-    pub upload: Option<OpenUpload>,
+    upload: Option<OpenUpload>,
 }
 
 /// The SHA-256 digests of a backup, in base64. They stand in for its contents, which the member may be unable to decrypt.
@@ -44,6 +48,9 @@ pub struct Written {
     /// The store's bytes in use at the time. Release 0.3.0 did not record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_bytes: Option<u64>,
+    /// Present if a log may continue the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
 }
 
 /// Identifies a multipart upload.
@@ -56,7 +63,15 @@ pub struct OpenUpload {
 impl Ledger {
     /// Reads the ledger of the `member` directory. One that is missing or unusable counts as empty.
     pub fn load(member_dir: &Path) -> Ledger {
-        let path = member_dir.join(FILE);
+        Ledger::read(member_dir.join(FILE))
+    }
+
+    /// Like [`Ledger::load`], for the uploads of the backup log.
+    pub fn load_for_log(member_dir: &Path) -> Ledger {
+        Ledger::read(member_dir.join(LOG_FILE))
+    }
+
+    fn read(path: PathBuf) -> Ledger {
         let read = || match serde_json::from_slice::<Ledger>(&std::fs::read(&path)?)? {
             ledger if ledger.version == VERSION => Ok(ledger),
             ledger => Err(io::Error::other(format!("it has the unknown version {}", ledger.version))),
@@ -84,6 +99,28 @@ impl Ledger {
         };
         if let Err(fault) = write() {
             log::warn!(error:% = fault; "cannot update the list of backups; after a restart, the unlisted ones are never pruned");
+        }
+    }
+
+    /// Records a multipart upload before its first part is sent.
+    pub fn begin_upload(&mut self, name: &str, id: &str) {
+        self.upload = Some(OpenUpload { name: name.to_owned(), id: id.to_owned() });
+        self.save();
+    }
+
+    /// Records that the file called `name` is complete.
+    pub fn end_upload(&mut self, name: &str) {
+        if self.upload.take_if(|upload| upload.name == name).is_some() {
+            self.save();
+        }
+    }
+
+    /// Discards the parts that a crash or an unreachable server has left behind.
+    pub fn abort_upload(&mut self, destination: &Destination) {
+        let (Destination::Bucket(bucket), Some(upload)) = (destination, &self.upload) else { return };
+        match bucket.abort(&upload.name, &upload.id) {
+            Ok(()) => self.upload = None,
+            Err(fault) => log::warn!(error:% = fault; "the parts of an unfinished backup still take space"),
         }
     }
 
@@ -137,7 +174,14 @@ mod tests {
     }
 
     fn written(backup: &BackupFile) -> Written {
-        Written { name: backup.name.clone(), file: "f".into(), snapshot: "s".into(), encoding: "e".into(), store_bytes: None }
+        Written {
+            name: backup.name.clone(),
+            file: "f".into(),
+            snapshot: "s".into(),
+            encoding: "e".into(),
+            store_bytes: None,
+            mark: None,
+        }
     }
 
     fn ledger_of(backups: &[BackupFile]) -> Ledger {

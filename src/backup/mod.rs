@@ -16,6 +16,7 @@
 //! | [`schedule`], [`request`], [`watchdog`] | Decide when to take a scheduled backup; take one on request; detect a hang |
 //! | [`attempt`], [`transfer`], [`includes`] | Take one; write it and read it back; read the files that it carries |
 //! | [`names`], [`ledger`], [`retention`] | Name the backups; record which are this store's; choose those to remove |
+//! | [`changes`] | The log of changes after each of them, and its replay |
 //! | [`destination`], [`directory`], [`s3`] | Where they are stored: a directory or a bucket |
 //!
 //! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
@@ -24,6 +25,7 @@
 mod attachments;
 mod attempt;
 mod auth;
+mod changes;
 mod checksum;
 mod destination;
 mod directory;
@@ -58,8 +60,9 @@ mod unpack;
 mod watchdog;
 
 pub(crate) use attachments::{Attachment, Attachments};
+pub(crate) use changes::{At, Chain, Selection, requests_per_month};
 pub(crate) use checksum::Verifier;
-pub(crate) use destination::Destination;
+pub(crate) use destination::{Destination, SUBDIRECTORY};
 pub(crate) use directory::Placement;
 pub(crate) use encoder::{Compression, Encoding};
 pub(crate) use encryption::{Identities, Recipient, check_recipients};
@@ -72,12 +75,12 @@ pub(crate) use input::{Backup, BackupOrSqlite, HashCheck, OpenError, ReadOptions
 pub(crate) use keyspace::{Contents, Keyspace, Location};
 pub(crate) use ledger::Ledger;
 pub(crate) use member_state::MemberState;
-pub(crate) use names::{BackupFile, is_far_behind, next_sequence};
+pub(crate) use names::{BackupFile, RESTORE_GAP, format_time, is_far_behind, next_sequence};
 pub(crate) use output::{PendingFile, parent, sync_dir};
 pub(crate) use request::{Requests, request_backup};
 pub(crate) use restore::new_cluster;
-pub(crate) use restore::restore_with;
-pub use restore::{RestoreOptions, Restored, restore};
+pub use restore::{RestoreOptions, Restored, restore, restore_scheduled};
+pub(crate) use restore::{restore_opened, restore_with};
 pub(crate) use roll_forward::salvage_with_backup;
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
 pub(crate) use staging::{Staging, chown_tree};

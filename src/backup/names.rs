@@ -17,6 +17,8 @@ const MAX_NAME_CHARS: usize = 100;
 const HISTORY_BLOCK: u64 = 10_000;
 /// A store that lacks more revisions of a backup than this is not just a follower that is catching up.
 const FAR_BEHIND: i64 = 1000;
+/// The least gap in revisions that indicates a restore. It is below the margin, because a recovered member may have lagged.
+pub const RESTORE_GAP: i64 = crate::server::RESTORE_MARGIN as i64 / 10 * 9;
 
 /// A finished backup, as its name and size describe it. The backups of one member sort oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +38,7 @@ pub struct BackupFile {
 impl BackupFile {
     /// Describes a backup that is about to be written.
     pub fn new(member: &str, sequence: u64, now: SystemTime, revision: i64, is_encrypted: bool) -> BackupFile {
-        let time = crate::logging::timestamp(now, 0).replace(['-', ':', '.'], "");
+        let time = compact_time(now);
         let suffix = if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX };
         let member = portable(member);
         let name = format!("{member}-{sequence:06}-{time}-rev{revision}{suffix}");
@@ -92,8 +94,23 @@ fn is_portable(c: char) -> bool {
     c.is_ascii_alphanumeric() || "-_.".contains(c)
 }
 
+/// A time in RFC 3339, without a fraction.
+pub fn format_time(time: SystemTime) -> String {
+    crate::logging::timestamp(time, 0).replace('.', "")
+}
+
+/// Names a state in a message.
+pub fn describe_state(revision: i64, time: Option<SystemTime>) -> String {
+    format!("revision {revision} of {}", time.map_or_else(|| "an unknown time".to_owned(), format_time))
+}
+
+/// A time as a file name has it.
+pub fn compact_time(time: SystemTime) -> String {
+    format_time(time).replace(['-', ':'], "")
+}
+
 /// Parses `20261225T120000Z`.
-fn parse_time(text: &str) -> Option<SystemTime> {
+pub fn parse_time(text: &str) -> Option<SystemTime> {
     let two_digits = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
     let month = Month::try_from(two_digits(4)?).ok()?;
     let date = Date::from_calendar_date(text.get(..4)?.parse().ok()?, month, two_digits(6)?).ok()?;

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use super::Progress;
+use super::changes::{At, Selection};
+use super::destination::Destination;
 use super::encryption::Identities;
 use super::import::{Imported, import};
 use super::input::{Backup, HashCheck, OpenError, ReadOptions};
@@ -55,17 +57,45 @@ pub fn restore_with(
     options: RestoreOptions,
     progress: Progress<'_>,
 ) -> Result<Restored, Fault> {
+    let open = |options: ReadOptions<'_>| Backup::open(snapshot, options, progress).map_err(OpenError::into_fault);
+    restore_opened(&format!("{snapshot:?}"), &open, identities, config, options, progress)
+}
+
+/// Like [`restore`], for the scheduled backups of one member in `dir`. It replays their log up to `revision`, or to its end.
+///
+/// # Errors
+/// As [`restore`]. A missing or damaged piece of the log only ends the replay, with a warning.
+pub fn restore_scheduled(
+    dir: &Path,
+    revision: Option<i64>,
+    config: &Config,
+    options: RestoreOptions,
+    progress: Progress<'_>,
+) -> Result<Restored, Fault> {
+    let selection = Selection { at: revision.map(At::Revision), ..Selection::default() };
+    let open = |options: ReadOptions<'_>| Ok(selection.open(&Destination::Directory(dir.to_owned()), options, progress)?.0);
+    restore_opened(&format!("{dir:?}"), &open, &Identities::default(), config, options, progress)
+}
+
+/// Like [`restore_with`], for the backup that `open` returns. `source` names it in errors.
+pub fn restore_opened(
+    source: &str,
+    open: &dyn Fn(ReadOptions<'_>) -> Result<Backup, Fault>,
+    identities: &Identities,
+    config: &Config,
+    options: RestoreOptions,
+    progress: Progress<'_>,
+) -> Result<Restored, Fault> {
     let cluster = new_cluster(config)?;
     let staging = Staging::create(&config.data_dir, config.wal_dir.as_deref())?;
     let check = if options.skip_hash_check { HashCheck::Skip } else { HashCheck::Required };
     let build = || -> Result<Restored, Fault> {
-        let backup = Backup::open(snapshot, ReadOptions { identities, scratch: &staging.member, check }, progress)
-            .map_err(OpenError::into_fault)?;
+        let backup = open(ReadOptions { identities, scratch: &staging.member, check })?;
         let mut restored = backup.build(&staging.dirs(), cluster, options.bump_revision, progress)?;
         restored.warnings.extend(backup.describe_attachments());
         Ok(restored)
     };
-    let restored = build().map_err(|fault| Fault::new(format!("cannot restore {snapshot:?}: {}", fault.cause())))?;
+    let restored = build().map_err(|fault| Fault::new(format!("cannot restore {source}: {}", fault.cause())))?;
     staging.commit()?;
     Ok(restored)
 }

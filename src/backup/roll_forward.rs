@@ -64,15 +64,10 @@ pub fn open(
     options: ReadOptions<'_>,
     progress: Progress<'_>,
 ) -> Result<Backup, OpenError> {
-    let named = |fault: Fault| fault.leading_to(format!("cannot use {}: {}", destination.locate(&file.name), fault.cause()));
     let opened = match destination.local_path(&file.name) {
         // An unreadable sector makes a file unusable, whereas a broken download may pass.
         Some(path) => Backup::open(&path, options, progress),
         None => Backup::from_reader(&mut destination.open(&file.name).map_err(OpenError::Unavailable)?, options, progress),
     };
-    opened.map_err(|error| match error {
-        OpenError::NeedsIdentity(fault) => OpenError::NeedsIdentity(named(fault)),
-        OpenError::Unavailable(fault) => OpenError::Unavailable(named(fault)),
-        OpenError::Unusable(fault) => OpenError::Unusable(named(fault)),
-    })
+    opened.map_err(|error| error.about(&destination.locate(&file.name)))
 }

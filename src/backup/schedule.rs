@@ -1,7 +1,8 @@
 //! Decides when a member takes a backup.
 //!
 //! Only a worker thread touches the destination, and it holds no lock and no view of the store while it does. A scheduler
-//! thread starts one worker at a time and reports it if it hangs. Neither startup nor shutdown waits for them.
+//! thread starts one worker at a time and reports it if it hangs. Neither startup nor shutdown waits for them. The backup log
+//! has a worker of its own.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -9,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::attempt::BackupJob;
+use super::changes::Link;
 use super::destination::Destination;
 use super::request::{POLL_INTERVAL, Requests};
 use super::stream::STALL_TIMEOUT;
@@ -24,23 +26,34 @@ pub const WORKER_THREAD: &str = "backup-io";
 const FIRST_RETRY: Duration = Duration::from_secs(60);
 /// Shortest time after which a blocked operation counts as hung.
 const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
+/// The log may cause this many backups in a row, and then one per period. A destination that loses files must not get a stream of them.
+const EARLY_BURST: u32 = 5;
+const EARLY_PERIOD: Duration = Duration::from_secs(300);
 
-/// Starts scheduled backups if `config` enables them.
-pub fn start_schedule(config: &Config, server: Handle) -> Result<(), Fault> {
-    let Some(settings) = &config.backups else { return Ok(()) };
+/// Starts scheduled backups if `config` enables them. If they have a log, returns the handle that flushes it.
+pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, Fault> {
+    let Some(settings) = &config.backups else { return Ok(None) };
     let watchdog = Watchdog::new(settings.interval.clamp(MIN_HANG_TIMEOUT, STALL_TIMEOUT));
-    let job = BackupJob::new(config, settings, server, watchdog.clone())?;
+    let link = Link::default();
+    let job = BackupJob::new(config, settings, server.clone(), watchdog.clone(), link.clone())?;
     let destination = Destination::of(settings).to_string();
     log::info!(dir:% = destination, interval:? = settings.interval, retention = settings.retention; "backups are scheduled");
-    BACKUPS.enable(settings.interval, destination);
+    BACKUPS.enable(settings.interval, settings.log_interval, destination, move || server.revision());
+    if let Some(interval) = settings.log_interval {
+        let sender = job.log_sender(config);
+        thread::Builder::new().name(format!("{WORKER_THREAD}-log")).spawn(move || sender.run(interval)).map_err(no_thread)?;
+    }
     let schedule = Schedule {
         interval: settings.interval,
         watched_dir: settings.bucket.is_none().then(|| settings.dir.clone()),
         watchdog,
+        link: link.clone(),
+        early_refilled_at: Instant::now(),
         requests: Requests::new(&config.dirs().member),
         is_requested: false,
     };
-    thread::Builder::new().name("backup".into()).spawn(move || schedule.run(job)).map(drop).map_err(no_thread)
+    thread::Builder::new().name("backup".into()).spawn(move || schedule.run(job)).map_err(no_thread)?;
+    Ok(settings.log_interval.map(|_| link))
 }
 
 struct Schedule {
@@ -48,6 +61,9 @@ struct Schedule {
     /// The destination, unless it is a bucket, whose requests have timeouts of their own.
     watched_dir: Option<PathBuf>,
     watchdog: Watchdog,
+    link: Link,
+    /// When the log may again cause a whole burst of backups.
+    early_refilled_at: Instant,
     requests: Requests,
     /// A command waits for an attempt that has not started yet.
     is_requested: bool,
@@ -77,6 +93,9 @@ impl Schedule {
     /// postpone backups forever nor rotate the old ones out.
     fn resume(&mut self, job: &mut BackupJob) -> Result<Duration, Fault> {
         let age = self.supervise(false, || job.resume())?;
+        if self.link.needs_full() {
+            return Ok(Duration::ZERO);
+        }
         // A backup from the future means that the clock is not set yet, and its age is unknown.
         Ok(age.map_or(FIRST_RETRY * 10, |age| self.interval.saturating_sub(age)))
     }
@@ -92,17 +111,27 @@ impl Schedule {
         Ok(if result?.is_empty { FIRST_RETRY } else { self.interval })
     }
 
-    /// Sleeps for `delay`, or until a command asks for a backup.
+    /// Sleeps for `delay`, or until a command or the log asks for a backup.
     fn wait(&mut self, delay: Duration) {
         let started = Instant::now();
         loop {
             self.is_requested |= self.requests.accept();
             let remaining = delay.saturating_sub(started.elapsed());
-            if self.is_requested || remaining.is_zero() {
+            if self.take_early_request() || self.is_requested || remaining.is_zero() {
                 return;
             }
             thread::sleep(remaining.min(POLL_INTERVAL));
         }
+    }
+
+    /// Whether the log asks for a backup, and may have one now.
+    fn take_early_request(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = self.early_refilled_at <= now + EARLY_PERIOD * (EARLY_BURST - 1) && self.link.take_full_due();
+        if is_due {
+            self.early_refilled_at = self.early_refilled_at.max(now) + EARLY_PERIOD;
+        }
+        is_due
     }
 
     /// Runs `job`, for which a command may be waiting, on a worker thread. A hang is reported and waited out.

@@ -4,6 +4,7 @@ use bytes::Buf;
 
 use crate::bbolt::Database;
 use crate::error::Fault;
+use crate::lease::{LeaseId, LeaseRecord, MAX_TTL_SECS};
 use crate::mvcc::{Revision, RowFields};
 
 /// An encoded `AlarmMember` to an empty value.
@@ -33,6 +34,17 @@ pub struct Lease {
     /// 0 unless the lease was checkpointed.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
+}
+
+impl Lease {
+    pub fn of(record: &LeaseRecord) -> Lease {
+        Lease { id: record.id.0, ttl: record.ttl_secs, remaining_ttl: record.remaining_secs.unwrap_or(0) }
+    }
+
+    pub fn record(&self) -> LeaseRecord {
+        let remaining_secs = (self.remaining_ttl > 0).then_some(self.remaining_ttl.min(MAX_TTL_SECS));
+        LeaseRecord { id: LeaseId(self.id), ttl_secs: self.ttl.max(1), remaining_secs }
+    }
 }
 
 /// A revision as etcd stores it: main and sub revision, big-endian, with `_` between them and `t` after a tombstone's.

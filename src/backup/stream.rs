@@ -14,6 +14,7 @@ use super::export::Export;
 use super::throttle::{Throttle, cpu_time};
 use crate::error::Fault;
 use crate::metrics;
+use crate::mvcc::StoreSnapshot;
 use crate::server::StateView;
 
 /// How long a consumer may take for one [`Chunk`].
@@ -40,21 +41,28 @@ pub struct SnapshotStream {
 impl SnapshotStream {
     /// Starts exporting `view`. `permit` is dropped when the export thread ends.
     pub fn start(view: StateView, permit: impl Send + 'static) -> Result<SnapshotStream, Fault> {
-        SnapshotStream::spawn(view, permit, STALL_TIMEOUT)
+        SnapshotStream::of(STALL_TIMEOUT, move |producer| {
+            let _permit = permit;
+            export(view, producer)
+        })
     }
 
     /// Starts exporting `view` for a consumer that may take `timeout` for one [`Chunk`].
     pub fn with_stall_timeout(view: StateView, timeout: Duration) -> Result<SnapshotStream, Fault> {
-        SnapshotStream::spawn(view, (), timeout)
+        SnapshotStream::of(timeout, move |producer| export(view, producer))
     }
 
-    fn spawn(view: StateView, permit: impl Send + 'static, timeout: Duration) -> Result<SnapshotStream, Fault> {
+    /// Runs `produce` on the export thread.
+    pub(super) fn of(
+        timeout: Duration,
+        produce: impl FnOnce(&Producer) -> Result<(), Fault> + Send + 'static,
+    ) -> Result<SnapshotStream, Fault> {
         let (sender, receiver) = channel::bounded(QUEUED_CHUNKS);
         let run = move || {
-            let result = export(view, &sender, timeout);
-            drop(permit);
+            let producer = Producer { sender, timeout };
+            let result = produce(&producer);
             // If this fails, the consumer is gone or will find the channel closed.
-            let _ = send(&sender, result.map(|()| None), timeout);
+            let _ = send(&producer.sender, result.map(|()| None), timeout);
         };
         let spawned = thread::Builder::new().name("snapshot".into()).spawn(run);
         spawned.map_err(|error| Fault::new(format!("cannot start the snapshot thread: {error}")))?;
@@ -67,13 +75,32 @@ impl SnapshotStream {
     }
 }
 
-fn export(view: StateView, sender: &Sender<Item>, timeout: Duration) -> Result<(), Fault> {
+/// The sending end of an export.
+pub struct Producer {
+    sender: Sender<Item>,
+    timeout: Duration,
+}
+
+impl Producer {
+    /// Fails if the consumer is gone or has stalled.
+    pub fn send(&self, chunk: Chunk) -> Result<(), Fault> {
+        send(&self.sender, Ok(Some(chunk)), self.timeout)
+    }
+
+    /// Returns the function to call between two batches of `keyspace`. It fails once the consumer is gone.
+    pub fn throttle<'a>(&'a self, keyspace: &StoreSnapshot) -> impl FnMut() -> Result<(), Fault> + use<'a> {
+        let store_revision = keyspace.store_revision();
+        let mut throttle = Throttle::new(keyspace.revision());
+        move || {
+            thread::sleep(throttle.pause(store_revision(), cpu_time()));
+            if self.sender.is_closed() { Err(abandoned(self.timeout)) } else { Ok(()) }
+        }
+    }
+}
+
+fn export(view: StateView, producer: &Producer) -> Result<(), Fault> {
     let started = Instant::now();
-    let (store_revision, mut throttle) = (view.keyspace.store_revision(), Throttle::new(view.keyspace.revision()));
-    let mut pause = || {
-        thread::sleep(throttle.pause(store_revision(), cpu_time()));
-        if sender.is_closed() { Err(abandoned(timeout)) } else { Ok(()) }
-    };
+    let mut pause = producer.throttle(&view.keyspace);
     let export = Export::new(view, &mut pause)?;
     let mut remaining = export.database_bytes();
     let mut buffer = Vec::with_capacity(CHUNK_BYTES);
@@ -85,13 +112,13 @@ fn export(view: StateView, sender: &Sender<Item>, timeout: Duration) -> Result<(
             bytes = rest;
             if buffer.len() == CHUNK_BYTES || remaining == 0 {
                 let full = std::mem::replace(&mut buffer, Vec::with_capacity(CHUNK_BYTES));
-                send(sender, Ok(Some(Chunk { bytes: full.into(), remaining })), timeout)?;
+                producer.send(Chunk { bytes: full.into(), remaining })?;
             }
         }
         Ok(())
     })?;
     metrics::SNAPSHOT_EXPORT.observe(started.elapsed());
-    send(sender, Ok(Some(Chunk { bytes: Bytes::copy_from_slice(&checksum), remaining: 0 })), timeout)
+    producer.send(Chunk { bytes: Bytes::copy_from_slice(&checksum), remaining: 0 })
 }
 
 fn send(sender: &Sender<Item>, item: Item, timeout: Duration) -> Result<(), Fault> {

@@ -35,7 +35,7 @@ pub struct Encoded {
 }
 
 impl Transfer {
-    /// Encodes the chunks of a snapshot, the last of which is its checksum, into the file called `name`. `on_upload` receives
+    /// Encodes the chunks of a snapshot or piece, the last of which is its checksum, into the file called `name`. `on_upload` receives
     /// the id of a multipart upload before its first part is sent.
     pub fn encode(
         &self,
@@ -90,7 +90,7 @@ impl Transfer {
     fn verify(&self, name: &str, stored: &mut dyn Read, digest: &str) -> Result<(), Fault> {
         let failed = |why: &dyn Display| Fault::new(format!("{} failed verification: {why}", self.destination.locate(name)));
         let mut stored = Hashing::new(self.watchdog.watch(stored));
-        if name.ends_with(".gz") {
+        if name.ends_with(".db.gz") {
             verify_gzip(&mut stored, &|_| {}).map_err(|fault| failed(&fault))?;
         }
         io::copy(&mut stored, &mut io::sink()).map_err(|error| failed(&error))?;
@@ -111,14 +111,19 @@ pub fn digest_text(digest: &[u8]) -> String {
 }
 
 /// Computes the SHA-256 of the bytes that pass through a reader or writer.
-struct Hashing<T> {
+pub struct Hashing<T> {
     inner: T,
     context: Context,
 }
 
 impl<T> Hashing<T> {
-    fn new(inner: T) -> Hashing<T> {
+    pub fn new(inner: T) -> Hashing<T> {
         Hashing { inner, context: Context::new(&SHA256) }
+    }
+
+    /// The digest of the bytes so far.
+    pub fn digest(&self) -> String {
+        digest_text(self.context.clone().finish().as_ref())
     }
 
     fn finish(self) -> (T, String) {

@@ -106,7 +106,7 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
         let listener_services = ListenerServices { services, endpoints, besides: None };
         executors[0].spawn(connection_server.clone().accept(listener, listener_services)).detach();
     }
-    backup::start_schedule(config, server.handle())?;
+    let backup_log = backup::start_schedule(config, server.handle())?;
     super::ready::log(config);
     systemd::ready();
     systemd::start_watchdog(server.handle(), [executors, vec![executor]].concat())?;
@@ -123,6 +123,9 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
     server.transfer_leadership();
     server.begin_stop();
     future::block_on(future::zip(connection_server.shutdown(DRAIN_TIMEOUT), monitors.shutdown(DRAIN_TIMEOUT)));
+    if let Some(log) = backup_log.filter(|_| signal.is_some()) {
+        log.flush();
+    }
     server.stop();
     future::block_on(members.shutdown(Duration::ZERO));
     server.wait()?;

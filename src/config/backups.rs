@@ -25,6 +25,8 @@ pub struct Backups {
     pub interval: Duration,
     /// `--backup-retention`: the number of backups to keep, at least 1.
     pub retention: usize,
+    /// `--backup-log-interval`, unless it is 0.
+    pub(crate) log_interval: Option<Duration>,
     /// Whether `dir` comes from `--backup-default-dir`.
     pub(crate) is_default_dir: bool,
     /// `--backup-url`
@@ -61,6 +63,10 @@ impl Backups {
         if interval.to_duration() < Duration::from_secs(1) {
             return Err(format!("--backup-interval must be at least 1s (set to {})", format_duration(interval)));
         }
+        let log_interval = raw.backup_log_interval.map(|interval| interval.0).filter(|interval| interval.0 != 0);
+        if let Some(short) = log_interval.filter(|interval| interval.to_duration() < Duration::from_secs(1)) {
+            return Err(format!("--backup-log-interval must be 0 or at least 1s (set to {})", format_duration(short)));
+        }
         let retention = raw.backup_retention.unwrap_or(DEFAULT_RETENTION);
         if retention == 0 {
             return Err("--backup-retention must be at least 1 (set to 0)".to_owned());
@@ -77,6 +83,7 @@ impl Backups {
             dir: given_dir.or_else(|| path(&raw.backup_default_dir)).filter(|_| bucket.is_none()).unwrap_or_default(),
             bucket,
             interval: interval.to_duration(),
+            log_interval: log_interval.map(Nanos::to_duration),
             retention: count(Some(retention)),
             periods: KeptPeriods {
                 hours: count(raw.backup_keep_hourly),
@@ -90,7 +97,7 @@ impl Backups {
             return Ok(Some(backups));
         }
         let has_contents = !backups.recipients.is_empty() || !backups.includes.is_empty();
-        let has_schedule = interval != DEFAULT_INTERVAL || retention != DEFAULT_RETENTION;
+        let has_schedule = interval != DEFAULT_INTERVAL || retention != DEFAULT_RETENTION || log_interval.is_some();
         if has_contents || has_schedule || backups.periods != KeptPeriods::default() {
             notices.push(Notice::warn("no backups are taken: the other --backup flags need --backup-dir or --backup-url"));
         }

@@ -37,7 +37,13 @@ const SNAPSHOT: Command = group(
             snapshot::status,
         ),
         command("list", "DIR|URL", "List the scheduled backups in a directory or S3 bucket", &[], super::snapshot_list::list),
-        command("restore", "FILE", "Create a member's data directory from a snapshot", snapshot::RESTORE, snapshot::restore),
+        command(
+            "restore",
+            "FILE|DIR|URL",
+            "Create a member's data directory from a snapshot or backups",
+            snapshot::RESTORE,
+            snapshot::restore,
+        ),
         command("files", "FILE", "List or extract the files that a backup carries", snapshot::FILES, snapshot::files),
     ],
 );

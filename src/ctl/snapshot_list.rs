@@ -7,8 +7,7 @@ use super::flags::CommandLine;
 use super::format::{Listing, Printable};
 use super::output::{Format, Output, Table};
 use super::session::show;
-use crate::backup::{BackupFile, Destination};
-use crate::config::lossless;
+use crate::backup::{BackupFile, Chain, Destination, format_time};
 use crate::escape;
 use crate::go::format_bytes;
 
@@ -18,10 +17,16 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
         return Err(Exit::bad_args("snapshot list expects one argument: a directory or an s3:// URL"));
     };
     let format = Format::requested(line)?;
-    let encode = |text: std::ffi::OsString| lossless::encode(text.as_encoded_bytes());
-    let env: Vec<_> = std::env::vars_os().map(|(name, value)| (encode(name), encode(value))).collect();
-    let destination = Destination::parse(place, &env)?;
-    let backups = destination.backups()?;
+    let destination = super::snapshot::destination(place)?;
+    let backups = destination.chains()?;
+    let gap = |chain: &Chain| {
+        Some(format!(
+            "the log of {} lacks piece {}, so its later pieces cannot be restored",
+            chain.full.name,
+            chain.missing_piece()?
+        ))
+    };
+    super::snapshot::print_warnings(&Vec::from_iter(backups.iter().filter_map(gap)));
     if backups.is_empty() {
         eprintln_lossy!("{} has no scheduled backups", escape::text(&destination.to_string()));
     }
@@ -30,7 +35,7 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
 
 struct Backups {
     destination: Destination,
-    backups: Vec<BackupFile>,
+    backups: Vec<Chain>,
 }
 
 #[derive(Serialize)]
@@ -44,28 +49,62 @@ struct JsonRow<'a> {
     encrypted: bool,
     name: &'a str,
     location: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    log: Option<JsonLog>,
+}
+
+/// The end of the span that can be restored, and the files that it takes.
+#[derive(Serialize)]
+struct JsonLog {
+    time: Option<String>,
+    revision: i64,
+    pieces: usize,
+    bytes: u64,
+    missing: Option<u32>,
+}
+
+impl JsonLog {
+    fn of(chain: &Chain) -> JsonLog {
+        let end = chain.end(None);
+        JsonLog {
+            time: time(&end),
+            revision: end.revision,
+            pieces: chain.piece_count(),
+            bytes: chain.log_bytes(),
+            missing: chain.missing_piece(),
+        }
+    }
 }
 
 impl Backups {
     fn listing(&self) -> Listing {
-        let row = |backup: &BackupFile| {
-            vec![
+        let mut columns = vec!["member", "history", "time", "revision", "size", "name"];
+        if self.backups.iter().any(|chain| chain.piece_count() > 0) {
+            columns.extend(["log until", "log revision", "log size"]);
+        }
+        let row = |chain: &Chain| {
+            let backup = &chain.full;
+            let log = JsonLog::of(chain);
+            let cells = [
                 backup.member.clone(),
                 backup.history().to_string(),
                 time(backup).unwrap_or_else(|| "unknown".into()),
                 backup.revision.to_string(),
                 format_bytes(backup.bytes),
                 backup.name.clone(),
-            ]
+                log.time.unwrap_or_else(|| "unknown".into()),
+                log.revision.to_string(),
+                format_bytes(log.bytes),
+            ];
+            cells[..columns.len()].to_vec()
         };
-        let columns = vec!["member", "history", "time", "revision", "size", "name"];
-        Listing(Table { columns, rows: self.backups.iter().map(row).collect() })
+        Listing(Table { rows: self.backups.iter().map(row).collect(), columns })
     }
 }
 
 /// The time in RFC 3339, without a fraction.
 fn time(backup: &BackupFile) -> Option<String> {
-    Some(crate::logging::timestamp(backup.time?, 0).replace('.', ""))
+    backup.time.map(format_time)
 }
 
 impl Printable for Backups {
@@ -78,7 +117,7 @@ impl Printable for Backups {
     }
 
     fn json(&self, _: bool) -> String {
-        let rows = self.backups.iter().map(|backup| JsonRow {
+        let rows = self.backups.iter().map(|chain @ Chain { full: backup, .. }| JsonRow {
             member: &backup.member,
             history: backup.history(),
             sequence: backup.sequence,
@@ -88,6 +127,7 @@ impl Printable for Backups {
             encrypted: backup.is_encrypted,
             name: &backup.name,
             location: self.destination.locate(&backup.name),
+            log: (chain.piece_count() > 0).then(|| JsonLog::of(chain)),
         });
         escape::json(&crate::json::to_string(&rows.collect::<Vec<_>>()))
     }

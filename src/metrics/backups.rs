@@ -7,8 +7,34 @@ use super::text::Text;
 
 pub(crate) static BACKUPS: BackupMetrics = BackupMetrics(Mutex::new(None));
 
-/// The status and the moment at which its age was exact. `None` unless backups are scheduled.
-pub(crate) struct BackupMetrics(Mutex<Option<(BackupStatus, Instant)>>);
+/// `None` unless backups are scheduled.
+pub(crate) struct BackupMetrics(Mutex<Option<Tracked>>);
+
+struct Tracked {
+    status: BackupStatus,
+    /// The moment at which the status's age was exact.
+    at: Instant,
+    /// The revision at the end of the log, once that is known.
+    log_revision: Option<i64>,
+    /// The last moment at which the log had every change.
+    log_current_at: Option<Instant>,
+    /// Startup, which stands in for that moment until there is one.
+    started: Instant,
+    store_revision: Box<dyn Fn() -> i64 + Send>,
+}
+
+/// The outcome of the backup log so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogStatus {
+    /// `--backup-log-interval`
+    pub interval: Duration,
+    /// Time since the log last had every change, or since startup.
+    pub lag: Duration,
+    /// Failed attempts since startup.
+    pub failures: u64,
+    /// The error of the last attempt, if it failed.
+    pub error: Option<String>,
+}
 
 /// The outcome of scheduled backups so far.
 #[derive(Clone, Debug, Default)]
@@ -38,16 +64,63 @@ pub struct BackupStatus {
     pub(crate) is_age_unknown: bool,
     /// The last attempt found a store that has never had a key, which needs no backup.
     pub(crate) is_store_empty: bool,
+    /// `None` if the log is off.
+    pub(crate) log: Option<LogStatus>,
+    /// The revisions that are neither in a backup nor in its log.
+    pub(crate) unsaved_revisions: u64,
+    /// Time since the backups last had every revision. Zero if they do now.
+    pub(crate) unsaved_for: Duration,
 }
 
 impl BackupMetrics {
-    pub fn enable(&self, interval: Duration, destination: String) {
-        *self.lock() = Some((BackupStatus { interval, destination, ..BackupStatus::default() }, Instant::now()));
+    pub fn enable(
+        &self,
+        interval: Duration,
+        log_interval: Option<Duration>,
+        destination: String,
+        store_revision: impl Fn() -> i64 + Send + 'static,
+    ) {
+        let log = log_interval.map(|interval| LogStatus { interval, ..LogStatus::default() });
+        let status = BackupStatus { interval, destination, log, ..BackupStatus::default() };
+        let at = Instant::now();
+        *self.lock() = Some(Tracked {
+            status,
+            at,
+            log_revision: None,
+            log_current_at: None,
+            started: at,
+            store_revision: Box::new(store_revision),
+        });
+    }
+
+    /// Records that the log has every change that was made before `at`.
+    pub fn log_succeeded(&self, revision: i64, at: Instant) {
+        if let Some(tracked) = &mut *self.lock() {
+            tracked.log_revision = Some(revision);
+            tracked.log_current_at = Some(at);
+            tracked.status.log.iter_mut().for_each(|log| log.error = None);
+        }
+    }
+
+    /// Records the revision that a restore would reach, according to a listing.
+    pub fn log_ends_at(&self, revision: i64) {
+        if let Some(tracked) = &mut *self.lock() {
+            tracked.log_current_at.take_if(|_| Some(revision) < tracked.log_revision);
+            tracked.log_revision = Some(revision);
+        }
+    }
+
+    /// Records a failure, and returns whether it is the first since a success.
+    pub fn log_failed(&self, error: String) -> bool {
+        self.lock().as_mut().and_then(|tracked| tracked.status.log.as_mut()).is_some_and(|log| {
+            log.failures += 1;
+            log.error.replace(error).is_none()
+        })
     }
 
     /// Records a good backup. Its `age` is `None` if the clock is behind its date.
     pub fn succeeded(&self, revision: i64, age: Option<Duration>) {
-        if let Some((status, at)) = &mut *self.lock() {
+        if let Some(Tracked { status, at, .. }) = &mut *self.lock() {
             status.revision = Some(revision);
             status.age = age.unwrap_or_default();
             status.is_age_unknown = age.is_none();
@@ -89,25 +162,51 @@ impl BackupMetrics {
     }
 
     fn update(&self, change: impl FnOnce(&mut BackupStatus)) {
-        if let Some((status, _)) = &mut *self.lock() {
+        if let Some(Tracked { status, .. }) = &mut *self.lock() {
             change(status);
         }
     }
 
     pub fn status(&self) -> Option<BackupStatus> {
-        self.lock().clone().map(|(status, at)| BackupStatus { age: status.age + at.elapsed(), ..status })
+        let guard = self.lock();
+        let tracked = guard.as_ref()?;
+        let mut status = tracked.status.clone();
+        status.age += tracked.at.elapsed();
+        let saved = tracked.log_revision.or(status.revision).unwrap_or(1);
+        status.unsaved_revisions = (tracked.store_revision)().saturating_sub(saved).max(0).unsigned_abs();
+        if status.unsaved_revisions > 0 {
+            status.unsaved_for = tracked.log_current_at.map_or(status.age, |at| at.elapsed());
+        }
+        if let Some(log) = &mut status.log {
+            log.lag = tracked.log_current_at.unwrap_or(tracked.started).elapsed();
+        }
+        Some(status)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<(BackupStatus, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Tracked>> {
         self.0.lock().expect("a panic aborts the process")
     }
 }
 
 pub(super) fn families(text: &mut Text) {
-    let Some(BackupStatus { interval, revision, age, failures, error, .. }) = BACKUPS.status() else { return };
+    let Some(BackupStatus { interval, revision, age, failures, error, log, unsaved_revisions, unsaved_for, .. }) =
+        BACKUPS.status()
+    else {
+        return;
+    };
     text.value("bramble_backup_interval_seconds", "Configured time between backups.", interval.as_secs_f64());
     text.value("bramble_backup_age_seconds", "Time since the last good backup; without one, since startup.", age.as_secs_f64());
     text.value("bramble_backup_revision", "Revision of the last good backup; 0 without one.", revision.unwrap_or(0) as f64);
     text.value("bramble_backup_failing", "1 if the last backup attempt failed.", f64::from(u8::from(error.is_some())));
     text.counters("bramble_backup_failures_total", "Failed backup attempts.", [(&[][..], failures as f64)]);
+    text.value("bramble_backup_unsaved_revisions", "Revisions that a restore would lack now.", unsaved_revisions as f64);
+    text.value("bramble_backup_unsaved_seconds", "Time since the backups had every revision.", unsaved_for.as_secs_f64());
+    let Some(LogStatus { interval, failures, error, .. }) = log else { return };
+    text.value("bramble_backup_log_interval_seconds", "Configured time between pieces of the log.", interval.as_secs_f64());
+    text.value(
+        "bramble_backup_log_failing",
+        "1 if the last attempt to write the log failed.",
+        f64::from(u8::from(error.is_some())),
+    );
+    text.counters("bramble_backup_log_failures_total", "Failed attempts to write the log.", [(&[][..], failures as f64)]);
 }

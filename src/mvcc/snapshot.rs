@@ -96,6 +96,11 @@ impl StoreSnapshot {
         self.next = Some(Revision::default());
     }
 
+    /// Continues from the first row at or after main revision `main`.
+    pub(crate) fn seek(&mut self, main: i64) {
+        self.next = Some(Revision::first_of(main));
+    }
+
     /// Calls `each(revision, row)` for the next rows in revision order, until they total
     /// `max_bytes`. Returns whether more pages follow.
     ///

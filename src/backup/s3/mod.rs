@@ -117,6 +117,11 @@ impl Bucket {
         aborted.map_err(|why| self.fault("abort the upload of", name, why))
     }
 
+    /// Appends a segment to the prefix.
+    pub fn join(&self, segment: &str) -> Bucket {
+        Bucket { settings: BucketSettings { prefix: self.key(segment) + "/", ..self.settings.clone() }, ..*self }
+    }
+
     /// Splits the last segment off the prefix.
     pub fn split_last(&self) -> Option<(Bucket, String)> {
         let path = self.settings.prefix.strip_suffix('/')?;

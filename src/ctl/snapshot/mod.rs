@@ -1,6 +1,7 @@
 //! The `snapshot` commands, with the flags and output of etcdctl and etcdutl.
 
 mod save;
+mod source;
 
 use std::path::PathBuf;
 
@@ -8,7 +9,7 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::output::{Format, Output};
 use super::session::show;
-use crate::backup::{self, Backup, Identities, RestoreOptions};
+use crate::backup::{Backup, Identities, RestoreOptions};
 use crate::config::server_config::server_config;
 use crate::config::value::Form;
 use crate::config::{Config, lossless};
@@ -16,6 +17,7 @@ use crate::escape;
 use crate::terminal::progress::with_progress;
 
 pub use save::{SAVE, encoding_for, save};
+pub use source::destination;
 
 const WAL_DIR: Flag = flag("wal-dir", Form::Text, "", "the member's WAL directory, if it is outside the data directory");
 pub(super) const IDENTITY: Flag =
@@ -40,6 +42,14 @@ pub const RESTORE: &[Flag] = &[
     switch("mark-compacted", "compact all history, so that watchers re-list; required with --bump-revision"),
     switch("skip-hash-check", "accept a missing or wrong SHA-256, as in a db file copied from a data directory"),
     IDENTITY,
+    flag(
+        "at",
+        Form::Text,
+        "",
+        "with scheduled backups: the revision, time or age (such as 10m) to restore instead of the newest",
+    ),
+    flag("member", Form::Text, "", "with scheduled backups of several members: whose to restore"),
+    flag("history", Form::Number, "0", "with scheduled backups of several stores: the history, as `snapshot list` numbers it"),
     flag("initial-memory-map-size", Form::Number, "0", "ignored; accepted for compatibility with etcdutl"),
 ];
 
@@ -81,7 +91,7 @@ pub fn files(line: &CommandLine) -> Result<(), Exit> {
     Ok(())
 }
 
-/// `snapshot restore FILE`. Like etcdutl, it reports on stderr only.
+/// `snapshot restore FILE|DIR|URL`. Like etcdutl, it reports on stderr only.
 pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot restore requires exactly one argument")) };
     let bump_revision =
@@ -92,8 +102,7 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     let options = RestoreOptions { skip_hash_check: line.is_on("skip-hash-check"), bump_revision };
     let config = member_config(line)?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
-    let restored =
-        with_progress(|progress| backup::restore_with(&lossless::path(path), &identities, &config, options, progress))?;
+    let restored = source::restore(path, line, &identities, &config, options)?;
     print_warnings(&restored.warnings);
     eprintln_lossy!(
         "Restored {} keys at revision {} into {:?}, as {}",

@@ -13,6 +13,8 @@ use crate::server::Health;
 const FRESH_REPAIR_SECS: u64 = 24 * 3600;
 /// Time that a backup may take beyond two intervals, which matters only if they are short.
 const BACKUP_GRACE: Duration = Duration::from_secs(5);
+/// The same for the log, which may have to wait for a full backup.
+const LOG_GRACE: Duration = Duration::from_secs(60);
 
 pub fn corruption(health: &Health) -> Vec<Finding> {
     let integrity = &health.integrity;
@@ -73,9 +75,16 @@ pub fn backups(health: &Health) -> Vec<Finding> {
     let failing = backups.error.as_ref().map(|error| {
         Finding::new("backup-failing", Warning, format!("The last scheduled backup failed: {error}.")).run(command(""))
     });
-    let old = old_backup(backups).map(|finding| finding.run(command("")));
+    let old = old_backup(backups).into_iter().chain(lagging_log(backups)).map(|finding| finding.run(command("")));
     let incomplete = |warning| Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."));
     failing.into_iter().chain(old).chain(backups.warnings.iter().map(incomplete)).collect()
+}
+
+fn lagging_log(backups: &BackupStatus) -> Option<Finding> {
+    let log = backups.log.as_ref()?;
+    let is_late = backups.unsaved_revisions > 0 && log.lag > log.interval.saturating_mul(2).saturating_add(LOG_GRACE);
+    let cause = log.error.as_deref().or(is_late.then_some("it waits for its destination, or for a full backup"))?;
+    Some(Finding::new("backup-log-behind", Warning, format!("The backup log is {} behind: {cause}.", span(log.lag))))
 }
 
 fn old_backup(backups: &BackupStatus) -> Option<Finding> {

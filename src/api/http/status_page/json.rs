@@ -107,6 +107,10 @@ struct Backups<'a> {
     error: Option<&'a str>,
     destination: &'a str,
     shares_device: bool,
+    unsaved_revisions: u64,
+    unsaved_seconds: u64,
+    log_interval_seconds: Option<u64>,
+    log_error: Option<&'a str>,
 }
 
 /// The problems that make the member unhealthy, as the first releases listed them.
@@ -157,6 +161,10 @@ pub fn write(status: &MemberStatus) -> String {
         error: backups.error.as_deref(),
         destination: &backups.destination,
         shares_device: backups.shares_device,
+        unsaved_revisions: backups.unsaved_revisions,
+        unsaved_seconds: backups.unsaved_for.as_secs(),
+        log_interval_seconds: backups.log.as_ref().map(|log| log.interval.as_secs()),
+        log_error: backups.log.as_ref().and_then(|log| log.error.as_deref()),
     });
     let device = status.device.as_ref();
     let device = device.map(|wear| Device { name: &wear.name, written_seconds: wear.time.as_secs(), written_bytes: wear.bytes });

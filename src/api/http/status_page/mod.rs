@@ -182,6 +182,17 @@ impl MemberStatus {
         ))
     }
 
+    /// One line about the changes that the backups lack, if there are any or the log is on.
+    fn unsaved_summary(&self) -> Option<(&'static str, String)> {
+        let backups = self.health.backups.as_ref().filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
+        let loss = match backups.unsaved_revisions {
+            0 => "nothing".to_owned(),
+            count => format!("{count} revision{} of the last {}", if count == 1 { "" } else { "s" }, span(backups.unsaved_for)),
+        };
+        let log = backups.log.as_ref().map_or("off".to_owned(), |log| format!("sent every {}", span(log.interval)));
+        Some(("unsaved", format!("a restore would lose {loss}; the backup log is {log}")))
+    }
+
     /// One line about scheduled backups.
     fn backup_summary(&self) -> Option<String> {
         let BackupStatus { interval, revision, age, ref destination, shares_device, is_age_unknown, .. } =

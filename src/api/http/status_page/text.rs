@@ -39,7 +39,7 @@ pub fn write(status: &MemberStatus) -> String {
     if let Some(summary) = status.backup_summary() {
         line("backups", summary);
     }
-    for (name, summary) in status.history() {
+    for (name, summary) in status.unsaved_summary().into_iter().chain(status.history()) {
         line(name, summary);
     }
     let (written, time) = (format_bytes(status.written_bytes()), span(status.written().time));

@@ -1,0 +1,73 @@
+//! The value of `--at`.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::chain::Chain;
+use crate::backup::names::{BackupFile, describe_state, format_time};
+use crate::config::units::Interval;
+use crate::config::value::Value;
+use crate::error::Fault;
+use crate::host::{self, MIN_VALID_UNIX_TIME};
+
+/// The moment whose state is restored. No later change is included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum At {
+    Revision(i64),
+    /// By the clock of the member that wrote the backups.
+    Time(SystemTime),
+}
+
+impl At {
+    /// Keeps the chains that begin at or before this moment. Fails if there are chains, and none does.
+    pub fn candidates(self, mut chains: Vec<Chain>) -> Result<Vec<Chain>, Fault> {
+        let Some(first) = chains.iter().map(|chain| &chain.full).min_by_key(|full| full.revision) else { return Ok(chains) };
+        let earliest = describe_state(first.revision, first.time);
+        chains.retain(|chain| self.follows(&chain.full));
+        if chains.is_empty() {
+            return Err(Fault::new(format!("no backup reaches back to {self}: the earliest state is {earliest}")));
+        }
+        Ok(chains)
+    }
+
+    fn follows(self, full: &BackupFile) -> bool {
+        match self {
+            At::Revision(revision) => full.revision <= revision,
+            // The time in a full backup's name is rounded down.
+            At::Time(limit) => {
+                full.time.is_some_and(|time| time >= UNIX_EPOCH + MIN_VALID_UNIX_TIME && time + Duration::from_secs(1) <= limit)
+            }
+        }
+    }
+
+    fn parse(text: &str, now: SystemTime) -> Option<At> {
+        if let Ok(revision) = text.parse() {
+            return (revision > 0).then_some(At::Revision(revision));
+        }
+        let time = match Interval::parse(text) {
+            Ok(Interval(age)) => now.checked_sub(age.to_duration()).filter(|_| age.0 >= 0)?,
+            Err(_) => UNIX_EPOCH.checked_add(text.parse::<jiff::Timestamp>().ok()?.as_duration().try_into().ok()?)?,
+        };
+        (time >= UNIX_EPOCH).then_some(At::Time(time))
+    }
+}
+
+impl FromStr for At {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<At, String> {
+        let expected = "expected a revision, an age such as 10m, or a time with its zone, such as 2027-01-15T08:00:00Z or \
+                        2027-01-15T09:00+01:00";
+        At::parse(text, host::system_time()).ok_or_else(|| expected.to_owned())
+    }
+}
+
+impl fmt::Display for At {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            At::Revision(revision) => write!(f, "revision {revision}"),
+            At::Time(time) => f.write_str(&format_time(*time)),
+        }
+    }
+}

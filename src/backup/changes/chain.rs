@@ -1,0 +1,165 @@
+//! The names of a log's files: `NUMBER-TIME-revREVISION-MARK.gz`, and `.age` after that if encrypted.
+//!
+//! Each log has a directory beside its full backup. That keeps the listing of full backups short, and stays within the entries
+//! that FAT allows in one directory. The names alone tell what can be restored, and whether a store may continue the log.
+
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+use super::at::At;
+use crate::backup::destination::Destination;
+use crate::backup::directory;
+use crate::backup::names::{BackupFile, compact_time, parse_time};
+use crate::backup::output::PARTIAL_SUFFIX;
+use crate::error::Fault;
+
+/// Short digests of a state, by which a restarted member recognises the end of a log that it cannot decrypt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// Of the first row of the state's revision.
+    pub row: u32,
+    /// Of everything but the rows.
+    pub tables: u32,
+}
+
+/// A file of a log, as its name and size describe it.
+#[derive(Clone, Debug)]
+pub struct Piece {
+    pub name: String,
+    /// Its place in the log, from 1.
+    pub number: u32,
+    /// No change in it is later than this.
+    pub time: SystemTime,
+    /// The store's revision at its end.
+    pub revision: i64,
+    pub mark: Mark,
+    pub bytes: u64,
+}
+
+impl Piece {
+    /// The name of a piece whose state was taken before `now`.
+    pub fn name(number: u32, now: SystemTime, revision: i64, mark: Mark, is_encrypted: bool) -> String {
+        let time = compact_time(now + Duration::from_secs(1));
+        let suffix = if is_encrypted { ".age" } else { "" };
+        format!("{number:06}-{time}-rev{revision}-{:08x}{:08x}.gz{suffix}", mark.row, mark.tables)
+    }
+
+    fn parse(name: &str, bytes: u64) -> Option<Piece> {
+        let fields: Vec<&str> = plain_name(name).strip_suffix(".gz")?.split('-').collect();
+        let [number, time, revision, mark] = fields[..] else { return None };
+        let mark = u64::from_str_radix(mark, 16).ok()?;
+        Some(Piece {
+            name: time.chars().all(|c| c.is_ascii_alphanumeric()).then(|| name.to_owned())?,
+            number: number.parse().ok().filter(|number| *number > 0)?,
+            time: parse_time(time)?,
+            revision: revision.strip_prefix("rev")?.parse().ok()?,
+            mark: Mark { row: (mark >> 32) as u32, tables: mark as u32 },
+            bytes,
+        })
+    }
+}
+
+/// A name without `.age`, so that a chain stays whole if the operator decrypts its files.
+pub fn plain_name(name: &str) -> &str {
+    name.strip_suffix(".age").unwrap_or(name)
+}
+
+/// A full backup and the pieces of its log, if it has one.
+#[derive(Clone, Debug)]
+pub struct Chain {
+    pub full: BackupFile,
+    /// By number. Numbers may be missing or repeated.
+    pub(super) pieces: Vec<Piece>,
+}
+
+impl Chain {
+    /// Lists the log of `full`.
+    pub fn list(destination: &Destination, full: &BackupFile) -> Result<Chain, Fault> {
+        let mut pieces = log_of(destination, full).list_if_present(Piece::parse)?;
+        // If a delayed upload has arrived beside its repetition, the repetition sorts first: the log continues from it.
+        pieces.sort_by(|a, b| a.number.cmp(&b.number).then(plain_name(&b.name).cmp(plain_name(&a.name))));
+        Ok(Chain { full: full.clone(), pieces })
+    }
+
+    /// The pieces that a replay up to `at` needs, and the number of a missing one that ends them.
+    pub(super) fn plan(&self, at: Option<At>) -> (Vec<&Piece>, Option<u32>) {
+        let mut needed: Vec<&Piece> = Vec::new();
+        for (number, copies) in (1..).zip(self.pieces.chunk_by(|a, b| a.number == b.number)) {
+            let piece = &copies[0];
+            let reached = needed.last().map_or(self.full.revision, |last| last.revision);
+            match at {
+                Some(At::Revision(revision)) if reached >= revision => break,
+                _ if piece.number != number => return (needed, Some(number)),
+                Some(At::Time(time)) if piece.time > time => break,
+                _ => needed.push(piece),
+            }
+        }
+        (needed, None)
+    }
+
+    /// The full backup, with the revision and time that a replay up to `at` reaches if every piece is intact.
+    pub fn end(&self, at: Option<At>) -> BackupFile {
+        let Some(last) = self.plan(at).0.pop() else { return self.full.clone() };
+        let revision = if let Some(At::Revision(limit)) = at { last.revision.min(limit) } else { last.revision };
+        BackupFile { revision, time: Some(last.time), ..self.full.clone() }
+    }
+
+    /// The highest revision that the store is known to have had, even beyond a missing piece.
+    pub fn highest_revision(&self) -> i64 {
+        self.pieces.iter().map(|piece| piece.revision).fold(self.full.revision, i64::max)
+    }
+
+    /// The number of the first piece that is missing although later ones exist.
+    pub fn missing_piece(&self) -> Option<u32> {
+        self.plan(None).1
+    }
+
+    pub fn piece_count(&self) -> usize {
+        self.pieces.len()
+    }
+
+    /// The stored size of the log.
+    pub fn log_bytes(&self) -> u64 {
+        self.pieces.iter().map(|piece| piece.bytes).fold(0, u64::saturating_add)
+    }
+}
+
+impl Destination {
+    /// Lists the chains of all members, by member and then oldest first.
+    pub fn chains(&self) -> Result<Vec<Chain>, Fault> {
+        self.backups()?.iter().map(|full| Chain::list(self, full)).collect()
+    }
+}
+
+/// The place of the log of `full`.
+pub fn log_of(destination: &Destination, full: &BackupFile) -> Destination {
+    destination.join(&log_name(full))
+}
+
+/// The name of the directory that has the log of `full`.
+pub fn log_name(full: &BackupFile) -> String {
+    format!("{}.log", plain_name(&full.name).trim_end_matches(".db.gz"))
+}
+
+/// Removes the log of `full`, the last piece first, so that an interruption leaves a shorter chain.
+pub fn remove_log(destination: &Destination, full: &BackupFile, on_progress: &dyn Fn()) -> Result<(), Fault> {
+    let log = log_of(destination, full);
+    for piece in Chain::list(destination, full)?.pieces.iter().rev() {
+        log.remove(&piece.name)?;
+        on_progress();
+    }
+    remove_partial_pieces(&log)?;
+    if let Destination::Directory(dir) = &log {
+        // It may not exist, or hold somebody else's files.
+        let _ = std::fs::remove_dir(dir);
+    }
+    Ok(())
+}
+
+/// Removes the files that interrupted writes have left in `log`.
+pub fn remove_partial_pieces(log: &Destination) -> Result<(), Fault> {
+    let Destination::Directory(dir) = log else { return Ok(()) };
+    let partial = log.list_if_present(|name, _| Piece::parse(name.strip_suffix(PARTIAL_SUFFIX)?, 0).map(|_| dir.join(name)))?;
+    partial.iter().try_for_each(|path| directory::remove(path))
+}

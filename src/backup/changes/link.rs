@@ -1,0 +1,122 @@
+//! The state that the log's thread shares with the threads that take full backups, and with the shutdown.
+//!
+//! The log has a thread of its own so that it continues while a full backup is written or an old one is removed.
+
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::Duration;
+
+use super::chain::Mark;
+use crate::backup::directory::Reserve;
+use crate::backup::names::BackupFile;
+
+/// How long a shutdown waits for the last piece.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+const POISONED: &str = "a panic aborts the process";
+
+/// The full backup that the log continues.
+#[derive(Clone)]
+pub struct Base {
+    pub file: BackupFile,
+    /// The SHA-256 of its database, in base64.
+    pub digest: String,
+    pub mark: Mark,
+    pub reserve: Reserve,
+    /// This process has just written it, which proves that the store continues it.
+    pub is_fresh: bool,
+}
+
+/// A handle to the shared state.
+#[derive(Clone, Default)]
+pub struct Link(Arc<(Mutex<State>, Condvar)>);
+
+#[derive(Default)]
+struct State {
+    base: Option<Base>,
+    /// The log's thread has yet to see `base`.
+    is_base_new: bool,
+    /// The log of `base` is long or cannot be continued.
+    needs_full: bool,
+    /// The schedule has yet to see that.
+    is_full_due: bool,
+    /// The store is behind its own log, so its backups belong to a history that it has left.
+    has_gone_back: bool,
+    is_stopping: bool,
+    is_stopped: bool,
+}
+
+impl Link {
+    /// Makes the log continue `base`, unless it already does.
+    pub fn set_base(&self, base: Base) {
+        let mut state = self.lock();
+        if state.base.as_ref().is_none_or(|known| known.file.name != base.file.name) {
+            *state = State {
+                base: Some(base),
+                is_base_new: true,
+                needs_full: false,
+                is_full_due: false,
+                has_gone_back: false,
+                ..*state
+            };
+            self.0.1.notify_all();
+        }
+    }
+
+    /// Waits until no piece of an earlier chain is being written, for at most `timeout`.
+    pub fn wait_for_switch(&self, timeout: Duration) {
+        drop(self.0.1.wait_timeout_while(self.lock(), timeout, |state| state.is_base_new).expect(POISONED));
+    }
+
+    /// Whether a new full backup is needed even if the last one equals the state.
+    pub fn needs_full(&self) -> bool {
+        self.lock().needs_full
+    }
+
+    /// Returns and clears the request for an attempt ahead of the schedule.
+    pub fn take_full_due(&self) -> bool {
+        std::mem::take(&mut self.lock().is_full_due)
+    }
+
+    /// Returns and clears the finding that the store has gone back in time.
+    pub fn take_gone_back(&self) -> bool {
+        std::mem::take(&mut self.lock().has_gone_back)
+    }
+
+    /// Sends the last changes, unless the destination takes too long.
+    pub fn flush(&self) {
+        let mut state = self.lock();
+        state.is_stopping = true;
+        self.0.1.notify_all();
+        if self.0.1.wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.is_stopped).expect(POISONED).1.timed_out() {
+            log::warn!(timeout:? = FLUSH_TIMEOUT; "stopping before the last changes have reached the backup log");
+        }
+    }
+
+    /// Asks for a full backup, unless one has been finished meanwhile.
+    pub(super) fn request_full(&self) {
+        let mut state = self.lock();
+        state.needs_full = !state.is_base_new;
+        state.is_full_due = !state.is_base_new;
+    }
+
+    /// Waits for at most `delay`. Returns any new base, and whether the member is stopping.
+    pub(super) fn wait(&self, delay: Duration) -> (Option<Base>, bool) {
+        let is_idle = |state: &mut State| !state.is_base_new && !state.is_stopping;
+        let mut state = self.0.1.wait_timeout_while(self.lock(), delay, is_idle).expect(POISONED).0;
+        let is_new = std::mem::take(&mut state.is_base_new);
+        self.0.1.notify_all();
+        (state.base.clone().filter(|_| is_new), state.is_stopping)
+    }
+
+    pub(super) fn set_gone_back(&self) {
+        self.lock().has_gone_back = true;
+    }
+
+    pub(super) fn set_stopped(&self) {
+        self.lock().is_stopped = true;
+        self.0.1.notify_all();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.0.lock().expect(POISONED)
+    }
+}

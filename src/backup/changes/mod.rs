@@ -1,0 +1,29 @@
+//! The backup log: the changes since a full backup, in numbered pieces. A full backup and its log form a chain.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`mod@format`], [`chain`] | The contents of a piece; the names of pieces, and their listing |
+//! | [`capture`] | Turn the difference between two states into a piece |
+//! | [`sender`], [`link`] | Send a piece per interval; coordinate that with the full backups |
+//! | [`at`], [`select`] | The moment to restore; the chain to restore it from |
+//! | [`replay`], [`rows`] | Apply a log to its full backup |
+//!
+//! A piece is read from a view of the store, as a full backup is. So requests do no work for the log, nothing is queued for an
+//! absent destination, and only committed changes are sent, whoever leads.
+
+mod at;
+mod capture;
+mod chain;
+mod format;
+mod link;
+mod replay;
+mod rows;
+mod select;
+mod sender;
+
+pub use at::At;
+pub use capture::Summary;
+pub use chain::{Chain, Mark, remove_log};
+pub use link::{Base, Link};
+pub use select::Selection;
+pub use sender::{LogSender, requests_per_month};

@@ -1,0 +1,290 @@
+//! Sends a piece per interval, and asks for a full backup when the log is long or cannot be continued.
+//!
+//! The log's end is kept only in memory, to spare the card. After a restart or a failure, it is found by listing the destination.
+
+use std::time::{Duration, Instant};
+
+use futures_lite::future::block_on;
+
+use super::capture::{Summary, write_piece};
+use super::chain::{Chain, Mark, Piece, log_name, log_of, plain_name, remove_partial_pieces};
+use super::format::Header;
+use super::link::{Base, Link};
+use crate::backup::attempt::trusted_view;
+use crate::backup::destination::Destination;
+use crate::backup::directory;
+use crate::backup::encoder::{Compression, Encoding};
+use crate::backup::encryption::Recipient;
+use crate::backup::ledger::Ledger;
+use crate::backup::stream::{STALL_TIMEOUT, SnapshotStream};
+use crate::backup::transfer::Transfer;
+use crate::backup::watchdog::Watchdog;
+use crate::error::Fault;
+use crate::host;
+use crate::metrics::BACKUPS;
+use crate::server::Handle;
+
+/// A log of this many pieces is long. Twelve hours at 10 s are 4,320.
+const LONG_PIECES: u32 = 5000;
+/// A log is also long once its uncompressed size exceeds both this and twice the store's.
+const LONG_BYTES: u64 = 256 << 20;
+/// The compression ratio that is assumed for pieces of which only the listing is known.
+const ASSUMED_RATIO: u64 = 4;
+/// The chain is listed after this many pieces, because a lost file makes all later ones useless.
+const AUDIT_PIECES: u32 = 60;
+
+/// The most pieces that are uploaded in 30 days. Each is also read back once, and removed later.
+pub fn requests_per_month(interval: Duration) -> u64 {
+    Duration::from_secs(30 * 24 * 3600).div_duration_f64(interval) as u64
+}
+
+/// Writes one member's log. It blocks on the destination, and holds no view of the store while it does.
+pub struct LogSender {
+    destination: Destination,
+    encoding: Encoding,
+    server: Handle,
+    link: Link,
+    /// Records only an open multipart upload.
+    ledger: Ledger,
+    base: Option<Base>,
+    /// `None` until the destination has been listed.
+    tail: Option<Tail>,
+    /// The name and digest of a piece that may have arrived, but was not verified.
+    unverified: Option<(String, String)>,
+    /// The schedule repeats a failed full backup with a backoff, which only the return of the destination cuts short.
+    has_requested_full: bool,
+}
+
+/// The end of a chain.
+struct Tail {
+    number: u32,
+    /// Empty if the chain has no piece.
+    name: String,
+    revision: i64,
+    mark: Mark,
+    /// `None` if only the listing is known.
+    summary: Option<Summary>,
+    /// The uncompressed size of the log.
+    bytes: u64,
+}
+
+impl Tail {
+    fn of(chain: &Chain, base: &Base) -> Tail {
+        let last = chain.pieces.last();
+        Tail {
+            number: last.map_or(0, |piece| piece.number),
+            name: last.map(|piece| piece.name.clone()).unwrap_or_default(),
+            revision: chain.end(None).revision,
+            mark: last.map_or(base.mark, |piece| piece.mark),
+            summary: None,
+            bytes: chain.log_bytes().saturating_mul(ASSUMED_RATIO),
+        }
+    }
+
+    /// How many times the log has the length that calls for a full backup.
+    fn excess(&self, store_bytes: u64) -> u64 {
+        u64::from(self.number / LONG_PIECES).max(self.bytes / LONG_BYTES.max(2 * store_bytes))
+    }
+}
+
+/// The reason why the changes were not sent.
+enum Unsent {
+    /// The next attempt may succeed.
+    Failed(Fault),
+    /// Only a new chain helps, for this reason.
+    Gap(&'static str),
+}
+
+impl From<Fault> for Unsent {
+    fn from(fault: Fault) -> Unsent {
+        Unsent::Failed(fault)
+    }
+}
+
+impl LogSender {
+    pub fn new(destination: Destination, recipients: Vec<Recipient>, server: Handle, link: Link, ledger: Ledger) -> LogSender {
+        let encoding = Encoding { compression: Compression::Gzip, recipients, ..Encoding::default() };
+        LogSender {
+            destination,
+            encoding,
+            server,
+            link,
+            ledger,
+            base: None,
+            tail: None,
+            unverified: None,
+            has_requested_full: false,
+        }
+    }
+
+    /// Runs until the member stops.
+    pub fn run(mut self, interval: Duration) {
+        let mut delay = interval;
+        loop {
+            let (base, is_stopping) = self.link.wait(delay);
+            if base.is_some() {
+                self = LogSender { base, tail: None, unverified: None, has_requested_full: false, ..self };
+            }
+            let started = Instant::now();
+            match self.step() {
+                Ok(revision) => BACKUPS.log_succeeded(revision, started),
+                Err(Unsent::Gap(reason)) => {
+                    self.base = None;
+                    self.request_full(reason);
+                }
+                Err(Unsent::Failed(fault)) => {
+                    if BACKUPS.log_failed(fault.to_string()) {
+                        log::error!(error:% = fault; "cannot write the backup log; retrying at every interval");
+                    }
+                }
+            }
+            if is_stopping {
+                return self.link.set_stopped();
+            }
+            // A view suspends index pruning, which must get its turn even if every piece takes longer than the interval.
+            delay = interval.saturating_sub(started.elapsed()).max(interval / 4);
+        }
+    }
+
+    /// Brings the log up to date, and returns its revision.
+    fn step(&mut self) -> Result<i64, Unsent> {
+        if self.server.revision() == 1 {
+            return Ok(1);
+        }
+        let Some(base) = self.base.clone() else {
+            self.destination.backups().inspect_err(|_| self.has_requested_full = false)?;
+            return Err(Unsent::Gap("there is none to continue"));
+        };
+        let mut tail = match self.tail.take() {
+            Some(tail) => tail,
+            None => self.find_tail(&base)?,
+        };
+        match tail.excess(self.server.used_bytes()) {
+            0 => {}
+            1 => self.request_full("the log is long"),
+            _ => return Err(Unsent::Gap("the log is too long")),
+        }
+        let is_audit_due = self.extend(&base, &mut tail)? && tail.number.is_multiple_of(AUDIT_PIECES);
+        if is_audit_due && self.list(&base)?.name != tail.name {
+            return Err(Unsent::Gap("the log does not end with the last piece that was sent"));
+        }
+        Ok(self.tail.insert(tail).revision)
+    }
+
+    fn request_full(&mut self, reason: &str) {
+        if !std::mem::replace(&mut self.has_requested_full, true) {
+            log::info!(reason; "the backup log needs a new full backup");
+            self.link.request_full();
+        }
+    }
+
+    /// Checks that the destination has the whole chain, and returns its end.
+    fn list(&mut self, base: &Base) -> Result<Tail, Unsent> {
+        let backups = self.destination.backups().inspect_err(|_| self.has_requested_full = false)?;
+        if !backups.iter().any(|backup| backup.name == base.file.name) {
+            BACKUPS.log_ends_at(1);
+            return Err(Unsent::Gap("the last one is missing"));
+        }
+        let chain = Chain::list(&self.destination, &base.file)?;
+        let tail = Tail::of(&chain, base);
+        BACKUPS.log_ends_at(tail.revision);
+        if chain.plan(None).0.len() != chain.pieces.len() {
+            return Err(Unsent::Gap("a piece is missing or repeated"));
+        }
+        Ok(tail)
+    }
+
+    /// Finds the end of the chain, and checks that the store has that state in its history.
+    ///
+    /// It may not: a power cut can take writes that were already sent, and the card may be an old image.
+    fn find_tail(&mut self, base: &Base) -> Result<Tail, Unsent> {
+        let tail = self.list(base)?;
+        let transfer = self.transfer(base);
+        remove_partial_pieces(&transfer.destination)?;
+        self.ledger.abort_upload(&self.destination);
+        if self.unverified.take().is_some_and(|(name, digest)| name == tail.name && transfer.check(&name, &digest).is_err()) {
+            return Err(Unsent::Gap("the last piece cannot be verified"));
+        }
+        if base.is_fresh && tail.number == 0 {
+            return Ok(tail);
+        }
+        if self.server.revision() < tail.revision {
+            // A restarted member applies the end of its WAL only once a leader has committed it again.
+            block_on(self.server.read_index()).map_err(|_| Fault::new("the member has yet to catch up with a leader"))?;
+        }
+        let mut view = trusted_view(&self.server)?;
+        if view.keyspace.revision() < tail.revision {
+            self.link.set_gone_back();
+            BACKUPS.log_ends_at(base.file.revision);
+            return Err(Unsent::Gap("the store has gone back in time"));
+        }
+        if view.keyspace.compacted() > tail.revision {
+            return Err(Unsent::Gap("the changes since the last piece are compacted"));
+        }
+        let summary = Summary::of(&mut view, tail.revision).map_err(|fault| self.server.on_read_fault(fault))?;
+        let is_comparable = summary.has_row() || view.keyspace.revision() == tail.revision;
+        if !is_comparable || summary.mark(&base.digest).row != tail.mark.row {
+            BACKUPS.log_ends_at(base.file.revision);
+            return Err(Unsent::Gap("the store lacks the last write in the log"));
+        }
+        Ok(tail)
+    }
+
+    /// Sends the changes since `tail`, and advances it. Returns whether there were any.
+    fn extend(&mut self, base: &Base, tail: &mut Tail) -> Result<bool, Fault> {
+        let mut view = trusted_view(&self.server)?;
+        let now = host::system_time();
+        let revision = view.keyspace.revision();
+        let summary = Summary::of(&mut view, revision).map_err(|fault| self.server.on_read_fault(fault))?;
+        let mark = summary.mark(&base.digest);
+        if revision == tail.revision && mark.tables == tail.mark.tables {
+            return Ok(false);
+        }
+        let header = Header {
+            base: base.digest.clone(),
+            previous: plain_name(&tail.name).to_owned(),
+            from: tail.revision,
+            revision,
+            term: view.applied.term.0,
+            index: view.applied.index.0,
+            ..summary.changes_since(tail.summary.as_ref())
+        };
+        let keyspace = view.keyspace;
+        let stream =
+            SnapshotStream::of(self.destination.stall_timeout(), move |producer| write_piece(&header, keyspace, producer))?;
+        let number = tail.number + 1;
+        if let (1, Destination::Directory(dir)) = (number, log_of(&self.destination, &base.file)) {
+            // Under a mount point whose disk has gone, a piece would be accepted and useless.
+            self.destination.open(&base.file.name)?;
+            directory::create(&dir)?;
+        }
+        let name = Piece::name(number, now, revision, mark, base.file.is_encrypted);
+        let bytes = tail.bytes + self.upload(base, &name, stream)?;
+        *tail = Tail { number, name, revision, mark, summary: Some(summary), bytes };
+        Ok(true)
+    }
+
+    /// Writes and verifies a piece, and returns its uncompressed size.
+    fn upload(&mut self, base: &Base, name: &str, mut stream: SnapshotStream) -> Result<u64, Fault> {
+        let transfer = self.transfer(base);
+        base.reserve.check(0)?;
+        let mut bytes = 0;
+        let mut next_chunk = || {
+            base.reserve.check(0)?;
+            let chunk = block_on(stream.next()).map_err(|fault| self.server.on_read_fault(fault))?;
+            Ok(chunk.map(|chunk| chunk.bytes).inspect(|chunk| bytes += chunk.len() as u64))
+        };
+        let path = format!("{}/{name}", log_name(&base.file));
+        let encoded = transfer.encode(name, &self.encoding, &mut next_chunk, &mut |id| self.ledger.begin_upload(&path, id))?;
+        self.unverified = Some((name.to_owned(), encoded.file_digest.clone()));
+        transfer.commit(name, encoded)?;
+        self.unverified = None;
+        self.ledger.end_upload(&path);
+        Ok(bytes)
+    }
+
+    /// Nothing reads the watchdog: a hang shows in the age of the unsaved changes.
+    fn transfer(&self, base: &Base) -> Transfer {
+        Transfer { destination: log_of(&self.destination, &base.file), watchdog: Watchdog::new(STALL_TIMEOUT) }
+    }
+}
