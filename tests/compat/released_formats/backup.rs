@@ -1,4 +1,4 @@
-//! Scheduled backups of releases f171c9a and 3f2e32f.
+//! Scheduled backups of releases f171c9a and 3f2e32f, and format 1 of the backup log.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{add_user, assert_user_is_confined, describe_auth};
 use crate::support::command::run;
 use crate::support::dataset::{dump, populate};
-use crate::support::requests::{enable_auth, put};
+use crate::support::requests::{delete, enable_auth, put};
 use crate::support::snapshot::Snapshot;
 use crate::support::wait::until;
 use crate::support::{Server, fixtures, released, under_test};
@@ -14,6 +14,7 @@ use crate::support::{Server, fixtures, released, under_test};
 /// An archive of the backup, because its file name is part of the format.
 const FIXTURE: &str = "f171c9a-scheduled-backup";
 const ENCRYPTED: &str = "3f2e32f-encrypted-backup";
+const LOG: &str = "backup-log1";
 /// The paths and contents of the files that the encrypted backup carries.
 const FILES: [(&str, &str); 2] =
     [("etc/kubernetes/pki/ca.key", "not a key\n"), ("var/lib/rancher/k3s/server/token", "throwaway\n")];
@@ -102,6 +103,38 @@ fn write_encrypted_fixture() {
 #[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
 fn write_fixture() {
     write_backup(FIXTURE, &[]);
+}
+
+#[test]
+fn log_replays_intact() {
+    let dir = tempfile::tempdir().unwrap();
+    fixtures::unpack(LOG, dir.path());
+    let mut server = Server::builder().prepare();
+    Snapshot { path: dir.path().display().to_string(), dir }.restore_with(&under_test(), &server, &[]).success();
+    server.restart();
+    assert_eq!(contents(&server), fixtures::expected(LOG));
+}
+
+#[test]
+#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
+fn write_log_fixture() {
+    let mount = tempfile::tempdir().unwrap();
+    let dir = mount.path().join("bramble");
+    fs::create_dir(&dir).unwrap();
+    let builder = Server::builder().flag("--bcrypt-cost=4").flag("--backup-log-interval=1s");
+    let mut server = builder.flag(format!("--backup-dir={}", dir.display())).start();
+    let client = server.client();
+    client.call(&put("kept", "1"));
+    client.call(&put("dropped", "1"));
+    wait_for_backup(&dir, 1);
+    client.call(&delete("dropped"));
+    populate(&client);
+    until("a piece", || crate::support::http::get(&server, "/status").body.contains("would lose nothing").then_some(()));
+    client.call(&bramble::pb::etcdserverpb::LeaseRevokeRequest { id: 11 });
+    add_user(&enable_auth(&client), "early");
+    fixtures::set_expected(LOG, &contents(&server));
+    server.terminate();
+    fixtures::pack_entry(LOG, mount.path(), "bramble");
 }
 
 fn write_backup(fixture: &str, flags: &[String]) {

@@ -6,6 +6,7 @@ mod encodings;
 mod heal;
 mod interchange;
 mod live_copy;
+mod log;
 mod restore_if_empty;
 mod scheduled;
 mod sources;

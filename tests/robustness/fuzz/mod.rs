@@ -99,6 +99,11 @@ fn board_list() {
 }
 
 #[test]
+fn backup_log() {
+    replay_and_mutate("backup_log");
+}
+
+#[test]
 fn snapshot_restore() {
     replay_and_mutate("snapshot");
 }

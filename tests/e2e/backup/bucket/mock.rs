@@ -35,6 +35,8 @@ pub enum Failure {
     /// No response until the client leaves.
     Silence,
     Disconnect,
+    /// A body that ends before its announced length.
+    Truncate,
     /// A listing without an end, whose continuation token advances by this much.
     Endless(usize),
 }
@@ -124,6 +126,7 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
         Some(Failure::Garbage) => (200, "", b"<html>It works</html>".to_vec()),
         Some(Failure::Endless(step)) => (200, "", endless_page(target, step).into()),
         Some(Failure::Silence) => return io::copy(&mut reader, &mut io::sink()).map(drop),
+        Some(Failure::Truncate) => return stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n"),
         Some(Failure::Disconnect) => return Ok(()),
     };
     write!(stream, "HTTP/1.1 {status} Status\r\nconnection: close\r\ncontent-length: {}\r\n{extra}\r\n", body.len())?;

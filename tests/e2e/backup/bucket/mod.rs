@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use self::mock::{Failure, Mock, Operation};
+use super::log::{EVERY_SECOND, put_and_wait, restore, wait_for_metric};
 use super::scheduled::{age_keys, assert_failing_but_serving, request, wait_until_current};
 use super::*;
 use crate::support::command::Running;
@@ -99,6 +100,43 @@ fn refusals_name_their_remedy_and_no_secret() {
     assert!(http::get(&server, "/metrics").body.contains("\nbramble_backup_failing 0\n"));
     assert!(mock.state().requests.iter().all(|(_, target)| target.contains(SESSION_TOKEN)));
     assert_no_secrets(&server.log());
+}
+
+#[test]
+fn upload_that_cannot_be_read_back_is_kept() {
+    let mock = Mock::start();
+    let server = builder(&mock.url()).start();
+    request(&server).unwrap();
+    for (kept, failure) in (1..).zip([Failure::Refuse(403, "AccessDenied", ""), Failure::Truncate]) {
+        mock.fail(&[(Operation::Get, failure)]);
+        server.client().call(&put("a", "1"));
+        assert!(request(&server).unwrap_err().contains("The upload is kept"));
+        assert_eq!(mock.keys().len(), kept);
+    }
+    mock.fail(&[]);
+    assert!(request(&server).unwrap().contains("is intact and up to date"));
+}
+
+#[test]
+fn log_survives_failed_requests_and_expires_with_its_backup() {
+    let mock = Mock::start();
+    let server = builder(&mock.url()).flag(EVERY_SECOND).flag("--backup-retention=1").start();
+    put_and_wait(&server, "first");
+    let refusal = Failure::Refuse(403, "AccessDenied", "");
+    for failure in [(Operation::Put, refusal), (Operation::Get, refusal), (Operation::Get, Failure::Garbage)] {
+        mock.state().failures = vec![(failure.0, failure.1, 1)];
+        put_and_wait(&server, &format!("{failure:?}"));
+        wait_for_metric(&server, "log_failing 0");
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n").unwrap();
+    let url = format!("{}&credentials-file={}", mock.url(), text(file.path()));
+    assert_eq!(dump(&restore(&url, &[]).0.client()), dump(&server.client()));
+    assert_eq!(mock.keys().len(), 4, "one chain has all changes");
+    let full = url.replace("pre/fix", &mock.keys()[0]);
+    assert_eq!(restore(&full, &[]).0.client().call(&everything()).count, 1);
+    request(&server).unwrap();
+    assert_eq!(mock.keys().len(), 1);
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //! Two runners use them: `tests/robustness/fuzz/mod.rs` replays and mutates the corpus with a fixed
 //! seed, and the `fuzz/` crate runs libFuzzer.
 
+mod backup_log;
+mod backup_pieces;
 mod calls;
 pub mod certificates;
 mod checkpoint;
@@ -43,6 +45,7 @@ pub struct Target {
 
 /// All fuzz targets.
 pub const TARGETS: &[Target] = &[
+    Target { name: "backup_log", run: backup_log::run },
     Target { name: "calls", run: calls::run },
     Target { name: "certificates", run: certificates::run },
     Target { name: "checkpoint", run: checkpoint::run },

@@ -1,0 +1,60 @@
+//! Pieces of a backup log, with valid checksums. Whatever they hold, the restore yields a member that starts, and it warns
+//! unless it has reached its goal.
+
+use std::fs;
+
+use bramble::backup::{RestoreOptions, restore_scheduled};
+use bramble::config::{self, Command, Program};
+use bramble::host::Host;
+use bramble::pb::mvccpb::KeyValue;
+use bramble::server::Tuning;
+use bramble::server::stepped::{Discovery, Stepped};
+
+use super::backup_pieces::{LogWriter, row};
+use super::input::Input;
+
+/// The revision of the full backup.
+const BASE: i64 = 15;
+
+pub fn run(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
+    let dir = super::memory_dir();
+    let full = dir.path().join(format!("pi-000001-20270115T080000Z-rev{BASE}.db.gz"));
+    fs::write(&full, include_bytes!("../../../compat/fixtures/etcd-3.6.db.gz")).unwrap();
+    let mut log = LogWriter::new(&full);
+    let at = input.byte().checked_sub(1).map(|offset| BASE + i64::from(offset));
+    // A valid piece, which shows that the others reach the reader.
+    log.append(BASE + 1, -1, &[], &[]);
+    for _ in 0..input.byte() % 5 {
+        append(&mut log, &mut input);
+    }
+    let args = [format!("--data-dir={}/data", dir.path().display())];
+    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
+    let restored = restore_scheduled(dir.path(), at, &config, RestoreOptions::default(), &|_, _, _| {}).unwrap();
+    let goal = at.unwrap_or(log.revision);
+    assert!((goal.min(BASE + 1)..=goal).contains(&restored.revision), "{restored:?}");
+    assert!(restored.revision == goal || !restored.warnings.is_empty(), "{restored:?}");
+    Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY).expect("a restored member starts");
+}
+
+fn append(log: &mut LogWriter, input: &mut Input<'_>) {
+    let mut revision = log.revision;
+    let mut records = Vec::new();
+    for _ in 0..input.byte() % 8 {
+        revision += 1;
+        let tombstone = KeyValue { key: input.pick(&["a", "leased", "new"]).into(), ..KeyValue::default() };
+        records.extend(match input.byte() % 4 {
+            0 => {
+                let [create_revision, version, lease] = [(); 3].map(|()| input.byte().into());
+                row(revision, &KeyValue { create_revision, mod_revision: revision, version, lease, ..tombstone })
+            }
+            1 => row(revision, &tombstone),
+            2 => [&[2][..], &i64::from(input.byte()).to_be_bytes(), &[0; 4]].concat(),
+            _ => input.chunk().to_vec(),
+        });
+    }
+    let path = log.append(revision, i64::from(input.byte()) - 1, input.chunk(), &records);
+    if input.byte() == u8::MAX {
+        fs::write(path, input.rest()).unwrap();
+    }
+}
