@@ -3,6 +3,7 @@
 use std::env::temp_dir;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use super::Missed;
 use super::report::Report;
 use crate::support::load::{Workload, fill};
 use crate::support::measure::background::{FULL, Job, measure_job, rows};
-use crate::support::measure::{Pair, Side, milliseconds};
+use crate::support::measure::{Pair, Side, milliseconds, wanted};
 use crate::support::process::Memory;
 use crate::support::snapshot::Snapshot;
 use crate::support::{Server, oracle, under_test};
@@ -34,24 +35,33 @@ fn save_in(parent: &Path, client: PathBuf, server: &Server) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
+/// Runs `work`, and also returns the server's highest anonymous memory meanwhile.
+pub fn with_peak_memory<T>(server: &Server, work: impl FnOnce() -> T) -> (T, u64) {
+    thread::scope(|scope| {
+        let (working, done) = mpsc::channel::<()>();
+        let sampler = scope.spawn(move || {
+            let mut peak = 0;
+            while done.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
+                peak = peak.max(Memory::of(server).anonymous);
+            }
+            peak
+        });
+        let result = work();
+        drop(working);
+        (result, sampler.join().unwrap())
+    })
+}
+
 /// Returns the save time in seconds, the extra anonymous memory during the save in MB, the file
 /// size in MB, and the restore time in seconds.
 fn save_and_restore(server: &Server, side: Side) -> [f64; 4] {
     let (before, started) = (Memory::of(server).anonymous, Instant::now());
-    let mut peak = before;
-    let (snapshot, save) = thread::scope(|scope| {
-        let saving = scope.spawn(|| (Snapshot::of(server), started.elapsed()));
-        while !saving.is_finished() {
-            peak = peak.max(Memory::of(server).anonymous);
-            thread::sleep(Duration::from_millis(5));
-        }
-        saving.join().unwrap()
-    });
+    let ((snapshot, save), peak) = with_peak_memory(server, || (Snapshot::of(server), started.elapsed()));
     let tool = if side == Side::Etcd { oracle("etcdutl") } else { under_test() };
     let (target, started) = (Server::builder().prepare(), Instant::now());
     snapshot.restore_with(&tool, &target, &[]).success();
     let (restore, file) = (started.elapsed(), std::fs::metadata(&snapshot.path).unwrap().len());
-    [save.as_secs_f64(), (peak - before) as f64 / 1e6, file as f64 / 1e6, restore.as_secs_f64()]
+    [save.as_secs_f64(), peak.saturating_sub(before) as f64 / 1e6, file as f64 / 1e6, restore.as_secs_f64()]
 }
 
 /// The 99th percentile of put latency in milliseconds, before and during back-to-back saves, and the
@@ -76,9 +86,19 @@ fn sample<const N: usize>(servers: &Pair<Server>, measure: impl Fn(&Server, Side
     figures
 }
 
-/// Runs the `backup` benchmark.
+/// Runs the `backup` benchmark, whose `LOADS` are `snapshots` and `log`.
 pub fn run() -> Missed {
     let mut report = Report::new("backup", "shared by both servers and the snapshot files");
+    if wanted("snapshots") {
+        measure_snapshots(&mut report);
+    }
+    if wanted("log") {
+        super::backup_log::measure(&mut report);
+    }
+    report.finish()
+}
+
+fn measure_snapshots(report: &mut Report) {
     report.note(&format!(
         "Medians of {ROUNDS} rounds; memory is the maximum. Values of {VALUE_BYTES} bytes. The idle saves use etcdctl."
     ));
@@ -107,5 +127,4 @@ pub fn run() -> Missed {
             report.raw(&format!("{megabytes} MB, {name}"), &figure.map(|samples| format!("{samples:.2?}")));
         }
     }
-    report.finish()
 }

@@ -24,7 +24,7 @@ const REQUESTS_PER_SECOND: u32 = 2 * SYNCS_PER_SECOND;
 const BYTES_PER_SECOND: u64 = 10_000_000;
 
 /// The warm-up runs without the card's limits, until the WAL reuses its segments.
-const BUSY: Load = Load { writers: 32, objects: 5_000, warm_up: 30_000, updates: 10_000, lists: 0 };
+pub const BUSY: Load = Load { writers: 32, objects: 5_000, warm_up: 30_000, updates: 10_000, lists: 0 };
 /// Long enough for new WAL segments and a checkpoint.
 const LONE: Load = Load { writers: 1, objects: 100, warm_up: 0, updates: 1_200, lists: 0 };
 
@@ -94,13 +94,13 @@ impl Scenario {
 }
 
 /// One card per member. Declare it before the servers, so that it is dropped after them.
-enum Cards {
+pub enum Cards {
     Throttled(Cgroup, Vec<Volume>),
     SlowSync(Vec<SlowVolume>),
 }
 
 impl Cards {
-    fn new(profile: Profile, count: usize) -> Cards {
+    pub fn new(profile: Profile, count: usize) -> Cards {
         let cards = match profile {
             Profile::Throttled => Cgroup::create(cgroup::IO)
                 .zip((0..count).map(|_| Volume::mount(CARD_BYTES)).collect())
@@ -117,12 +117,12 @@ impl Cards {
         }
     }
 
-    fn data_dir(&self, member: usize) -> PathBuf {
+    pub fn data_dir(&self, member: usize) -> PathBuf {
         self.volume(member).path().join("data")
     }
 
     /// Subjects a server to the limits.
-    fn attach(&self, server: &Server) {
+    pub fn attach(&self, server: &Server) {
         if let Cards::Throttled(cgroup, _) = self {
             cgroup.add(server.pid());
         }
@@ -179,7 +179,7 @@ fn measure(profile: Profile, scenario: Scenario, store: Store) -> Figures {
 }
 
 /// Runs the load, and adds to each phase what reached the card of `member`.
-fn drive(server: &Server, load: Load, cards: &Cards, member: usize) -> Figures {
+pub fn drive(server: &Server, load: Load, cards: &Cards, member: usize) -> Figures {
     let volume = cards.volume(member);
     let mut before = volume.written_and_synced();
     cards.set_slow(true);

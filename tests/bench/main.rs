@@ -9,6 +9,7 @@
 mod auth;
 mod background;
 mod backup;
+mod backup_log;
 mod card;
 mod cluster;
 mod cold_start;
@@ -74,7 +75,7 @@ const BENCHMARKS: &[Benchmark] = &[
     ("slow-link", slow_link::run, "Puts of 2 to 500 kB over a link with a round trip of 40 ms"),
     ("cold-start", cold_start::run, "Startup from a slow disk, with less memory than the store needs; needs root"),
     ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
-    ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
+    ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB; the backup log, which needs root (LOADS)"),
     ("repair", repair::run, "Repair of a member with 100 MB from its peers; put latency during a scrub"),
     ("migrate", migrate::run, "Migration of 50 and 500 MB from etcd's directory and from SQLite; needs kine (MEGABYTES)"),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),

@@ -9,7 +9,7 @@
 //! interval of an idle Bramble's checkpoints. The warm-up creates the WAL segments, which a running
 //! member only recycles.
 
-mod idle;
+pub mod idle;
 
 use std::time::{Duration, Instant};
 

@@ -1,0 +1,131 @@
+//! The part of the `backup` benchmark that measures the backup log. tmpfs stands in for the device that holds the backups.
+
+#[path = "../robustness/fuzz/targets/backup_pieces.rs"]
+mod pieces;
+
+use std::fs;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bramble::pb::mvccpb::KeyValue;
+use tempfile::TempDir;
+
+use super::backup::with_peak_memory;
+use super::card::{self, Cards, Profile};
+use super::flash::warm_up;
+use super::kube_client::Load;
+use super::report::Report;
+use super::store::Store;
+use super::wear::{NOATIME, idle};
+use crate::support::measure::median;
+use crate::support::requests::*;
+use crate::support::snapshot::Snapshot;
+use crate::support::volume::Volume;
+use crate::support::wait::until;
+use crate::support::{Server, under_test};
+
+const INTERVAL_SECS: i64 = 10;
+const ROUNDS: usize = 3;
+/// The updates last about two intervals.
+const BUSY: Load = Load { updates: 30_000, ..card::BUSY };
+const IDLE: Duration = Duration::from_secs(60);
+const NODES: usize = 3;
+/// Kubernetes compacts every five minutes.
+const PIECES_PER_COMPACTION: i64 = 300 / INTERVAL_SECS;
+
+/// Adds the figures of the log.
+pub fn measure(report: &mut Report) {
+    report.note(&format!("Log: every {INTERVAL_SECS} s to tmpfs. Medians of {ROUNDS} rounds of `card`'s throttled-one; {IDLE:?} of `wear`'s load with {NODES} nodes."));
+    let rounds = Vec::from_iter((0..ROUNDS).map(|_| [false, true].map(busy)));
+    let [rate, heap] = [0, 1].map(|figure| [0, 1].map(|log| median(rounds.iter().map(|round| round[log][figure]).collect())));
+    report.note(&format!("Updates per second and peak heap in MB, without and with the log: {rounds:.1?}"));
+    report.own_row("Backup log: fewer updates on the card, %", 100.0 * (1.0 - rate[1] / rate[0]), Some(5.0));
+    report.own_row("  more heap at the peak, MB", heap[1] - heap[0], Some(8.0));
+    let [off, on] =
+        thread::scope(|scope| [false, true].map(|has_log| scope.spawn(move || idle(has_log))).map(|run| run.join().unwrap()));
+    report.note(&format!("Idle bytes to the card, without and with the log: {}, {}", off.bytes, on.bytes));
+    report.own_row("  more idle writes to the card, %", 100.0 * (on.bytes as f64 / off.bytes as f64 - 1.0), Some(5.0));
+    report.note(&format!("The replayed log is generated: that load's objects, {} writes per piece.", off.writes_per_piece));
+    report.own_row("  restore of twelve idle hours, s", replay(off), Some(10.0));
+}
+
+fn start(data_dir: &Path, has_log: bool) -> (TempDir, Server) {
+    let backups = tempfile::tempdir_in("/dev/shm").unwrap();
+    let builder = Store::Bramble.for_kubernetes().data_dir(data_dir.to_owned());
+    let builder = builder.flag(format!("--backup-dir={}", backups.path().display()));
+    (backups, builder.flag(format!("--backup-log-interval={}s", if has_log { INTERVAL_SECS } else { 0 })).start())
+}
+
+/// Has the first full backup taken before the measurement.
+fn back_up(server: &Server) {
+    fs::write(server.data_dir().join("member/backup-request"), "").unwrap();
+    until("the backup", || server.data_dir().join("member/backup-result").exists().then_some(()));
+}
+
+fn assert_log(backups: &TempDir, has_log: bool) {
+    assert_eq!(fs::read_dir(backups).unwrap().any(|entry| entry.unwrap().path().is_dir()), has_log);
+}
+
+/// Returns the updates per second, and the peak of anonymous memory in MB.
+fn busy(has_log: bool) -> [f64; 2] {
+    let cards = Cards::new(Profile::Throttled, 1);
+    let (backups, server) = start(&cards.data_dir(0), has_log);
+    server.client().call(&put("first", ""));
+    back_up(&server);
+    cards.attach(&server);
+    let (figures, peak) = with_peak_memory(&server, || card::drive(&server, BUSY, &cards, 0));
+    assert_log(&backups, has_log);
+    [figures["update_rate"], peak as f64 / 1e6]
+}
+
+/// The result of an idle Kubernetes.
+struct Idle {
+    /// Written to the card.
+    bytes: u64,
+    writes_per_piece: i64,
+    changed: Vec<KeyValue>,
+    backups: TempDir,
+}
+
+fn idle(has_log: bool) -> Idle {
+    let volume = Volume::mount_with(1 << 30, NOATIME).expect("this benchmark needs root and loop devices");
+    let (backups, server) = start(&volume.path().join("data"), has_log);
+    warm_up(&server);
+    idle::fill(&server, NODES);
+    back_up(&server);
+    let first = server.client().call(&key("a")).revision();
+    let before = volume.settle();
+    idle::play(&server, NODES, IDLE);
+    let bytes = volume.wear(before).bytes;
+    assert_log(&backups, has_log);
+    let all = server.client().call(&everything());
+    let writes_per_piece = (all.revision() - first) * INTERVAL_SECS / IDLE.as_secs() as i64 + 1;
+    Idle { bytes, writes_per_piece, changed: all.kvs.into_iter().filter(|kv| kv.mod_revision > first).collect(), backups }
+}
+
+/// Extends the last full backup by twelve hours of log on a disk, and returns the seconds that its restore takes.
+fn replay(Idle { writes_per_piece, changed, backups, .. }: Idle) -> f64 {
+    let name = fs::read_dir(&backups).unwrap().map(|entry| entry.unwrap().file_name()).max().unwrap();
+    let dir = TempDir::new().unwrap();
+    fs::copy(backups.path().join(&name), dir.path().join(&name)).unwrap();
+    let mut log = pieces::LogWriter::new(&dir.path().join(name));
+    let mut compacted = -1;
+    for number in 1..=12 * 3600 / INTERVAL_SECS {
+        let end = log.revision + writes_per_piece;
+        if number % PIECES_PER_COMPACTION == 0 {
+            compacted = end - PIECES_PER_COMPACTION * writes_per_piece;
+        }
+        let object = |main: i64| changed[main as usize % changed.len()].clone();
+        let row = |main| pieces::row(main, &KeyValue { create_revision: 2, mod_revision: main, version: 2, ..object(main) });
+        log.append(end, compacted, &[], &Vec::from_iter((log.revision + 1..=end).flat_map(row)));
+    }
+    // Otherwise the restore's syncs would wait for these files. They stay in the page cache.
+    rustix::fs::syncfs(fs::File::open(&dir).unwrap()).unwrap();
+    let source = Snapshot { path: dir.path().display().to_string(), dir };
+    let target = Server::builder().prepare();
+    let started = Instant::now();
+    let output = source.restore_with(&under_test(), &target, &[]);
+    assert!(output.stderr.contains(&format!("keys at revision {} ", log.revision)), "{}", output.stderr);
+    started.elapsed().as_secs_f64()
+}
