@@ -134,6 +134,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has had no good backup for {{ $value | humanizeDuration }}"
+      - alert: BrambleBackupLogBehind
+        expr: bramble_backup_unsaved_seconds{job=~"bramble.*"} > 2 * bramble_backup_log_interval_seconds
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup log of {{ $labels.instance }} is behind"
       - alert: BrambleCertificateExpiring
         expr: bramble_certificate_expiry_timestamp_seconds{job=~"bramble.*"} - time() < 30 * 86400
         for: 15m

@@ -92,12 +92,20 @@ tests:
       - {series: 'bramble_backup_age_seconds{job="bramble-etcd", instance="pi2"}', values: "3600+60x30"}
       - {series: 'bramble_backup_interval_seconds{job="bramble-etcd", instance="pi1"}', values: "3600x30"}
       - {series: 'bramble_backup_interval_seconds{job="bramble-etcd", instance="pi2"}', values: "3600x30"}
+      - {series: 'bramble_backup_unsaved_seconds{job="bramble-etcd", instance="pi1"}', values: "0+60x30"}
+      - {series: 'bramble_backup_unsaved_seconds{job="bramble-etcd", instance="pi2"}', values: "0+60x30"}
+      - {series: 'bramble_backup_log_interval_seconds{job="bramble-etcd", instance="pi1"}', values: "10x30"}
     alert_rule_test:
       - alertname: BrambleBackupFailing
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1}
             exp_annotations: {summary: "Scheduled backups of pi1 fail", description: "bramble status names the cause."}
+      - alertname: BrambleBackupLogBehind
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble-etcd, instance: pi1}
+            exp_annotations: {summary: "The backup log of pi1 is behind"}
       - alertname: BrambleBackupStale
         eval_time: 20m
         exp_alerts:
