@@ -60,7 +60,7 @@ mod unpack;
 mod watchdog;
 
 pub(crate) use attachments::{Attachment, Attachments};
-pub(crate) use changes::{At, Chain, Selection, requests_per_month};
+pub(crate) use changes::{At, Chain, Selection, log_name, requests_per_month};
 pub(crate) use checksum::Verifier;
 pub(crate) use destination::{Destination, SUBDIRECTORY};
 pub(crate) use directory::Placement;
@@ -93,7 +93,7 @@ pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
 
 pub(crate) use crate::mvcc::HashKv;
 pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped, defragment, member_of_checkpoint};
-pub(crate) use crate::server::{DatedRevision, RESTORE_MARGIN, REVISION_LIMIT_32_BIT, record_restore};
+pub(crate) use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT, record_restore};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);

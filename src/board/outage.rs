@@ -67,15 +67,13 @@ fn unfinished_move(dirs: &DataDir) -> Option<Cause> {
 
 fn unfinished_restore(dirs: &DataDir) -> Option<Cause> {
     let has_no_store = dirs.staging().exists() && !dirs.member.exists();
-    let repeat = "a restore has not finished: unless it still runs, repeat it";
     let (advice, command) = match has_no_store.then(unfinished_command)? {
-        Some(command) if command.contains(" --at") => (format!("{repeat}. An age in --at counts from now"), command),
-        Some(command) => (repeat.to_owned(), command),
+        Some(command) => ("a restore has not finished: unless it still runs, repeat it", command),
         // `bramble disk` leaves this state when it gives up a dead disk.
         None if InstalledRoster::read().is_some_and(|roster| roster.boards.len() > 1) => {
-            ("it awaits its data: copy that from the other boards".to_owned(), "sudo bramble cluster rejoin".to_owned())
+            ("it awaits its data: copy that from the other boards", "sudo bramble cluster rejoin".to_owned())
         }
-        None => ("it awaits its data: restore a backup".to_owned(), "sudo bramble restore".to_owned()),
+        None => ("it awaits its data: restore a backup", "sudo bramble restore".to_owned()),
     };
     Some(Cause { id: "restore-unfinished", message: format!("bramble.service has no store, because {advice}."), command })
 }

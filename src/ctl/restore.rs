@@ -14,13 +14,17 @@ use crate::terminal::Consent;
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     help_triggers("-h", "--help"),
-    example = "sudo {command_name}\nsudo {command_name} /mnt/backup --dry-run\nsudo {command_name} s3://bucket/home --identity key.txt",
+    example = "sudo {command_name}\nsudo {command_name} --at 10m\nsudo {command_name} /mnt/backup --dry-run\n\
+               sudo {command_name} s3://bucket/home --identity key.txt",
     note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
 )]
 pub struct Restore {
     /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the service's backups)
     #[argh(positional, arg_name = "file|dir|url")]
     source: Vec<String>,
+    /// restore the state at a revision, a time (2027-01-15T08:00:00Z) or an age (10m)
+    #[argh(option, arg_name = "revision|time|age")]
+    at: Option<String>,
     /// file with an age secret key, for encrypted backups
     #[argh(option, arg_name = "file")]
     identity: Vec<String>,
@@ -55,9 +59,11 @@ impl Run for Restore {
             [argument] if !argument.is_empty() => Some(argument.clone()),
             _ => return Err(Exit::bad_args("restore takes one FILE, DIR or URL. For the newest backup, name its directory")),
         };
+        let at =
+            self.at.as_deref().map(str::parse).transpose().map_err(|why| Exit::bad_args(format!("--at: {why}")))?.zip(self.at);
         let identities = read_identities(&self.identity)?;
         let Restore { identity, member, history, no_resume, no_files, dry_run, yes, .. } = self;
         let consent = Consent { dry_run, yes };
-        restore::run(&Request { source, identity, member, history, no_files, no_resume, consent }, identities)
+        restore::run(&Request { source, at, identity, member, history, no_files, no_resume, consent }, identities)
     }
 }

@@ -1,14 +1,16 @@
 //! A change of the backup settings: inspects what it needs, and carries it out.
 
 use std::path::Path;
+use std::time::Duration;
 
 use super::plan::{self, DEFAULT_DIR, Facts, Plan};
 use super::settings::Settings;
 use super::{carried, directory};
-use crate::backup::{Destination, Placement, request_backup};
+use crate::backup::{Destination, Placement, request_backup, requests_per_month};
 use crate::board::access;
 use crate::board::mounts::Mounts;
-use crate::board::service::Service;
+use crate::board::service::{Service, Unit};
+use crate::config::server_config::server_config;
 use crate::terminal::Exit;
 
 /// New settings that have been checked, but not written.
@@ -94,6 +96,9 @@ impl Change {
             return println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_DIR}");
         };
         println_escaped!("Scheduled backups now go to {destination}.");
+        let config =
+            Unit::query().and_then(|unit| unit.environment()).ok().and_then(|variables| server_config(&[], &variables).ok());
+        report_log(destination, config.and_then(|config| config.backups?.log_interval));
         carried::report(&service.config.dirs());
         match self.is_encrypted {
             true => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
@@ -101,6 +106,18 @@ impl Change {
         }
         warn_of_shared_device(destination, &service.config.data_dir);
     }
+}
+
+/// Prints how often changes go to `destination`, and what that costs.
+pub fn report_log(destination: &Destination, interval: Option<Duration>) {
+    let Some(interval) = interval else { return println_lossy!("Changes between two backups are not sent.") };
+    let count = requests_per_month(interval);
+    let cost = match destination {
+        Destination::Directory(_) => format!("{count} write requests per month"),
+        Destination::Bucket(_) => format!("{count} PUT requests per month, and as many GET and DELETE requests"),
+    };
+    println_lossy!("Changes are sent every {interval:?}: at most {cost}.");
+    println_lossy!("ETCD_BACKUP_LOG_INTERVAL in /etc/default/bramble overrides that interval.");
 }
 
 /// Warns if one failed disk or card would lose both the backups in `destination` and the store in `data_dir`.

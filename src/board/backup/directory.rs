@@ -6,16 +6,13 @@ use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
-use crate::backup::{BackupFile, Destination, parent, sync_dir};
+use crate::backup::{BackupFile, Destination, SUBDIRECTORY, log_name, parent, sync_dir};
 use crate::board::access::{self, UNUSABLE, check_value};
 use crate::board::mounts::{Mount, Mounts};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk as _, OsDisk, Owner, retry_as_owner};
 use crate::terminal::Exit;
-
-/// The directory for backups within one that is a mount point or has other uses.
-pub const SUBDIRECTORY: &str = "bramble";
 
 /// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with `config`. It may not exist yet.
 pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf, Exit> {
@@ -51,10 +48,16 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<(), Exit
     }
     let backups = Destination::Directory(dir.to_owned()).backups()?;
     let is_own = |file: &BackupFile| members.iter().any(|member| file.is_of(member));
+    for backup in backups.iter().filter(|file| is_own(file)) {
+        let log = dir.join(log_name(backup));
+        let pieces = if log.is_symlink() { Vec::new() } else { OsDisk.list(&log).unwrap_or_default() };
+        pieces.iter().for_each(|piece| give(&log.join(piece), owner));
+        give(&log, owner);
+        give(&dir.join(&backup.name), owner);
+    }
     // Another board may still write to a share, as its present owner.
-    let unshared = (!is_share || backups.iter().all(is_own)).then(|| dir.to_owned());
-    for path in backups.iter().filter(|file| is_own(file)).map(|file| dir.join(&file.name)).chain(unshared) {
-        give(&path, owner);
+    if !is_share || backups.iter().all(is_own) {
+        give(dir, owner);
     }
     Ok(())
 }
@@ -103,9 +106,10 @@ fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool, Exit> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
         names => names.map_err(|error| Fault::io("list", dir, &error))?,
     };
+    let logs: Vec<String> = names.iter().filter_map(|name| BackupFile::parse(name, 0)).map(|backup| log_name(&backup)).collect();
+    let has_backups = !logs.is_empty();
     // Partial files have a further suffix.
-    let has_other_files = names.iter().any(|name| !name.contains(".db"));
-    let has_backups = names.iter().any(|name| BackupFile::parse(name, 0).is_some());
+    let has_other_files = names.iter().any(|name| !name.contains(".db") && !logs.contains(name));
     let is_named_so = dir.ends_with(SUBDIRECTORY) && mounts.holding(dir).is_none_or(|mount| mount.point != dir);
     Ok(has_backups && is_named_so || !has_other_files && (has_backups || is_named_so))
 }

@@ -30,7 +30,6 @@ use change::{Change, back_up};
 
 pub use carried::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
 pub use change::warn_of_shared_device;
-pub use directory::SUBDIRECTORY;
 pub use last::save_stopped;
 pub use plan::DEFAULT_DIR;
 pub use resume::{Resumption, resume_on_new_card};
@@ -99,6 +98,9 @@ impl Request {
         let plan = change.plan(service)?;
         let action = change.destination.as_ref().map_or("turn backups off".into(), |place| format!("send backups to {place}"));
         println_escaped!("Plan: {action}, {} a restart.", if plan.restarts { "with" } else { "without" });
+        if let Some(destination) = change.destination.as_ref().filter(|_| self.consent.dry_run) {
+            change::report_log(destination, plan::log_interval(destination));
+        }
         if self.consent.is_given_to(&plan.risks)? { change.apply(service, &plan) } else { Ok(()) }
     }
 }

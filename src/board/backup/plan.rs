@@ -1,8 +1,9 @@
 //! Decides how the backup settings change. This module does no I/O.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::backup::parent;
+use crate::backup::{Destination, parent};
 use crate::board::mounts::{Mount, Mounts};
 
 /// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
@@ -44,6 +45,15 @@ pub fn decide(facts: &Facts) -> Result<Plan, &'static str> {
         format!("no disk is mounted for {}. Backups would go to the card, and fail once a disk is mounted there", dir.display())
     });
     Ok(Plan { restarts: true, risks: unmounted.chain(facts.quorum_risk.clone()).collect() })
+}
+
+/// How often changes are sent to `destination`. A bucket charges for each request, and a log on the card would only wear it.
+pub fn log_interval(destination: &Destination) -> Option<Duration> {
+    match destination {
+        Destination::Directory(dir) if dir == Path::new(DEFAULT_DIR) => None,
+        Destination::Directory(_) => Some(Duration::from_secs(10)),
+        Destination::Bucket(_) => Some(Duration::from_secs(60)),
+    }
 }
 
 /// The path that the unit must add to `ReadWritePaths` for backups in `dir`, if any.

@@ -7,10 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use super::change::Change;
-use super::directory::SUBDIRECTORY;
 use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
 use super::settings;
-use crate::backup::{BackupFile, Destination, Recipient};
+use crate::backup::{BackupFile, Destination, Recipient, SUBDIRECTORY};
 use crate::board::mounts::{Mount, Mounts};
 use crate::board::service::Service;
 use crate::escape::shell_word;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use super::plan::writable_path;
+use super::plan::{log_interval, writable_path};
 use crate::backup::{Destination, PendingFile, parent};
 use crate::board::access::{check_value, unit_text};
 use crate::board::folder;
@@ -62,7 +62,9 @@ impl Settings {
             variables.get("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| read_ca(Path::new(file))).transpose()?;
         variables.extend(ca.as_ref().map(|(copy, _)| ("AWS_CA_BUNDLE", copy.display().to_string())));
         variables.iter().try_for_each(|(name, value)| check_value(value, name))?;
-        let mut directives = String::new();
+        // Unlike the variables, this yields to /etc/default/bramble.
+        let interval = destination.and_then(log_interval).unwrap_or_default();
+        let mut directives = format!("Environment=ETCD_BACKUP_LOG_INTERVAL={}s\n", interval.as_secs());
         if let Some(Destination::Directory(dir)) = destination
             && let Some(path) = writable_path(dir, mounts).map_err(Exit::error)?
         {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::backup::Destination;
+use crate::backup::{At, Destination};
 use crate::escape::{shell_argument, shell_word};
 use crate::terminal::Consent;
 
@@ -15,12 +15,19 @@ pub struct Request {
     pub identity: Vec<String>,
     pub member: Option<String>,
     pub history: Option<u64>,
+    /// The moment to restore, and the text that names it.
+    pub at: Option<(At, String)>,
     pub no_files: bool,
     pub no_resume: bool,
     pub consent: Consent,
 }
 
 impl Request {
+    /// The moment to restore, unless that is the newest.
+    pub(super) fn moment(&self) -> Option<At> {
+        self.at.as_ref().map(|(at, _)| *at)
+    }
+
     /// The command line, for any working directory. It asks for confirmation.
     pub(super) fn command(&self) -> String {
         let path = |text: &str| shell_word(&std::path::absolute(Path::new(text)).unwrap_or_else(|_| text.into()));
@@ -29,12 +36,18 @@ impl Request {
         words.extend(self.identity.iter().map(|file| format!("--identity {}", path(file))));
         words.extend(self.no_files.then(|| "--no-files".into()));
         words.extend(self.no_resume.then(|| "--no-resume".into()));
-        words.join(" ") + &self.selection()
+        // An age would name a later moment by the time that the command runs.
+        let at = self.at.clone().map(|(at, text)| (at, if matches!(at, At::Time(_)) { at.to_string() } else { text }));
+        words.join(" ") + &Request { at, ..self.clone() }.selection()
     }
 
     /// The flags that select a state within the source, each after a space.
     pub(super) fn selection(&self) -> String {
-        let flags = [("member", self.member.clone()), ("history", self.history.map(|number| number.to_string()))];
+        let flags = [
+            ("member", self.member.clone()),
+            ("history", self.history.map(|number| number.to_string())),
+            ("at", self.at.clone().map(|(_, text)| text)),
+        ];
         flags.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", shell_argument(&value?)))).collect()
     }
 }

@@ -7,14 +7,14 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use crate::backup::{BackupFile, Contents, RESTORE_MARGIN, is_far_behind};
+use crate::backup::{BackupFile, Contents, RESTORE_GAP, is_far_behind};
 
-/// The least gap in revisions that indicates a restore. It is below the margin, because a recovered member may have lagged.
-const RESTORE_GAP: i64 = RESTORE_MARGIN as i64 / 10 * 9;
 /// A state counts as nearly empty if an earlier one has more than this many times its keys.
 const NEARLY_EMPTY_RATIO: usize = 4;
+/// The times in names are rounded: down for a full backup, and up for a piece of its log.
+const TIME_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// The newest good state of one history, or the present store.
 #[derive(Clone, Copy)]
@@ -80,16 +80,15 @@ fn may_be_predecessor(other: &[&BackupFile], own: &[&BackupFile]) -> bool {
 
 /// Whether `file` can matter, once the `heads` of the files before it in [`by_revision`] are known.
 pub fn is_worth_opening(file: &BackupFile, heads: &[Head<'_>]) -> bool {
-    let is_same_history = |other: &BackupFile| other.member == file.member && other.history() == file.history();
-    !heads
-        .iter()
-        .any(|head| head.file.is_some_and(is_same_history) || head.follows_restore(file.revision) && !head.is_before(file.time))
+    // Logs overlap, so an older one may get past a damaged piece.
+    let is_reached = |head: &Head<'_>| head.is_in_history_of(file) && head.contents.revision >= file.revision;
+    !heads.iter().any(|head| is_reached(head) || head.follows_restore(file.revision) && !head.is_before(file.time))
 }
 
-/// Chooses the newest state. Returns `None` if there are no heads.
-pub fn choose(heads: &[Head<'_>]) -> Option<Choice> {
+/// Chooses the newest state. Returns `None` if there are no heads. The present store wins a tie, unless it `has_losses`.
+pub fn choose(heads: &[Head<'_>], has_losses: bool) -> Option<Choice> {
     let mut order: Vec<usize> = (0..heads.len()).collect();
-    order.sort_by_key(|index| (Reverse(heads[*index].contents.revision), heads[*index].file.is_some()));
+    order.sort_by_key(|index| (Reverse(heads[*index].contents.revision), heads[*index].file.is_some() != has_losses));
     let best = order.iter().copied().reduce(|best, next| {
         let is_reinstalled =
             heads[best].is_dwarfed_by(&heads[next]) && !heads[best].follows_restore(heads[next].contents.revision);
@@ -98,20 +97,27 @@ pub fn choose(heads: &[Head<'_>]) -> Option<Choice> {
     let chosen = &heads[best];
     let rivals: Vec<usize> = order.into_iter().filter(|index| *index != best && chosen.has_rival(&heads[*index])).collect();
     // Replacing the present store is what the operator has asked for, and is confirmed anyway.
+    let has_store = heads.iter().any(|head| head.file.is_none());
     let contests = |rival: &Head<'_>| {
-        rival.author != Author::Present && (rival.contents.keys > chosen.contents.keys || chosen.is_before(rival.time))
+        !(has_store && rival.author == Author::Present)
+            && (rival.contents.keys > chosen.contents.keys || chosen.is_before(rival.time))
     };
     Some(Choice { best, is_contested: rivals.iter().any(|index| contests(&heads[*index])), rivals })
 }
 
 impl Head<'_> {
+    /// Whether this state and `file` are from the same history of the same member.
+    pub fn is_in_history_of(&self, file: &BackupFile) -> bool {
+        self.file.is_some_and(|own| own.member == file.member && own.history() == file.history())
+    }
+
     /// Whether the gap above `revision` indicates a restore. A restored store succeeds the others, however small it is.
     fn follows_restore(&self, revision: i64) -> bool {
         self.contents.revision - RESTORE_GAP > revision
     }
 
     fn is_before(&self, time: Option<SystemTime>) -> bool {
-        self.time.is_some() && self.time < time
+        self.time.zip(time).is_some_and(|(own, other)| own + TIME_TOLERANCE < other)
     }
 
     fn is_dwarfed_by(&self, other: &Head<'_>) -> bool {
@@ -129,9 +135,10 @@ impl Head<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, UNIX_EPOCH};
+    use std::time::UNIX_EPOCH;
 
     use super::*;
+    use crate::server::RESTORE_MARGIN;
 
     const DAMAGED: u64 = u64::MAX;
 
@@ -158,7 +165,7 @@ mod tests {
                 heads.push(Head { file: Some(file), contents, time: file.time, author });
             }
         }
-        match super::choose(&heads) {
+        match super::choose(&heads, false) {
             Some(choice) if choice.is_contested => "contested",
             Some(choice) => heads[choice.best].file.map_or("store", |file| &file.name),
             None => "nothing",
@@ -203,6 +210,14 @@ mod tests {
             let files = [file("pi1", 5, 10, 80_000, 1000), file("pi1", 10_001, 11, revision, keys as u64)];
             assert_eq!(choose(Some((revision, keys)), &files), "pi1-5", "{revision}");
         }
+    }
+
+    #[test]
+    fn backup_wins_a_tie_with_an_incomplete_salvage() {
+        let backup = file("pi1", 1, 1, 20, 9);
+        let contents = Contents { revision: 20, keys: 9 };
+        let heads = [None, Some(&backup)].map(|file| Head { file, contents, time: None, author: Author::Present });
+        assert_eq!([false, true].map(|has_losses| super::choose(&heads, has_losses).unwrap().best), [0, 1]);
     }
 
     #[test]

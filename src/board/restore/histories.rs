@@ -6,8 +6,9 @@ use super::arguments::Request;
 use super::choice::{self, Author, Head};
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
-use crate::backup::{BackupFile, Contents, Destination, Ledger};
+use crate::backup::{At, BackupFile, Chain, Contents, Destination, Ledger};
 use crate::config::Config;
+use crate::error::Fault;
 use crate::terminal::{Exit, choose, label};
 
 /// The most backups that a report names beside the chosen one.
@@ -17,7 +18,11 @@ const MAX_ALTERNATIVES: usize = 3;
 #[derive(Clone, Copy)]
 pub struct Histories<'a> {
     pub destination: &'a Destination,
+    pub chains: &'a [Chain],
+    /// Each chain's full backup, with the revision and the time that its replay should reach.
     pub listed: &'a [BackupFile],
+    /// Whether a salvage of the present store lacks data.
+    pub has_losses: bool,
     pub config: &'a Config,
     pub reader: &'a Reader,
 }
@@ -42,14 +47,24 @@ impl<'a> Histories<'a> {
         let mut found = Found { related, ..Found::default() };
         let mut heads = Vec::from_iter(store.map(|contents| Head { file: None, contents, time: None, author: Author::Present }));
         let mut backups = Vec::from_iter(store.map(|_| None));
-        for file in found.related.iter().filter(|file| request.history.is_none_or(|history| file.history() == history)) {
+        let selected = self.select(&found.related, request)?;
+        for file in &selected {
             if !choice::is_worth_opening(file, &heads) {
                 continue;
             }
-            match self.reader.open(self.destination, &file.name)? {
+            match self.open(file, request)? {
                 Ok(checked) => {
-                    heads.push(Head { file: Some(file), contents: checked.contents, time: file.time, author: self.author(file) });
-                    backups.push(Some((*file, checked)));
+                    let head =
+                        Head { file: Some(file), contents: checked.contents, time: checked.time, author: self.author(file) };
+                    let earlier = heads.iter().position(|other| other.is_in_history_of(file));
+                    if earlier.is_none_or(|index| heads[index].contents.revision < head.contents.revision) {
+                        if let Some(index) = earlier {
+                            heads.remove(index);
+                            backups.remove(index);
+                        }
+                        heads.push(head);
+                        backups.push(Some((*file, checked)));
+                    }
                 }
                 Err(fault) => {
                     found.highest_damaged = file.revision.max(found.highest_damaged);
@@ -57,8 +72,8 @@ impl<'a> Histories<'a> {
                 }
             }
         }
-        found.backup = pick(&heads, request)?.and_then(|index| backups.swap_remove(index));
-        found.alternatives = self.alternatives(&found, &heads, request);
+        found.backup = pick(&heads, self.has_losses, request)?.and_then(|index| backups.swap_remove(index));
+        found.alternatives = self.alternatives(&selected, &found, &heads, request);
         Ok(found)
     }
 
@@ -67,6 +82,25 @@ impl<'a> Histories<'a> {
         let Some(name) = &request.member else { return choice::relevant(self.listed, |file| is_own(file, self.config)) };
         let files = choice::by_revision(self.listed.iter().filter(|file| file.member == *name || file.is_of(name)).collect());
         (!files.is_empty() || self.listed.is_empty()).then_some(files)
+    }
+
+    fn open(self, end: &BackupFile, request: &Request) -> Result<Result<Checked, Fault>, Exit> {
+        let chain = self.chains.iter().find(|chain| chain.full.name == end.name).expect("each end is that of a chain");
+        self.reader.replay(self.destination, chain, request.moment())
+    }
+
+    /// Keeps those of `files` that have the requested history and moment.
+    fn select(self, files: &[&'a BackupFile], request: &Request) -> Result<Vec<&'a BackupFile>, Exit> {
+        let mut files = files.to_vec();
+        files.retain(|file| request.history.is_none_or(|history| file.history() == history));
+        let Some(at) = request.moment() else { return Ok(files) };
+        let chains = self.chains.iter().filter(|chain| files.iter().any(|file| file.name == chain.full.name));
+        let begun = at.candidates(chains.cloned().collect())?;
+        files.retain(|file| begun.iter().any(|chain| chain.full.name == file.name));
+        // A history that has the very revision is meant, however few keys it has.
+        let exact: Vec<&BackupFile> = files.iter().copied().filter(|file| at == At::Revision(file.revision)).collect();
+        files.retain(|file| exact.is_empty() || exact.iter().any(|exact| history(exact) == history(file)));
+        Ok(files)
     }
 
     fn author(self, file: &BackupFile) -> Author {
@@ -81,11 +115,13 @@ impl<'a> Histories<'a> {
 
     /// Lists the histories of all members, and returns the request for the one that the operator chooses.
     fn ask_for_member(self, request: &Request) -> Result<Request, Exit> {
-        let files = newest_of_each(&choice::by_revision(self.listed.iter().collect()));
+        let files = newest_of_each(
+            &self.select(&choice::by_revision(self.listed.iter().collect()), &Request { history: None, ..request.clone() })?,
+        );
         println_lossy!("Several histories could be meant:");
         for (index, file) in files.iter().enumerate() {
             // Another board's backups may be encrypted to another key.
-            let checked = self.reader.open(self.destination, &file.name).ok().and_then(Result::ok);
+            let checked = self.open(file, request).ok().and_then(Result::ok);
             let contents = checked.map_or("unreadable".into(), |checked| describe(checked.contents));
             print_option(index, file, &format!("{contents}, {}", age(file.time)), request);
         }
@@ -94,11 +130,11 @@ impl<'a> Histories<'a> {
         Ok(selecting(files[index], request))
     }
 
-    fn alternatives(self, found: &Found<'_>, heads: &[Head<'_>], request: &Request) -> Vec<String> {
-        let chosen = found.backup.as_ref().map(|(file, _)| (&file.member, file.history()));
-        let others = newest_of_each(&found.related).into_iter().filter(|file| chosen != Some((&file.member, file.history())));
+    fn alternatives(self, files: &[&BackupFile], found: &Found<'_>, heads: &[Head<'_>], request: &Request) -> Vec<String> {
+        let chosen = found.backup.as_ref().map(|(file, _)| history(file));
+        let others = newest_of_each(files).into_iter().filter(|file| chosen != Some(history(file)));
         let lines = others.take(MAX_ALTERNATIVES).flat_map(|file| {
-            let head = heads.iter().find(|head| head.file == Some(file));
+            let head = heads.iter().find(|head| head.is_in_history_of(file));
             let state = head.map_or_else(|| age(file.time), summary);
             let command = selecting(file, request).command();
             [format!("Not chosen: {}, {state}", self.destination.locate(&file.name)), format!("  To restore it: {command}")]
@@ -113,8 +149,8 @@ pub fn is_own(file: &BackupFile, config: &Config) -> bool {
 }
 
 /// The index of the head to restore. A script gets the newest state unless that is contested.
-fn pick(heads: &[Head<'_>], request: &Request) -> Result<Option<usize>, Exit> {
-    let Some(choice) = choice::choose(heads) else { return Ok(None) };
+fn pick(heads: &[Head<'_>], has_losses: bool, request: &Request) -> Result<Option<usize>, Exit> {
+    let Some(choice) = choice::choose(heads, has_losses) else { return Ok(None) };
     if choice.rivals.is_empty() || !choice.is_contested && !request.consent.can_ask() {
         return Ok(Some(choice.best));
     }
@@ -152,5 +188,9 @@ fn selecting(file: &BackupFile, request: &Request) -> Request {
 /// The first of `files` in each history.
 fn newest_of_each<'f>(files: &[&'f BackupFile]) -> Vec<&'f BackupFile> {
     let mut histories = BTreeSet::new();
-    files.iter().copied().filter(|file| histories.insert((&file.member, file.history()))).collect()
+    files.iter().copied().filter(|file| histories.insert(history(file))).collect()
+}
+
+fn history(file: &BackupFile) -> (&str, u64) {
+    (&file.member, file.history())
 }

@@ -30,7 +30,7 @@ mod text;
 
 use super::backup::Resumption;
 use super::service::Service;
-use crate::backup::{BackupFile, Identities, Staging, scratch_dir};
+use crate::backup::{BackupFile, Destination, Identities, Staging, scratch_dir};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Consent, Exit, confirm};
 use journal::Journal;
@@ -51,6 +51,8 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
     let source = Source::resolve(request.source.as_deref(), service)?;
     let journal = Journal::read();
+    // If the store were read first, a running member's own log could seem newer than it.
+    let chains = source.destination().map_or(Ok(Vec::new()), Destination::chains);
     let mut present = Present::inspect(&service.config, reader)?;
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
@@ -68,7 +70,7 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
         Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {}.", refusal.text),
         checked => checked?,
     }
-    let Some(plan) = Plan::make(&source, &present, request, service, reader)? else { return Ok(()) };
+    let Some(plan) = Plan::make(&source, chains, &present, request, service, reader)? else { return Ok(()) };
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &plan, &journal);
     let resumption = resumption(plan.file.as_ref());

@@ -8,12 +8,19 @@ use super::histories::{Found, Histories, is_own};
 use super::present::Present;
 use super::source::{Checked, Reader, Source};
 use super::text::{age, describe};
-use crate::backup::{Attachments, BackupFile, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT};
+use crate::backup::{
+    At, Attachments, BackupFile, Chain, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT,
+};
 use crate::board::service::Service;
 use crate::data_dir::DataDir;
+use crate::error::Fault;
 use crate::escape::shell_word;
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
+
+const AT_NEEDS_CHAIN: &str = "--at needs scheduled backups: name their directory or bucket";
+/// The age in the example of `--at`.
+const EXAMPLE_AGE: &str = "10m";
 
 /// A restore that has been checked, but not started.
 pub struct Plan {
@@ -35,17 +42,25 @@ impl Plan {
     /// Chooses and checks the state. Returns `None`, after saying so, if the present store is intact and the newest state.
     pub fn make(
         source: &Source,
+        chains: Result<Vec<Chain>, Fault>,
         present: &Present,
         request: &Request,
         service: &Service,
         reader: &Reader,
     ) -> Result<Option<Plan>, Exit> {
         match source {
-            Source::Newest(destination) => Plan::newest(destination, present, request, service, reader),
+            Source::Newest(destination) => {
+                let chains = chains.map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
+                Plan::newest(destination, &chains, present, request, service, reader)
+            }
             _ if request.member.is_some() || request.history.is_some() => {
                 Err(Exit::bad_args("--member and --history need a directory or bucket of backups to choose from"))
             }
-            Source::File(destination, name) => Plan::file(destination, name, present, service, reader).map(Some),
+            // The neighbours only add information, so a destination that cannot be listed is no obstacle.
+            Source::File(destination, name) => {
+                Plan::file(destination, &chains.unwrap_or_default(), name, request.moment(), present, service, reader).map(Some)
+            }
+            _ if request.at.is_some() => Err(Exit::bad_args(AT_NEEDS_CHAIN)),
             Source::Store(dir) => Plan::other_store(dir, reader).map(Some),
             Source::Salvage(_) => Plan::present_store(present, service),
         }
@@ -62,19 +77,23 @@ impl Plan {
 
     fn newest(
         destination: &Destination,
+        chains: &[Chain],
         present: &Present,
         request: &Request,
         service: &Service,
         reader: &Reader,
     ) -> Result<Option<Plan>, Exit> {
-        let listed = destination.backups().map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
-        let histories = Histories { destination, listed: &listed, config: &service.config, reader };
-        let store = present.contents().filter(|_| request.history.is_none());
+        let listed: Vec<BackupFile> = chains.iter().map(|chain| chain.end(request.moment())).collect();
+        let histories =
+            Histories { destination, chains, listed: &listed, has_losses: present.has_losses(), config: &service.config, reader };
+        let store = present.contents().filter(|_| request.history.is_none() && request.at.is_none());
         let Found { backup, related, highest_damaged, alternatives } = histories.search(request, store)?;
+        let chains: Vec<Chain> =
+            chains.iter().filter(|chain| related.iter().any(|file| file.name == chain.full.name)).cloned().collect();
         let is_intact = matches!(present, Present::Intact(_));
         let plan = match (backup, store) {
             (Some((file, checked)), _) => {
-                Some(Plan { file: Some(file.clone()), ..Plan::of_backup(checked, &destination.locate(&file.name), file.time) })
+                Some(Plan { file: Some(file.clone()), ..Plan::of_backup(checked, &destination.locate(&file.name)) })
             }
             (None, Some(store)) if !is_intact || !related.is_empty() && store.revision >= highest_damaged => {
                 Plan::present_store(present, service)?
@@ -83,29 +102,44 @@ impl Plan {
         };
         let Some(mut plan) = plan else {
             alternatives.iter().for_each(|line| println_escaped!("{line}"));
+            suggest_going_back(chains, request);
             return Ok(None);
         };
-        plan.listed = related.into_iter().map(dated).collect();
+        plan.listed = chains.iter().map(dated).collect();
         plan.lines.extend(alternatives);
         Ok(Some(plan))
     }
 
-    fn file(destination: &Destination, name: &str, present: &Present, service: &Service, reader: &Reader) -> Result<Plan, Exit> {
+    fn file(
+        destination: &Destination,
+        chains: &[Chain],
+        name: &str,
+        at: Option<At>,
+        present: &Present,
+        service: &Service,
+        reader: &Reader,
+    ) -> Result<Plan, Exit> {
         let location = destination.locate(name);
-        let checked = reader.open(destination, name)?;
+        let chain = chains.iter().find(|chain| chain.full.name == name);
+        let checked = match (at, chain) {
+            (None, _) => reader.open(destination, name)?,
+            (Some(at), Some(chain)) => reader.replay(destination, &at.candidates(vec![chain.clone()])?[0], Some(at))?,
+            (Some(_), None) => return Err(Exit::bad_args(AT_NEEDS_CHAIN)),
+        };
         let checked = checked.map_err(|fault| Exit::error(format!("cannot restore {location}: {}", fault.cause())))?;
         let revision = checked.contents.revision;
-        // The neighbours only add information, so a destination that cannot be listed is no obstacle.
-        let listed = destination.backups().unwrap_or_default();
-        let entry = listed.iter().find(|file| file.name == name);
+        let entry = chain.map(|chain| &chain.full);
         let modified = || crate::host::modified_time(&destination.local_path(name)?).ok();
-        let mut plan = Plan::of_backup(checked, &location, entry.and_then(|file| file.time).or_else(modified));
-        plan.file = entry.cloned();
+        let time = checked.time.or(entry.and_then(|file| file.time)).or_else(modified);
+        let mut plan = Plan { file: entry.cloned(), ..Plan::of_backup(Checked { time, ..checked }, &location) };
         // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
         let is_related =
             |file: &BackupFile| is_own(file, &service.config) || entry.is_some_and(|entry| entry.member == file.member);
-        plan.listed =
-            listed.iter().filter(|file| is_related(file) || file.revision < REVISION_LIMIT_32_BIT / 2).map(dated).collect();
+        let counts = |chain: &&Chain| is_related(&chain.full) || chain.highest_revision() < REVISION_LIMIT_32_BIT / 2;
+        plan.listed = chains.iter().filter(counts).map(dated).collect();
+        if let Some(end) = chain.map(|chain| chain.end(None).revision).filter(|end| at.is_none() && *end > revision) {
+            plan.lines.push(format!("Note: this backup's log has later writes. To restore them too, add --at {end}"));
+        }
         if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
             plan.lines.push("Note: a salvage of the present store is newer. To use it, name no file.".into());
         }
@@ -150,10 +184,12 @@ impl Plan {
         }))
     }
 
-    fn of_backup(checked: Checked, location: &str, time: Option<SystemTime>) -> Plan {
+    fn of_backup(checked: Checked, location: &str) -> Plan {
+        let time = checked.time;
+        let log = if checked.pieces > 0 { " and its log" } else { "" };
         let mut lines = vec![
-            format!("Restoring: {location}, {}, {}", describe(checked.contents), age(time)),
-            "Lost: all writes since that backup".to_owned(),
+            format!("Restoring: {location}{log}, {}, {}", describe(checked.contents), age(time)),
+            "Lost: all writes since then".to_owned(),
         ];
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
         let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
@@ -161,8 +197,15 @@ impl Plan {
     }
 }
 
-fn dated(file: &BackupFile) -> DatedRevision {
-    DatedRevision::new(file.revision, &[unix_time(file.time)])
+fn dated(chain: &Chain) -> DatedRevision {
+    DatedRevision::new(chain.highest_revision(), &[unix_time(chain.end(None).time)])
+}
+
+/// Prints a command with `--at`, if `chains` reach back far enough for it.
+fn suggest_going_back(chains: Vec<Chain>, request: &Request) {
+    if EXAMPLE_AGE.parse().is_ok_and(|at: At| at.candidates(chains).is_ok()) {
+        println_escaped!("To undo a mistake, name a moment before it, as in: {} --at {EXAMPLE_AGE}", request.command());
+    }
 }
 
 fn unix_time(time: Option<SystemTime>) -> Option<Duration> {

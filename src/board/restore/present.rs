@@ -46,8 +46,7 @@ impl Present {
 
     /// Improves on a salvage with losses, if the store's WAL continues its last backup in `source`.
     pub fn or_rolled_forward(self, source: &Source, config: &Config, reader: &Reader) -> Result<Present, Exit> {
-        let has_losses = matches!(&self, Present::Corrupt { losses, .. } if !losses.is_empty());
-        if !has_losses && !matches!(self, Present::Unreadable(_)) {
+        if !self.has_losses() && !matches!(self, Present::Unreadable(_)) {
             return Ok(self);
         }
         match reader.roll_forward(source, &config.dirs()) {
@@ -61,6 +60,11 @@ impl Present {
                 Ok(self)
             }
         }
+    }
+
+    /// Whether the store can be salvaged, but not in full.
+    pub fn has_losses(&self) -> bool {
+        matches!(self, Present::Corrupt { losses, .. } if !losses.is_empty())
     }
 
     /// The newest consistent state in the store, if there is one.

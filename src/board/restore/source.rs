@@ -1,13 +1,14 @@
 //! Resolves the argument of `restore`, and opens backups.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
 use crate::backup::{
-    Backup, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, Salvage, parent, salvage_with_backup,
+    At, Backup, Chain, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, Salvage, parent,
+    salvage_with_backup,
 };
-use crate::board::backup::{DEFAULT_DIR, SUBDIRECTORY, environment, installed_destination};
+use crate::board::backup::{DEFAULT_DIR, environment, installed_destination};
 use crate::board::service::Service;
 use crate::config::lossless;
 use crate::data_dir::DataDir;
@@ -61,10 +62,7 @@ impl Source {
             let name = name.ok_or_else(|| Exit::error(format!("the name of {path:?} is not UTF-8: rename the file")))?;
             return Ok(Source::File(directory(parent(&path)), name.to_owned()));
         }
-        // `bramble backup` puts its files in a subdirectory of a mount point.
-        let nested = path.join(SUBDIRECTORY);
-        let has_nested = nested.is_dir() && !directory(&nested).backups()?.is_empty();
-        Ok(Source::Newest(directory(if has_nested { &nested } else { &path })))
+        Ok(Source::Newest(directory(&path).or_nested()?))
     }
 }
 
@@ -89,13 +87,17 @@ pub struct Checked {
     pub contents: Contents,
     /// The Unix time at which Kubernetes last renewed a Lease.
     pub lease_renewal: Option<Duration>,
+    /// When the state was backed up, if that is known.
+    pub time: Option<SystemTime>,
+    /// The number of log pieces that were replayed.
+    pub pieces: usize,
 }
 
 impl Checked {
     /// Checks the rows of `backup`.
     pub fn new(backup: Backup, progress: Progress<'_>) -> Result<Checked, Fault> {
         let (contents, lease_renewal) = backup.contents(progress)?;
-        Ok(Checked { backup, contents, lease_renewal })
+        Ok(Checked { backup, contents, lease_renewal, time: None, pieces: 0 })
     }
 }
 
@@ -110,15 +112,37 @@ impl Reader {
     /// Checks the file `name`. The inner error says that this file is damaged. The outer one says nothing about the file, so it
     /// is no reason to use an older one.
     pub fn open(&self, destination: &Destination, name: &str) -> Result<Result<Checked, Fault>, Exit> {
-        let options = ReadOptions { identities: &self.identities, scratch: &self.scratch, check: HashCheck::Required };
+        self.open_with(destination, name, |backup, progress| Ok(Checked::new(backup, progress)?))
+    }
+
+    /// Like [`Reader::open`], and replays the backup's log up to `at`.
+    pub fn replay(&self, destination: &Destination, chain: &Chain, at: Option<At>) -> Result<Result<Checked, Fault>, Exit> {
+        self.open_with(destination, &chain.full.name, |full, progress| {
+            let replayed = chain.replay(destination, full, at, self.options(), progress)?;
+            Ok(Checked { time: replayed.time, pieces: replayed.pieces, ..Checked::new(replayed.backup, progress)? })
+        })
+    }
+
+    /// How every backup is read.
+    pub fn options(&self) -> ReadOptions<'_> {
+        ReadOptions { identities: &self.identities, scratch: &self.scratch, check: HashCheck::Required }
+    }
+
+    fn open_with(
+        &self,
+        destination: &Destination,
+        name: &str,
+        check: impl Fn(Backup, Progress<'_>) -> Result<Checked, OpenError>,
+    ) -> Result<Result<Checked, Fault>, Exit> {
+        let options = self.options();
         let location = destination.locate(name);
         with_progress(|progress| {
             let opened = match destination.local_path(name) {
                 Some(path) => Backup::open(&path, options, progress),
                 None => Backup::from_reader(&mut destination.open(name)?, options, progress),
             };
-            match opened {
-                Ok(backup) => Ok(Checked::new(backup, progress)),
+            match opened.and_then(|backup| check(backup, progress)) {
+                Ok(checked) => Ok(Ok(checked)),
                 Err(OpenError::Unusable(fault)) => Ok(Err(fault)),
                 Err(other) => Err(Exit::error(format!("cannot read {location}: {}", other.into_fault().cause()))),
             }
@@ -128,8 +152,7 @@ impl Reader {
     /// Replays the WAL of the member in `dirs` onto its last backup, if `source` may have that.
     pub fn roll_forward(&self, source: &Source, dirs: &DataDir) -> Result<Option<Salvage>, OpenError> {
         let Source::Newest(destination) = source else { return Ok(None) };
-        let options = ReadOptions { identities: &self.identities, scratch: &self.scratch, check: HashCheck::Required };
-        with_progress(|progress| salvage_with_backup(dirs, destination, options, progress))
+        with_progress(|progress| salvage_with_backup(dirs, destination, self.options(), progress))
     }
 
     /// Checks the file at `path`.

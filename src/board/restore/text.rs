@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use crate::backup::Contents;
+use crate::backup::{Contents, format_time};
 
 /// The key count and the revision.
 pub fn describe(Contents { revision, keys }: Contents) -> String {
@@ -19,5 +19,5 @@ pub fn age(time: Option<SystemTime>) -> String {
         Ok(seconds) => format!("{} days ago", seconds / 86_400),
         Err(_) => "in the future, so a clock is wrong".into(),
     };
-    format!("taken {} ({age})", crate::logging::timestamp(time, 0).replace(".Z", "Z"))
+    format!("taken {} ({age})", format_time(time))
 }

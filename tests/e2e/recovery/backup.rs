@@ -69,12 +69,13 @@ fn system_backup_and_restore_work_for_a_squashed_root() {
     let squashed = "setpriv --bounding-set=-chown,-dac_override,-dac_read_search,-fowner bramble";
     // A server that this command starts would inherit its limits.
     board.ok("bramble backup /mnt/usb; rmdir /mnt/usb/bramble");
-    board.ok(&format!("bramble put a 1; {squashed} backup /mnt/usb; chown 999 /mnt/usb/bramble/*"));
+    board.ok(&format!("bramble put a 1; {squashed} backup /mnt/usb; bramble put b 1"));
     assert_eq!(board.ok("stat -c %u:%a /mnt/usb/bramble"), "999:700\n");
     board.reinstall();
+    board.ok("chown -R 999 /mnt/usb/bramble");
     board.prints(&format!("{squashed} restore /mnt/usb/bramble/*.db.gz --dry-run"), &["1 keys"]);
-    board.prints(&format!("{squashed} restore /mnt/usb --yes --no-resume"), &["Restored 1 keys"]);
-    assert_eq!(board.keys(), "a");
+    board.prints(&format!("{squashed} restore /mnt/usb --yes --no-resume"), &["Restored 2 keys"]);
+    assert_eq!(board.keys(), "a b");
 }
 
 #[test]

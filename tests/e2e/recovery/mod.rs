@@ -4,6 +4,7 @@
 mod backup;
 mod disk;
 mod interrupted;
+mod log;
 mod new_card;
 mod restore;
 

@@ -119,7 +119,7 @@ fn system_restore_prefers_the_lost_store_to_the_reinstalled_one() {
     board.ok("for key in a b c d e; do bramble put $key 1; done; bramble backup /mnt/usb");
     board.reinstall();
     board.ok("for n in $(seq 9); do bramble put fresh $n; done; bramble backup /mnt/usb");
-    board.ok("cd /mnt/usb/bramble; for name in board-0000*; do cp $name shop-${name#board-}; done");
+    board.ok("cd /mnt/usb/bramble; for name in board-0000*.gz; do cp $name shop-${name#board-}; done");
     board.prints("bramble restore --yes", &["5 keys at revision 6", "Not chosen: /mnt/usb/bramble/board-01"]);
     assert_eq!(board.keys(), "a b c d e");
 
