@@ -185,6 +185,6 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = include_str!("../../tests/compat/fixtures/age-identity.txt").replace('\n', " \r\n\t");
         std::fs::write(&file, format!("\u{feff}{text}")).unwrap();
-        assert_eq!(read_identity_file(file.path()).unwrap().0.len(), 1);
+        assert_eq!(read_identity_file(file.path()).unwrap().keys.len(), 1);
     }
 }
