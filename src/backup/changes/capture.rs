@@ -34,6 +34,7 @@ impl Summary {
             auth: Some(auth.to_stored()),
             alarms: alarms.list(),
             members: membership.list().len() as u32,
+            membership: membership.digest(),
             ..Header::default()
         };
         let mut row = None;

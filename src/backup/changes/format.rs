@@ -65,6 +65,9 @@ pub struct Header {
     pub term: u64,
     #[prost(uint64, tag = "13")]
     pub index: u64,
+    /// The digest of the membership.
+    #[prost(fixed64, tag = "14")]
+    pub membership: u64,
 }
 
 impl Header {

@@ -47,6 +47,8 @@ pub struct Replayed {
     pub shortfall: Option<String>,
     /// The size of the cluster at the last piece.
     pub members: Option<u32>,
+    /// The digest of the membership there.
+    pub membership: Option<u64>,
     /// The last Raft entry in the state, if that is the end of a piece.
     pub applied: Option<LogId>,
 }
@@ -74,6 +76,7 @@ impl Chain {
             pieces: 0,
             shortfall: None,
             members: None,
+            membership: None,
             applied: None,
         };
         if !pieces.is_empty() {
@@ -149,6 +152,7 @@ impl<'a> Replay<'a> {
             let applied = LogId { term: Term(header.term), index: Index(header.index) };
             end.applied = (header.revision == self.revision).then_some(applied);
             end.members = Some(header.members);
+            end.membership = Some(header.membership);
             end.time = Some(piece.time);
             end.pieces += 1;
         }

@@ -1,6 +1,6 @@
 //! Rebuilds a single member's checkpoint from its anchored backup and its own WAL.
 //!
-//! That loses nothing: the backup is the state at the anchor's entry, and the WAL is an unbroken chain from that entry to at
+//! That loses nothing: the backup is the state at a known entry, and the WAL is an unbroken chain from that entry to at
 //! least as far as any trace in the old checkpoint shows that the member had come.
 
 use std::path::Path;
@@ -24,10 +24,12 @@ use crate::wal::{self, Checkpointed, Recovery, Wal};
 /// Bytes of rows per checkpoint transaction, which are held in memory until then.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// An anchor that the member's WAL is known to continue.
+/// A backup that the member's WAL is known to continue.
 pub(crate) struct RollForward<'a> {
-    pub anchor: &'a Anchor,
-    pub dirs: &'a DataDir,
+    anchor: &'a Anchor,
+    dirs: &'a DataDir,
+    /// The last entry in the backup: the anchor's, or that at the end of the backup's log.
+    start: LogId,
     reached: Reached,
     /// The size of the entries to replay.
     log_bytes: u64,
@@ -44,9 +46,9 @@ pub(crate) struct RolledForward {
 }
 
 impl<'a> RollForward<'a> {
-    /// Checks everything that needs neither the backup nor a write. The caller holds the data directory's lock.
-    pub fn check(dirs: &'a DataDir, anchor: &'a Anchor) -> Result<RollForward<'a>, Fault> {
-        let plan = RollForward { anchor, dirs, reached: Reached::by_path(&dirs.db)?, log_bytes: 0 };
+    /// Checks everything that needs neither the backup nor a write.
+    pub fn check(dirs: &'a DataDir, anchor: &'a Anchor, start: LogId) -> Result<RollForward<'a>, Fault> {
+        let plan = RollForward { anchor, dirs, start, reached: Reached::by_path(&dirs.db)?, log_bytes: 0 };
         let mut log_bytes = 0;
         let recovery = plan.read_wal(&mut |entry| {
             log_bytes += (entry.data.len() + size_of::<Entry>()) as u64;
@@ -72,10 +74,10 @@ impl<'a> RollForward<'a> {
 
     /// Replays the WAL onto the backup, whose rows are in `builder`.
     pub fn replay(&self, mut builder: CheckpointBuilder, state: InitialState) -> Result<RolledForward, Fault> {
-        builder.write_state(&state, self.position(self.anchor.applied()))?;
+        builder.write_state(&state, self.position(self.start))?;
         let backend = builder.into_backend()?;
         let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?.check_leases()?;
-        let mut replay = Replay::new(loaded, self.anchor.applied());
+        let mut replay = Replay::new(loaded, self.start);
         let mut recovery = self.read_wal(&mut |entry| {
             replay.apply(vec![entry])?;
             if replay.state.store.stats().recent_bytes < BATCH_BYTES { Ok(()) } else { self.write(&replay, &backend) }
@@ -93,11 +95,11 @@ impl<'a> RollForward<'a> {
         Ok(rolled)
     }
 
-    /// Visits the committed entries after the anchor, and recovers the others.
+    /// Visits the committed entries after the backup, and recovers the others.
     fn read_wal(&self, each: &mut dyn FnMut(Entry) -> Result<(), Fault>) -> Result<Recovery, Fault> {
         let dir = wal_dir(&self.dirs.wal, self.anchor.wal_number);
         let identity = self.anchor.identity();
-        let applied = Wal::for_each_committed(&ReadOnlyDisk, &dir, identity, self.anchor.applied(), each)?;
+        let applied = Wal::for_each_committed(&ReadOnlyDisk, &dir, identity, self.start, each)?;
         wal::read_only(&dir, Checkpointed { identity: Some(identity), kept: applied.index, applied }, Some(&self.dirs.member))
     }
 

@@ -9,7 +9,6 @@ use super::wait::{LOG_INTERVAL, MAX_REPAIRS_FOR_QUORUM};
 use crate::data_dir::Marker;
 use crate::error::{Fault, FaultKind, Remedy};
 use crate::server::health::Setup;
-use crate::server::offline::RollForward;
 use crate::server::progress;
 use crate::server::repair_log::FailedRepair;
 use crate::server::storage::damaged::DamagedFiles;
@@ -47,17 +46,16 @@ impl Startup<'_> {
         let (anchor, backups) = self.anchor.as_ref().zip(self.cluster.hooks.backups).expect("the step requires an anchor");
         log::info!(backup:% = anchor.name; "rebuilding the checkpoint from the last backup and the WAL");
         progress::report("repairing: rebuilding the checkpoint from the last backup and the WAL");
-        let plan = RollForward::check(self.dirs, anchor)?;
         let damaged = DamagedFiles::of(self.host, self.dirs);
         damaged.discard_if_space_is_short()?;
         let last_index = Wal::last_seen(&wal_dir(&self.dirs.wal, anchor.wal_number)).0;
         let remedy = Remedy::RestoreOrRejoin.describe(Setup::of(self.config).installation());
         let rolled = self.wait_for_backups(WaitReport { state: WaitState::CorruptCheckpoint, last_index }, || {
-            match backups.roll_forward(&plan) {
+            match backups.roll_forward(anchor) {
                 Ok(rolled) => Ok(Ok(rolled)),
                 Err(BackupError::Failed(fault)) => Ok(Err(fault)),
                 Err(BackupError::Unavailable(fault)) => {
-                    let why = format!("Its last backup would repair it without loss: {}", fault.cause());
+                    let why = format!("Its last backup may repair it without loss: {}", fault.cause());
                     Err((format!("{why}. If that backup is gone for good: {remedy}"), RETRY_DELAY))
                 }
             }

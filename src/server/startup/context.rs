@@ -12,7 +12,7 @@ use crate::error::{Fault, Verdict};
 use crate::host::Host;
 use crate::lease;
 use crate::pb::etcdserverpb::ClusterState;
-use crate::server::offline::{RollForward, RolledForward};
+use crate::server::offline::RolledForward;
 use crate::server::repair_log::RepairLog;
 use crate::server::state::membership::Member;
 use crate::server::storage::anchor::Anchor;
@@ -44,7 +44,7 @@ pub(crate) trait StartupIo {
 /// The scheduled backups of a starting member. Every method may block.
 pub(crate) trait StartupBackups {
     /// Reads the anchored backup, and replays the WAL onto it in a staged checkpoint.
-    fn roll_forward(&self, plan: &RollForward<'_>) -> Result<RolledForward, BackupError>;
+    fn roll_forward(&self, anchor: &Anchor) -> Result<RolledForward, BackupError>;
     /// Writes the member's newest state to its checkpoint and a new WAL, with a revision bump.
     fn restore_newest(&self) -> Result<(), BackupError>;
 }

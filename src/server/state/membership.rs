@@ -141,6 +141,12 @@ impl Membership {
         self.cluster_version = Some(version);
     }
 
+    /// A digest of what requests change: the ids, the peer URLs and the removals. A start publishes the rest again.
+    pub(crate) fn digest(&self) -> u64 {
+        let members = self.list().into_iter().map(|member| format!("{:x}={};", member.id.0, member.peer_urls.join(",")));
+        short_sha1(members.chain(self.removed().map(|id| format!("{:x};", id.0))).collect::<String>().as_bytes())
+    }
+
     /// Validates a change against the current members.
     ///
     /// # Errors

@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::FileExt;
 
-use bramble::pb::etcdserverpb::{CompactionRequest, LeaseRevokeRequest, MemberListRequest};
+use bramble::pb::etcdserverpb::{CompactionRequest, LeaseRevokeRequest, MemberListRequest, MemberUpdateRequest};
 
+use super::log::{EVERY_SECOND, put_and_wait};
 use super::scheduled::{age_keys, request};
 use super::*;
 use crate::support::corruption::{change_boot_id, corrupt_text, db_path, ruin, segments, store_files};
@@ -165,6 +166,29 @@ fn wal_outlasts_checkpoints_restarts_and_power_cuts() {
 }
 
 #[test]
+fn log_bridges_a_gap_in_the_wal_unless_the_membership_has_changed() {
+    let mut rig = Rig::new(Server::builder().flag(EVERY_SECOND));
+    rig.server.restart();
+    put_and_wait(&rig.server, "before the backup");
+    request(&rig.server).unwrap();
+    let lose_old_files = |rig: &mut Rig| {
+        (0..5).for_each(|n| _ = rig.server.client().call(&put("large", vec![n; 1_000_000])));
+        put_and_wait(&rig.server, "sent");
+        rig.server.client().call(&put("unsent", "1"));
+        rig.kill();
+        let segments = segments(&rig.member().join("wal"));
+        segments.iter().filter(|path| Some(*path) != segments.iter().max()).for_each(|path| fs::remove_file(path).unwrap());
+        ruin(&rig.db());
+    };
+    lose_old_files(&mut rig);
+    rig.assert_heals();
+    let id = rig.server.client().call(&key("a")).header.unwrap().member_id;
+    rig.server.client().call(&MemberUpdateRequest { id, peer_ur_ls: vec!["http://127.0.0.1:1".into()] });
+    lose_old_files(&mut rig);
+    rig.assert_refuses("the WAL does not continue that backup");
+}
+
+#[test]
 fn kill_at_any_step_loses_nothing() {
     let mut rig = Rig::new(Server::builder());
     ruin(&rig.db());
@@ -241,7 +265,7 @@ fn member_waits_for_an_absent_backup_unless_repairs_are_off() {
     fs::remove_file(rig.newest_backup()).unwrap();
     ruin(&rig.db());
     rig.server.spawn();
-    rig.server.wait_for_phase("would repair it without loss");
+    rig.server.wait_for_phase("may repair it without loss");
     fs::remove_dir_all(&rig.backups).and_then(|()| fs::rename(&mounted, &rig.backups)).unwrap();
     rig.server.wait_ready();
     assert_eq!(rig.state(), rig.expected);

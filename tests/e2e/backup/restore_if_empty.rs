@@ -3,6 +3,7 @@
 use bramble::pb::etcdserverpb::MemberAddRequest;
 use bramble::pb::mvccpb::KeyValue;
 
+use super::log::{EVERY_SECOND, pieces, put_and_wait};
 use super::scheduled::{age_keys, request};
 use super::*;
 use crate::support::corruption::ruin_wal;
@@ -34,6 +35,10 @@ fn backed_up() -> (TempDir, Vec<KeyValue>) {
     (backups, keys(&server))
 }
 
+fn add_learner(server: &Server) {
+    server.client().call(&MemberAddRequest { peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())], is_learner: true });
+}
+
 #[track_caller]
 fn assert_waits(server: &mut Server, cause: &str) {
     server.spawn();
@@ -54,6 +59,31 @@ fn each_boot_continues_the_last_and_prunes_its_backups() {
         seen = server.client().call(&put("lost", "after the backup")).revision();
         assert_eq!(full_backups(backups.path()).len(), 2);
     }
+}
+
+#[test]
+fn log_is_replayed_whole_or_not_at_all() {
+    let (backups, mut expected) = backed_up();
+    let boot = || builder(backups.path()).flag(FLAG).flag(EVERY_SECOND);
+    for round in 0..2 {
+        let mut server = boot().start();
+        assert_eq!(keys(&server), expected);
+        put_and_wait(&server, "sent");
+        server.client().call(&put("sent by the shutdown", round.to_string()));
+        expected = keys(&server);
+        server.terminate();
+    }
+    let last = pieces(backups.path()).pop().unwrap();
+    let good = fs::read(&last).unwrap();
+    fs::write(&last, &good[..20]).unwrap();
+    assert_waits(&mut boot().prepare(), "the replay ends at");
+    fs::write(&last, good).unwrap();
+
+    let mut server = boot().start();
+    put_and_wait(&server, "alone");
+    add_learner(&server);
+    server.terminate();
+    assert_waits(&mut boot().prepare(), "the backup of a cluster");
 }
 
 #[test]
@@ -108,7 +138,7 @@ fn ambiguous_damaged_and_clusters_backups_are_not_restored() {
     assert_waits(&mut server, "truncated");
     request(&other).unwrap();
 
-    other.client().call(&MemberAddRequest { peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())], is_learner: true });
+    add_learner(&other);
     request(&other).unwrap();
     assert!(!other.data_dir().join("member/anchor").exists());
     assert_waits(&mut server, "the backup of a cluster");

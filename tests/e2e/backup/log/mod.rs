@@ -43,7 +43,7 @@ fn entries(dir: &Path, part: &str) -> Vec<PathBuf> {
 }
 
 /// The pieces of all logs, oldest first.
-fn pieces(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn pieces(dir: &Path) -> Vec<PathBuf> {
     entries(dir, ".log").iter().flat_map(|log| entries(log, ".gz")).filter(|path| !text(path).ends_with(".part")).collect()
 }
 
