@@ -45,7 +45,10 @@ fn endpoints_without_mdns(roster: &Roster) -> Vec<String> {
         let address = board.addresses.iter().find(|address| !address.ends_with(".local"))?;
         Some(Board { addresses: vec![address.clone()], ..board.clone() }.url(CLIENT_PORT))
     };
-    let mut urls: Vec<String> = roster.boards.iter().filter_map(url).collect();
+    // A replacement reorders the roster, and k3s restarts at any change of its endpoints.
+    let mut boards: Vec<&Board> = roster.boards.iter().collect();
+    boards.sort_by_key(|board| &board.name);
+    let mut urls: Vec<String> = boards.into_iter().filter_map(url).collect();
     if urls.len() < roster.boards.len() {
         urls.insert(0, format!("https://127.0.0.1:{CLIENT_PORT}"));
     }

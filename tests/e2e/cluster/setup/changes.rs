@@ -156,6 +156,7 @@ fn revoke_replaces_keys_and_leaves_the_board_out_until_it_has_a_card() {
     let mut entries = ["pi1/member.crt", "pi1/client.crt"].map(|name| format!("{} pi1\n", key_hash(&card[name])));
     entries.sort();
     let revoked = files(dir);
+    assert_eq!(revoked["pi2/k3s.yaml"], card["pi2/k3s.yaml"], "k3s would restart");
     for list in ["revoked.txt", "pi1/revoked.txt", "pi2/revoked.txt"] {
         assert_eq!(revoked[list], format!("bramble-keys 1\n{}", entries.concat()));
     }
