@@ -85,7 +85,7 @@ impl Planner<'_> {
     pub(super) fn remove(&mut self, names: &[String]) -> Result<(), Exit> {
         let directory = &self.plan.directory;
         if let Some(unknown) =
-            names.iter().find(|name| !directory.knows_board(name) && !(Board::is_name(name) && self.is_member(name)))
+            names.iter().find(|name| !(directory.knows_board(name) || Board::is_name(name) && self.is_member(name)))
         {
             return Err(self.unknown_board(unknown));
         }
