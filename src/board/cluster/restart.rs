@@ -57,17 +57,9 @@ impl StartedWith {
         };
         let what = change.describe();
         // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
-        if change != Change::OwnAddress {
-            service.check_is_spare().map_err(|why| {
-                Exit::error(format!(
-                    "the folder is installed, but the member needs a restart for {what}, which could cost the cluster its \
-                     quorum ({why}). Start the other boards and install again, or accept a pause and run `sudo systemctl \
-                     restart bramble`"
-                ))
-            })?;
-        }
+        let condition = if change == Change::OwnAddress { Restart::Regardless } else { Restart::IfSpare };
         println_lossy!("Restarting the member for {what}.");
-        service.restart(Restart::Regardless)
+        service.restart(condition).map_err(|exit| Exit::error(format!("the folder is installed, but {}", exit.text)))
     }
 
     fn change(&self, settings: &Settings) -> Result<Option<Change>, Exit> {

@@ -22,7 +22,10 @@ impl Service {
     pub fn restart(&self, condition: Restart) -> Result<(), Exit> {
         if condition == Restart::IfSpare {
             self.check_is_spare().map_err(|why| {
-                Exit::error(format!("a restart could cost the cluster its quorum ({why}). Start the other boards first"))
+                Exit::error(format!(
+                    "a restart could cost the cluster its quorum ({why}). Start the other boards and run this again, or accept \
+                     a pause and run `sudo systemctl restart bramble`"
+                ))
             })?;
         }
         systemctl("restart bramble").map(drop).map_err(|_| Exit::error(format!("bramble.service does not start: {SEE_LOG}")))
