@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Destroys a board while a real kube-apiserver writes to it. One command on a new card must bring back every object that is older than
-# two intervals of the continuous backup, and `restore --at` a deleted namespace.
+# two intervals of the backup log, and `restore --at` a deleted namespace.
 # Usage, as root: try-recovery.sh PACKAGE.deb [directory] [seaweedfs] [rclone]. The default is all three destinations.
 #
 # It needs what container.sh needs, age-keygen, jq and openssl. WEED and RCLONE name the S3 servers' programs, and KUBE_BIN the
@@ -47,7 +47,7 @@ create_bucket() {
 
 start_seaweedfs() {
     mkdir "$box/seaweedfs"
-    printf '{"identities": [{"name": "pi", "credentials": [{"accessKey": "pi", "secretKey": "%s"}], "actions": ["Admin"]}]}' \
+    printf '{"identities": [{"name": "pi", "credentials": [{"accessKey": "board", "secretKey": "%s"}], "actions": ["Admin"]}]}' \
         "$secret" >"$box/s3.json"
     "$weed" server -ip="$HOST_ADDRESS" -dir="$box/seaweedfs" -s3 -s3.config="$box/s3.json" -master.volumeSizeLimitMB=64 \
         -master.telemetry=false &>"$box/seaweedfs.log" &
@@ -57,7 +57,7 @@ start_seaweedfs() {
 
 start_rclone() {
     mkdir -p "$box/rclone/backups"
-    "$rclone" serve s3 "$box/rclone" --config='' --addr="$HOST_ADDRESS:9000" --auth-key="pi,$secret" &>"$box/rclone.log" &
+    "$rclone" serve s3 "$box/rclone" --config='' --addr="$HOST_ADDRESS:9000" --auth-key="board,$secret" &>"$box/rclone.log" &
     use_bucket 9000
 }
 
@@ -65,7 +65,7 @@ start_rclone() {
 prepare_laptop() {
     mkdir -m 700 "$box/laptop"
     age-keygen -o "$box/laptop/key.txt" 2>/dev/null
-    printf '[default]\naws_access_key_id = pi\naws_secret_access_key = %s\n' "$secret" >"$box/laptop/credentials"
+    printf '[default]\naws_access_key_id = board\naws_secret_access_key = %s\n' "$secret" >"$box/laptop/credentials"
     echo 'admin-token,admin,admin,system:masters' >"$box/laptop/tokens.csv"
     cat >"$box/laptop/kubeconfig" <<END
 apiVersion: v1
