@@ -96,8 +96,8 @@ check_accepted() {
     done
 }
 
-# The TLS alert tells a rejection from a member that is slow or down.
-is_rejected() {
+# Whether the write succeeds or gets a TLS alert. A member that is slow or down must not count as one that rejects the key.
+gets_answer() {
     local output
     output=$(key_writes "$@" 2>&1) && touch "$box/accepted" && return
     echo "$output"
@@ -108,8 +108,9 @@ is_rejected() {
 check_rejected() {
     local board
     for board in "${@:2}"; do
-        until_true "$board has answered the key in $1" is_rejected "$1" "$board"
+        retry gets_answer "$1" "$board" || fail "$board should answer the key in $1"
         [ ! -e "$box/accepted" ] || fail "$board should reject the key in $1"
+        echo "ok: $board rejects the key in $1"
     done
 }
 
@@ -117,6 +118,15 @@ check_rejected() {
 check_backs_up() {
     on "$1" 'sudo bramble backup'
     said "$2"
+}
+
+# is_saved BOARD TIME: whether the status claims that the backups have every write from before that value of $SECONDS.
+is_saved() {
+    status_is "$1" "(.backups.unsavedSeconds | numbers) < $((SECONDS - $2 - 1))"
+}
+
+await_backup_log() {
+    until_true "the backup log of $1 has the writes so far" is_saved "$1" $SECONDS
 }
 
 check_token() {

@@ -56,7 +56,10 @@ task_new_card() {
     local uid password
     uid=$(as_root pi1 stat -c %u /mnt/usb/bramble)
     password=$(as_root pi1 cat /etc/rancher/node/password)
-    check_backs_up pi1 /mnt/usb/bramble
+    # After an upgrade, this turns the backup log on.
+    on pi1 'sudo bramble backup /mnt/usb'
+    create_objects only-in-log 10
+    await_backup_log pi1
     flash pi1 raspberrypi
     on pi1 "sudo useradd --system --uid $uid printer"
     install_package pi1

@@ -141,8 +141,7 @@ task_restore_cluster() {
     create_objects after-backup 10
     revision=$(as_root pi1 bramble get / -w json | jq .header.revision)
     on pi1 'sudo k3s etcdctl del /registry/configmaps/shop/ --prefix'
-    # Two intervals of the continuous backup.
-    sleep 20
+    await_backup_log pi1
     changes_nothing on pi1 "sudo bramble restore --at $revision --dry-run"
     refused pi1 "sudo bramble restore --at $revision --yes" quorum
     on pi2 'sudo systemctl stop bramble'
@@ -156,7 +155,7 @@ task_restore_cluster() {
 
 # The cluster's founder has been replaced before this.
 task_every_card_new() {
-    check_backs_up pi1 /mnt/usb/bramble
+    await_backup_log pi1
     cut_power pi1 pi2 pi3
     set_up pi1 pi2 pi3
     mount_disk pi1 usb
