@@ -93,8 +93,8 @@ test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and
 	tests/kubeadm/run.sh $(STATIC) init objects snapshot power-cut
 
 .PHONY: test-lab
-test-lab: ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
-	@$(MAKE) --no-print-directory soak-lab TASKS="quick-start upgrade new-card ssd old-ssd grow replace"
+test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace
+test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 
 # Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
 SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab guards mutants
