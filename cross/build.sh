@@ -72,7 +72,7 @@ aarch64-*)
     for object in rcrt1 crti crtbeginS crtendS crtn; do flags="$flags -Clink-arg=$musl/$object.o"; done
     ;;
 x86_64-*)
-    # x86-64 code is a quarter larger than ARM64's, and would exceed the size budget. LLVM's default threshold is 225.
+    # x86-64 code is a quarter larger than ARM64's, so it is inlined less. LLVM's default threshold is 225.
     flags="$flags -Clink-arg=-Wl,-T,$root/cross/no-unwind-tables.ld -Cllvm-args=-inlinedefault-threshold=125"
     ;;
 esac

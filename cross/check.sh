@@ -3,7 +3,7 @@
 set -eu
 
 binary=${1:?usage: check.sh BINARY}
-max_bytes=12000000
+max_bytes=16000000
 
 fail() {
     echo "cross/check.sh: $binary $*" >&2

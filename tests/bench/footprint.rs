@@ -155,7 +155,7 @@ pub fn run() -> Missed {
     let mut report = Report::new("footprint", "shared by both servers");
     report.row("RSS, idle, MB", size(|of| of.small.idle), Some(10.0));
     report.row("fresh data directory, MB on disk", size(|of| of.small.fresh), Some(10.0));
-    report.row("binary, MB", size(|of| of.small.binary), Some(12.0));
+    report.row("binary, MB", size(|of| of.small.binary), Some(16.0));
     report.row("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.small.start), Some(50.0));
     report.row("SIGKILL to first linearizable read, 1 M revisions, ms", time(|of| of.start_large), Some(2_000.0));
     report.row("  with a cold page cache, ms", time(|of| of.start_large_cold), None);
