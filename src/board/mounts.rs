@@ -26,12 +26,12 @@ impl Mount {
 pub struct Mounts(pub Vec<Mount>);
 
 impl Mounts {
-    /// What is mounted now.
+    /// The current mounts.
     pub fn current() -> Result<Mounts, Exit> {
         Ok(Mounts::parse(&folder::read(Path::new("/proc/self/mounts"))?))
     }
 
-    /// What `/etc/fstab` mounts.
+    /// The mounts in `/etc/fstab`.
     pub fn configured() -> Result<Mounts, Exit> {
         Ok(Mounts::parse(&folder::read_if_exists(Path::new("/etc/fstab"))?.unwrap_or_default()))
     }

@@ -151,7 +151,7 @@ pub fn remove_log(destination: &Destination, full: &BackupFile, on_progress: &dy
     }
     remove_partial_pieces(&log)?;
     if let Destination::Directory(dir) = &log {
-        // It may not exist, or hold somebody else's files.
+        // It may not exist, or hold unrelated files.
         let _ = std::fs::remove_dir(dir);
     }
     Ok(())

@@ -9,7 +9,7 @@
 //! | [`replay`], [`rows`] | Apply a log to its full backup |
 //!
 //! A piece is read from a view of the store, as a full backup is. So requests do no work for the log, nothing is queued for an
-//! absent destination, and only committed changes are sent, whoever leads.
+//! absent destination, and only committed changes are sent, under any leader.
 
 mod at;
 mod capture;

@@ -98,7 +98,7 @@ struct Replay<'a> {
     options: ReadOptions<'a>,
     /// The revision to stop at.
     limit: i64,
-    /// What the next piece must name as its full backup and as its predecessor.
+    /// The full backup and the predecessor that the next piece must name.
     base: String,
     previous: String,
     /// The number of rows in the full backup.

@@ -11,7 +11,7 @@ pub const DEFAULT_DIR: &str = "/var/lib/bramble-backups";
 /// Where disks are mounted. The unit lets the service write below them.
 pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
 
-/// What the command has found.
+/// The results of the command's inspection.
 pub struct Facts {
     /// The member already runs with the wanted settings.
     pub is_in_force: bool,
@@ -22,7 +22,7 @@ pub struct Facts {
     pub unmounted: Option<PathBuf>,
 }
 
-/// What the command does.
+/// The command's planned action.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
     pub restarts: bool,

@@ -21,7 +21,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_ENTRIES: usize = 200;
 const HOW_TO_SET_UP: &str = "So that they outlive the card, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb";
 
-/// What a restore does about the backups.
+/// The effect of a restore on the scheduled backups.
 pub enum Resumption {
     /// The operator has already chosen a destination, or turned backups off.
     Settled,

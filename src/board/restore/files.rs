@@ -15,7 +15,7 @@ use crate::error::Fault;
 use crate::server::bootstrap_key;
 use crate::terminal::Exit;
 
-/// What k3s has extracted from the store of another token. It refuses to start if these are newer than the store's.
+/// The files that k3s has extracted from another token's store. It refuses to start if these are newer than the store's.
 const K3S_DERIVED: [&str; 2] = ["/var/lib/rancher/k3s/server/tls", "/var/lib/rancher/k3s/server/cred"];
 
 /// The way in which an attached file is restored.

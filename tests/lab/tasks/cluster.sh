@@ -168,7 +168,7 @@ task_every_card_new() {
     check_healthy
 }
 
-# Whoever finds the laptop has the old CA's key.
+# The lost laptop holds the old CA's key.
 task_laptop_lost() {
     check_accepted bramble-cluster/pi1 pi1
     cp -a "$box/laptop/home/pi/bramble-cluster/pi1" "$box/lost"
