@@ -71,10 +71,6 @@ aarch64-*)
     flags="$flags -Clinker=rust-lld -Clink-arg=--fix-cortex-a53-843419 -Clink-arg=--no-dynamic-linker -L$musl"
     for object in rcrt1 crti crtbeginS crtendS crtn; do flags="$flags -Clink-arg=$musl/$object.o"; done
     ;;
-x86_64-*)
-    # x86-64 code is a quarter larger than ARM64's, so it is inlined less. LLVM's default threshold is 225.
-    flags="$flags -Clink-arg=-Wl,-T,$root/cross/no-unwind-tables.ld -Cllvm-args=-inlinedefault-threshold=125"
-    ;;
 esac
 
 # Cargo locks a build directory, so a separate one lets this build run beside others. The targets that need RUSTC_BOOTSTRAP share
