@@ -23,7 +23,8 @@ install_tools() {
     cmp -s "$root/cross/requirements.txt" "$tools/requirements.txt" && return
     command -v python3 >/dev/null || fail "python3 with pip is missing: it installs the cross compiler for C"
     rm -rf "$tools"
-    python3 -m pip install --quiet --disable-pip-version-check --root-user-action=ignore --target "$tools" \
+    # An old pip ignores a variable that it does not know, but rejects the corresponding option.
+    PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --target "$tools" \
         -r "$root/cross/requirements.txt" || fail "pip could not install cross/requirements.txt, see above"
     cp "$root/cross/requirements.txt" "$tools/"
 }
