@@ -247,19 +247,19 @@ define unpack-release
 @git cat-file -e '$(1)^{commit}' || { echo "release $(1) is not in this checkout's history: use a full clone, or run git fetch --unshallow"; exit 1; }
 mkdir -p $(RELEASED_DIR)/$(1) && git archive $(1) | tar -x -C $(RELEASED_DIR)/$(1)
 endef
-# A directory below this one inherits .cargo/config.toml, whose flags name a function that 0.1.0 and 0.2.0 lack.
-RELEASED_CFLAGS := HOST_CFLAGS= TARGET_CFLAGS=-DMDB_USE_ROBUST=0
 $(RELEASED_DIR)/bramble-%: | toolchain
 	$(call unpack-release,$*)
-	cd $(RELEASED_DIR)/$* && $(RELEASED_CFLAGS) $(CARGO) build --locked --target-dir target
+	cd $(RELEASED_DIR)/$* && $(CARGO) build --locked --target-dir target
 	cp $(RELEASED_DIR)/$*/target/debug/bramble $@
 
 # The last release reuses the tests' compiled dependencies, and `--examples` selects the same features of them. Its own
-# optimisation level is faster to build, and keeps its files apart from this checkout's.
+# optimisation level is faster to build, and keeps its files apart from this checkout's. Its own C flags would rebuild the
+# dependencies, and only pace its commits.
 .PHONY: last-release
 last-release: $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
 $(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
 	$(call unpack-release,$(LAST_RELEASE))
+	rm $(RELEASED_DIR)/$(LAST_RELEASE)/.cargo/config.toml
 	cd $(RELEASED_DIR)/$(LAST_RELEASE) && CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --locked --target-dir target \
 		--profile test --config profile.test.package.bramble.opt-level=0 --bin bramble --examples
 	cp $(RELEASED_DIR)/$(LAST_RELEASE)/target/debug/bramble $@
@@ -284,7 +284,7 @@ released-package: $(RELEASED_PACKAGE)
 $(RELEASED_DIR)/bramble-%_arm64.deb: | toolchain
 	$(call unpack-release,$*)
 	export SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct $*) GIT_CEILING_DIRECTORIES=$(RELEASED_DIR) && cd $(RELEASED_DIR)/$* && \
-		export $(RELEASED_CFLAGS) CARGO_TARGET_DIR=$$PWD/target CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_STRIP=true && \
+		export CARGO_TARGET_DIR=$$PWD/target CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_STRIP=true && \
 		cross/build.sh $(ARM64_TARGET) dev && package/pack.sh aarch64 target/$(ARM64_TARGET)/debug/bramble
 	cp $(RELEASED_DIR)/$*/target/dist/bramble_*_arm64.deb $@
 

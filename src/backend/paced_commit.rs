@@ -1,11 +1,12 @@
 //! Writes a commit's pages to the device in steps.
 //!
 //! LMDB writes all pages of a commit to the page cache and then syncs them. The device would get megabytes at once, and a WAL
-//! sync would queue behind them. LMDB has no callback between its writes, so `.cargo/config.toml` renames its `writev` to
-//! [`bramble_lmdb_writev`]. A build without that setting is equally durable, because LMDB's syncs are unchanged.
+//! sync would queue behind them. LMDB has no callback between its writes, so this module defines [`writev`], and the
+//! linker prefers that to the C library's. This needs no build setting, which `cargo install --git` or a dependent crate would
+//! lack. LMDB's syncs are unchanged.
 
 use std::cell::Cell;
-use std::ffi::c_int;
+use std::ffi::{c_int, c_long};
 use std::io;
 use std::os::fd::BorrowedFd;
 
@@ -26,14 +27,15 @@ pub(super) fn paced<T>(commit: impl FnOnce() -> T) -> (T, u64) {
     (result, WRITTEN_BACK.take().unwrap_or(0))
 }
 
-/// `writev`, which LMDB calls with up to 64 adjacent pages. Inside [`paced`], it waits until the device has them.
+/// C's `writev`, which LMDB calls with up to 64 adjacent pages. Inside [`paced`], it waits until the device has them. For any other
+/// caller, it is the plain system call.
 ///
 /// # Safety
-/// As for `writev`: `file` must be open, and `parts` must point to `count` valid buffers.
+/// `file` must be open, and `parts` must point to `count` valid buffers.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn bramble_lmdb_writev(file: c_int, parts: *const libc::iovec, count: c_int) -> isize {
-    // SAFETY: the caller's guarantees are the same.
-    let written = unsafe { libc::writev(file, parts, count) };
+unsafe extern "C" fn writev(file: c_int, parts: *const libc::iovec, count: c_int) -> isize {
+    // SAFETY: the system call needs only what the caller guarantees. Each argument has the width of a register.
+    let written = unsafe { libc::syscall(libc::SYS_writev, c_long::from(file), parts, c_long::from(count)) } as isize;
     let (Some(total), Ok(len @ MIN_STEP_BYTES..)) = (WRITTEN_BACK.get(), u64::try_from(written)) else { return written };
     // SAFETY: the caller keeps the file open during this call.
     let file = unsafe { BorrowedFd::borrow_raw(file) };
@@ -56,7 +58,7 @@ mod tests {
     use super::*;
     use crate::backend::{Backend, Options, Table};
 
-    /// Also proves that the build has renamed LMDB's `writev`.
+    /// Also proves that LMDB is linked to this module's `writev`.
     #[test]
     fn large_commit_is_written_back_in_steps() {
         const ROWS: u64 = 1000;
