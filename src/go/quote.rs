@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 /// A Go string literal, as `%q` prints it.
 pub fn quote(text: &str) -> String {
     quote_bytes(text.as_bytes())
@@ -39,10 +41,9 @@ fn escape(text: &str, out: &mut String) {
     }
 }
 
-/// Go's `unicode.IsPrint`, for a character outside ASCII. Rust escapes the same categories, except at
-/// the start of a string, where it also escapes combining marks.
+/// Go's `unicode.IsPrint`, for a character outside ASCII: a letter, mark, number, punctuation or symbol.
 fn is_printable(c: char) -> bool {
-    String::from_iter([' ', c]).escape_debug().nth(1) == Some(c)
+    !matches!(c.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 #[cfg(test)]
