@@ -22,13 +22,15 @@ fn compare(left: &[u8], right: &[u8]) -> Ordering {
 /// Both pointers must be valid for reads of `length` bytes.
 #[cfg(target_env = "musl")]
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memcmp(left: *const u8, right: *const u8, length: usize) -> libc::c_int {
+unsafe extern "C" fn memcmp(left: *const libc::c_void, right: *const libc::c_void, length: usize) -> libc::c_int {
     // C callers may pass null with a length of 0, which a slice must not have.
     if length == 0 {
         return 0;
     }
     // SAFETY: the caller guarantees `length` readable bytes behind each pointer, so neither is null.
-    unsafe { compare(std::slice::from_raw_parts(left, length), std::slice::from_raw_parts(right, length)) as libc::c_int }
+    unsafe {
+        compare(std::slice::from_raw_parts(left.cast(), length), std::slice::from_raw_parts(right.cast(), length)) as libc::c_int
+    }
 }
 
 /// C's `bcmp`, which the compiler calls to test for equality.
@@ -37,7 +39,7 @@ unsafe extern "C" fn memcmp(left: *const u8, right: *const u8, length: usize) ->
 /// As for [`memcmp`].
 #[cfg(target_env = "musl")]
 #[unsafe(no_mangle)]
-unsafe extern "C" fn bcmp(left: *const u8, right: *const u8, length: usize) -> libc::c_int {
+unsafe extern "C" fn bcmp(left: *const libc::c_void, right: *const libc::c_void, length: usize) -> libc::c_int {
     // SAFETY: the caller's guarantee is the same.
     unsafe { memcmp(left, right, length) }
 }

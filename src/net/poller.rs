@@ -104,9 +104,7 @@ impl Poller {
         let mut events = Vec::with_capacity(MAX_EVENTS);
         loop {
             self.waker.notified.store(false, Ordering::SeqCst);
-            if let Poll::Ready(never) = tasks.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return never;
-            }
+            let Poll::Pending = tasks.as_mut().poll(&mut Context::from_waker(&waker));
             self.wait(&mut events);
         }
     }
