@@ -45,6 +45,7 @@ Run: rustup toolchain install $build_std_rustc && export RUSTUP_TOOLCHAIN=$build
     export CARGO_UNSTABLE_BUILD_STD_FEATURES=
 }
 
+[ "$(uname -s)" = Linux ] || fail "this build needs Linux. On $(uname -s), use a Linux virtual machine or container"
 command -v rustup >/dev/null || fail "rustup is missing: it installs the standard library for $target (https://rustup.rs)"
 mkdir -p "$out/cross"
 # Concurrent builds share the tools.
@@ -77,8 +78,7 @@ esac
 # Cargo locks a build directory, so a separate one lets this build run beside others. The targets that need RUSTC_BOOTSTRAP share
 # one, and with it the compiled macros.
 export CARGO_BUILD_BUILD_DIR="$out/cross/build/$build_dir"
-# Without git, the binary reports an unknown commit. The length of `git rev-parse --short` depends on the clone.
-commit=$(git rev-parse HEAD 2>/dev/null | cut -c-7)
-[ -z "$commit" ] || export BRAMBLE_GIT_SHA="$commit"
+commit=$(cross/commit.sh | cut -c-7)
+[ "$commit" = unknown ] || export BRAMBLE_GIT_SHA="$commit"
 # cargo-zigbuild uses the first Zig that Python finds.
 PYTHONPATH=$tools RUSTFLAGS=$flags "$tools/bin/cargo-zigbuild" "$command" --locked --bin bramble --profile "$profile" --target "$target"

@@ -7,7 +7,7 @@ binary=${1:?usage: image.sh BINARY PLATFORM OUTPUT}
 platform=${2:?usage: image.sh BINARY PLATFORM OUTPUT}
 output=${3:?usage: image.sh BINARY PLATFORM OUTPUT}
 root=$(cd "$(dirname "$0")/.." && pwd)
-epoch=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct)}
+epoch=${SOURCE_DATE_EPOCH:-$("$root/cross/commit.sh" | cut -d' ' -f2)}
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml" | head -n 1)
 etcd_version=$(sed -n 's/^pub const ETCD_VERSION: &str = "\(.*\)";/\1/p' "$root/src/config/mod.rs")
 # kubeadm chooses etcd's flags by the tag, which must be a semantic version. No public registry can answer for `localhost`.

@@ -12,7 +12,7 @@ cd "$root"
 dist=${CARGO_TARGET_DIR:-target}/dist
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 # All timestamps are the commit's.
-SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(cross/commit.sh | cut -d' ' -f2)}
 export SOURCE_DATE_EPOCH TZ=UTC LC_ALL=C
 read -r _ target debian platform _ <<EOF
 $(grep "^$name " cross/targets)
@@ -91,5 +91,6 @@ chmod 755 "$work"/deb/DEBIAN/p*
 chmod 644 "$work"/deb/DEBIAN/c*
 find "$work/deb" -type d -exec chmod 755 {} +
 reset_times deb
-dpkg-deb -Zxz --threads-max=1 --root-owner-group --build "$work/deb" "$dist/bramble_${version}_$debian.deb" >/dev/null
+# Before 1.21.9, as on Ubuntu 22.04, dpkg ignores this variable but rejects the corresponding option.
+DPKG_DEB_THREADS_MAX=1 dpkg-deb -Zxz --root-owner-group --build "$work/deb" "$dist/bramble_${version}_$debian.deb" >/dev/null
 echo "$dist/bramble_${version}_$debian.deb"
