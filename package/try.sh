@@ -26,16 +26,20 @@ http_status() {
 }
 
 isolate "$@"
-nspawn_flags=(--bind-ro="$package:/bramble.deb" --bind-ro="$etcdctl:/usr/bin/etcdctl")
+mkdir "$box/release"
+cp "$package" "$box/release/bramble_$(dpkg-deb --field "$package" Version)_$(dpkg --print-architecture).deb"
+cp "$(dirname "$0")/install.sh" "$box/release"
+(cd "$box/release" && sha256sum -- *.deb >SHA256SUMS)
+nspawn_flags=(--bind-ro="$box/release:/release" --bind-ro="$package:/bramble.deb" --bind-ro="$etcdctl:/usr/bin/etcdctl")
 new_card board 10.77.1.11
 switch_on board
 
-inside dpkg -i /bramble.deb >/dev/null
+inside sh /release/install.sh /release >/dev/null
 [ "$(property ActiveState)" = active ] || fail "the service should be active after installation"
 inside etcdctl put greeting hello >/dev/null || fail "the service should accept a write"
 [ "$(property StatusText)" = "serving clients" ] || fail "the service should report its status to systemd"
 [ "$(inside systemctl is-enabled bramble)" = enabled ] || fail "the service should be enabled"
-echo "ok: installation starts and enables the service"
+echo "ok: install.sh starts and enables the service"
 
 [ "$(http_status 'Host: localhost:2379')" = 200 ] || fail "the gateway should serve local programs"
 [ "$(http_status 'Host: localhost:2379' 'Origin: http://site.example')" = 403 ] || fail "the service should refuse another origin"
