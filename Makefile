@@ -97,7 +97,7 @@ test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace
 test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 
 # Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
-SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab guards mutants
+SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab cross podman guards mutants
 SEED ?= 1
 SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
 .PHONY: $(addprefix soak-,$(SUITES))
@@ -152,6 +152,16 @@ soak-lab: $(if $(AT),,static) oracle last-package
 	rm -rf $(TARGET_DIR)/lab/dist
 	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
 	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
+# cross has a target directory of its own, so that its binary does not replace that of `make arm64`.
+CROSS_DIR = $(TARGET_DIR)/cross-rs
+CROSS_BIN = $(CROSS_DIR)/$(ARM64_TARGET)/release/bramble
+soak-cross: toolchain oracle
+	tests/podman/cross.sh $(CROSS_DIR)
+	CARGO_TARGET_DIR=$(CROSS_DIR) AT=$(CROSS_BIN) package/dist.sh aarch64
+	ARM64_BIN=$(CROSS_BIN) BOARDS=$$(CARGO_TARGET_DIR=$(CROSS_DIR) cross/emulate.sh release aarch64) \
+		$(TEST) --test tests -- e2e::boards::
+soak-podman: $(if $(AT),,static)
+	tests/podman/image.sh $(or $(AT),$(STATIC)) $(TARGET_DIR)/registry
 soak-guards: toolchain oracle
 	GUARD="$(GUARD)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
 soak-mutants: toolchain
@@ -199,8 +209,15 @@ cross: toolchain ## Build a static binary: TARGET=aarch64-unknown-linux-musl
 	cross/build.sh $(TARGET)
 
 BOARDS ?= x86_64 aarch64 armv7 armv6
-dist: toolchain ## Build archives, Debian packages and container images in target/dist: BOARDS="aarch64 ..."
+dist: toolchain ## Build a release in target/dist: BOARDS="aarch64 ...", AT=a prebuilt binary, RELEASE_URL=for install.sh
 	package/dist.sh $(BOARDS)
+
+.PHONY: push-image test-install
+push-image: ## Push the images in target/dist as one multi-architecture image: REPOSITORY=HOST/PATH; needs Podman
+	package/push-image.sh $(REPOSITORY)
+
+test-install: ## Test install.sh against a server on loopback; needs dpkg, python3, curl and wget
+	tests/install/run.sh
 
 test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
 
@@ -297,7 +314,7 @@ toolchain-go:
 
 # Aliases for the first release's target names.
 
-SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab,$(SUITES))
+SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab cross podman,$(SUITES))
 BENCH_ALIASES := bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside figures counts profile
 .PHONY: $(SUITE_ALIASES) $(BENCH_ALIASES) test-kube kube-shaped fmt clippy doc board
 $(SUITE_ALIASES): %: soak-%
