@@ -23,14 +23,20 @@ DATA ?= data
 run: toolchain ## Build and serve on 127.0.0.1:2379, with the data in ./data
 	$(CARGO) run --release --locked -- --data-dir=$(DATA)
 
+# Every Rust release adds lints. Warnings are therefore errors only in CI, and with the release that Cargo.toml names.
+RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+IS_RUST_VERSION = $(filter $(RUST_VERSION).%,$(shell $(CARGO) --version))
+DENY_WARNINGS = $(if $(CI)$(IS_RUST_VERSION),-D warnings)
 check: toolchain ## Check formatting, lints and documentation
 	$(CARGO) fmt --check
 	$(CARGO) fmt --check --manifest-path fuzz/Cargo.toml
 	$(CARGO) fmt --check --manifest-path tests/compat/public_api/lister/Cargo.toml
-	$(CARGO) clippy --locked --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings --cfg internal_docs" $(CARGO) doc --locked --no-deps --document-private-items
+	$(CARGO) clippy --locked --all-targets -- $(DENY_WARNINGS)
+	RUSTDOCFLAGS="$(DENY_WARNINGS) --cfg internal_docs" $(CARGO) doc --locked --no-deps --document-private-items
 
 check-api: toolchain ## Compare the crate's public API with its pinned list; BLESS=1 rewrites the list
+	@test -n "$(IS_RUST_VERSION)" || { echo "rustdoc's JSON differs between Rust releases, and the list is that of $(RUST_VERSION). Run:"; \
+		echo "rustup toolchain install $(RUST_VERSION).0 && RUSTUP_TOOLCHAIN=$(RUST_VERSION).0 make check-api"; exit 1; }
 	BLESS=$(BLESS) tests/compat/public_api/check.sh
 
 .PHONY: check-cross audit armv7-dev
