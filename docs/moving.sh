@@ -3,13 +3,14 @@
 #
 # Usage: moving.sh FROM TO [PREFIX]
 #
-# FROM and TO are client URLs. PREFIX defaults to /registry, and "" selects all keys. etcdctl's TLS variables (ETCDCTL_CACERT, ...)
-# apply to FROM only, so TO must not use TLS. CLIENT names the client program: bramble, which is the default, or etcdctl.
+# FROM and TO are client URLs. PREFIX defaults to /, which includes k3s's CAs in /bootstrap, and "" selects all keys.
+# etcdctl's TLS variables (ETCDCTL_CACERT, ...) apply to FROM only, so TO must not use TLS.
+# CLIENT names the client program: bramble, which is the default, or etcdctl.
 set -eu
 
 from=${1:?usage: moving.sh FROM TO [PREFIX]}
 to=${2:?usage: moving.sh FROM TO [PREFIX]}
-prefix=${3-/registry}
+prefix=${3-/}
 client=${CLIENT:-bramble}
 unset ETCDCTL_ENDPOINTS ETCDCTL_COMMAND_TIMEOUT # the client rejects a variable whose flag is also given
 
