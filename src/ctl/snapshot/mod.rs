@@ -3,6 +3,7 @@
 mod save;
 mod source;
 
+use std::io::{self, BufWriter};
 use std::path::PathBuf;
 
 use super::Exit;
@@ -14,6 +15,7 @@ use crate::config::server_config::server_config;
 use crate::config::value::Form;
 use crate::config::{Config, lossless};
 use crate::escape;
+use crate::migrate::KineExport;
 use crate::terminal::progress::with_progress;
 
 pub use save::{SAVE, encoding_for, save};
@@ -29,6 +31,9 @@ pub const STATUS: &[Flag] = &[IDENTITY];
 /// Flags of `snapshot files`.
 pub const FILES: &[Flag] =
     &[IDENTITY, flag("extract", Form::Text, "", "write the files below this directory; existing files are never replaced")];
+
+/// Flags of `snapshot export`.
+pub const EXPORT: &[Flag] = &[IDENTITY, flag("format", Form::Text, "", "kine-sql: input for the sqlite3 program (required)")];
 
 /// Flags of `snapshot restore`.
 pub const RESTORE: &[Flag] = &[
@@ -88,6 +93,25 @@ pub fn files(line: &CommandLine) -> Result<(), Exit> {
     for file in backup.attachments.iter() {
         println_escaped!("{:04o} {:>7} {}", file.mode(), file.contents().len(), file.path().display());
     }
+    Ok(())
+}
+
+/// `snapshot export --format=kine-sql FILE`
+pub fn export(line: &CommandLine) -> Result<(), Exit> {
+    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot export requires exactly one argument")) };
+    if line.text("format") != "kine-sql" {
+        return Err(Exit::bad_args("snapshot export requires --format=kine-sql"));
+    }
+    if Format::requested(line)? != Format::Simple {
+        return Err(Exit::bad_feature("snapshot export supports only --write-out=simple"));
+    }
+    let identities = read_identities(&line.texts(IDENTITY.name))?;
+    let backup = with_progress(|progress| Backup::inspect(&lossless::path(path), &identities, progress, Ok))?;
+    let export = with_progress(|progress| KineExport::new(&backup, progress))?;
+    // Progress would garble the output on a terminal.
+    export.write_sql(&mut BufWriter::new(io::stdout().lock()), &|_, _, _| {})?;
+    print_warnings(&export.warnings());
+    eprintln_lossy!("Exported {} keys at revision {}", export.keys(), export.last_id());
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! kine's SQLite file, which k3s keeps as `state.db`, as the source of a migration.
+//! kine's SQLite file, which k3s keeps as `state.db`, as the source of a migration. [`export`] is the way back.
 //!
 //! The table `kine` has one row per revision, and its rowid is the revision. It lacks two things that etcd's API needs:
 //!
@@ -9,6 +9,7 @@
 //! kine's compaction can stall, and the file then grows to many times the live data. [`History::Drop`] reads the whole table
 //! once, and afterwards only the pages that hold a current row.
 
+mod export;
 mod keys;
 mod row;
 
@@ -23,6 +24,7 @@ use crate::lease::{LeaseId, LeaseRecord, MAX_TTL_SECS};
 use crate::mvcc::{Revision, RowFields, encode_row};
 use crate::server::offline::{CheckpointBuilder, InitialState};
 use crate::server::{Member, Membership, Tables};
+pub(crate) use export::KineExport;
 use keys::LiveKeys;
 use row::{COLUMNS, MAX_REVISION, Row};
 

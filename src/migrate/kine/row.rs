@@ -11,9 +11,9 @@ pub(super) const COLUMNS: [&str; 9] =
     ["id", "name", "created", "deleted", "create_revision", "prev_revision", "lease", "value", "old_value"];
 
 /// The key in which kube-apiserver coordinates compactions. kine uses the name for its own compacted revision.
-const COMPACT_REV_KEY: &[u8] = b"compact_rev_key";
+pub(super) const COMPACT_REV_KEY: &[u8] = b"compact_rev_key";
 /// The name under which kine stores kube-apiserver's key instead.
-const APISERVER_COMPACT_REV_KEY: &[u8] = b"compact_rev_key_apiserver";
+pub(super) const APISERVER_COMPACT_REV_KEY: &[u8] = b"compact_rev_key_apiserver";
 /// Half of the range of revisions stays free for the writes to come.
 pub(super) const MAX_REVISION: i64 = Revision::MAIN_MAX / 2;
 

@@ -2,9 +2,11 @@
 
 mod bloated;
 mod etcd;
+mod export;
 mod fixtures;
 mod history;
 mod interrupted;
+mod moving;
 mod packed;
 mod refusals;
 mod soak;
