@@ -17,7 +17,7 @@
 //! | `main` | The binary's entry point | [`cli`] |
 //! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`client`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
 //! | [`ctl`] | Operator commands, compatible with etcdctl | [`board`], [`terminal`], [`client`], [`migrate`], [`backup`], [`grpc`], [`pb`] |
-//! | [`board`] | Administers the installed service and its cluster | [`terminal`], [`client`], [`backup`], [`server`], [`pb`] |
+//! | [`board`] | Administers the installed service and its cluster | [`terminal`], [`client`], [`migrate`], [`backup`], [`server`], [`pb`] |
 //! | [`terminal`] | A command's messages, progress, prompts and exit code | [`client`], [`backup`] |
 //! | [`client`] | The gRPC client of those commands and of discovery | [`grpc`], [`http2`], [`pb`] |
 //! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |

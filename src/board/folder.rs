@@ -109,7 +109,7 @@ pub fn lock(dir: &Path) -> Result<File, Exit> {
     let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
     match file.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
-            Err(Exit::error("another `bramble cluster`, `restore` or `backup` command is running: wait for it"))
+            Err(Exit::error("another `bramble cluster`, `k3s`, `restore` or `backup` command is running: wait for it"))
         }
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),

@@ -12,6 +12,7 @@
 //! backup/    `backup`
 //! restore/   `restore`
 //! disk/      `disk`
+//! switch/    `k3s switch` and `k3s leave`
 //! cluster/   the cluster commands that run on a board
 //! admin/     the cluster commands that run where the CA's key is
 //! outage.rs  the causes of an outage that the server cannot report
@@ -34,6 +35,7 @@ pub mod pki;
 pub mod restore;
 pub mod service;
 mod store;
+pub mod switch;
 #[cfg(test)]
 mod tests;
 

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::k3s::journal::Journal;
 use super::mounts::Mounts;
 use super::restore::unfinished_command;
 use super::service::{DISK_VARIABLES, Unit};
@@ -23,7 +24,7 @@ pub fn missing_store(unit: &Unit) -> Option<Cause> {
     // systemd links the directory into /var/lib/private, where only root could resolve it.
     let dir = fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir);
     let dirs = DataDir::at(&dir);
-    missing_mount(&dir).or_else(|| unfinished_move(&dirs)).or_else(|| unfinished_restore(&dirs))
+    missing_mount(&dir).or_else(unfinished_switch).or_else(|| unfinished_move(&dirs)).or_else(|| unfinished_restore(&dirs))
 }
 
 /// Why a starting member waits in vain for the others.
@@ -57,6 +58,12 @@ fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBu
         mounts.0.iter().any(|mount| mount.point == point && mount.kind != "autofs")
     };
     fstab.above(dir).map(|mount| mount.point.clone()).filter(|point| !is_mounted(point)).min()
+}
+
+fn unfinished_switch() -> Option<Cause> {
+    let message =
+        "bramble.service is down, because a change of k3s's datastore has not finished: unless it still runs, repeat it.";
+    Some(Cause { id: "switch-unfinished", message: message.into(), command: Journal::read().ok()??.command.line().into() })
 }
 
 fn unfinished_move(dirs: &DataDir) -> Option<Cause> {

@@ -9,6 +9,7 @@ use super::command::{Action, Command, command, group, native, usage};
 use super::disk::Disk;
 use super::flags::{CommandLine, Flag, flag};
 use super::help::{global_flags, unknown_command};
+use super::k3s::K3s;
 use super::migrate::Migrate;
 use super::native::Native;
 use super::registry::Registry;
@@ -45,6 +46,13 @@ const SNAPSHOT: Command = group(
             snapshot::restore,
         ),
         command("files", "FILE", "List or extract the files that a backup carries", snapshot::FILES, snapshot::files),
+        command(
+            "export",
+            "FILE",
+            "Print a snapshot's current state as SQL for k3s's SQLite file",
+            snapshot::EXPORT,
+            snapshot::export,
+        ),
     ],
 );
 const VERIFY: Command =
@@ -122,7 +130,7 @@ const COMPLETION: Command = command(
 const OPTIONS: Command = command("options", "", "List the global flags, such as --endpoints and --cacert", &[], global_flags);
 
 /// The few commands that the owner of a board needs.
-const BOARD_COMMANDS: [&str; 5] = ["status", "backup", "restore", "disk", "cluster"];
+const BOARD_COMMANDS: [&str; 6] = ["status", "k3s", "backup", "restore", "disk", "cluster"];
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
@@ -267,6 +275,7 @@ pub static ROOT: Command = group(
         native("backup", "Take a backup now, or send this board's backups to a disk or a bucket", Native::of::<Backup>()),
         RESTORE,
         DISK,
+        native("k3s", "Move this board's k3s server to Bramble, or back to SQLite", Native::of::<K3s>()),
         SNAPSHOT,
         VERIFY,
         native("migrate", "Create a data directory from etcd's, a snapshot or k3s's SQLite file", Native::of::<Migrate>()),

@@ -35,6 +35,7 @@ mod endpoint;
 mod flags;
 mod format;
 mod help;
+mod k3s;
 mod kv;
 mod lease;
 mod lock;

@@ -9,9 +9,11 @@
 //! | [`kine`], [`sqlite`] | kine's table, and the SQLite file that holds it |
 //! | [`survey`] | Counts and digests rows, to compare the result with the source |
 //! | [`space`] | Checks disk space and the quota |
+//! | [`changes`] | Decides whether the result has had writes since |
 //!
 //! The serving path does not depend on this module.
 
+mod changes;
 mod etcd;
 mod kine;
 mod run;
@@ -21,12 +23,15 @@ mod space;
 mod sqlite;
 mod survey;
 
+pub(crate) use changes::has_writes_after;
+pub(crate) use etcd::Source as EtcdMember;
 #[doc(hidden)] // for the fuzz target
 pub use etcd::prepare_data_dir;
-pub(crate) use kine::History;
+pub(crate) use kine::{History, KineExport};
 pub(crate) use run::migrate_with;
 #[doc(hidden)] // for the fuzz target
 pub use run::{Options, Outcome, Report, migrate, migrate_current_state};
+pub(crate) use space::check as check_space;
 
 /// The contents of a source.
 #[derive(Clone, Debug)]

@@ -38,7 +38,7 @@ struct Shortage {
 }
 
 /// Fails unless a checkpoint of `store_bytes` fits within `quota` and on the file system of `dir`, which need not exist.
-pub(super) fn check(dir: &Path, store_bytes: u64, quota: Option<u64>) -> Result<(), Fault> {
+pub(crate) fn check(dir: &Path, store_bytes: u64, quota: Option<u64>) -> Result<(), Fault> {
     let Some(Shortage { cause, remedy }) = find_shortage(dir, store_bytes, quota)? else { return Ok(()) };
     Err(Fault::new(format!("{cause}. {remedy}. Or compact the source's history with etcd first")))
 }

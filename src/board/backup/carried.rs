@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::backup::{Attachments, Requests};
-use crate::board::service::Unit;
+use crate::backup::{Attachment, Attachments, Requests};
+use crate::board::k3s::config::Settings;
+use crate::board::service::{Unit, k3s};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::terminal::Exit;
@@ -38,6 +39,10 @@ pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
     let copy = Attachments::load(&dirs.carried_files()).ok();
     let mut files = Vec::new();
     for place in PLACES {
+        if let Some(token) = (place == K3S_TOKEN).then(moved_token).flatten() {
+            files.push(Attachment::new(Path::new(place), 0o600, token)?);
+            continue;
+        }
         let mut paths = Vec::new();
         collect(Path::new(place), MAX_DEPTH, &mut paths)?;
         files.extend_from_slice(&Attachments::collect(&paths)?);
@@ -52,6 +57,12 @@ pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
         files.store(&dirs.carried_files())?;
     }
     Ok(has_changed)
+}
+
+/// The token of a k3s with its own `data-dir`. It is carried under the default path, because a restore writes known paths only.
+fn moved_token() -> Option<Vec<u8>> {
+    let path = Settings::read(k3s::query().as_ref()).ok()?.server_dir().join("token");
+    (path != Path::new(K3S_TOKEN)).then(|| fs::read(path).ok())?.filter(|token| !token.is_empty())
 }
 
 /// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when a backup matters most.

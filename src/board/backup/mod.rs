@@ -56,8 +56,7 @@ impl Request {
             println_escaped!("Plan: take a backup in {destination}.");
             return self.consent.is_given_to(&[]).map(drop);
         }
-        refresh_or_warn(&service.config.dirs());
-        back_up(&service)
+        back_up_now(&service)
     }
 
     /// Whether the arguments name a destination, or change the encryption.
@@ -103,6 +102,12 @@ impl Request {
         }
         if self.consent.is_given_to(&plan.risks)? { change.apply(service, &plan) } else { Ok(()) }
     }
+}
+
+/// Has the running service take a backup that carries Kubernetes's current files.
+pub fn back_up_now(service: &Service) -> Result<(), Exit> {
+    refresh_or_warn(&service.config.dirs());
+    back_up(service)
 }
 
 /// The destination of the service's backups, unless they are off.

@@ -10,6 +10,9 @@ use crate::board::service::Unit;
 use crate::config::yaml::{self, Node};
 use crate::terminal::Exit;
 
+/// The setting that selects the datastore.
+pub const ENDPOINT: &str = "datastore-endpoint";
+
 const DEFAULT_FILE: &str = "/etc/rancher/k3s/config.yaml";
 const DEFAULT_DATA_DIR: &str = "/var/lib/rancher/k3s";
 
@@ -31,7 +34,10 @@ pub struct Setting {
 
 /// k3s's scalar settings, by the name of their flag.
 pub struct Settings {
-    values: BTreeMap<String, Setting>,
+    /// Each list ends with the effective value.
+    values: BTreeMap<String, Vec<Setting>>,
+    /// Whether the unit runs `k3s agent`.
+    pub is_agent: bool,
     /// The directory of the files that follow the main one.
     pub drop_in_dir: PathBuf,
 }
@@ -46,7 +52,22 @@ impl Settings {
 
     /// A setting that is not empty.
     pub fn get(&self, name: &str) -> Option<&Setting> {
-        self.values.get(name).filter(|setting| !setting.value.is_empty())
+        self.values.get(name)?.last().filter(|setting| !setting.value.is_empty())
+    }
+
+    /// Like [`Settings::get`], as if `ignored` did not make the setting.
+    pub fn get_without(&self, name: &str, ignored: &Origin) -> Option<&Setting> {
+        self.values.get(name)?.iter().rfind(|setting| setting.origin != *ignored).filter(|setting| !setting.value.is_empty())
+    }
+
+    /// The origin of a setting, which may be empty.
+    pub fn origin(&self, name: &str) -> Option<&Origin> {
+        Some(&self.values.get(name)?.last()?.origin)
+    }
+
+    /// Whether a setting is neither empty nor false.
+    pub fn is_on(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|setting| !["false", "f", "0", "no", "off"].contains(&&*setting.value.to_ascii_lowercase()))
     }
 
     /// The directory of a server's database, token and certificates.
@@ -54,11 +75,14 @@ impl Settings {
         Path::new(self.get("data-dir").map_or(DEFAULT_DATA_DIR, |setting| &setting.value)).join("server")
     }
 
-    fn of(command: &str, environment: &[(String, String)]) -> Result<Settings, Exit> {
-        let flags = parse_flags(command);
+    /// Reads the settings of a unit with this command line and environment.
+    pub(super) fn of(command: &str, environment: &[(String, String)]) -> Result<Settings, Exit> {
+        let command = expand_variables(command, environment);
+        let flags = parse_flags(&command);
         let variables: BTreeMap<String, String> = environment
             .iter()
             .filter_map(|(name, value)| Some((name.strip_prefix("K3S_")?.to_ascii_lowercase().replace('_', "-"), value.clone())))
+            .map(|(name, value)| (if name == "url" { "server".to_owned() } else { name }, value))
             .collect();
         let main = PathBuf::from(variables.get("config-file").or(flags.get("config")).map_or(DEFAULT_FILE, String::as_str));
         let drop_in_dir = main.with_added_extension("d");
@@ -71,12 +95,35 @@ impl Settings {
                 layers.insert(Origin::DropIn(path.clone()), read_file(&path)?);
             }
         }
-        let mut values = BTreeMap::new();
+        let mut values: BTreeMap<String, Vec<Setting>> = BTreeMap::new();
         for (origin, layer) in layers {
-            values.extend(layer.into_iter().map(|(name, value)| (name, Setting { value, origin: origin.clone() })));
+            for (name, value) in layer {
+                values.entry(name).or_default().push(Setting { value, origin: origin.clone() });
+            }
         }
-        Ok(Settings { values, drop_in_dir })
+        Ok(Settings { values, is_agent: command.split_whitespace().nth(1) == Some("agent"), drop_in_dir })
     }
+}
+
+/// Replaces the words `$NAME` and each `${NAME}`, as systemd does. Distributions' units pass k3s's flags in this way.
+fn expand_variables(command: &str, environment: &[(String, String)]) -> String {
+    let expand = |word: &str| {
+        let whole = environment.iter().find(|(name, _)| word.strip_prefix('$') == Some(name));
+        let replace = |word: String, (name, value): &(String, String)| word.replace(&format!("${{{name}}}"), value);
+        whole.map_or_else(|| environment.iter().fold(word.to_owned(), replace), |(_, value)| value.clone())
+    };
+    command.split_whitespace().map(expand).collect::<Vec<_>>().join(" ")
+}
+
+/// The long form of a flag's name.
+fn long_name(name: &str) -> String {
+    match name {
+        "c" => "config",
+        "d" => "data-dir",
+        "s" => "server",
+        name => name,
+    }
+    .to_owned()
 }
 
 /// Parses `--name=value`, `--name value` and `--switch`, with one dash or two.
@@ -87,13 +134,7 @@ fn parse_flags(command: &str) -> BTreeMap<String, String> {
         let Some(flag) = word.strip_prefix('-').map(|flag| flag.trim_start_matches('-')) else { continue };
         let (name, value) =
             flag.split_once('=').unwrap_or_else(|| (flag, words.next_if(|next| !next.starts_with('-')).unwrap_or("true")));
-        let name = match name {
-            "c" => "config",
-            "d" => "data-dir",
-            "s" => "server",
-            name => name,
-        };
-        flags.insert(name.to_owned(), value.to_owned());
+        flags.insert(long_name(name), value.to_owned());
     }
     flags
 }
@@ -104,8 +145,9 @@ fn read_file(path: &Path) -> Result<BTreeMap<String, String>, Exit> {
     let (root, _) = parsed.map_err(|(line, why)| Exit::error(format!("cannot read {}, line {line}: {why}", path.display())))?;
     let Node::Map(entries) = root else { return Ok(BTreeMap::new()) };
     let scalar = |entry: yaml::Entry| match entry.value {
-        Node::Text(text) => Some((entry.key, text)),
-        Node::Bool(is_on) => Some((entry.key, is_on.to_string())),
+        Node::Text(text) => Some((long_name(&entry.key), text)),
+        Node::Bool(is_on) => Some((long_name(&entry.key), is_on.to_string())),
+        Node::Null => Some((long_name(&entry.key), String::new())),
         _ => None,
     };
     Ok(entries.into_iter().filter_map(scalar).collect())
@@ -134,5 +176,14 @@ mod tests {
         let values = ["a-a", "b", "e", "f", "g", "h"].map(|name| settings.get(name).unwrap().value.as_str());
         assert_eq!(values, ["variable", "main", "one", "two", "flag", "true"]);
         assert_eq!(settings.server_dir(), Path::new("/d/server"));
+    }
+
+    #[test]
+    fn variables_in_the_command_line_are_expanded() {
+        let environment = [("ARGS", "agent -c /none --a 1"), ("DISK", "/ssd"), ("K3S_URL", "https://pi1:6443")];
+        let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let settings = Settings::of("/k3s $ARGS --data-dir=${DISK}/k3s $UNSET", &environment).unwrap();
+        assert!(settings.is_agent && settings.is_on("a") && settings.is_on("server"));
+        assert_eq!(settings.server_dir(), Path::new("/ssd/k3s/server"));
     }
 }

@@ -3,16 +3,14 @@
 
 use std::path::Path;
 
-use super::config::{Origin, Setting, Settings};
-use crate::board::folder::{self, CLIENT_CERT, INSTALLED, NOTICE};
+use super::config::{ENDPOINT, Origin, Setting, Settings};
+use super::drop_in::DropIn;
+use crate::board::folder::{self, NOTICE};
 use crate::board::pki::roster::{Board, CLIENT_PORT};
 use crate::board::service::k3s;
-use crate::host::crc32c::crc32c;
 use crate::terminal::Exit;
 
-/// The name of Bramble's file among k3s's drop-ins.
-pub const DROP_IN: &str = "bramble.yaml";
-/// Exists from before a change of that file until k3s's restart, so that an interrupted run is completed. So does a reboot.
+/// Exists from before a change of the drop-in until k3s's restart, so that an interrupted run is completed. So does a reboot.
 const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
 
 /// Whether k3s gets the settings.
@@ -29,14 +27,14 @@ enum Choice {
 pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
     let unit = k3s::query();
     let settings = Settings::read(unit.as_ref())?;
-    let path = settings.drop_in_dir.join(DROP_IN);
-    let present = folder::read_if_exists(&path)?.unwrap_or_default();
+    let drop_in = DropIn::read(&settings)?;
+    let DropIn { path, text: present } = &drop_in;
     let has_other_plans = unit.is_some()
         || settings.server_dir().join("db").exists()
         || ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some())
         || ["/etc/kubernetes", "/var/lib/rancher/k3s/agent"].iter().any(|dir| Path::new(dir).exists());
-    let own = Origin::DropIn(path.clone());
-    let endpoint = settings.get("datastore-endpoint");
+    let own = drop_in.origin();
+    let endpoint = settings.get(ENDPOINT);
     let is_generated = present.starts_with(NOTICE) && endpoint.is_some_and(|endpoint| endpoint.origin == own);
     match choose(endpoint, &own, boards, has_other_plans) {
         Choice::Leave if !is_generated => return Ok(()),
@@ -46,13 +44,10 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
         ),
         Choice::Leave | Choice::Write => {}
     }
-    let text = drop_in(&present)?;
-    if text != present {
+    let text = drop_in.with_folder()?;
+    if text != *present {
         folder::write(Path::new(RESTART_MARKER), "")?;
-        if !settings.drop_in_dir.exists() {
-            folder::create_dir(&settings.drop_in_dir, 0o755)?;
-        }
-        folder::write_private(&path, &text)?;
+        drop_in.write(&text)?;
         println_escaped!("Wrote k3s's datastore settings to {}.", path.display());
     }
     if Path::new(RESTART_MARKER).exists() && unit.is_some_and(|unit| !unit.is_stopped()) {
@@ -65,27 +60,19 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
     folder::remove_unsynced(RESTART_MARKER).map(drop)
 }
 
-/// The new text of the drop-in. It keeps the operator's other settings in the `present` one.
-fn drop_in(present: &str) -> Result<String, Exit> {
-    const STAMP: &str = "# Certificate: ";
-    let read = |name: &str| folder::read(&Path::new(INSTALLED).join(name));
-    let is_other = |line: &&str| ![NOTICE, STAMP, "datastore-", "---"].iter().any(|start| line.starts_with(start));
-    let others: String = present.lines().filter(is_other).map(|line| format!("{line}\n")).collect();
-    // A new certificate has the old one's path, and needs a restart too.
-    Ok(format!("{}{STAMP}{:08x}\n{others}", read("k3s.yaml")?, crc32c(read(CLIENT_CERT)?.as_bytes())))
+/// Whether `url` is the client URL of this board or of one of `boards`.
+pub fn names_a_board(url: &str, boards: &[&Board]) -> bool {
+    let authority = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();
+    let host =
+        authority.trim_end_matches('/').strip_suffix(&format!(":{CLIENT_PORT}")).unwrap_or_default().trim_matches(['[', ']']);
+    ["localhost", "127.0.0.1", "::1"].contains(&host)
+        || boards.iter().any(|board| board.name == host || board.addresses.iter().any(|address| address == host))
 }
 
 /// `own` is the origin of Bramble's drop-in. Without an endpoint, `has_other_plans` tells a new card from k3s's own datastores.
 fn choose(endpoint: Option<&Setting>, own: &Origin, boards: &[&Board], has_other_plans: bool) -> Choice {
     let Some(Setting { value, origin }) = endpoint else { return if has_other_plans { Choice::Leave } else { Choice::Write } };
-    let is_bramble = |url: &str| {
-        let authority = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();
-        let host =
-            authority.trim_end_matches('/').strip_suffix(&format!(":{CLIENT_PORT}")).unwrap_or_default().trim_matches(['[', ']']);
-        ["localhost", "127.0.0.1", "::1"].contains(&host)
-            || boards.iter().any(|board| board.name == host || board.addresses.iter().any(|address| address == host))
-    };
-    match value.split(',').any(is_bramble) {
+    match value.split(',').any(|url| names_a_board(url, boards)) {
         true if origin > own => Choice::Overridden,
         true => Choice::Write,
         false => Choice::Leave,
@@ -98,7 +85,7 @@ mod tests {
 
     #[test]
     fn only_a_k3s_that_uses_bramble_or_has_no_datastore_yet_is_changed() {
-        let own = Origin::DropIn(DROP_IN.into());
+        let own = Origin::DropIn(crate::board::k3s::drop_in::NAME.into());
         let board = Board::parse("pi1=fd00::1").unwrap();
         for (value, origin, expected) in [
             ("http://127.0.0.1:2379", Origin::MainFile, Choice::Write),

@@ -23,12 +23,29 @@ pub fn restart() -> Result<(), Exit> {
     systemctl("restart --no-block k3s").map(drop)
 }
 
+/// Begins a start, unless k3s runs.
+pub fn start() -> Result<(), Exit> {
+    // systemd refuses to start a unit that has recently failed too often.
+    _ = systemctl("reset-failed k3s");
+    systemctl("start --no-block k3s").map(drop)
+}
+
+/// Stops k3s, and returns when it has exited. Its pods keep running.
+pub fn stop() -> Result<(), Exit> {
+    systemctl("stop k3s").map(drop)
+}
+
 /// Waits until k3s has reported that it is ready. Returns whether it has.
 pub fn wait_until_ready() -> bool {
+    wait_until(START_TIMEOUT, &|| true)
+}
+
+/// Waits until k3s is ready and `condition` holds. Returns whether that has happened within `timeout`.
+pub fn wait_until(timeout: Duration, condition: &dyn Fn() -> bool) -> bool {
     let start = Instant::now();
-    while start.elapsed() < START_TIMEOUT {
+    while start.elapsed() < timeout {
         sleep(RETRY_DELAY);
-        if query().is_some_and(|unit| unit.is_running() && matches!(unit.property("Job"), "" | "0")) {
+        if query().is_some_and(|unit| unit.is_running() && matches!(unit.property("Job"), "" | "0")) && condition() {
             return true;
         }
     }

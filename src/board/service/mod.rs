@@ -181,6 +181,11 @@ impl Service {
         systemctl("enable bramble").map(drop)
     }
 
+    /// Keeps the service from starting at boot.
+    pub fn disable(&self) -> Result<(), Exit> {
+        systemctl("disable bramble").map(drop)
+    }
+
     /// The status of the running member.
     pub fn local_status(&self) -> Result<StatusResponse, String> {
         probe::status(&self.local_target(), &self.tls)

@@ -16,6 +16,9 @@ use crate::backup::{parent, sync_dir};
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 
+/// The extension of the directory that collects several files before it gets its number.
+const PARTIAL: &str = "old-partial";
+
 /// Whether a store that is moved aside has been used. An unused one is named `unused-N` instead of `old-N`.
 #[derive(Clone, Copy)]
 pub enum Aside {
@@ -70,14 +73,27 @@ fn move_wal(wal_dir: &Path, label: &str) -> Result<Option<PathBuf>, Fault> {
     if list(wal_dir).map_err(|error| Fault::io("list", wal_dir, &error))?.is_empty() {
         return Ok(None);
     }
-    let moved = beside_or_inside(wal_dir, &|dir, prefix| {
-        // The fixed name keeps the files together if this is interrupted and repeated.
-        let partial = prefix.with_added_extension("old-partial");
-        move_into(&list(dir)?, &partial)?;
-        let target = first_unused(prefix, label);
-        fs::rename(&partial, &target).map(|()| target)
-    });
-    moved.map(Some)
+    beside_or_inside(wal_dir, &|dir, prefix| move_together(&list(dir)?, prefix, label)).map(Some)
+}
+
+/// Moves those of `files` that exist into the directory `PREFIX.old-N` beside them, and returns that, if there were any.
+pub fn move_files_aside(files: &[PathBuf], prefix: &Path) -> Result<Option<PathBuf>, Fault> {
+    let files: Vec<PathBuf> = files.iter().filter(|file| file.exists()).cloned().collect();
+    if files.is_empty() && !prefix.with_added_extension(PARTIAL).exists() {
+        return Ok(None);
+    }
+    let target = move_together(&files, prefix, "old").map_err(|error| Fault::io("move aside", prefix, &error))?;
+    [&target, parent(&target)].into_iter().try_for_each(sync_dir)?;
+    Ok(Some(target))
+}
+
+/// Moves `files` into the first unused `PREFIX.LABEL-N`.
+fn move_together(files: &[PathBuf], prefix: &Path, label: &str) -> io::Result<PathBuf> {
+    // The fixed name keeps the files together if this is interrupted and repeated.
+    let partial = prefix.with_added_extension(PARTIAL);
+    move_into(files, &partial)?;
+    let target = first_unused(prefix, label);
+    fs::rename(&partial, &target).map(|()| target)
 }
 
 /// Calls `move_to` with the resolved `dir` and a prefix for the target: one beside `dir`, and if that fails, one inside it.
@@ -90,7 +106,7 @@ fn beside_or_inside(dir: &Path, move_to: &dyn Fn(&Path, &Path) -> io::Result<Pat
 }
 
 /// The first `PREFIX.LABEL-N` that is missing or empty.
-fn first_unused(prefix: &Path, label: &str) -> PathBuf {
+pub fn first_unused(prefix: &Path, label: &str) -> PathBuf {
     let is_unused = |path: &PathBuf| !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
     let mut names = (1_u32..).map(|number| prefix.with_added_extension(format!("{label}-{number}")));
     names.find(is_unused).expect("a directory has fewer entries")

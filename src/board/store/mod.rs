@@ -14,7 +14,7 @@ use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 
-pub use aside::{Aside, block_empty_start, move_aside};
+pub use aside::{Aside, block_empty_start, first_unused, move_aside, move_files_aside};
 pub use copy::copy_tree;
 
 /// How often a running member is copied before its corruption is believed.

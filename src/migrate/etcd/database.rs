@@ -12,8 +12,8 @@ const CLUSTER: &[u8] = b"cluster";
 /// Key in [`CLUSTER`]: the lowest version among the members.
 const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// Keys in the meta bucket: the last applied entry. etcd records its term from 3.5 on.
-const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-const CONSISTENT_TERM: &[u8] = b"term";
+pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
+pub const CONSISTENT_TERM: &[u8] = b"term";
 
 /// The release series of etcd that wrote a database. The patch release is not recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

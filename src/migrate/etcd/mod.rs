@@ -13,6 +13,7 @@
 //! | [`convert`] | Write and verify the new files |
 //! | [`peers`] | Detect members that still run etcd |
 //! | [`startup`] | Convert in place when the server starts |
+//! | [`update`] | Give the member a newer state, when a switch is rolled back |
 
 mod convert;
 mod database;
@@ -23,6 +24,7 @@ mod plan;
 mod record;
 mod request;
 mod startup;
+mod update;
 mod v2;
 mod v2_keys;
 
@@ -50,7 +52,7 @@ use peers::OnTlsFailure;
 pub use startup::prepare_data_dir;
 
 /// A data directory of etcd that has been read and found convertible. etcd cannot open it while this value exists.
-pub(super) struct Source {
+pub(crate) struct Source {
     /// The file that `database` reads.
     path: PathBuf,
     database: Database,
@@ -91,6 +93,16 @@ impl Source {
         } else {
             peers::check_stopped(&members, tls, on_tls_failure)
         }
+    }
+
+    /// The id of the member's cluster.
+    pub fn cluster_id(&self) -> u64 {
+        self.log.identity.cluster_id
+    }
+
+    /// Number of voters and learners at the end of the log.
+    pub fn member_count(&self) -> usize {
+        self.plan.members.list().len()
     }
 
     /// The last entry of etcd's log. Every write changes it, including those that leave the revision unchanged.

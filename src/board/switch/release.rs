@@ -1,0 +1,100 @@
+//! The steps that `leave` and the rollback of `switch` share: gives k3s its own datastore, and retires Bramble's copy.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::facts::{Board, classify};
+use super::plan::StoreKind;
+use super::sqlite;
+use crate::backup::{Backup, MemberState, Staging, scratch_dir};
+use crate::board::k3s::datastore::{self, Datastore, SQLITE_ENDPOINT};
+use crate::board::k3s::journal::Journal;
+use crate::board::service::k3s;
+use crate::board::store::Store;
+use crate::error::Fault;
+use crate::terminal::Exit;
+use crate::terminal::progress::{with_elapsed, with_progress};
+
+/// The SQLite database that k3s gets.
+pub fn sqlite_path(board: &Board) -> PathBuf {
+    datastore::sqlite_target(&board.settings, &board.drop_in.origin()).0
+}
+
+/// Stops k3s, and then the service, so that no write follows.
+pub fn stop_both(board: &Board) -> Result<(), Exit> {
+    if board.facts.is_installed {
+        println_lossy!("Stopping k3s. Its pods keep running.");
+        k3s::stop()?;
+    }
+    board.service.stop()
+}
+
+/// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the error to report.
+pub fn recover(board: &Board, journal: Journal, failure: Exit) -> Exit {
+    let outcome = board.datastore_now().and_then(|datastore| match datastore {
+        Datastore::Bramble => {
+            let started = board.service.enable().and_then(|()| board.service.start_in_background());
+            k3s::start().and(started).map(|()| "k3s is set to use Bramble")
+        }
+        _ => finish(board, journal).map(|()| "k3s keeps its own datastore"),
+    });
+    Exit::error(format!("{}. {}", failure.text, outcome.map_or_else(|second| format!("Also, {}", second.text), str::to_owned)))
+}
+
+/// Reads the stopped service's store.
+pub fn read_store(board: &Board) -> Result<Backup, Exit> {
+    let config = &board.service.config;
+    let scratch = scratch_dir(&config.data_dir);
+    let state = with_elapsed("Reading the store", || MemberState::read(&config.data_dir, config.wal_dir.as_deref(), &scratch))?;
+    if let Some(cause) = &state.corruption {
+        return Err(Exit::error(format!("Bramble's store is damaged: {cause}")));
+    }
+    Ok(with_progress(|progress| state.into_backup(&scratch, progress))?)
+}
+
+/// Replaces k3s's SQLite database with the stopped service's data.
+pub fn export_to_sqlite(board: &Board) -> Result<(), Exit> {
+    sqlite::replace(&sqlite_path(board), &read_store(board)?)
+}
+
+/// Makes k3s select SQLite.
+pub fn select_sqlite(board: &Board) -> Result<(), Exit> {
+    let drop_in = &board.drop_in;
+    let (_, is_named) = datastore::sqlite_target(&board.settings, &drop_in.origin());
+    drop_in.write(&if is_named { drop_in.with_endpoint(SQLITE_ENDPOINT) } else { drop_in.without_datastore() })
+}
+
+/// Starts k3s, which has selected its own datastore, and moves a store that is only a copy out of the service's way.
+pub fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
+    let service = &board.service;
+    let config = &service.config;
+    let is_etcd = match board.datastore_now()? {
+        Datastore::Bramble => return Err(Exit::error("k3s's settings have changed meanwhile. Run this command again")),
+        datastore => matches!(datastore, Datastore::Etcd(_)),
+    };
+    service.stop()?;
+    // The embedded etcd needs Bramble's ports.
+    let keeps_service = journal.keeps_service && !is_etcd;
+    if !keeps_service {
+        service.disable()?;
+    }
+    if is_etcd {
+        board.drop_in.write(&board.drop_in.without_datastore())?;
+    }
+    if board.facts.is_installed {
+        k3s::start()?;
+    }
+    if classify(service, &Store::inspect(config)?, Some(&journal)) == StoreKind::Copy {
+        service.move_store_aside()?;
+    }
+    let staging = config.dirs().staging();
+    if journal.copy.is_some() && staging.exists() && !config.dirs().member.exists() {
+        // This removes the files of an interrupted conversion. The server would refuse to start on the empty directory too.
+        drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);
+        fs::remove_dir(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
+    }
+    if keeps_service {
+        service.start_in_background()?;
+    }
+    journal.remove()
+}
