@@ -103,7 +103,7 @@ test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace
 test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 
 # Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
-SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab cross podman guards mutants
+SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab switch cross podman guards mutants
 SEED ?= 1
 SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
 .PHONY: $(addprefix soak-,$(SUITES))
@@ -141,7 +141,7 @@ soak-clients: toolchain
 	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
 soak-migrate: toolchain oracle oracle-kube
 	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
-	$(SOAK) e2e::etcd_directory:: e2e::migrate::soak:: compat::kubernetes::switch::
+	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving::) compat::kubernetes::switch::
 soak-setup: released oracle
 	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::setup::
 soak-health: released oracle
@@ -158,6 +158,13 @@ soak-lab: $(if $(AT),,static) oracle last-package
 	rm -rf $(TARGET_DIR)/lab/dist
 	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
 	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
+# The suite preloads a library, which the static binary would ignore.
+soak-switch: toolchain oracle $(if $(KUBE_BIN),,oracle-kube)
+	tests/oracle/build.sh kine
+	$(CARGO) build --locked --profile test --bin bramble --examples
+	rm -rf $(TARGET_DIR)/switch && mkdir $(TARGET_DIR)/switch && strip -o $(TARGET_DIR)/switch/bramble $(TARGET_DIR)/debug/bramble
+	CARGO_TARGET_DIR=$(TARGET_DIR)/switch $(PACK_NATIVE) $(TARGET_DIR)/switch/bramble
+	tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
 # cross has a target directory of its own, so that its binary does not replace that of `make arm64`.
 CROSS_DIR = $(TARGET_DIR)/cross-rs
 CROSS_BIN = $(CROSS_DIR)/$(ARM64_TARGET)/release/bramble
@@ -320,7 +327,7 @@ toolchain-go:
 
 # Aliases for the first release's target names.
 
-SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab cross podman,$(SUITES))
+SUITE_ALIASES := $(filter-out kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab switch cross podman,$(SUITES))
 BENCH_ALIASES := bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside figures counts profile
 .PHONY: $(SUITE_ALIASES) $(BENCH_ALIASES) test-kube kube-shaped fmt clippy doc board
 $(SUITE_ALIASES): %: soak-%

@@ -79,8 +79,12 @@ reboot_board() {
     switch_on "$1"
 }
 
-# install_k3s BOARD: as in the quick start.
+# install_k3s BOARD: as in the quick start of the installed release.
 install_k3s() {
+    if [[ $package == current && -e $box/$1/usr/bin/bramble ]]; then
+        on "$1" 'sudo bramble k3s switch; sudo k3s install'
+        return
+    fi
     on "$1" 'sudo mkdir -p /etc/rancher/k3s
         echo "datastore-endpoint: \"http://127.0.0.1:2379\"" | sudo tee /etc/rancher/k3s/config.yaml >/dev/null
         sudo k3s install'

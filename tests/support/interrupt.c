@@ -1,10 +1,12 @@
-/* An LD_PRELOAD library that numbers the calls which change or sync a directory or file. It logs each
- * to stderr, and kills the process instead of making call number KILL_AT. */
+/* An LD_PRELOAD library that numbers the calls which change or sync a directory or file, or start a program
+ * that may. It logs each to stderr, and kills the process instead of making call number KILL_AT. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <signal.h>
+#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -55,4 +57,14 @@ int unlink(const char *path) {
     int (*next)(const char *) = dlsym(RTLD_NEXT, "unlink");
     step("remove", path);
     return next(path);
+}
+
+int posix_spawnp(pid_t *pid, const char *file, const posix_spawn_file_actions_t *actions, const posix_spawnattr_t *attributes,
+                 char *const argv[], char *const envp[]) {
+    __typeof__(posix_spawnp) *next = dlsym(RTLD_NEXT, "posix_spawnp");
+    int is_query = 0;
+    /* The number of polls with `systemctl show` or `sqlite3 -readonly` varies. */
+    for (char *const *arg = argv; *arg != NULL; arg++) is_query |= !strcmp(*arg, "show") || !strcmp(*arg, "-readonly");
+    if (!is_query) step(file, argv[1] != NULL ? argv[1] : "");
+    return next(pid, file, actions, attributes, argv, envp);
 }

@@ -1,0 +1,53 @@
+#!/usr/bin/env bash
+# Takes a k3s.service of real kine or etcd, and kube-apiserver, to Bramble and back, under real systemd.
+# Usage, as root: switch.sh PACKAGE.deb [SCENARIO...]. The default is all scenarios. Each starts with a new card.
+#
+# The package's binary must be linked dynamically, so that a preloaded library can kill it at each step. ETCD_BIN names the directory
+# of etcd, etcdctl and kine, and KUBE_BIN that of kube-apiserver and kubectl.
+set -Eeuo pipefail
+
+here=$(dirname "$(realpath "$0")")
+etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
+kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
+all=(sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd)
+# shellcheck source=package/container.sh
+. "$here/../../package/container.sh"
+# shellcheck source=tests/lab/owner.sh
+. "$here/owner.sh"
+# shellcheck source=tests/lab/checks.sh
+. "$here/checks.sh"
+# shellcheck source=tests/lab/tasks/switch.sh
+. "$here/tasks/switch.sh"
+
+# One certificate serves the embedded etcd, its clients and kube-apiserver.
+create_pki() (
+    mkdir "$box/pki"
+    cd "$box/pki"
+    openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt
+    openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=node -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE \
+        -addext subjectAltName=IP:127.0.0.1 -addext extendedKeyUsage=serverAuth,clientAuth -keyout node.key -out node.crt
+)
+
+[ -f "${1:-}" ] || fail "usage: switch.sh PACKAGE.deb [SCENARIO...], with scenarios from: ${all[*]}"
+scenarios=("${@:2}")
+((${#scenarios[@]})) || scenarios=("${all[@]}")
+for scenario in "${scenarios[@]}"; do
+    [[ " ${all[*]} " == *" $scenario "* ]] || fail "unknown scenario: $scenario"
+done
+((EUID == 0)) || fail "this suite needs root"
+for tool in mmdebstrap systemd-nspawn jq openssl cc "$etcd_bin"/{etcd,etcdctl,kine} "$kube_bin"/{kube-apiserver,kubectl}; do
+    command -v "$tool" >/dev/null || fail "this suite needs $tool"
+done
+isolate "$@"
+trap '((BASH_SUBSHELL)) || fail "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND"' ERR
+
+create_pki 2>/dev/null
+cc -shared -fPIC -o "$box/interrupt.so" "$here/../support/interrupt.c"
+package=current
+nspawn_flags=(--bind-ro="$(realpath "$1"):/lab/current.deb" --bind-ro="$here/guest:/lab/guest" --bind-ro="$etcd_bin:/lab/etcd"
+    --bind-ro="$kube_bin:/lab/kube" --bind-ro="$box/pki:/lab/pki" --bind-ro="$box/interrupt.so:/lab/interrupt.so")
+for scenario in "${scenarios[@]}"; do
+    echo "=== $scenario"
+    "scenario_${scenario//-/_}"
+    echo "=== passed: $scenario, at $SECONDS s"
+done
