@@ -17,6 +17,7 @@ use super::store::{self, Aside};
 use super::{CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::server_config::server_config;
 use crate::config::{Config, Tls};
+use crate::error::Fault;
 use crate::host::{OsRandom, Random as _};
 use crate::pb::etcdserverpb::StatusResponse;
 use crate::terminal::Exit;
@@ -114,6 +115,17 @@ impl Service {
             "the store's directory {} is missing: mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`",
             dir.display()
         )))
+    }
+
+    /// Links the default data directory as the service's first start does, if a purge has left the link's target. systemd refuses
+    /// to start if a command has created a directory in the link's place.
+    pub fn link_data_dir(&self) -> Result<(), Exit> {
+        let dir = Path::new(DEFAULT_DATA_DIR);
+        let target = Path::new("private/bramble");
+        if self.config.data_dir != dir || dir.symlink_metadata().is_ok() || !dir.with_file_name(target).exists() {
+            return Ok(());
+        }
+        Ok(std::os::unix::fs::symlink(target, dir).map_err(|error| Fault::io("create", dir, &error))?)
     }
 
     /// Whether the service is stopped now. It is not while it starts, or exits and restarts.

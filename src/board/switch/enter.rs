@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::facts::{Board, classify};
 use super::plan::{self, Own, StoreKind, Switch};
 use super::{release, sqlite};
-use crate::backup::{Identities, Staging, StoppedMember, new_cluster, parent, scratch_dir, sync_dir};
-use crate::board::backup::{back_up_now, installed_destination, warn_of_shared_device};
+use crate::backup::{Destination, Identities, Staging, StoppedMember, new_cluster, parent, scratch_dir, sync_dir};
+use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination};
 use crate::board::folder;
 use crate::board::k3s::journal::{Command, Journal, Source};
 use crate::board::service::k3s;
@@ -134,6 +134,7 @@ fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal)
             (dir, etcd.cluster_id(), Some(store::first_unused(&member, "old")))
         }
     };
+    board.service.link_data_dir()?;
     // Clients could write until the stop.
     let kind = classify(&board.service, &Store::inspect(&config)?, Some(journal));
     plan::check_replaceable(kind)?;
@@ -172,11 +173,9 @@ fn finish(board: &Board, journal: Journal, timeout: Duration) -> Result<(), Exit
     }
     journal.remove()?;
     backed_up.map_err(|Exit { text, .. }| Exit::error(format!("{text}. Remove the cause, and run `sudo bramble backup`")))?;
-    match destination {
-        Some(destination) => warn_of_shared_device(&destination, &board.service.config.data_dir),
-        None => println_lossy!("Warning: backups are off."),
+    if destination.is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_DIR))) {
+        println_lossy!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
     }
-    println_lossy!("To send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
     Ok(())
 }
 
