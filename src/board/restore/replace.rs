@@ -122,7 +122,9 @@ pub fn print_kubernetes_step() {
     if has_k3s_unit {
         println_lossy!("Next, on every control plane node: sudo systemctl restart k3s");
     } else if Path::new("/var/lib/rancher/k3s").exists() {
-        println_lossy!("Next, install k3s with its old settings. On any other k3s server, restart it.");
+        println_lossy!(
+            "Next, run `sudo bramble k3s switch`, and install k3s with its old settings. On any other k3s server, restart it."
+        );
     } else {
         println_lossy!(
             "Next, restart kube-apiserver, kube-controller-manager, kube-scheduler and the kubelet, or any other clients."
