@@ -177,7 +177,7 @@ inside sh -ec 'cluster=pi1=http://127.0.0.1:2380,pi2=http://127.0.0.2:2380,pi3=h
     dpkg -i /bramble.deb' >/dev/null
 until_true "the cluster of three accepts a write" inside etcdctl put greeting hello
 inside sh -ec 'etcdctl defrag >/dev/null; cd /var/lib/bramble/member; shred --exact --iterations=1 snap/db* wal/*.wal'
-until_true "a corrupt member is rebuilt from its peers" inside sh -c 'bramble status | grep "rebuilt the member from its peers"'
+until_true "a corrupt member is rebuilt from its peers" inside sh -c 'bramble status | grep "fetched the state from a peer"'
 serves || fail "the rebuilt member should have its data"
 inside sh -c 'systemctl stop pi2 pi3; rm -r /run/systemd/system/bramble.service.d; dpkg -P bramble' >/dev/null
 
