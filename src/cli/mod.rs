@@ -70,7 +70,8 @@ fn dispatch(
     match config::read_with_extra(program, &args, &env) {
         Ok((Command::Help, _)) => {
             if program == Program::Bramble {
-                print(&format!("{}\n", ctl::board_commands()));
+                // If stdout is closed, the last write fails too and sets the exit code.
+                _ = print(&format!("{}\n", ctl::board_commands()));
             }
             print_error(&format!("{}\n", config::usage(name)));
             print(&format!("{}\n", config::help_for(program)))

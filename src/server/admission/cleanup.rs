@@ -34,7 +34,7 @@ impl Admission {
         // The other puts must leave room for the one that renews the allowance.
         let allowed = if cleanup == Cleanup::Compaction { CLEANUP_BYTES } else { CLEANUP_BYTES - CLEANUP_BYTES / 64 };
         let charge = |used: u64| Some(used + cost).filter(|used| *used <= allowed);
-        self.cleanup_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge).map(drop).map_err(|_| Error::NoSpace)
+        self.cleanup_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, charge).map(drop).map_err(|_| Error::NoSpace)
     }
 
     /// Renews the allowance for [`Cleanup`] puts.
