@@ -189,14 +189,14 @@ BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)
 MEASURED = $(filter-out list page charts,$(or $(NAME),throughput))
 bench: toolchain oracle $(if $(filter flash-kube,$(NAME)),oracle-kube) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
 ifneq ($(MEASURED),)
-	tests/oracle/build.sh benchmark $(if $(filter kubernetes card backup,$(NAME)),kube-client) $(if $(filter kubernetes card wear migrate,$(NAME)),kine)
+	tests/oracle/build.sh benchmark $(if $(filter kubernetes card backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card wear migrate,$(NAME)),kine)
 	$(if $(AT),,cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
 endif
 	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \
 		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
 MAIN_PARTS := kubernetes card restart one-member wear
-MORE_PARTS := cold-start cluster failover slow-disk slow-link background flash repair backup auth gateway migrate growth
+MORE_PARTS := cold-start cluster failover slow-disk slow-link background flash repair backup backup-log auth gateway migrate growth
 PARTS ?= $(MAIN_PARTS)
 performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes card restart one-member wear", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"

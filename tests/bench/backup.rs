@@ -11,7 +11,7 @@ use super::Missed;
 use super::report::Report;
 use crate::support::load::{Workload, fill};
 use crate::support::measure::background::{FULL, Job, measure_job, rows};
-use crate::support::measure::{Pair, Side, milliseconds, wanted};
+use crate::support::measure::{Pair, Side, milliseconds};
 use crate::support::process::Memory;
 use crate::support::snapshot::Snapshot;
 use crate::support::{Server, oracle, under_test};
@@ -86,19 +86,9 @@ fn sample<const N: usize>(servers: &Pair<Server>, measure: impl Fn(&Server, Side
     figures
 }
 
-/// Runs the `backup` benchmark, whose `LOADS` are `snapshots` and `log`.
+/// Runs the `backup` benchmark.
 pub fn run() -> Missed {
     let mut report = Report::new("backup", "shared by both servers and the snapshot files");
-    if wanted("snapshots") {
-        measure_snapshots(&mut report);
-    }
-    if wanted("log") {
-        super::backup_log::measure(&mut report);
-    }
-    report.finish()
-}
-
-fn measure_snapshots(report: &mut Report) {
     report.note(&format!(
         "Medians of {ROUNDS} rounds; memory is the maximum. Values of {VALUE_BYTES} bytes. The idle saves use etcdctl."
     ));
@@ -127,4 +117,5 @@ fn measure_snapshots(report: &mut Report) {
             report.raw(&format!("{megabytes} MB, {name}"), &figure.map(|samples| format!("{samples:.2?}")));
         }
     }
+    report.finish()
 }

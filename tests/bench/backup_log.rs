@@ -1,4 +1,4 @@
-//! The part of the `backup` benchmark that measures the backup log. tmpfs stands in for the device that holds the backups.
+//! Measures the cost of the backup log. tmpfs stands in for the device that holds the backups.
 
 #[path = "../robustness/fuzz/targets/backup_pieces.rs"]
 mod pieces;
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bramble::pb::mvccpb::KeyValue;
 use tempfile::TempDir;
 
+use super::Missed;
 use super::backup::with_peak_memory;
 use super::card::{self, Cards, Profile};
 use super::flash::warm_up;
@@ -34,8 +35,9 @@ const NODES: usize = 3;
 /// Kubernetes compacts every five minutes.
 const PIECES_PER_COMPACTION: i64 = 300 / INTERVAL_SECS;
 
-/// Adds the figures of the log.
-pub fn measure(report: &mut Report) {
+/// Runs the `backup-log` benchmark.
+pub fn run() -> Missed {
+    let mut report = Report::new("backup-log", "a loop device for the store, and tmpfs for the backups");
     report.note(&format!("Log: every {INTERVAL_SECS} s to tmpfs. Medians of {ROUNDS} rounds of `card`'s throttled-one; {IDLE:?} of `wear`'s load with {NODES} nodes."));
     let rounds = Vec::from_iter((0..ROUNDS).map(|_| [false, true].map(busy)));
     let [rate, heap] = [0, 1].map(|figure| [0, 1].map(|log| median(rounds.iter().map(|round| round[log][figure]).collect())));
@@ -48,6 +50,7 @@ pub fn measure(report: &mut Report) {
     report.own_row("  more idle writes to the card, %", 100.0 * (on.bytes as f64 / off.bytes as f64 - 1.0), Some(5.0));
     report.note(&format!("The replayed log is generated: that load's objects, {} writes per piece.", off.writes_per_piece));
     report.own_row("  restore of twelve idle hours, s", replay(off), Some(10.0));
+    report.finish()
 }
 
 fn start(data_dir: &Path, has_log: bool) -> (TempDir, Server) {

@@ -106,6 +106,16 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         ],
     ),
     (
+        "backup-log",
+        OURS,
+        &[
+            ("Fewer updates on a simulated SD card, %", &["fewer updates"]),
+            ("More heap at the peak, MB", &["more heap"]),
+            ("More writes to the card under an idle Kubernetes, %", &["more idle writes"]),
+            ("Restore of twelve idle hours from a directory, s", &["twelve idle hours"]),
+        ],
+    ),
+    (
         "auth",
         BOTH,
         &[
