@@ -79,7 +79,7 @@ inside bramble restore --yes || fail "a destroyed store should be restored from 
 serves || fail "the restored service should have its data"
 echo "ok: one command restores a destroyed store"
 
-# The steps of docs/snapshots.md.
+# The steps of docs/without-the-package.md.
 inside sh -ec 'bramble snapshot save /root/backup.db >/dev/null
     systemctl stop bramble
     rm -r /var/lib/bramble/member

@@ -114,13 +114,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has corrupt data that it cannot repair"
-          description: "bramble status names the cause. See docs/corruption.md."
+          description: "bramble status names the cause. See docs/recovery.md."
       - alert: BrambleCorruptAlarm
         expr: max by (job) (etcd_debugging_server_alarms{job=~"bramble.*", alarm_type="CORRUPT"}) == 1
         labels: {severity: critical}
         annotations:
           summary: "The CORRUPT alarm is raised in {{ $labels.job }}, so requests fail"
-          description: "The members' data differs. Compare them with bramble endpoint hashkv --cluster. See docs/corruption.md."
+          description: "The members' data differs. Compare them with bramble endpoint hashkv --cluster. See docs/recovery.md."
       - alert: BrambleBackupFailing
         expr: bramble_backup_failing{job=~"bramble.*"} == 1
         for: 15m

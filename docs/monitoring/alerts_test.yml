@@ -170,7 +170,7 @@ tests:
           - exp_labels: {severity: critical, job: bramble-etcd, instance: pi1}
             exp_annotations:
               summary: "pi1 has corrupt data that it cannot repair"
-              description: "bramble status names the cause. See docs/corruption.md."
+              description: "bramble status names the cause. See docs/recovery.md."
       - alertname: BrambleCorruptionUnrepaired
         eval_time: 45m
         exp_alerts: []
@@ -198,7 +198,7 @@ tests:
           - exp_labels: {severity: critical, job: bramble-etcd}
             exp_annotations:
               summary: "The CORRUPT alarm is raised in bramble-etcd, so requests fail"
-              description: "The members' data differs. Compare them with bramble endpoint hashkv --cluster. See docs/corruption.md."
+              description: "The members' data differs. Compare them with bramble endpoint hashkv --cluster. See docs/recovery.md."
       - alertname: BrambleCorruptAlarm
         eval_time: 3m
         exp_alerts: []

@@ -10,15 +10,15 @@ use crate::config::value::Form;
 /// The manual's pages about each group of flags.
 const GUIDES: [(&str, &str); 11] = [
     ("Member", "[Installation](install.md) and [Limits](limits.md)"),
-    ("Clustering", "[Clustering](clustering.md) and [Discovery](discovery.md)"),
-    ("Security", "[Security](security.md) and [Web pages](gateway.md#web-pages)"),
+    ("Clustering", "[Clustering](clustering.md) and [Discovery](without-the-package.md#discovery)"),
+    ("Security", "[TLS](tls.md) and [Web pages](gateway.md#web-pages)"),
     ("Auth", "[Authentication](auth.md)"),
     ("Logging", "[Logging](configuration.md#logging)"),
-    ("Scheduled backups (not in etcd)", "[Scheduled backups](scheduled-backups.md)"),
+    ("Scheduled backups (not in etcd)", "[Backups](backups.md)"),
     ("Quota (not in etcd)", "[Limits](limits.md)"),
     ("Memory (not in etcd)", "[Limits](limits.md)"),
     ("Flash storage (not in etcd)", "[Power cuts and flash pages](durability.md#power-cuts-and-flash-pages)"),
-    ("Corruption (not in etcd)", "[Corruption and repair](corruption.md)"),
+    ("Corruption (not in etcd)", "[Recovery](recovery.md#corruption)"),
     ("Relaxed durability (not in etcd)", "[Relaxed durability](durability.md#relaxed-durability)"),
 ];
 

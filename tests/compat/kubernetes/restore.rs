@@ -1,4 +1,4 @@
-//! Disaster recovery with the steps of `docs/snapshots.md`.
+//! Disaster recovery with the steps of `docs/without-the-package.md`.
 
 use std::sync::Mutex;
 

@@ -5,7 +5,7 @@ use std::fs;
 use super::failed_startup;
 use crate::support::{Server, under_test};
 
-const PAGES: [&str; 2] = [include_str!("../../../docs/troubleshooting.md"), include_str!("../../../docs/corruption.md")];
+const PAGE: &str = include_str!("../../../docs/troubleshooting.md");
 
 /// The quotes that come from systemd and kube-apiserver.
 const FOREIGN_MESSAGES: [&str; 2] = ["Dependency failed", "strconv.Atoi: ... value out of range"];
@@ -22,7 +22,7 @@ fn quoted_messages_are_in_the_binary() {
     let binary = fs::read(under_test()).unwrap();
     let strings = binary.split(|byte| !(b' '..=b'~').contains(byte)).filter(|string| string.contains(&b' '));
     let strings = String::from_utf8(strings.collect::<Vec<_>>().join(&b'\n')).unwrap();
-    let quotes: Vec<&str> = PAGES.into_iter().flat_map(quotes).collect();
+    let quotes: Vec<&str> = quotes(PAGE).collect();
     assert!(quotes.len() > 50, "{quotes:?}");
     let is_own = |quote: &&str| !FOREIGN_MESSAGES.contains(quote);
     let is_missing = |quote: &&str| !quote.split("...").all(|part| strings.contains(part.trim()));

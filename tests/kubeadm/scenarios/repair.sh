@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/corruption.md: the first of three members, whose flags name no peer, heals from a damaged WAL and a damaged checkpoint.
+# docs/recovery.md: the first of three members, whose flags name no peer, heals from a damaged WAL and a damaged checkpoint.
 
 first_member_id() {
     on pi2 sudo bramble member list | awk -F', ' '$3 == "pi1" { print $1 }'

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/kubernetes.md, "Upgrades": first Bramble's image, then Kubernetes. The old image is the same build under an earlier tag.
+# docs/upgrades.md, "Upgrade kubeadm's stacked etcd": first Bramble's image, then Kubernetes. The old image is the same build under an earlier tag.
 
 old_tag=${bramble_tag%-bramble.*}-bramble.0.0.1
 

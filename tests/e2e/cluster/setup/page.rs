@@ -1,10 +1,10 @@
-//! Follows docs/clustering.md and docs/certificates.md, with the pages' own commands.
+//! Follows docs/clustering.md and docs/tls.md, with the pages' own commands.
 
 use super::boards::Boards;
 use super::load::Load;
 use crate::support::wait::until;
 
-const PAGES: [&str; 2] = [include_str!("../../../../docs/clustering.md"), include_str!("../../../../docs/certificates.md")];
+const PAGES: [&str; 2] = [include_str!("../../../../docs/clustering.md"), include_str!("../../../../docs/tls.md")];
 const THREE: [&str; 3] = ["pi1", "pi2", "pi3"];
 
 /// Runs the first shell block under a heading, and returns its output.

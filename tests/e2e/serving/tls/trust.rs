@@ -101,7 +101,7 @@ fn probe(port: u16) -> Option<Verdict> {
     }
 }
 
-/// Compares auto TLS plus the flags `names` with etcd, allowing for the two differences in docs/security.md.
+/// Compares auto TLS plus the flags `names` with etcd, allowing for the two differences in docs/tls.md.
 fn assert_as_etcd(prefix: &str, names: &[&str], certs: &Certs) -> Verdict {
     let has = |name| names.contains(&name);
     let is_auto = !has("cert-file") && !has("key-file");
