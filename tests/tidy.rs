@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 /// module may use them.
 const EXEMPT: &[&str] = &["lib", "aliases", "embed", "testing"];
 
-/// Modules whose direct submodules must not import each other in a cycle.
-const ACYCLIC: &[&str] =
-    &["rpc", "api", "server", "mvcc", "ctl", "ctl::registry", "board", "board::admin", "board::cluster", "board::restore"];
+/// The modules whose direct submodules still import each other in a cycle. No other module may.
+const CYCLIC: [&str; 3] = ["backend", "raft", "wal"];
 
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
 const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];
@@ -237,13 +236,12 @@ fn map_is_layered() {
 #[test]
 fn submodules_have_no_import_cycles() {
     let sources = sources();
-    let mut errors = Vec::new();
-    for parent in ACYCLIC {
-        let graph = submodule_graph(parent, &sources);
-        assert!(!graph.is_empty(), "found no imports within {parent}");
-        errors.extend(cyclic_edges(&graph).into_iter().map(|edge| format!("{parent}: {edge}")));
-    }
-    assert!(errors.is_empty(), "imports that form a cycle: {errors:#?}");
+    let parents: BTreeSet<String> =
+        sources.iter().flat_map(|source| (1..source.module.len()).map(|depth| source.module[..depth].join("::"))).collect();
+    let mut cycles: BTreeMap<&str, Vec<String>> =
+        parents.iter().map(|parent| (parent.as_str(), cyclic_edges(&submodule_graph(parent, &sources)))).collect();
+    cycles.retain(|_, edges| !edges.is_empty());
+    assert!(cycles.keys().eq(&CYCLIC), "the imports that form a cycle differ from CYCLIC: {cycles:#?}");
 }
 
 #[test]

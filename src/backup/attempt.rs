@@ -13,7 +13,7 @@ use super::encryption::{Recipient, check_recipients};
 use super::export::Export;
 use super::ledger::{Ledger, Written};
 use super::names::{BackupFile, is_far_behind, next_sequence};
-use super::stream::SnapshotStream;
+use super::stream::{SnapshotStream, trusted_view};
 use super::transfer::{Transfer, digest_text};
 use super::watchdog::Watchdog;
 use super::{includes, retention};
@@ -21,8 +21,7 @@ use crate::config::{Backups, Config};
 use crate::error::Fault;
 use crate::host;
 use crate::metrics::BACKUPS;
-use crate::pb::etcdserverpb::AlarmType;
-use crate::server::{Anchor, Handle, StateView, bootstrap_key};
+use crate::server::{Anchor, Handle, bootstrap_key};
 
 /// The result of a successful attempt.
 pub struct Report {
@@ -324,16 +323,6 @@ impl BackupJob {
         }
         Ok(backup)
     }
-}
-
-/// Takes a view of the store for a backup.
-pub fn trusted_view(server: &Handle) -> Result<StateView, Fault> {
-    let view = block_on(server.state_view()).map_err(|_| Fault::new("the member is stopping or has no data yet"))?;
-    let own = server.header(0).member_id;
-    if view.tables.alarms.list().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == own) {
-        return Err(Fault::new("this member has a CORRUPT alarm, so its data must not replace the existing backups"));
-    }
-    Ok(view)
 }
 
 /// Tells the health checks which of k3s's tokens the newest backup carries.

@@ -12,7 +12,7 @@ use std::str::FromStr;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
 
-use super::input::OpenError;
+use super::open_error::OpenError;
 use crate::error::Fault;
 
 /// The first bytes of an encrypted file.

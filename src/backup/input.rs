@@ -5,65 +5,15 @@ use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::path::Path;
 
 use super::attachments::Attachments;
-use super::encryption::Identities;
+pub use super::open_error::OpenError;
 use super::target::STANDARD_STREAM;
 use super::unpack::{self, Payload, SQLITE_MAGIC, Unpacked, Unpacker};
+pub use super::unpack::{HashCheck, ReadOptions};
 use super::{Progress, checksum, export, schema};
 use crate::bbolt::Database;
 use crate::error::{Fault, FaultKind};
 use crate::server::StateView;
 use crate::server::offline::{StoppedMember, check_stopped, member_of_checkpoint, read_checkpoint};
-
-/// The policy for verifying the SHA-256 trailer.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum HashCheck {
-    /// The trailer must be present and correct.
-    Required,
-    /// The trailer is verified if the file has one.
-    IfPresent,
-    /// The trailer is ignored.
-    Skip,
-}
-
-/// Options of [`Backup::open`].
-#[derive(Clone, Copy)]
-pub struct ReadOptions<'a> {
-    pub identities: &'a Identities,
-    /// An existing directory for unnamed temporary files.
-    pub scratch: &'a Path,
-    pub check: HashCheck,
-}
-
-/// The reason why a backup could not be opened. The message does not name the backup.
-#[derive(Debug)]
-pub enum OpenError {
-    /// The backup is encrypted, and none of the identities fits. It may well be intact.
-    NeedsIdentity(Fault),
-    /// The cause is outside the backup, such as a denied permission, a broken download or a full scratch disk.
-    Unavailable(Fault),
-    /// The backup is truncated, corrupt or of another format.
-    Unusable(Fault),
-}
-
-impl From<Fault> for OpenError {
-    fn from(fault: Fault) -> OpenError {
-        OpenError::Unusable(fault)
-    }
-}
-
-impl OpenError {
-    /// Names the file in the message.
-    pub(super) fn about(mut self, location: &str) -> OpenError {
-        let (OpenError::NeedsIdentity(fault) | OpenError::Unavailable(fault) | OpenError::Unusable(fault)) = &mut self;
-        *fault = fault.leading_to(format!("cannot use {location}: {}", fault.cause()));
-        self
-    }
-
-    pub fn into_fault(self) -> Fault {
-        let (OpenError::NeedsIdentity(fault) | OpenError::Unavailable(fault) | OpenError::Unusable(fault)) = self;
-        fault
-    }
-}
 
 /// An open snapshot. It holds only a descriptor, so its source may be renamed.
 pub struct Backup {

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::changes::Mark;
 use super::destination::Destination;
 use super::names::BackupFile;
 use super::output::PendingFile;
@@ -161,6 +160,15 @@ impl Ledger {
     pub fn forget(&mut self, name: &str) {
         self.names.retain(|own| own != name);
     }
+}
+
+/// Short digests of a state, by which a restarted member recognises the end of a log that it cannot decrypt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// Of the first row of the state's revision.
+    pub row: u32,
+    /// Of everything but the rows.
+    pub tables: u32,
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! | [`schema`] | etcd's buckets and their encodings |
 //! | [`export`], [`stream`] | Turn the replicated state into a snapshot; do so on a thread while the member serves |
 //! | [`throttle`] | Slow that thread down while clients write |
-//! | [`input`], [`unpack`], [`checksum`] | Open a backup, remove its layers, and check it |
+//! | [`input`], [`unpack`], [`checksum`], [`open_error`] | Open a backup, remove its layers, and check it |
 //! | [`encoder`], [`target`], [`output`] | Add the layers; write to a file or a stream; create a file atomically |
 //! | [`encryption`], [`gzip`], [`attachments`] | The layers: age, and gzip with the attached files in its headers |
 //! | [`member_state`] | The newest consistent state of a stopped member |
@@ -41,6 +41,7 @@ mod keyspace;
 mod ledger;
 mod member_state;
 mod names;
+mod open_error;
 mod output;
 mod request;
 mod restore;

@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use super::Progress;
-use super::changes::Chain;
+use super::changes::{Chain, open_full};
 use super::checksum::Checksum;
 use super::destination::Destination;
 use super::import::import_member;
-use super::input::{Backup, OpenError, ReadOptions};
-use super::names::BackupFile;
+use super::input::{OpenError, ReadOptions};
 use super::transfer::digest_text;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -47,7 +46,7 @@ pub fn roll_forward(
         Err(gap) if chain.piece_count() == 0 => return Err(gap.into()),
         checked => checked,
     };
-    let backup = open(destination, file, options, progress)?;
+    let backup = open_full(destination, file, options, progress)?;
     let database = &backup.database;
     // Opening has verified this trailer.
     if digest_text(&database.value_at(database.size(), size_of::<Checksum>())?) != anchor.digest {
@@ -70,19 +69,4 @@ pub fn roll_forward(
     let history = all.iter().filter(|other| other.member == file.member && other.history() == file.history());
     rolled.check_reaches(history.map(|other| other.revision).fold(chain.highest_revision(), i64::max))?;
     Ok(rolled)
-}
-
-/// Opens a scheduled backup. The error names it.
-pub fn open(
-    destination: &Destination,
-    file: &BackupFile,
-    options: ReadOptions<'_>,
-    progress: Progress<'_>,
-) -> Result<Backup, OpenError> {
-    let opened = match destination.local_path(&file.name) {
-        // An unreadable sector makes a file unusable, whereas a broken download may pass.
-        Some(path) => Backup::open(&path, options, progress),
-        None => Backup::from_reader(&mut destination.open(&file.name).map_err(OpenError::Unavailable)?, options, progress),
-    };
-    opened.map_err(|error| error.about(&destination.locate(&file.name)))
 }

@@ -3,13 +3,14 @@
 use std::time::UNIX_EPOCH;
 
 use super::changes::Chain;
+use super::changes::open_full;
 use super::destination::Destination;
 use super::encryption::Identities;
 use super::input::{Backup, HashCheck, OpenError, ReadOptions};
 use super::ledger::Ledger;
 use super::names::BackupFile;
 use super::restore::new_cluster;
-use super::roll_forward::{open, roll_forward};
+use super::roll_forward::roll_forward;
 use super::{Progress, gzip};
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -43,7 +44,7 @@ impl<'a> OwnBackups<'a> {
     /// Replays `chain`, which must reach the revision `highest`.
     fn replay(&self, chain: &Chain, highest: i64) -> Result<(Backup, DatedRevision), BackupError> {
         self.check_is_single_member(&chain.full).map_err(BackupError::Unavailable)?;
-        let full = open(&self.destination, &chain.full, self.options(), NO_PROGRESS)?;
+        let full = open_full(&self.destination, &chain.full, self.options(), NO_PROGRESS)?;
         let end = chain.replay(&self.destination, full, None, self.options(), NO_PROGRESS)?;
         let why = match end.shortfall {
             Some(shortfall) => shortfall,

@@ -15,7 +15,8 @@ use super::throttle::{Throttle, cpu_time};
 use crate::error::Fault;
 use crate::metrics;
 use crate::mvcc::StoreSnapshot;
-use crate::server::StateView;
+use crate::pb::etcdserverpb::AlarmType;
+use crate::server::{Handle, StateView};
 
 /// How long a consumer may take for one [`Chunk`].
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -132,4 +133,14 @@ fn send(sender: &Sender<Item>, item: Item, timeout: Duration) -> Result<(), Faul
 
 fn abandoned(timeout: Duration) -> Fault {
     Fault::new(format!("the snapshot was abandoned because its destination accepted no data for {timeout:?}"))
+}
+
+/// Takes a view of the store for a backup.
+pub fn trusted_view(server: &Handle) -> Result<StateView, Fault> {
+    let view = smol::block_on(server.state_view()).map_err(|_| Fault::new("the member is stopping or has no data yet"))?;
+    let own = server.header(0).member_id;
+    if view.tables.alarms.list().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == own) {
+        return Err(Fault::new("this member has a CORRUPT alarm, so its data must not replace the existing backups"));
+    }
+    Ok(view)
 }

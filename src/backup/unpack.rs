@@ -11,8 +11,9 @@ use std::path::Path;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::attachments::Attachments;
+use super::encryption::Identities;
 use super::gzip::GzipReader;
-use super::input::{OpenError, ReadOptions};
+use super::open_error::OpenError;
 use super::{Progress, encryption, schema};
 use crate::bbolt::{self, Meta};
 use crate::error::Fault;
@@ -26,6 +27,26 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const ZIP_MAGIC: &[u8] = b"PK\x03\x04";
 /// The first bytes of an SQLite database.
 pub const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
+
+/// The policy for verifying the SHA-256 trailer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum HashCheck {
+    /// The trailer must be present and correct.
+    Required,
+    /// The trailer is verified if the file has one.
+    IfPresent,
+    /// The trailer is ignored.
+    Skip,
+}
+
+/// Options of [`Backup::open`](super::Backup::open).
+#[derive(Clone, Copy)]
+pub struct ReadOptions<'a> {
+    pub identities: &'a Identities,
+    /// An existing directory for unnamed temporary files.
+    pub scratch: &'a Path,
+    pub check: HashCheck,
+}
 
 /// The kind of file that is expected inside the layers.
 #[derive(Clone, Copy, PartialEq, Eq)]

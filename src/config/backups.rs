@@ -4,10 +4,9 @@ use std::path::{Component, PathBuf};
 use std::time::Duration;
 
 use super::bucket::BucketSettings;
-use super::check::path;
 use super::env::{self, Env};
 use super::table::RawArgs;
-use super::value::List;
+use super::value::{List, path};
 use super::{Notice, lossless};
 use crate::go::{Nanos, format_duration, quote};
 

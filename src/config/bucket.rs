@@ -5,9 +5,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::env::{Env, get};
 use super::lossless;
 use super::value::Value as _;
+use super::variables::{Env, get};
 
 const OPTIONS: [&str; 5] = ["endpoint", "region", "path-style", "ca-file", "credentials-file"];
 const DEFAULT_REGION: &str = "us-east-1";

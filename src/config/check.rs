@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::table::RawArgs;
-use super::url::{Origins, Url, Urls};
-use super::value::{ClusterState, FallbackProxy, Gates, List, Set};
+use super::url::{AllUrls, Origins, Url, Urls};
+use super::value::{ClusterState, FallbackProxy, Gates, List, Set, path};
 use super::{
-    AutoCompaction, Config, ListenUrl, Log, LogRotation, MemberSource, Notice, Relaxed, bootstrap, lossless, memory, tls,
+    AutoCompaction, Config, ListenUrl, Log, LogRotation, MemberSource, Notice, Relaxed, bootstrap, memory, tls,
 };
 use crate::go::{Nanos, format_duration, parse_duration, quote};
 
@@ -152,17 +152,6 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
     })
 }
 
-/// The six URL lists, with defaults applied.
-pub struct AllUrls {
-    pub listen_peer: Vec<Url>,
-    pub listen_client: Vec<Url>,
-    pub listen_client_http: Vec<Url>,
-    pub listen_metrics: Vec<Url>,
-    pub advertise_peer: Vec<Url>,
-    /// Empty if it is required and not given.
-    pub advertise_client: Vec<Url>,
-}
-
 impl AllUrls {
     fn of(raw: &RawArgs, context: &Context) -> Result<AllUrls, String> {
         let or = |given: &Option<Urls>, default: &str| match given {
@@ -245,11 +234,6 @@ fn texts(urls: &[Url]) -> Vec<String> {
 
 fn is_set(text: &Option<String>) -> bool {
     text.as_deref().is_some_and(|text| !text.is_empty())
-}
-
-/// The path in a flag, unless the flag is unset or empty.
-pub fn path(text: &Option<String>) -> Option<PathBuf> {
-    text.as_deref().filter(|text| !text.is_empty()).map(lossless::path)
 }
 
 fn endpoints(raw: &RawArgs) -> &[String] {

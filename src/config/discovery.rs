@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::check::path;
 use super::table::RawArgs;
-use super::value::Set;
+use super::value::{Set, path};
 use super::{Tls, TlsVersion};
 use crate::go::Nanos;
 

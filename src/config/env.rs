@@ -8,11 +8,9 @@ use std::path::Path;
 use super::bucket::BucketSettings;
 use super::flags::{Setting, setting};
 use super::table::{Lookup, lookup, variable};
+pub use super::variables::{Env, get};
 use super::{Notice, lossless};
 use crate::go::quote;
-
-/// The environment: names and values.
-pub type Env = [(String, String)];
 
 /// Why the environment cannot be used.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,11 +19,6 @@ pub enum EnvError {
     Conflict(String),
     /// A value is malformed. Holds etcd's error text.
     Value(String),
-}
-
-/// The value of a variable, or `None` if it is unset or empty.
-pub fn get<'a>(env: &'a Env, name: &str) -> Option<&'a str> {
-    env.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
 }
 
 /// Appends the settings from the environment to those from the command line.

@@ -4,33 +4,13 @@
 use std::time::Duration;
 
 use super::table::RawArgs;
-use super::value::{Form, Value};
+use super::value::OnCorruption;
 use super::{Config, MemberSource, Notice};
 use crate::go::{Nanos, format_duration};
 
 const DEFAULT_SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// A check reads the whole store on every member, so it is rare.
 const DEFAULT_HASH_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
-
-/// `--on-corruption`: how a member responds to corruption of its own data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnCorruption {
-    /// Repair the data from local files or from the other members, if that loses nothing.
-    Repair,
-    /// Exit, and leave the files to the operator.
-    Stop,
-}
-
-impl Value for OnCorruption {
-    const FORM: Form = Form::Text;
-    fn parse(text: &str) -> Result<OnCorruption, String> {
-        match text {
-            "repair" => Ok(OnCorruption::Repair),
-            "stop" => Ok(OnCorruption::Stop),
-            _ => Err("must be repair or stop".into()),
-        }
-    }
-}
 
 /// The validated settings that accompany a [`Config`].
 #[derive(Clone, Debug, PartialEq, Eq)]

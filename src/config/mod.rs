@@ -36,6 +36,7 @@ pub(crate) mod units;
 pub mod url;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod value;
+mod variables;
 pub(crate) mod yaml;
 
 #[cfg(test)]
@@ -48,12 +49,13 @@ pub(crate) use bootstrap::members as parse_members;
 pub use bootstrap::same_urls;
 pub(crate) use bucket::{AccessKeys, BucketSettings, KeySource};
 pub(crate) use discovery::{DiscoveryService, MemberSource};
-pub use env::Env;
-pub(crate) use extra::{ExtraConfig, OnCorruption};
+pub(crate) use extra::ExtraConfig;
 pub(crate) use help::help_for;
 pub use help::{help, usage};
 pub use logs::LogRotation;
 pub use url::{Scheme, Url};
+pub(crate) use value::OnCorruption;
+pub use variables::Env;
 
 // Names from release 0.1.0.
 #[doc(hidden)]

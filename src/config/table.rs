@@ -4,10 +4,9 @@
 use argh::FromArgs;
 
 use super::Program;
-use super::extra::OnCorruption;
 use super::units::{Interval, Size};
 use super::url::{Origins, Urls};
-use super::value::{ClusterState, FallbackProxy, Form, Gates, List, ProxyOff, Set, V2Deprecation, Value};
+use super::value::{ClusterState, FallbackProxy, Form, Gates, List, OnCorruption, ProxyOff, Set, V2Deprecation, Value};
 use crate::go::Nanos;
 
 /// The definition of one flag.

@@ -1,9 +1,8 @@
 //! Validates the TLS flags against each other. The files are opened later, by `net::tls`.
 
-use super::check::{AllUrls, path};
 use super::table::RawArgs;
-use super::url::Url;
-use super::value::List;
+use super::url::{AllUrls, Url};
+use super::value::{List, path};
 use super::{Notice, Tls, TlsVersion};
 use crate::go::quote;
 

@@ -150,6 +150,17 @@ impl Url {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Urls(pub Vec<Url>);
 
+/// The six URL lists, with defaults applied.
+pub(super) struct AllUrls {
+    pub listen_peer: Vec<Url>,
+    pub listen_client: Vec<Url>,
+    pub listen_client_http: Vec<Url>,
+    pub listen_metrics: Vec<Url>,
+    pub advertise_peer: Vec<Url>,
+    /// Empty if it is required and not given.
+    pub advertise_client: Vec<Url>,
+}
+
 impl Value for Urls {
     const FORM: Form = Form::Text;
     fn parse(text: &str) -> Result<Urls, String> {

@@ -2,6 +2,7 @@
 //! error as in etcd. An error is the part of Go's message after the flag's name.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use super::lossless;
 use crate::go::{IntError, parse_bool, parse_duration, parse_int, parse_uint};
@@ -225,6 +226,31 @@ impl Value for Nanos {
     fn parse(text: &str) -> Result<Nanos, String> {
         parse_duration(text).map_err(|_| "parse error".to_owned())
     }
+}
+
+/// `--on-corruption`: how a member responds to corruption of its own data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnCorruption {
+    /// Repair the data from local files or from the other members, if that loses nothing.
+    Repair,
+    /// Exit, and leave the files to the operator.
+    Stop,
+}
+
+impl Value for OnCorruption {
+    const FORM: Form = Form::Text;
+    fn parse(text: &str) -> Result<OnCorruption, String> {
+        match text {
+            "repair" => Ok(OnCorruption::Repair),
+            "stop" => Ok(OnCorruption::Stop),
+            _ => Err("must be repair or stop".into()),
+        }
+    }
+}
+
+/// The path in a flag, unless the flag is unset or empty.
+pub(super) fn path(text: &Option<String>) -> Option<PathBuf> {
+    text.as_deref().filter(|text| !text.is_empty()).map(lossless::path)
 }
 
 #[cfg(test)]

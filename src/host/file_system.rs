@@ -1,4 +1,5 @@
-//! Identifies the file system of a directory, and turns off copy-on-write on btrfs.
+//! Identifies the file system of a directory, its free space and its support for direct I/O, and
+//! turns off copy-on-write on btrfs.
 //!
 //! The WAL and the checkpoint overwrite blocks that they already own, so that deletes and
 //! compaction still work on a full disk. Copy-on-write needs a free block for every such write.
@@ -11,9 +12,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, statfs};
+use rustix::fs::{AtFlags, IFlags, StatxFlags, ioctl_getflags, ioctl_setflags, statfs, statx};
 
-use super::real::{free_bytes, open_direct};
+use super::{DIRECT_ALIGN, SECTOR};
 
 /// The name of a file while it is rewritten without copy-on-write.
 const REWRITE_NAME: &str = "nocow.tmp";
@@ -167,4 +168,25 @@ fn rewrite(path: &Path, copy: &Path) -> io::Result<()> {
     }
     to.sync_all()?;
     fs::rename(copy, path)
+}
+
+/// Opens a file for direct, synchronous writes.
+///
+/// Returns `None` unless `statx` (`STATX_DIOALIGN`, Linux 6.1) confirms support for sector-aligned
+/// direct I/O. Another file system might accept the flag but split the write into several steps.
+pub(super) fn open_direct(path: &Path) -> Option<File> {
+    // rustix defines `DSYNC` as `O_SYNC`, with which ext4 commits its journal for every timestamp
+    // change, so use libc's flags.
+    let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path).ok()?;
+    let stat = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
+    let whole_sectors = (1..=SECTOR as u32).contains(&stat.stx_dio_offset_align);
+    (stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && whole_sectors && stat.stx_dio_mem_align <= DIRECT_ALIGN as u32)
+        .then_some(file)
+}
+
+/// [`Disk::free_bytes`](super::Disk::free_bytes) on the real system. Returns `u64::MAX` if the file system reports no size,
+/// as an in-memory one may.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(path)?;
+    Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) })
 }

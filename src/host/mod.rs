@@ -29,12 +29,13 @@ mod write_back;
 
 pub(crate) use claim::{check_claim, claim_directories, release_directories};
 pub(crate) use device::{DeviceMeter, DeviceWear};
+pub use file_system::free_bytes;
 pub(crate) use file_system::{Volatility, WritePath, disable_copy_on_write, volatility};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
 pub(crate) use note::NOTE_FILE;
 pub(crate) use owner::{Owner, inherit_owner, retry_as_owner};
 pub(crate) use real::ReadOnlyDisk;
-pub use real::{BootClock, OsDisk, OsRandom, free_bytes};
+pub use real::{BootClock, OsDisk, OsRandom};
 pub(crate) use wall_clock::{TlsClock, modified_time, system_time, unix_time};
 pub(crate) use write_back::{WRITE_BACK_BYTES, write_back};
 

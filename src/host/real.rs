@@ -7,13 +7,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use ring::rand::{SecureRandom, SystemRandom};
-use rustix::fs::{AtFlags, StatxFlags, statx};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::claim::check_claim;
-use super::file_system::set_nocow;
+use super::file_system::{free_bytes, open_direct, set_nocow};
 use super::note::Note;
-use super::{Clock, DIRECT_ALIGN, Disk, File, Random, SECTOR, suits_direct};
+use super::{Clock, Disk, File, Random, suits_direct};
 
 /// The operating system's file systems.
 pub struct OsDisk;
@@ -29,20 +28,6 @@ impl OsFile {
     fn boxed(file: fs::File, path: &Path) -> Box<dyn File> {
         Box::new(OsFile { file, direct: open_direct(path), note: Note::of(path) })
     }
-}
-
-/// Opens a file for direct, synchronous writes.
-///
-/// Returns `None` unless `statx` (`STATX_DIOALIGN`, Linux 6.1) confirms support for sector-aligned
-/// direct I/O. Another file system might accept the flag but split the write into several steps.
-pub(super) fn open_direct(path: &Path) -> Option<fs::File> {
-    // rustix defines `DSYNC` as `O_SYNC`, with which ext4 commits its journal for every timestamp
-    // change, so use libc's flags.
-    let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path).ok()?;
-    let stat = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-    let whole_sectors = (1..=SECTOR as u32).contains(&stat.stx_dio_offset_align);
-    (stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && whole_sectors && stat.stx_dio_mem_align <= DIRECT_ALIGN as u32)
-        .then_some(file)
 }
 
 impl Disk for OsDisk {
@@ -140,13 +125,6 @@ impl Disk for ReadOnlyDisk {
     fn boot_id(&self) -> Option<u128> {
         OsDisk.boot_id()
     }
-}
-
-/// [`Disk::free_bytes`] on the real system. Returns `u64::MAX` if the file system reports no size,
-/// as an in-memory one may.
-pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(path)?;
-    Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) })
 }
 
 impl File for OsFile {
@@ -269,6 +247,7 @@ impl Random for OsRandom {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::{DIRECT_ALIGN, SECTOR};
 
     fn skip_without_direct_writes(dir: &Path) {
         crate::testing::skipped(&format!("the file system of {} does not support sector-aligned direct writes", dir.display()));

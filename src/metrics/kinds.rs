@@ -3,8 +3,6 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::text::go_float;
-
 /// A number that only grows.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
@@ -229,6 +227,28 @@ impl Histogram {
         HistogramValues { buckets, sum: self.sum.load(Relaxed) as f64 / self.scale.units }
     }
 }
+
+/// A number as Go's `strconv` prints it with `'g', -1`: the shortest digits that read back as the same number, with an exponent
+/// of two digits or more below 1e-4 and from 1e6 on.
+pub fn go_float(value: f64) -> String {
+    if value.is_nan() {
+        return "NaN".to_owned();
+    }
+    if value.is_infinite() {
+        return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
+    }
+    let scientific = format!("{value:e}");
+    let (digits, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
+    let exponent: i32 = exponent.parse().expect("an exponent is a number");
+    if value != 0.0 && !(-4..PLAIN_DIGITS).contains(&exponent) {
+        let sign = if exponent < 0 { '-' } else { '+' };
+        return format!("{digits}e{sign}{:02}", exponent.abs());
+    }
+    format!("{value}")
+}
+
+/// Numbers of at least 10 to this power are written with an exponent.
+const PLAIN_DIGITS: i32 = 6;
 
 #[cfg(test)]
 mod tests {

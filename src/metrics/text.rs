@@ -1,6 +1,7 @@
 //! Prometheus's text exposition format, version 0.0.4. Numbers are formatted as in Go, because
 //! histogram bounds are labels, and queries compare labels as strings.
 
+pub use super::kinds::go_float;
 use super::kinds::{Counter, Gauge, Histogram};
 
 /// The format's content type, exactly as etcd 3.7 sends it.
@@ -143,28 +144,6 @@ fn escape(text: &str, quotes: bool, into: &mut String) {
         }
     }
 }
-
-/// A number as Go's `strconv` prints it with `'g', -1`: the shortest digits that read back as the same number, with an exponent
-/// of two digits or more below 1e-4 and from 1e6 on.
-pub fn go_float(value: f64) -> String {
-    if value.is_nan() {
-        return "NaN".to_owned();
-    }
-    if value.is_infinite() {
-        return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
-    }
-    let scientific = format!("{value:e}");
-    let (digits, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
-    let exponent: i32 = exponent.parse().expect("an exponent is a number");
-    if value != 0.0 && !(-4..PLAIN_DIGITS).contains(&exponent) {
-        let sign = if exponent < 0 { '-' } else { '+' };
-        return format!("{digits}e{sign}{:02}", exponent.abs());
-    }
-    format!("{value}")
-}
-
-/// Numbers of at least 10 to this power are written with an exponent.
-const PLAIN_DIGITS: i32 = 6;
 
 #[cfg(test)]
 mod tests {

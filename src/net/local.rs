@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::reach::split_host_port;
 use super::resolver::resolv_conf::Settings;
 use super::resolver::system::source_address;
 use super::resolver::{Host, Resolver, interfaces};
@@ -77,4 +76,12 @@ pub fn successor_of(lost: IpAddr) -> Option<IpAddr> {
 fn is_routable(address: IpAddr) -> bool {
     let needs_zone = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
     !address.is_loopback() && !address.is_unspecified() && !needs_zone
+}
+
+/// Parses the `host:port` of a URL.
+pub(crate) fn split_host_port(text: &str) -> io::Result<(Host, u16)> {
+    // In a URL, %25 precedes the zone of an IPv6 address (RFC 6874).
+    let plain = text.replace("%25", "%").replace(['[', ']'], "");
+    let parsed = plain.rsplit_once(':').and_then(|(host, port)| Host::parse(host).zip(port.parse().ok()));
+    parsed.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{text:?} is not a valid host and port")))
 }

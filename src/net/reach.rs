@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
 use super::local::choose_source;
+pub(crate) use super::local::split_host_port;
 use super::resolver::{Host, LookupError, Resolver};
 
 // Names from release 0.1.0.
@@ -42,14 +43,6 @@ pub(crate) async fn resolve_within(host: &str, wait: Duration) -> io::Result<Vec
         found.push((Ipv4Addr::UNSPECIFIED, port).into());
     }
     Ok(found)
-}
-
-/// Parses the `host:port` of a URL.
-pub(crate) fn split_host_port(text: &str) -> io::Result<(Host, u16)> {
-    // In a URL, %25 precedes the zone of an IPv6 address (RFC 6874).
-    let plain = text.replace("%25", "%").replace(['[', ']'], "");
-    let parsed = plain.rsplit_once(':').and_then(|(host, port)| Host::parse(host).zip(port.parse().ok()));
-    parsed.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{text:?} is not a valid host and port")))
 }
 
 /// A blocking [`resolve`] that returns the addresses as sorted strings, for comparison.

@@ -4,11 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::chain::Chain;
-use crate::backup::names::{BackupFile, describe_state, format_time};
+use crate::backup::names::{BackupFile, format_time};
 use crate::config::units::Interval;
 use crate::config::value::Value;
-use crate::error::Fault;
 use crate::host::{self, MIN_VALID_UNIX_TIME};
 
 /// The moment whose state is restored. No later change is included.
@@ -20,18 +18,8 @@ pub enum At {
 }
 
 impl At {
-    /// Keeps the chains that begin at or before this moment. Fails if there are chains, and none does.
-    pub fn candidates(self, mut chains: Vec<Chain>) -> Result<Vec<Chain>, Fault> {
-        let Some(first) = chains.iter().map(|chain| &chain.full).min_by_key(|full| full.revision) else { return Ok(chains) };
-        let earliest = describe_state(first.revision, first.time);
-        chains.retain(|chain| self.follows(&chain.full));
-        if chains.is_empty() {
-            return Err(Fault::new(format!("no backup reaches back to {self}: the earliest state is {earliest}")));
-        }
-        Ok(chains)
-    }
-
-    fn follows(self, full: &BackupFile) -> bool {
+    /// Whether this moment is at or after the state of `full`.
+    pub(super) fn follows(self, full: &BackupFile) -> bool {
         match self {
             At::Revision(revision) => full.revision <= revision,
             // The time in a full backup's name is rounded down.

@@ -5,9 +5,9 @@ use prost::Message;
 use ring::digest::{Context, Digest, SHA256, digest};
 use ring::hmac;
 
-use super::chain::Mark;
 use super::format::{END, Header, Record};
 use crate::backup::export::BATCH_BYTES;
+use crate::backup::ledger::Mark;
 use crate::backup::schema::Lease;
 use crate::backup::stream::{Chunk, Producer};
 use crate::error::Fault;

@@ -5,23 +5,15 @@
 
 use std::time::{Duration, SystemTime};
 
-use serde::{Deserialize, Serialize};
-
 use super::at::At;
+use crate::backup::Progress;
 use crate::backup::destination::Destination;
 use crate::backup::directory;
-use crate::backup::names::{BackupFile, compact_time, parse_time};
+use crate::backup::input::{Backup, OpenError, ReadOptions};
+use crate::backup::ledger::Mark;
+use crate::backup::names::{BackupFile, compact_time, describe_state, parse_time};
 use crate::backup::output::PARTIAL_SUFFIX;
 use crate::error::Fault;
-
-/// Short digests of a state, by which a restarted member recognises the end of a log that it cannot decrypt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
-    /// Of the first row of the state's revision.
-    pub row: u32,
-    /// Of everything but the rows.
-    pub tables: u32,
-}
 
 /// A file of a log, as its name and size describe it.
 #[derive(Clone, Debug)]
@@ -162,4 +154,32 @@ pub fn remove_partial_pieces(log: &Destination) -> Result<(), Fault> {
     let Destination::Directory(dir) = log else { return Ok(()) };
     let partial = log.list_if_present(|name, _| Piece::parse(name.strip_suffix(PARTIAL_SUFFIX)?, 0).map(|_| dir.join(name)))?;
     partial.iter().try_for_each(|path| directory::remove(path))
+}
+
+/// Opens a scheduled backup. The error names it.
+pub fn open_full(
+    destination: &Destination,
+    file: &BackupFile,
+    options: ReadOptions<'_>,
+    progress: Progress<'_>,
+) -> Result<Backup, OpenError> {
+    let opened = match destination.local_path(&file.name) {
+        // An unreadable sector makes a file unusable, whereas a broken download may pass.
+        Some(path) => Backup::open(&path, options, progress),
+        None => Backup::from_reader(&mut destination.open(&file.name).map_err(OpenError::Unavailable)?, options, progress),
+    };
+    opened.map_err(|error| error.about(&destination.locate(&file.name)))
+}
+
+impl At {
+    /// Keeps the chains that begin at or before this moment. Fails if there are chains, and none does.
+    pub fn candidates(self, mut chains: Vec<Chain>) -> Result<Vec<Chain>, Fault> {
+        let Some(first) = chains.iter().map(|chain| &chain.full).min_by_key(|full| full.revision) else { return Ok(chains) };
+        let earliest = describe_state(first.revision, first.time);
+        chains.retain(|chain| self.follows(&chain.full));
+        if chains.is_empty() {
+            return Err(Fault::new(format!("no backup reaches back to {self}: the earliest state is {earliest}")));
+        }
+        Ok(chains)
+    }
 }

@@ -5,8 +5,8 @@
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::chain::Mark;
 use crate::backup::directory::Reserve;
+use crate::backup::ledger::Mark;
 use crate::backup::names::BackupFile;
 
 /// How long a shutdown waits for the last piece.

@@ -23,7 +23,7 @@ mod sender;
 
 pub use at::At;
 pub use capture::Summary;
-pub use chain::{Chain, Mark, log_name, remove_log};
+pub use chain::{Chain, log_name, open_full, remove_log};
 pub use link::{Base, Link};
 pub use select::Selection;
 pub use sender::{LogSender, requests_per_month};

@@ -6,12 +6,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::at::At;
-use super::chain::Chain;
+use super::chain::{Chain, open_full};
 use super::replay::Replayed;
+use crate::backup::Progress;
 use crate::backup::destination::Destination;
 use crate::backup::input::{Backup, OpenError, ReadOptions};
 use crate::backup::names::{RESTORE_GAP, describe_state};
-use crate::backup::{Progress, roll_forward};
 use crate::error::Fault;
 
 /// The operator's choice among the scheduled backups in a destination. The default is the newest state.
@@ -39,7 +39,7 @@ impl Selection {
             if reached >= chain.end(self.at).revision {
                 break;
             }
-            let full = roll_forward::open(destination, &chain.full, options, progress);
+            let full = open_full(destination, &chain.full, options, progress);
             match full.and_then(|full| chain.replay(destination, full, self.at, options, progress)) {
                 Ok(replayed) if replayed.revision > reached => {
                     problems.extend(best.replace((chain, replayed)).and_then(|(_, worse)| worse.shortfall));

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`record`], [`mod@log`] | Read the records of the WAL; find the entries that survive |
 //! | [`database`], [`members`], [`v2`] | Decode the database's metadata, the membership and the v2 store |
-//! | [`v2_keys`] | Track the keys of the v2 API, and their expiry |
+//! | [`v2_request`], [`v2_keys`] | Decode a request of the v2 API; track its keys and their expiry |
 //! | [`request`] | Translate an entry |
 //! | [`plan`] | Decide what is committed, and refuse what cannot be converted |
 //! | [`convert`] | Write and verify the new files |
@@ -27,6 +27,7 @@ mod startup;
 mod update;
 mod v2;
 mod v2_keys;
+mod v2_request;
 
 use std::collections::HashSet;
 use std::fs::{self, File, TryLockError};

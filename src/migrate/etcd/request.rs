@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 
 use super::database::Version;
 use super::members::{ConfChange, MemberJson};
-use super::v2;
+use super::v2_request;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::request_op::Request as Op;
 use crate::pb::etcdserverpb::{
@@ -57,7 +57,7 @@ pub enum Body {
     Verbatim,
     ConfChange(ConfChange),
     MemberAttributes(MemberAttrSetRequest),
-    V2(v2::Request),
+    V2(v2_request::Request),
     /// A transaction of an authenticated user.
     Txn(TxnRequest),
     LeaseGrant(LeaseGrantRequest),
@@ -172,7 +172,7 @@ fn decode_normal(data: &Bytes) -> Option<(Body, RequestHeader)> {
         let mut message = Bytes::new();
         encoding::bytes::merge(wire_type, &mut message, &mut rest, DecodeContext::default()).ok()?;
         match field {
-            V2 if v2::Request::is_method(&message) => return Some((decode_v2(data.clone())?, header)),
+            V2 if v2_request::Request::is_method(&message) => return Some((decode_v2(data.clone())?, header)),
             HEADER => header = Message::decode(message).ok()?,
             _ if command.is_some() => return None,
             _ => command = Some((field, message)),
@@ -196,7 +196,7 @@ fn decode_normal(data: &Bytes) -> Option<(Body, RequestHeader)> {
 }
 
 fn decode_v2(data: Bytes) -> Option<Body> {
-    let request = v2::Request::decode(data).ok()?;
+    let request = v2_request::Request::decode(data).ok()?;
     let Some((member, MemberJson { name, client_urls, .. })) = request.member_attributes() else {
         return Some(Body::V2(request));
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use time::{Date, Month};
 
-use super::v2::Request;
+use super::v2_request::Request;
 use crate::error::Fault;
 
 /// Most memory for the tracked paths. From half of it on, only top-level names are tracked.

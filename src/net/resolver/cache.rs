@@ -9,7 +9,7 @@ use event_listener::Event;
 use futures_lite::future;
 
 use super::file::{self, Record};
-use super::{Answer, Host, LookupError, MAX_ANSWER_HOSTS, Query, Source};
+use super::{Answer, Host, LookupError, MAX_ANSWER_HOSTS, MAX_PEER_ENTRIES, Query, Source};
 use crate::net::timers::Timers;
 
 /// How long an answer is used without a new lookup. The C library does not report TTLs. Only a new connection
@@ -21,8 +21,6 @@ pub(super) const FAILURE_TTL: Duration = Duration::from_secs(2);
 pub(super) const STALE_AFTER: Duration = Duration::from_millis(500);
 /// Capacity of the cache.
 pub(super) const MAX_ENTRIES: usize = 256;
-/// Most entries about peers. They are never evicted.
-pub(super) const MAX_PEER_ENTRIES: usize = 64;
 /// Most concurrent lookups per [`Source`], so that a silent name server does not delay mDNS.
 pub(super) const MAX_THREADS: usize = 16;
 /// Stack size of a lookup thread, in bytes.

@@ -17,8 +17,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::cache::MAX_PEER_ENTRIES;
-use super::{Host, MAX_ANSWER_HOSTS, MAX_NAME_LEN, Query, Source};
+use super::{Host, MAX_ANSWER_HOSTS, MAX_NAME_LEN, MAX_PEER_ENTRIES, Query, Source};
 
 /// The file's name in the `member` directory.
 pub(super) const NAME: &str = "peer-addresses";

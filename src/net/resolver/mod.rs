@@ -49,6 +49,8 @@ use super::timers::{SystemTimers, Timers};
 
 /// Most addresses or names in one answer. Further ones are ignored.
 const MAX_ANSWER_HOSTS: usize = 32;
+/// Most cache entries about peers. They are never evicted.
+const MAX_PEER_ENTRIES: usize = 64;
 /// Longest host name, in bytes, with a trailing dot (RFC 1035 §2.3.4).
 const MAX_NAME_LEN: usize = 254;
 

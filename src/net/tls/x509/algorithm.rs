@@ -4,7 +4,7 @@ use x509_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::x509::AlgorithmIdentifier;
 
 use super::Cause;
-use super::certificate::printable_oid;
+use super::text::printable_oid;
 
 /// A signature algorithm. ECDSA may combine any hash with any curve.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -5,17 +5,14 @@ use std::collections::HashSet;
 
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
-use x509_parser::asn1_rs::Oid;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::X509Version;
 
 use super::algorithm::Algorithm;
 use super::key::{MAX_PRESENTED_RSA_BITS, PublicKey};
+use super::text::{printable, printable_oid};
 use super::{Cause, Rejection, constraints, grammar};
-
-/// Longest text from a certificate that a message quotes, in characters.
-const MAX_QUOTED_CHARS: usize = 200;
 
 /// Finds an extension of a [`Certificate`] by its variant of `ParsedExtension`.
 macro_rules! extension {
@@ -171,18 +168,6 @@ fn has_valid_value(extension: &X509Extension<'_>) -> bool {
 /// The subject of a certificate, such as `O=home, CN=pi1`, safe for a log or a terminal.
 pub fn printable_subject(certificate: &X509Certificate<'_>) -> String {
     printable(&certificate.subject().to_string())
-}
-
-/// An object identifier in dotted form, truncated.
-pub fn printable_oid(oid: &Oid<'_>) -> String {
-    // Formatting takes quadratic time in the length of an arc.
-    let bytes = oid.as_bytes();
-    printable(&Oid::new(bytes[..bytes.len().min(MAX_QUOTED_CHARS)].into()).to_id_string())
-}
-
-/// Truncates and escapes text from a certificate, which the remote side controls.
-pub fn printable(text: &str) -> String {
-    text.chars().take(MAX_QUOTED_CHARS).collect::<String>().escape_debug().to_string()
 }
 
 /// Formats a Unix time in seconds as RFC 3339, in UTC.

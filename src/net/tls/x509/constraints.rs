@@ -5,19 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
-use super::certificate::{Certificate, extension, printable};
-use super::{Cause, uri};
-
-/// Checks the subject alternative names of the certificates `below` against the constraints of
-/// `issuer`.
-pub fn check(issuer: &Certificate<'_>, below: &[&Certificate<'_>]) -> Result<(), Cause> {
-    let Some(constraints) = extension!(issuer, NameConstraints) else { return Ok(()) };
-    let mut names = below.iter().flat_map(|certificate| certificate.alternative_names());
-    match names.find(|name| is_supported(name) && !is_permitted(name, constraints)) {
-        Some(name) => Err(Cause::NameNotPermitted(printable(&name.to_string()))),
-        None => Ok(()),
-    }
-}
+use super::uri;
 
 /// Whether constraints on this form of name are enforced.
 pub fn is_supported(name: &GeneralName<'_>) -> bool {
@@ -56,7 +44,7 @@ pub fn is_valid_base(base: &GeneralName<'_>) -> bool {
     }
 }
 
-fn is_permitted(name: &GeneralName<'_>, constraints: &NameConstraints<'_>) -> bool {
+pub fn is_permitted(name: &GeneralName<'_>, constraints: &NameConstraints<'_>) -> bool {
     // A name that cannot be compared is refused under any constraint, even one on another form.
     let is_comparable = match name {
         GeneralName::DNSName(domain) => is_valid_domain(domain),

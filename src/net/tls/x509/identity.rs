@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 
-use super::certificate::{Certificate, printable};
+use super::certificate::Certificate;
+use super::text::printable;
 use super::{Cause, Rejection, grammar};
 
 /// Most names of a certificate that a rejection lists.

@@ -12,7 +12,7 @@ use x509_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use super::algorithm::{Algorithm, Hash};
-use super::certificate::printable_oid;
+use super::text::printable_oid;
 use super::{Cause, grammar};
 
 /// Smallest RSA modulus whose signatures Go accepts, in bits.

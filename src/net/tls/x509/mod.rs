@@ -14,6 +14,7 @@
 //! uri.rs           the syntax of URIs in subject alternative names
 //! algorithm.rs     signature algorithms and their identifiers
 //! key.rs           public keys; verifies signatures with ring and the RustCrypto crates
+//! text.rs          quotes the parts of a certificate in messages
 //! ```
 //!
 //! rustls's usual verifier, webpki, follows the rules of the public web instead. It refuses
@@ -30,6 +31,7 @@ mod key;
 mod path;
 mod policies;
 mod search;
+mod text;
 mod trust;
 mod uri;
 

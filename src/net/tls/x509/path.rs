@@ -4,6 +4,7 @@
 use x509_parser::x509::X509Version;
 
 use super::certificate::{Certificate, extension};
+use super::text::printable;
 use super::{Cause, Purpose, Rejection, constraints, policies};
 
 /// The nine bits of RFC 5280 §4.2.1.3. If none is set, Go does not restrict the key.
@@ -83,5 +84,16 @@ fn check_issuer(issuer: &Certificate<'_>, below: &[&Certificate<'_>], is_anchor:
     if below.iter().any(|certificate| certificate.is_same_entity(issuer)) {
         return Err(Cause::RepeatedInPath);
     }
-    constraints::check(issuer, below)
+    check_name_constraints(issuer, below)
+}
+
+/// Checks the subject alternative names of the certificates `below` against the constraints of
+/// `issuer`.
+fn check_name_constraints(issuer: &Certificate<'_>, below: &[&Certificate<'_>]) -> Result<(), Cause> {
+    let Some(subtrees) = extension!(issuer, NameConstraints) else { return Ok(()) };
+    let mut names = below.iter().flat_map(|certificate| certificate.alternative_names());
+    match names.find(|name| constraints::is_supported(name) && !constraints::is_permitted(name, subtrees)) {
+        Some(name) => Err(Cause::NameNotPermitted(printable(&name.to_string()))),
+        None => Ok(()),
+    }
 }

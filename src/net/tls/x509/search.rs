@@ -8,15 +8,17 @@
 //! a path that is found here within [`MAX_STEPS`] is also within Go's limit.
 
 use super::certificate::{Certificate, extension};
-use super::trust::TrustStore;
 use super::{Cause, Purpose, Rejection, path};
 
 /// Most candidate issuers that one search considers, as in Go, and most signatures that it verifies.
 pub const MAX_STEPS: usize = 100;
 
+/// Returns the DER of each trust anchor with a subject.
+pub type AnchorsNamed<'a> = &'a dyn Fn(&[u8]) -> Vec<&'a [u8]>;
+
 /// The state of one search.
 pub struct Search<'a> {
-    trusted: &'a TrustStore,
+    anchors_named: AnchorsNamed<'a>,
     intermediates: &'a [Certificate<'a>],
     purpose: Purpose,
     /// The Unix time in seconds.
@@ -29,8 +31,8 @@ pub struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Prepares a search through the presented `intermediates`, which may be in any order.
-    pub fn new(trusted: &'a TrustStore, intermediates: &'a [Certificate<'a>], purpose: Purpose, now: i64) -> Search<'a> {
-        Search { trusted, intermediates, purpose, now, candidates: 0, signatures: 0, failure: None }
+    pub fn new(anchors_named: AnchorsNamed<'a>, intermediates: &'a [Certificate<'a>], purpose: Purpose, now: i64) -> Search<'a> {
+        Search { anchors_named, intermediates, purpose, now, candidates: 0, signatures: 0, failure: None }
     }
 
     /// Tries each path until one is valid, so that a renewed CA works beside its expired predecessor.
@@ -71,7 +73,7 @@ impl<'a> Search<'a> {
     fn ends_at_anchor(&mut self, path: &[&Certificate<'_>]) -> bool {
         let child = path[path.len() - 1];
         let mut anchors = Vec::new();
-        for der in self.trusted.named(child.x509.issuer().as_raw()) {
+        for der in (self.anchors_named)(child.x509.issuer().as_raw()) {
             match Certificate::parse(der) {
                 Ok(anchor) => anchors.push(anchor),
                 Err(rejection) => self.record(rejection),

@@ -66,13 +66,13 @@ impl TrustStore {
         if is_trusted {
             path::validate(&[&leaf], purpose, now)?;
         } else {
-            Search::new(self, &issuers, purpose, now).run(&leaf)?;
+            Search::new(&|subject| self.named(subject), &issuers, purpose, now).run(&leaf)?;
         }
         Ok(())
     }
 
     /// The DER of each trust anchor with this subject, in the order of the CA file.
-    pub(super) fn named(&self, subject: &[u8]) -> Vec<&[u8]> {
+    fn named(&self, subject: &[u8]) -> Vec<&[u8]> {
         self.anchors.iter().filter(|anchor| anchor.subject == subject).map(|anchor| &anchor.der[..]).collect()
     }
 
