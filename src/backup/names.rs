@@ -5,8 +5,6 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use time::{Date, Month};
-
 use crate::host::crc32c;
 
 const SUFFIX: &str = ".db.gz";
@@ -96,7 +94,7 @@ fn is_portable(c: char) -> bool {
 
 /// A time in RFC 3339, without a fraction.
 pub fn format_time(time: SystemTime) -> String {
-    crate::logging::timestamp(time, 0).replace('.', "")
+    crate::logging::timestamp(time, 0)
 }
 
 /// Names a state in a message.
@@ -111,11 +109,7 @@ pub fn compact_time(time: SystemTime) -> String {
 
 /// Parses `20261225T120000Z`.
 pub fn parse_time(text: &str) -> Option<SystemTime> {
-    let two_digits = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
-    let month = Month::try_from(two_digits(4)?).ok()?;
-    let date = Date::from_calendar_date(text.get(..4)?.parse().ok()?, month, two_digits(6)?).ok()?;
-    let time = date.with_hms(two_digits(9)?, two_digits(11)?, two_digits(13)?).ok()?;
-    Some(UNIX_EPOCH + Duration::from_secs(time.assume_utc().unix_timestamp().try_into().ok()?))
+    Some(UNIX_EPOCH + Duration::try_from(text.parse::<jiff::Timestamp>().ok()?.as_duration()).ok()?)
 }
 
 #[cfg(test)]

@@ -149,6 +149,7 @@ pub fn timestamp(now: SystemTime, digits: usize) -> String {
     let utc = time::Duration::try_from(since).ok().and_then(|since| OffsetDateTime::UNIX_EPOCH.checked_add(since));
     let utc = utc.unwrap_or(PrimitiveDateTime::MAX.assume_utc());
     let (hour, minute, second, nanos) = utc.to_hms_nano();
-    let fraction = format!("{nanos:09}");
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{fraction:.digits$}Z", utc.date())
+    let fraction = format!(".{nanos:09}");
+    let length = if digits == 0 { 0 } else { digits + 1 };
+    format!("{}T{hour:02}:{minute:02}:{second:02}{fraction:.length$}Z", utc.date())
 }

@@ -65,7 +65,7 @@ fn timestamps_handle_leap_years_and_extremes() {
         (47_540, "2100-02-28"),
         (47_541, "2100-03-01"),
     ] {
-        assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(days * 86_400), 0), format!("{date}T00:00:00.Z"));
+        assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(days * 86_400), 0), format!("{date}T00:00:00Z"));
     }
     assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(1 << 62), 3), "9999-12-31T23:59:59.999Z");
     assert_eq!(timestamp(UNIX_EPOCH - Duration::from_secs(5), 6), "1970-01-01T00:00:00.000000Z");

@@ -4,12 +4,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use time::{Date, Month};
 use ureq::http::{Response, StatusCode};
 
 /// A smaller difference between the clocks does not explain a refusal.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
-const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 /// The parts of an error response that are safe to show.
 pub struct Refusal {
@@ -52,7 +50,7 @@ impl Refusal {
     /// Servers have no common code for a signature that is expired or from the future, so the clocks are compared.
     fn clock_remedy(&self, now: Duration) -> Option<String> {
         let server_time = self.server_time.filter(|time| time.abs_diff(now) > MAX_CLOCK_SKEW)?;
-        let show = |time| crate::logging::timestamp(UNIX_EPOCH + time, 0).replace('.', "");
+        let show = |time| crate::logging::timestamp(UNIX_EPOCH + time, 0);
         let remedy =
             format!("this machine's clock shows {} and the server's {}: set the wrong one", show(now), show(server_time));
         matches!(self.status.as_u16(), 400 | 401 | 403).then_some(remedy)
@@ -85,10 +83,6 @@ impl Refusal {
 
 /// Parses `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110, section 5.6.7).
 fn parse_http_date(text: &str) -> Option<Duration> {
-    let fields: Vec<&str> = text.split([' ', ':']).collect();
-    let [_, day, month, year, hour, minute, second, "GMT"] = fields[..] else { return None };
-    let month = Month::January.nth_next(MONTHS.iter().position(|name| *name == month)? as u8);
-    let date = Date::from_calendar_date(year.parse().ok()?, month, day.parse().ok()?).ok()?;
-    let time = date.with_hms(hour.parse().ok()?, minute.parse().ok()?, second.parse().ok()?).ok()?;
-    time.assume_utc().unix_timestamp().try_into().ok().map(Duration::from_secs)
+    let time = jiff::fmt::rfc2822::DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).ok()?;
+    time.as_duration().try_into().ok()
 }

@@ -178,7 +178,7 @@ fn named(path: &str, names: &[(u32, &str, Shape)], field: &Field<'_>, lines: &mu
                 _ => None,
             });
             let time = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds.min(i64::MAX as u64 / 2))));
-            lines.extend(time.map(|time| format!("{path}: {}", timestamp(time, 0).replace(".Z", "Z"))));
+            lines.extend(time.map(|time| format!("{path}: {}", timestamp(time, 0))));
         }
         (Wire::Bytes(bytes), Shape::Map) => {
             let entry = fields(bytes).unwrap_or_default();

@@ -6,8 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use time::{Date, Month};
-
 use super::v2_request::Request;
 use crate::error::Fault;
 
@@ -32,21 +30,9 @@ impl Expiry {
 
     /// Parses a time as Go writes it, such as `2026-01-02T03:04:05.678+01:00`. Any other text means no expiry.
     pub fn parse(text: &str) -> Expiry {
-        parse_nanos(text).map_or(Expiry::NEVER, Expiry::from_nanos)
+        let nanos = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_nanosecond().try_into().ok());
+        nanos.map_or(Expiry::NEVER, Expiry::from_nanos)
     }
-}
-
-fn parse_nanos(text: &str) -> Option<i64> {
-    let two_digits = |text: &str, at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
-    let month = Month::try_from(two_digits(text, 5)?).ok()?;
-    let date = Date::from_calendar_date(text.get(..4)?.parse().ok()?, month, two_digits(text, 8)?).ok()?;
-    let local = date.with_hms(two_digits(text, 11)?, two_digits(text, 14)?, two_digits(text, 17)?).ok()?;
-    let rest = text.get(19..)?;
-    let (fraction, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
-    let nanos: u32 = format!("{:0<9}", fraction.trim_start_matches('.')).parse().ok()?;
-    let minutes = if zone == "Z" { 0 } else { i64::from(two_digits(zone, 1)?) * 60 + i64::from(two_digits(zone, 4)?) };
-    let offset_secs = if zone.starts_with('-') { -60 * minutes } else { 60 * minutes };
-    (local.assume_utc().unix_timestamp() - offset_secs).checked_mul(1_000_000_000)?.checked_add(nanos.into())
 }
 
 /// The possible contents of a path.
