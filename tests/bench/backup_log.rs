@@ -63,7 +63,8 @@ fn start(data_dir: &Path, has_log: bool) -> (TempDir, Server) {
 /// Has the first full backup taken before the measurement.
 fn back_up(server: &Server) {
     fs::write(server.data_dir().join("member/backup-request"), "").unwrap();
-    until("the backup", || server.data_dir().join("member/backup-result").exists().then_some(()));
+    // The result exists from the start of the backup, and is empty until its end.
+    until("the backup", || fs::metadata(server.data_dir().join("member/backup-result")).ok().filter(|result| result.len() > 0));
 }
 
 fn assert_log(backups: &TempDir, has_log: bool) {
