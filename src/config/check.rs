@@ -10,9 +10,7 @@ use std::time::Duration;
 use super::table::RawArgs;
 use super::url::{AllUrls, Origins, Url, Urls};
 use super::value::{ClusterState, FallbackProxy, Gates, List, Set, path};
-use super::{
-    AutoCompaction, Config, ListenUrl, Log, LogRotation, MemberSource, Notice, Relaxed, bootstrap, memory, tls,
-};
+use super::{AutoCompaction, Config, ListenUrl, Log, LogRotation, MemberSource, Notice, Relaxed, bootstrap, memory, tls};
 use crate::go::{Nanos, format_duration, parse_duration, quote};
 
 /// Inputs of the validation besides the flag values.
