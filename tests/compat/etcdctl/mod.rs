@@ -15,8 +15,8 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bramble::pb::etcdserverpb::AlarmRequest;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
+use bramble::pb::etcdserverpb::{AlarmRequest, StatusRequest};
 
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::requests::grant;
@@ -47,6 +47,9 @@ impl Target {
                 cluster.kill_all();
             }
             cluster.move_leader(0);
+            // etcd reports an older one for up to some seconds after its first start.
+            let has_version = |member| cluster.call_with_retry(member, &StatusRequest {}).storage_version == "3.7.0";
+            until("the storage version", || (0..cluster.size()).all(has_version).then_some(()));
             return Target::Cluster(cluster);
         }
         let builder = Server::builder().binary(binary).security(security).ports(addresses[0].ports);
