@@ -55,7 +55,7 @@ fn help_begins_with_the_commands_for_a_board() {
         let output = run(Path::new(BRAMBLE), dir.path(), &[arg], &[]);
         let help = text(&output.stdout);
         let names: Vec<&str> = help.lines().skip(1).map_while(|line| line.split_whitespace().nth(1)).collect();
-        assert_eq!(names, ["status", "backup", "restore", "disk", "cluster"]);
+        assert_eq!(names, ["status", "k3s", "backup", "restore", "disk", "cluster"]);
     }
 }
 
