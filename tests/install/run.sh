@@ -197,7 +197,7 @@ new_machine x86_64 amd64
 refuses "needs bramble_VERSION_amd64.deb" "$url/whole/1.10.0"
 rm "$box/bin/dpkg"
 refuses "no dpkg. Unpack the release's bramble-VERSION-x86_64-linux.tar.gz"
-echo "ok: a machine without a package is told why"
+echo "ok: an unsupported machine gets an error that names the cause"
 
 new_machine
 refuses "several arm64 packages" "$url/whole/mixed"
