@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use super::hash_cache::{HashCache, HashKv, UnhashedCompaction, push_bounded};
 use super::read::StoreResult;
-use super::state::{Garbage, Pruning, State};
+use super::state::{Garbage, Pruning};
 use super::store::{PRUNE_STEP, Store};
 use crate::error::Fault;
 use crate::metrics;
 
-/// Largest store, in bytes in use, that a compaction hashes. Hashing reads every row, which for a larger
-/// store would occupy an SD card for too long at every compaction.
+/// Largest store, in bytes in use, that a compaction hashes. After many changes, that reads every row, which for a larger
+/// store would occupy an SD card for too long.
 const MAX_HASHED_BYTES: u64 = 64 << 20;
 
 impl Store {
@@ -70,9 +70,14 @@ impl Store {
     /// As [`Store::hash_kv`].
     pub(crate) fn hash_kv_cached(&self, revision: i64) -> StoreResult<HashKv> {
         self.hash_compactions()?;
-        if let Some(cached) = self.hash_cache().compactions.iter().find(|hash| hash.revision == revision) {
+        let mut cache = self.hash_cache();
+        if cache.deferred.iter().any(|hash| hash.compaction.revision == revision) {
+            self.complete_hashes(&mut cache)?;
+        }
+        if let Some(cached) = cache.compactions.iter().find(|hash| hash.revision == revision) {
             return Ok(Ok(HashKv { current: self.current(), ..*cached }));
         }
+        drop(cache);
         let result = self.hash_kv(revision)?;
         if let Ok(hash) = result {
             push_bounded(&mut self.hash_cache().requested, hash);
@@ -80,7 +85,7 @@ impl Store {
         Ok(result)
     }
 
-    /// Computes and caches the hashes of the compactions that have none yet.
+    /// Caches the hashes of the compactions that have none yet.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read. That compaction then has no cached hash.
@@ -88,26 +93,33 @@ impl Store {
         let mut cache = self.hash_cache();
         loop {
             let Some(compaction) = self.state().unhashed.front().copied() else { return Ok(()) };
-            let hash = self.hash_before(compaction, &cache);
+            let result = self.cache_hash(compaction, &mut cache);
+            cache.evict();
             self.state_mut().unhashed.retain(|other| *other != compaction);
-            if let Some(hash) = hash? {
-                push_bounded(&mut cache.compactions, hash);
-            }
+            result?;
         }
     }
 
-    /// The hash at a compaction's revision as it was before that compaction. `None` if the store is too
+    /// Caches the hash at a compaction's revision as it was before that compaction, unless the store is too
     /// large, or a snapshot has replaced its history.
-    fn hash_before(&self, compaction: UnhashedCompaction, cache: &HashCache) -> Result<Option<HashKv>, Fault> {
+    fn cache_hash(&self, compaction: UnhashedCompaction, cache: &mut HashCache) -> Result<(), Fault> {
         let UnhashedCompaction { previous, revision } = compaction;
-        if let Some(hash) = cache.requested.iter().find(|hash| (hash.compact_revision, hash.revision) == (previous, revision)) {
-            return Ok(Some(*hash));
+        if cache.deferred.back().is_some_and(|last| last.compaction.revision != previous) {
+            // The compactions in between have removed rows without recording them.
+            cache.deferred.clear();
         }
-        if self.size()?.in_use > MAX_HASHED_BYTES {
-            return Ok(None);
+        let is_too_large = self.size()?.in_use > MAX_HASHED_BYTES;
+        if !is_too_large && !self.state().is_empty_at(revision) {
+            return self.defer_hash(compaction, cache);
         }
-        let is_unpruned = |state: &State| state.unhashed.contains(&compaction);
-        Ok(self.hash_rows(self.state(), previous, revision, |state, _| is_unpruned(state))?.ok())
+        self.complete_hashes(cache)?;
+        let hash = if is_too_large {
+            cache.requested.iter().find(|hash| (hash.compact_revision, hash.revision) == (previous, revision)).copied()
+        } else {
+            self.hash_rows(self.state(), previous, revision, |state, _| state.unhashed.contains(&compaction))?.ok()
+        };
+        cache.compactions.extend(hash);
+        Ok(())
     }
 
     /// Lock order: this, then the state.

@@ -12,18 +12,16 @@
 //!
 //! At the revision of a recent compaction, clients get the hash from [`super::hash_cache`] instead.
 
+use std::ops::RangeInclusive;
 use std::sync::RwLockReadGuard;
 
 use super::Revision;
-use super::hash_cache::HashKv;
-use super::key_index::KeyIndex;
-use super::key_range::KeyRange;
+use super::hash_cache::{Checksum, HashKv};
 use super::read::{StoreResult, parse_row};
 use super::state::State;
 use super::store::Store;
 use super::stored::{STEP_ROWS, StoredRows};
 use crate::error::Error;
-use crate::host::crc32c::crc32c_append;
 
 /// Bytes of stored rows hashed per lock acquisition. The last row may exceed the limit.
 const STEP_BYTES: usize = 256 << 10;
@@ -62,73 +60,54 @@ impl Store {
         let (current, snapshots_installed) = (state.current, state.snapshots_installed);
         // The pin keeps later compactions from removing rows that the hash includes.
         let _pin = self.pin(compacted);
-        let keep_all = state.keys(&KeyRange::From(b"")).all(|(_, index)| index.at(upto).is_none());
+        let seen_at = if state.is_empty_at(upto) { compacted } else { upto };
         drop(state);
-        let seen_at = if keep_all { compacted } else { upto };
-        let mut hasher = Hasher { hash: crc32c_append(0, b"key"), compacted, upto, seen_at };
-        // etcd accepts a negative revision and hashes no rows for it.
-        let mut from = (upto > 0).then(Revision::default);
+        let mut checksum = Checksum::of_bucket_name();
         // An installed snapshot may never have had the rows.
-        let is_still_valid = |state: &State| state.snapshots_installed == snapshots_installed && is_indexed(state, seen_at);
-        while let Some(at) = from {
+        let is_valid = |state: &State| state.snapshots_installed == snapshots_installed && is_indexed(state, seen_at);
+        // etcd accepts a negative revision and hashes no rows for it.
+        let scanned = self.scan_rows(0..=upto, is_valid, |state, revision, row| {
+            // The result must not depend on how far this member has got with removing compacted rows.
+            if revision.main > compacted || state.is_visible(parse_row(row).key, revision, seen_at) {
+                checksum.add_row(revision, row);
+            }
+        })?;
+        Ok(scanned.map(|()| HashKv { hash: checksum.crc, compact_revision: compacted, revision: upto, current }))
+    }
+
+    /// Calls `each` for the rows of the main revisions `mains` in order, including compacted rows that are not deleted yet.
+    /// Releases the lock between short steps. The result is `Compacted` unless `is_valid` holds in each step.
+    pub(super) fn scan_rows(
+        &self,
+        mains: RangeInclusive<i64>,
+        is_valid: impl Fn(&State) -> bool,
+        mut each: impl FnMut(&State, Revision, &[u8]),
+    ) -> StoreResult<()> {
+        let is_wanted = |revision: &Revision| mains.contains(&revision.main);
+        let mut from = Some(Revision::first_of(*mains.start()));
+        while let Some(at) = from.filter(is_wanted) {
             let state = self.state();
-            if !is_still_valid(&state) {
+            if !is_valid(&state) {
                 return Ok(Err(Error::Compacted));
             }
             if state.recent.covers(at) {
-                from = hasher.step(&state, at);
+                let mut rows = state.recent.from(at).take_while(|(revision, _)| is_wanted(revision));
+                rows.by_ref().take(STEP_ROWS).for_each(|(revision, row)| each(&state, revision, &row));
+                from = rows.next().map(|(revision, _)| revision);
                 continue;
             }
-            let (backend, boundary) = (state.backend.clone(), state.recent.first());
+            let backend = state.backend.clone();
+            let boundary = state.recent.first();
             // Do not hold the lock during disk I/O.
             drop(state);
             let StoredRows { rows, next } = StoredRows::read(backend.reader()?, at, boundary, STEP_BYTES)?;
             let state = self.state();
-            if !is_still_valid(&state) {
+            if !is_valid(&state) {
                 return Ok(Err(Error::Compacted));
             }
-            rows.iter().for_each(|(revision, row)| hasher.add(&state, *revision, row));
-            from = next.or(boundary).filter(|next| next.main <= upto);
+            rows.iter().take_while(|(revision, _)| is_wanted(revision)).for_each(|(revision, row)| each(&state, *revision, row));
+            from = next.or(boundary);
         }
-        Ok(Ok(HashKv { hash: hasher.hash, compact_revision: compacted, revision: upto, current }))
-    }
-}
-
-struct Hasher {
-    hash: u32,
-    compacted: i64,
-    upto: i64,
-    /// A row at or below `compacted` is included if it is visible at this revision.
-    seen_at: i64,
-}
-
-impl Hasher {
-    /// Hashes up to [`STEP_ROWS`] in-memory rows starting at `from`. Returns the revision to
-    /// continue from.
-    fn step(&mut self, state: &State, from: Revision) -> Option<Revision> {
-        let mut rows = state.recent.from(from);
-        rows.by_ref().take(STEP_ROWS).for_each(|(revision, row)| self.add(state, revision, &row));
-        rows.next().map(|(revision, _)| revision).filter(|next| next.main <= self.upto)
-    }
-
-    fn add(&mut self, state: &State, revision: Revision, row: &[u8]) {
-        let fields = parse_row(row);
-        let tombstone = fields.is_tombstone();
-        if revision.main > self.upto || !self.includes(state.index.get(fields.key), revision) {
-            return;
-        }
-        let mut buffer = [0; 18];
-        let key = revision.to_etcd_key(tombstone, &mut buffer);
-        self.hash = crc32c_append(crc32c_append(self.hash, key), row);
-    }
-
-    /// Whether the hash includes a row. The result must not depend on how far this member has got
-    /// with removing compacted rows. At or below the compacted revision only visible rows are
-    /// included, and a tombstone is never visible.
-    fn includes(&self, index: Option<&KeyIndex>, revision: Revision) -> bool {
-        if revision.main > self.compacted {
-            return true;
-        }
-        index.is_some_and(|index| index.at(self.seen_at) == Some(revision))
+        Ok(Ok(()))
     }
 }

@@ -17,6 +17,7 @@
 mod budget;
 mod bulk;
 mod compaction;
+mod deferred_hash;
 mod event;
 mod hash;
 mod hash_cache;

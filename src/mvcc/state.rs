@@ -145,6 +145,16 @@ impl State {
         self.index.get(key).and_then(KeyIndex::live)
     }
 
+    /// Whether no key exists at main revision `at`.
+    pub fn is_empty_at(&self, at: i64) -> bool {
+        self.keys(&KeyRange::From(b"")).all(|(_, index)| index.at(at).is_none())
+    }
+
+    /// Whether a read of `key` at main revision `at` returns the row at `revision`. A tombstone is never visible.
+    pub fn is_visible(&self, key: &[u8], revision: Revision, at: i64) -> bool {
+        self.index.get(key).is_some_and(|index| index.at(at) == Some(revision))
+    }
+
     /// Reads the row at `revision`, which must be in the key index.
     pub fn row(&self, revision: Revision, source: &mut RowSource<'_>) -> Result<Bytes, Fault> {
         match self.recent.get(revision) {

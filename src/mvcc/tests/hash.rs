@@ -4,6 +4,8 @@ use std::sync::Barrier;
 use std::thread;
 
 use super::*;
+use crate::host::sim::SimRandom;
+use crate::mvcc::deferred_hash::MAX_REMOVED_ROWS;
 
 /// The expected hashes come from etcd 3.7.3 given the same requests, and restarted before hashing
 /// at the compacted revision.
@@ -183,4 +185,59 @@ fn cached_hash_survives_compaction_at_its_revision() {
     }
     let uncached = store.hash_kv(store.current()).unwrap().unwrap();
     assert_eq!(uncached.compact_revision, store.current(), "members compare the rows that they hold");
+}
+
+#[test]
+fn deferred_hashes_equal_those_from_before_each_compaction() {
+    for seed in 0..30 {
+        let random = SimRandom::new(seed);
+        let dir = tempfile::tempdir().unwrap();
+        let backend = backend(&dir);
+        let store = open(&backend);
+        let mut expected: Vec<HashKv> = Vec::new();
+        for step in 0..400 {
+            let key = format!("key{:05}", random.below(40));
+            let compacted = store.stats().compacted.max(0);
+            match random.below(100) {
+                0 => write_delete(&store, "a", "z"),
+                1..3 => {
+                    for hash in expected.iter().rev().take(10) {
+                        let cached = store.hash_kv_cached(hash.revision).unwrap();
+                        assert_eq!(cached, Ok(HashKv { current: store.current(), ..*hash }), "seed {seed}, step {step}");
+                    }
+                }
+                3..20 if compacted < store.current() => {
+                    let revision = compacted + 1 + random.below(store.current().abs_diff(compacted)) as i64;
+                    expected.push(store.hash_kv(revision).unwrap().unwrap());
+                    store.batch().compact(revision).unwrap();
+                }
+                20..28 => checkpoint_fully(&store, &backend),
+                28..36 => {
+                    while store.prune_step() {}
+                    store.release_compacted();
+                }
+                36..40 => write_many(&store, 0..random.below(40) as usize, "many"),
+                40..55 => write_delete(&store, &key, ""),
+                _ => write_put(&store, &key, &step.to_string()),
+            }
+        }
+    }
+}
+
+#[test]
+fn compaction_scans_the_store_only_after_many_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = backend(&dir);
+    let store = open(&backend);
+    let mut expected = Vec::new();
+    for (changed, deferred) in [(3 * MAX_REMOVED_ROWS, 1), (1, 2), (MAX_REMOVED_ROWS, 3), (2 * MAX_REMOVED_ROWS, 1)] {
+        write_many(&store, 0..changed, "value");
+        expected.push(store.hash_kv(0).unwrap().unwrap());
+        store.batch().compact(store.current()).unwrap();
+        checkpoint_fully(&store, &backend);
+        assert_eq!(store.hash_cache.lock().unwrap().deferred.len(), deferred, "after {changed} changes");
+    }
+    for hash in expected {
+        assert_eq!(store.hash_kv_cached(hash.revision).unwrap(), Ok(HashKv { current: store.current(), ..hash }));
+    }
 }
