@@ -60,9 +60,11 @@ fn start(data_dir: &Path, has_log: bool) -> (TempDir, Server) {
     (backups, builder.flag(format!("--backup-log-interval={}s", if has_log { INTERVAL_SECS } else { 0 })).start())
 }
 
-/// Has the first full backup taken before the measurement.
-fn back_up(server: &Server) {
-    fs::write(server.data_dir().join("member/backup-request"), "").unwrap();
+/// Requests a full backup, and waits for its end.
+pub fn back_up(server: &Server) {
+    let request = server.data_dir().join("member/backup-request");
+    fs::write(&request, "").unwrap();
+    until("the start of the backup", || (!request.exists()).then_some(()));
     // The result exists from the start of the backup, and is empty until its end.
     until("the backup", || fs::metadata(server.data_dir().join("member/backup-result")).ok().filter(|result| result.len() > 0));
 }

@@ -10,6 +10,7 @@ use crate::support::under_test;
 pub fn describe() -> BTreeMap<String, String> {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let memory: u64 = field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0);
+    let oracles = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin");
     let version = |binary: &Path| first_line(Command::new(binary).arg("--version"));
     [
         ("cpu", format!("{}, {cores} cores, {}", field("/proc/cpuinfo", "model name"), std::env::consts::ARCH)),
@@ -19,8 +20,9 @@ pub fn describe() -> BTreeMap<String, String> {
         ("bramble", version(&under_test())),
         ("build", build().to_owned()),
         ("dirty_expire_centisecs", first_line(Command::new("cat").arg("/proc/sys/vm/dirty_expire_centisecs"))),
-        // Empty if etcd is not built, which `costs` and `profile` do not need.
-        ("etcd", version(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin/etcd"))),
+        // Empty if the program is not built, because not every benchmark needs it.
+        ("etcd", version(&oracles.join("etcd"))),
+        ("kubernetes", version(&oracles.join("kube-apiserver"))),
         ("commit", commit()),
         ("date", first_line(Command::new("date").args(["-u", "+%Y-%m-%d"]))),
     ]

@@ -96,6 +96,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "card" => tables::card(measured),
         "one-member" => tables::one_member(measured),
         "restart" => tables::restart(measured),
+        "real-wear" => tables::real_wear(measured),
         "wear" => tables::wear(measured),
         "growth" => tables::growth(),
         _ => reports::table(name),

@@ -27,7 +27,7 @@ fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Option<St
 /// The README's summary.
 pub fn headline(measured: &Measured) -> Option<String> {
     let process = |figure| move |store| measured.one_member(PROCESS, store, figure);
-    let wear = |figure| move |store| measured.wear(&wear::defaults(store), wear::NOATIME, figure);
+    let wear = |figure| move |store| measured.wear(&wear::real(store), wear::NOATIME, figure);
     let rows = [
         row("Kubernetes updates a second on a simulated SD card", &BOTH, |store| {
             measured.card(&Scenario::OneMember.name(Profile::Throttled), store, "update_rate")
@@ -36,7 +36,7 @@ pub fn headline(measured: &Measured) -> Option<String> {
             measured.kubernetes(if store == Store::Etcd { Store::EtcdGrpcOnly } else { store }, "update_rate")
         }),
         row("Puts a second, 1000 clients", &BOTH, |store| measured.one_member("put-1000", store, "per_second")),
-        row("Device writes under a simulated idle Kubernetes, GB a day", &BOTH, wear("gb_per_day")),
+        row("Device writes under an idle Kubernetes control plane, GB a day", &BOTH, wear("gb_per_day")),
         row("Device flushes a minute meanwhile", &BOTH, wear("flushes_per_minute")),
         reports::silent_leader(),
         row("Memory (RSS), idle, MB", &BOTH, process("idle_mb")),
@@ -133,9 +133,15 @@ pub fn restart(measured: &Measured) -> Option<String> {
     with_provenance(&table, restart::NAME, &measured.restart)
 }
 
-pub fn wear(measured: &Measured) -> Option<String> {
+/// The wear under a real control plane.
+pub fn real_wear(measured: &Measured) -> Option<String> {
+    let version = measured.wear.machine.get("kubernetes")?;
+    Some(format!("{}\nMeasured with {version}, in the same run as the next table.\n", wear_table(measured, wear::REAL_CASES)?))
+}
+
+fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
     let mut rows = Vec::new();
-    for (mount, setups) in wear::CASES {
+    for (mount, setups) in cases {
         for (index, setup) in setups.iter().enumerate() {
             let options = if index == 0 { format!("`{mount}`") } else { String::new() };
             let mut row = vec![options, format!("{}{}", setup.store.name(), setup.suffix)];
@@ -146,7 +152,11 @@ pub fn wear(measured: &Measured) -> Option<String> {
         }
     }
     let header = ["Mount options", "Store", "GB a day", "Flushes a minute", "Pages per flush", "GB a day in whole pages"];
-    let text = with_provenance(&markdown(&header, 2, &rows), wear::NAME, &measured.wear)?;
+    Some(markdown(&header, 2, &rows))
+}
+
+pub fn wear(measured: &Measured) -> Option<String> {
+    let text = with_provenance(&wear_table(measured, wear::SIMULATED_CASES)?, wear::NAME, &measured.wear)?;
     let minutes = measured.wear(&wear::DURABLE, wear::NOATIME, "minutes")?;
     let expiry = measured.wear.machine.get("dirty_expire_centisecs")?;
     Some(

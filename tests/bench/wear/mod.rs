@@ -1,4 +1,4 @@
-//! Measures the steady-state flash wear of each store under a simulated idle Kubernetes ([`idle`]).
+//! Measures the steady-state flash wear of each store under an idle Kubernetes: a real control plane, or a simulated one ([`idle`]).
 //!
 //! Each server has its own ext4 file system on its own loop device, which counts bytes, flushes, and
 //! the flash pages that are written between two flushes. The load is light, so all cases and all
@@ -6,20 +6,22 @@
 //!
 //! The counters are read while the load runs, after a lead-in, and nothing is synced for them. Work
 //! that a store defers for longer is measured by a clean shutdown, and counted once an hour: the
-//! interval of an idle Bramble's checkpoints. The warm-up creates the WAL segments, which a running
-//! member only recycles.
+//! interval of an idle Bramble's checkpoints. A backup is measured likewise, and counted twice a day.
 
 pub mod idle;
 
 use std::time::{Duration, Instant};
 
+use bramble::pb::etcdserverpb::DefragmentRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::Missed;
+use super::backup_log::back_up;
 use super::flash::{PAGED, minutes, per_day, warm_up};
 use super::samples::{Generator, Sample, Samples, rounds};
 use super::store::Store;
 use crate::support::Server;
+use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
 use crate::support::measure::{Figures, env_number, wanted};
 use crate::support::process::Memory;
@@ -36,6 +38,11 @@ const RELAXED: [&str; 2] = [
     "--relaxed-leases",
 ];
 
+/// The settings of `systemd/bramble.service`, except for its backup directory.
+const PACKAGE_FLAGS: [&str; 3] = ["--auto-disarm-nospace", "--auto-defrag", "--default-watch-progress-notify-interval=5s"];
+/// The number of backups with the default `--backup-interval`.
+const BACKUPS_PER_DAY: f64 = 2.0;
+
 /// A store with additional flags.
 pub struct Setup {
     pub store: Store,
@@ -44,15 +51,23 @@ pub struct Setup {
     /// Describes the flags. Follows the store's name in the table.
     pub suffix: &'static str,
     flags: &'static [&'static str],
+    /// Whether the load comes from a real control plane.
+    is_real: bool,
 }
 
 /// A store with its default durability.
 pub const fn defaults(store: Store) -> Setup {
-    Setup { store, name: "default", suffix: "", flags: &[] }
+    Setup { store, name: "default", suffix: "", flags: &[], is_real: false }
+}
+
+/// A store under a real control plane. Bramble has the package's settings, and so writes backups to the same device.
+pub const fn real(store: Store) -> Setup {
+    let flags: &[&str] = if matches!(store, Store::Bramble) { &PACKAGE_FLAGS } else { &[] };
+    Setup { store, name: "real", suffix: "", flags, is_real: true }
 }
 
 const fn bramble(name: &'static str, suffix: &'static str, flags: &'static [&'static str]) -> Setup {
-    Setup { store: Store::Bramble, name, suffix, flags }
+    Setup { store: Store::Bramble, name, suffix, flags, is_real: false }
 }
 
 pub const DURABLE: Setup = defaults(Store::Bramble);
@@ -66,8 +81,12 @@ const KINE_FULL: Setup = defaults(Store::KineFull);
 pub const NOATIME: &str = "noatime";
 const LAZYTIME: &str = "noatime,lazytime";
 
-/// The mount options, each with the setups that are measured on them.
-pub const CASES: &[(&str, &[Setup])] = &[
+/// Mount options, each with the setups that are measured on them.
+pub type Cases = &'static [(&'static str, &'static [Setup])];
+
+pub const REAL_CASES: Cases = &[(NOATIME, &[real(Store::Bramble), real(Store::Etcd)]), (LAZYTIME, &[real(Store::Bramble)])];
+
+pub const SIMULATED_CASES: Cases = &[
     (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PACKED, WITH_PAGES, ETCD, KINE, KINE_FULL]),
     (LAZYTIME, &[DURABLE, WITH_RELAXED, ETCD, KINE, KINE_FULL]),
     ("noatime,commit=60", &[DURABLE, WITH_RELAXED]),
@@ -89,7 +108,7 @@ pub fn run() -> Missed {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
     let mut samples = Samples::create(NAME);
     let mut instances = Vec::new();
-    for (mount, setups) in CASES {
+    for (mount, setups) in SIMULATED_CASES.iter().chain(REAL_CASES) {
         for setup in setups.iter().filter(|setup| wanted(&setup.load(mount))) {
             instances.extend((0..rounds()).map(|round| (setup, mount, round, Instance::start(setup, mount, nodes))));
         }
@@ -111,6 +130,8 @@ pub fn run() -> Missed {
 
 /// A server on its own device. The fields are in drop order.
 struct Instance {
+    control_plane: Option<ControlPlane>,
+    has_backups: bool,
     server: Server,
     device: SlowVolume,
 }
@@ -127,16 +148,32 @@ impl Instance {
     /// Starts a server that has the objects of a fresh cluster and their recent history on disk.
     fn start(setup: &Setup, mount: &str, nodes: usize) -> Instance {
         let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
-        let builder = setup.store.for_kubernetes().data_dir(device.volume.path().join("data"));
-        let mut server = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start();
-        if setup.store == Store::Bramble {
-            warm_up(&server);
+        let mut builder = setup.store.for_kubernetes().data_dir(device.volume.path().join("data"));
+        let has_backups = setup.flags == PACKAGE_FLAGS;
+        if has_backups {
+            let backups = device.volume.path().join("backups");
+            std::fs::create_dir(&backups).unwrap();
+            builder = builder.flag(format!("--backup-default-dir={}", backups.display()));
         }
-        idle::fill(&server, nodes);
-        server.terminate();
-        server.restart();
+        let mut server = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start();
+        let control_plane = setup.is_real.then(|| ControlPlane::start(&server));
+        if setup.is_real {
+            // This writes a checkpoint. A restart would disturb the control plane.
+            server.client().call(&DefragmentRequest {});
+        } else {
+            // The default layout creates its WAL segments during the fill, and would fold none while it had more.
+            if !setup.flags.is_empty() {
+                warm_up(&server);
+            }
+            idle::fill(&server, nodes);
+            server.terminate();
+            server.restart();
+        }
+        if has_backups {
+            back_up(&server);
+        }
         device.volume.settle();
-        Instance { server, device }
+        Instance { control_plane, has_backups, server, device }
     }
 
     fn counters(&self) -> Counters {
@@ -152,18 +189,30 @@ impl Instance {
     fn measure(mut self, nodes: usize, length: Duration) -> Figures {
         let lead_in = LEAD_IN.min(length);
         let (start, end, took) = std::thread::scope(|scope| {
-            scope.spawn(|| idle::play(&self.server, nodes, lead_in + length));
+            if self.control_plane.is_none() {
+                scope.spawn(|| idle::play(&self.server, nodes, lead_in + length));
+            }
             std::thread::sleep(lead_in);
             let (start, started) = (self.counters(), Instant::now());
             std::thread::sleep(length);
             (start, self.counters(), started.elapsed())
         });
         let memory = Memory::of(&self.server);
+        if let Some(mut control_plane) = self.control_plane.take() {
+            control_plane.assert_running();
+        }
+        let before_backup = self.synced_counters();
+        if self.has_backups {
+            back_up(&self.server);
+        }
         let running = self.synced_counters();
         self.server.terminate();
         let stopped = self.synced_counters();
 
-        let daily = |of: fn(Counters) -> u64| per_day(of(end) - of(start), of(stopped) - of(running), took);
+        let daily = |of: fn(Counters) -> u64| {
+            let backups = BACKUPS_PER_DAY * (of(running) - of(before_backup)) as f64;
+            per_day(of(end) - of(start), of(stopped) - of(running), took) + backups
+        };
         let (bytes, flushes, pages) = (daily(|all| all.bytes), daily(|all| all.flushes), daily(|all| all.pages));
         [
             ("gb_per_day", bytes / 1e9),
@@ -171,6 +220,7 @@ impl Instance {
             ("pages_per_flush", pages / flushes),
             ("page_gb_per_day", pages * FLASH_PAGE_BYTES as f64 / 1e9),
             ("shutdown_kb", (stopped.bytes - running.bytes) as f64 / 1e3),
+            ("backup_kb", (running.bytes - before_backup.bytes) as f64 / 1e3),
             ("rss_mb", memory.resident as f64 / 1e6),
             ("minutes", length.as_secs_f64() / 60.0),
         ]
