@@ -157,8 +157,9 @@ fn measure_recovery(cluster: &mut Cluster, scale: &Scale, figures: &mut Figures)
     cluster.kill(member);
     cluster.remove(member);
     cluster.wipe(member);
-    let start = Instant::now();
+    // Both servers add no member within five seconds of a restart. That wait is longer after a faster fill, so it is not timed.
     cluster.join(member, false);
+    let start = Instant::now();
     // An etcd member that has applied nothing after its snapshot may refuse its own proposals, and never become ready.
     let client = cluster.server(cluster.running().into_iter().find(|other| *other != member).unwrap()).client();
     let (stop, stopped) = mpsc::channel::<()>();
