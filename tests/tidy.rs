@@ -8,9 +8,6 @@ use std::path::{Path, PathBuf};
 /// module may use them.
 const EXEMPT: &[&str] = &["lib", "aliases", "embed", "testing"];
 
-/// The modules whose direct submodules still import each other in a cycle. No other module may.
-const CYCLIC: [&str; 3] = ["backend", "raft", "wal"];
-
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
 const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];
 const IMPURE: &[&str] =
@@ -241,7 +238,7 @@ fn submodules_have_no_import_cycles() {
     let mut cycles: BTreeMap<&str, Vec<String>> =
         parents.iter().map(|parent| (parent.as_str(), cyclic_edges(&submodule_graph(parent, &sources)))).collect();
     cycles.retain(|_, edges| !edges.is_empty());
-    assert!(cycles.keys().eq(&CYCLIC), "the imports that form a cycle differ from CYCLIC: {cycles:#?}");
+    assert!(cycles.is_empty(), "these imports form a cycle: {cycles:#?}");
 }
 
 #[test]

@@ -3,12 +3,7 @@
 //! LMDB reuses a few pages in turn, so a lost write leaves an older page that is well-formed and has
 //! valid checksums. The digest reveals it. It is a sum, so a batch updates it without reading the
 //! entries that it does not change, and a batch that builds on a stale page cannot hide that.
-//!
-//! Releases up to 0.2 ignore the seal, and leave it behind when they write. [`Summary::expected`]
-//! tells such a seal from a stale one.
 
-use super::head::Head;
-use super::meta::Meta;
 use super::table::{CRC_BYTES, Table};
 
 /// The seal's key in the tree. It is the neighbour of [`APPLIED_KEY`], so that they share a leaf.
@@ -82,48 +77,6 @@ impl Seal {
 /// Decodes the value at [`APPLIED_KEY`].
 pub(super) fn applied_index(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_be_bytes)
-}
-
-/// The digest, seal and applied index from a scan of a commit's entries.
-#[derive(Default)]
-pub(super) struct Summary {
-    pub digest: Digest,
-    pub seal: Option<Seal>,
-    pub applied: u64,
-}
-
-/// The error for a seal that belongs to an earlier commit.
-pub(super) struct StaleSeal;
-
-impl Summary {
-    /// Adds an entry whose checksum is valid.
-    pub fn add(&mut self, key: &[u8], stored: &[u8]) {
-        self.digest.add(key, stored);
-        match key {
-            SEAL_KEY => self.seal = Seal::decode(&stored[CRC_BYTES..]),
-            APPLIED_KEY => self.applied = applied_index(&stored[CRC_BYTES..]).unwrap_or(0),
-            _ => {}
-        }
-    }
-
-    /// The digest that the commit of `meta` must have, or `None` if an older release wrote it.
-    pub fn expected(&self, meta: Meta, head: Option<&Head>) -> Result<Option<Digest>, StaleSeal> {
-        // An older release can arrive at the same meta page by defragmenting, but at a later index.
-        if let Some(head) = head.filter(|head| head.meta == meta && self.applied <= head.seal.applied) {
-            return Ok(Some(head.seal.digest));
-        }
-        // A stale leaf takes the applied index back together with the seal.
-        let Some(seal) = self.seal.filter(|seal| seal.applied >= self.applied) else { return Ok(None) };
-        if seal.txn == meta.txn {
-            return Ok(Some(seal.digest));
-        }
-        // If the seal is the last that this release wrote, an older one has since removed compacted rows.
-        if head.is_some_and(|head| head.seal.digest == seal.digest) {
-            return Ok(None);
-        }
-        // Defragmentation copies the seal, and restarts the transaction ids at 1.
-        if meta.txn == 1 { Ok(Some(seal.digest)) } else { Err(StaleSeal) }
-    }
 }
 
 #[cfg(test)]

@@ -19,11 +19,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 
 use super::check::{Visitor, Walk};
-use super::digest::{APPLIED_KEY, Digest, SEAL_KEY, Seal, StaleSeal, Summary};
+use super::digest::{APPLIED_KEY, Digest, SEAL_KEY, Seal};
 use super::head::Head;
 use super::meta::Meta;
 use super::prefetch::Prefetch;
 use super::source::Source;
+use super::summary::{StaleSeal, Summary};
 use super::table::{Table, checksum_fault, verify_checksum};
 use crate::error::Fault;
 use sums::{PageSums, Recorder};

@@ -36,6 +36,7 @@ mod prefetch;
 mod salvage;
 mod sigbus;
 mod source;
+mod summary;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -6,12 +6,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::check::{Observer, Walk};
-use super::digest::{SEAL_KEY, Summary};
+use super::digest::SEAL_KEY;
 use super::head::Head;
 use super::leaves::Leaves;
 use super::meta::Meta;
 use super::parts::{Joiner, is_part};
 use super::source::Source;
+use super::summary::Summary;
 use super::table::{CRC_BYTES, Table, verify_checksum};
 use crate::error::Fault;
 

@@ -7,14 +7,15 @@ use bytes::Bytes;
 
 use crate::error::Fault;
 
-use super::election::Timer;
-use super::failover::Failover;
 use super::log::{Log, footprint};
 use super::message::{Body, Message};
 use super::progress::Progress;
 use super::quorum::Votes;
 use super::read_only::{Forwarded, ReadOnly};
-use super::types::{ConfState, Entry, EntryKind, HardState, Index, LogId, MemberId, Term, Unsynced};
+use super::timer::{Failover, Timer};
+use super::types::{
+    ConfState, Entry, EntryKind, HardState, Index, Leadership, LogId, MemberId, PersistSeq, ReadState, Term, Unsynced,
+};
 
 /// Settings of a [`Core`], fixed at startup.
 #[derive(Clone, Debug)]
@@ -79,10 +80,6 @@ pub enum Event {
     NoLeader,
 }
 
-/// Sequence number of a persist (one [`Effects::persist`] batch). The first is 1.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PersistSeq(pub u64);
-
 /// Work for the caller, like `Ready` in etcd-io/raft. The [module documentation](super) gives the
 /// required order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,24 +136,6 @@ pub struct Snapshot {
     pub last: LogId,
     /// The configuration in effect at `last`.
     pub conf: ConfState,
-}
-
-/// A confirmed linearizable read and its read index (thesis §6.4).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadState {
-    /// The id from [`Event::ReadIndex`].
-    pub id: u64,
-    /// The read may be served once this index is applied.
-    pub index: Index,
-}
-
-/// The current term and its leader.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
-    /// This member's term.
-    pub term: Term,
-    /// The leader of that term, if it is known.
-    pub leader: Option<MemberId>,
 }
 
 /// Why a proposal was rejected. A rejected proposal has no effect.

@@ -1,4 +1,4 @@
-//! Timers, elections and message dispatch (paper §5.2, §5.4.1; thesis §9.6 for PreVote, §6.2 for
+//! Ticks, elections and message dispatch (paper §5.2, §5.4.1; thesis §9.6 for PreVote, §6.2 for
 //! CheckQuorum, §3.10 for leadership transfer).
 
 use std::cmp::Ordering;
@@ -8,77 +8,17 @@ use bytes::Bytes;
 use crate::error::Fault;
 
 use super::core::{Core, Leader, Role};
-use super::failover::Failover;
 use super::log::footprint;
 use super::message::{Body, Message};
 use super::progress::Progress;
 use super::quorum::{Outcome, Votes, majority};
 use super::read_only::ReadOnly;
+use super::timer::Failover;
 use super::types::{Entry, EntryKind, Index, LogId, MemberId, Term};
 
 /// Messages with a higher term are ignored. No cluster reaches it, and the bound keeps `term + 1`
 /// from overflowing.
 const MAX_TERM: u64 = u64::MAX >> 1;
-
-/// The election timer. On a leader it times the quorum check instead.
-#[derive(Debug)]
-pub(super) struct Timer {
-    elapsed: u32,
-    timeout: u32,
-    /// State of the random number generator.
-    random: u64,
-    election_ticks: u32,
-    /// How many more timeouts are shortened because there is no leader.
-    short_timeouts_left: u32,
-    /// Length of a shortened timeout, in ticks.
-    short_timeout: u32,
-}
-
-impl Timer {
-    pub(super) fn new(seed: u64, election_ticks: u32) -> Timer {
-        let mut timer = Timer { elapsed: 0, timeout: 0, random: seed, election_ticks, short_timeouts_left: 0, short_timeout: 0 };
-        timer.restart();
-        timer
-    }
-
-    /// Restarts with a new random timeout, so that a split vote does not repeat forever (paper
-    /// §5.2).
-    fn restart(&mut self) {
-        self.elapsed = 0;
-        if self.short_timeouts_left > 0 {
-            self.short_timeouts_left -= 1;
-            self.timeout = self.short_timeout;
-            return;
-        }
-        self.timeout = self.election_ticks + (self.next_random() % u64::from(self.election_ticks)) as u32;
-    }
-
-    /// Resets the timer and returns to normal timeouts. Called on contact with a leader, on
-    /// granting a vote and on winning an election.
-    pub(super) fn reset(&mut self) {
-        self.elapsed = 0;
-        if std::mem::take(&mut self.short_timeouts_left) > 0 {
-            self.restart();
-        }
-    }
-
-    /// Shortens the next few timeouts. The `voters` campaign in round-robin order, one per tick;
-    /// `rank` is this member's zero-based position in that order.
-    fn expedite(&mut self, rank: u32, voters: u32) {
-        // Each round uses two timeouts: one for the PreVote, one for the election.
-        const ROUNDS: u32 = 3;
-        *self = Timer { elapsed: 0, timeout: rank + 1, short_timeouts_left: 2 * ROUNDS, short_timeout: voters, ..*self };
-    }
-
-    /// SplitMix64.
-    pub(super) fn next_random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.random;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    }
-}
 
 impl Core {
     pub(super) fn tick(&mut self) {

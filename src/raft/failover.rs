@@ -7,38 +7,14 @@
 //! Safety does not depend on anything here: it only changes when messages are sent, and which
 //! PreVotes are ignored. If an early election fails, the election timer starts an ordinary one.
 
-use super::core::{Core, Leadership, Role};
+use super::core::{Core, Role};
 use super::message::Body;
+use super::timer::Failover;
 use super::types::{LogId, MemberId, Term};
 
 /// How many calls of [`Core::hasten_election`] a member skips after it has granted a PreVote. The
 /// pause must outlast a round trip.
 const YIELD_STEPS: u32 = 5;
-
-/// The state of an early election. Contact with a leader resets it.
-#[derive(Debug, Default)]
-pub(super) struct Failover {
-    /// The last leader that this member knew, and its term.
-    last: Leadership,
-    /// The leader was forgotten through [`Core::suspect_leader`], and the election timer has not
-    /// expired since.
-    is_suspected: bool,
-    /// [`Core::hasten_election`] was called since the election timer last expired.
-    is_active: bool,
-    /// Calls of [`Core::hasten_election`] left to skip.
-    yield_steps: u32,
-}
-
-impl Failover {
-    pub(super) fn led_by(leader: MemberId, term: Term) -> Failover {
-        Failover { last: Leadership { term, leader: Some(leader) }, ..Failover::default() }
-    }
-
-    /// Returns to the ordinary rules, because the election timer has expired.
-    pub(super) fn on_timeout(&mut self) {
-        *self = Failover { last: self.last, ..Failover::default() };
-    }
-}
 
 impl Core {
     /// Makes a follower forget its leader, so that it grants votes. A wrong suspicion is harmless

@@ -8,8 +8,7 @@ use std::collections::VecDeque;
 
 use crate::error::{Fault, FaultKind, Verdict};
 
-use super::core::PersistSeq;
-use super::types::{Entry, EntryKind, Index, LogId, Term};
+use super::types::{Entry, EntryKind, Index, LogId, PersistSeq, Term};
 
 /// Compaction does not shrink a buffer with a capacity of at most this many entries.
 const SHRINK_ABOVE: usize = 1024;

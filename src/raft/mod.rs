@@ -64,8 +64,11 @@ mod quorum;
 mod read_only;
 mod replication;
 mod snapshot;
+mod timer;
 mod types;
 
-pub use core::{Config, Core, Effects, Event, Leadership, PersistSeq, ProposeError, ReadState, Restored, Snapshot};
+pub use core::{Config, Core, Effects, Event, ProposeError, Restored, Snapshot};
 pub use message::{Body, Message};
-pub use types::{ConfState, Entry, EntryKind, HardState, Index, LogId, MemberId, Term, Unsynced};
+pub use types::{
+    ConfState, Entry, EntryKind, HardState, Index, Leadership, LogId, MemberId, PersistSeq, ReadState, Term, Unsynced,
+};

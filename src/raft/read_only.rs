@@ -10,8 +10,7 @@
 
 use std::collections::VecDeque;
 
-use super::core::ReadState;
-use super::types::{Index, MemberId};
+use super::types::{Index, MemberId, ReadState};
 
 /// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

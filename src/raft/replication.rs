@@ -3,14 +3,14 @@
 
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
 
-use super::core::{Core, Leader, ReadState, Role};
-use super::failover::Failover;
+use super::core::{Core, Leader, Role};
 use super::log::{footprint, is_contiguous};
 use super::message::Body;
 use super::progress::{Progress, State};
 use super::quorum;
 use super::read_only::Reader;
-use super::types::{Entry, Index, LogId, MemberId};
+use super::timer::Failover;
+use super::types::{Entry, Index, LogId, MemberId, ReadState};
 
 // The leader's side.
 impl Core {

@@ -79,6 +79,28 @@ pub struct Unsynced {
     pub entries: Vec<Entry>,
 }
 
+/// Sequence number of a persist (one [`Effects::persist`](super::Effects::persist) batch). The first is 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PersistSeq(pub u64);
+
+/// A confirmed linearizable read and its read index (thesis §6.4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadState {
+    /// The id from [`Event::ReadIndex`](super::Event::ReadIndex).
+    pub id: u64,
+    /// The read may be served once this index is applied.
+    pub index: Index,
+}
+
+/// The current term and its leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// This member's term.
+    pub term: Term,
+    /// The leader of that term, if it is known.
+    pub leader: Option<MemberId>,
+}
+
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

@@ -61,11 +61,12 @@ use segment::{Header, Name, SECTOR, Segment};
 use spare::{Closed, Form, Pool};
 
 pub(crate) use boot::BootMarker;
-pub(crate) use open::{Checkpointed, Layout, Recovery, Unopened};
+pub(crate) use open::{Layout, Unopened};
 pub(crate) use page_loss::{MAX_LOST_ENTRIES, MAX_LOST_TERMS};
 pub(crate) use pin::Pin;
 pub(crate) use recover::inspect::{Suffix, read_only, readable_prefix};
 pub(crate) use recover::scrub::scrub;
+pub(crate) use recover::{Checkpointed, Recovery};
 pub use spare::{FileJob, FileJobResult};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
 pub(crate) use writer::{SLOW_SYNC, SyncTimer};

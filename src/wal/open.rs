@@ -12,7 +12,7 @@ use super::boot::{BootMarker, Phase};
 use super::fold;
 use super::frame::Buffer;
 use super::record::Payload;
-use super::recover::{self, Listing, Replayed, Wanted};
+use super::recover::{self, Checkpointed, Listing, Recovery, Replayed, Wanted};
 use super::relaxed::Run;
 use super::rotation::{Start, first_segment};
 use super::segment::{FLASH_PAGE, Header, Name, SECTOR, Segment};
@@ -28,35 +28,6 @@ pub(crate) struct Layout {
     pub page_bytes: u32,
     /// Whether sparse segments are folded (`fold.rs`).
     pub folds: bool,
-}
-
-/// The identity and log positions in the checkpoint, which the WAL must match.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Checkpointed {
-    /// The owner. `None` if the checkpoint is empty.
-    pub identity: Option<Identity>,
-    /// The entries after this index are wanted.
-    pub kept: Index,
-    /// The last entry that the checkpoint covers.
-    pub applied: LogId,
-}
-
-/// The result of a recovery that allows for destroyed flash pages.
-#[derive(Debug)]
-pub(crate) struct Recovery {
-    pub log: Recovered,
-    /// The entry before `log.entries`, if the WAL lost entries that the checkpoint covers and now
-    /// starts later than requested.
-    pub base: Option<LogId>,
-    /// Whether synced entries, terms and votes may be missing from the end. See `page_loss.rs`.
-    pub is_tail_suspect: bool,
-    /// Whether the machine went down while the last process ran.
-    pub is_after_power_cut: bool,
-    /// Whether the tail is not only suspect, but known to have lost synced frames.
-    pub has_lost_synced_frames: bool,
-    /// The corruption that was skipped without loss, as one sentence. The log then starts at the
-    /// checkpoint's last entry.
-    pub repaired: Option<String>,
 }
 
 /// A WAL that has been read, and whose files are still unchanged.

@@ -27,8 +27,37 @@ use super::record::{self, InRun, Record};
 use super::segment::{FLASH_PAGE, Header, Name, SECTOR, Segment};
 use super::spare::{Closed, Form, Spare};
 use super::tail::{Frame, Tail, Window};
-use super::{Checkpointed, Identity, MAX_LOST_ENTRIES, Recovered, Recovery};
+use super::{Identity, MAX_LOST_ENTRIES, Recovered};
 use covered::Gap;
+
+/// The identity and log positions in the checkpoint, which the WAL must match.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Checkpointed {
+    /// The owner. `None` if the checkpoint is empty.
+    pub identity: Option<Identity>,
+    /// The entries after this index are wanted.
+    pub kept: Index,
+    /// The last entry that the checkpoint covers.
+    pub applied: LogId,
+}
+
+/// The result of a recovery that allows for destroyed flash pages.
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    pub log: Recovered,
+    /// The entry before `log.entries`, if the WAL lost entries that the checkpoint covers and now
+    /// starts later than requested.
+    pub base: Option<LogId>,
+    /// Whether synced entries, terms and votes may be missing from the end. See `page_loss.rs`.
+    pub is_tail_suspect: bool,
+    /// Whether the machine went down while the last process ran.
+    pub is_after_power_cut: bool,
+    /// Whether the tail is not only suspect, but known to have lost synced frames.
+    pub has_lost_synced_frames: bool,
+    /// The corruption that was skipped without loss, as one sentence. The log then starts at the
+    /// checkpoint's last entry.
+    pub repaired: Option<String>,
+}
 
 /// The WAL files in a directory, by number.
 #[derive(Default)]

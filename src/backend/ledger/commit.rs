@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use super::sums::PageSums;
 use super::{LOST_COMMIT, Ledger, WRONG_DIGEST};
 use crate::backend::check::{Observer, Walk};
-use crate::backend::digest::{Seal, Summary};
+use crate::backend::digest::Seal;
 use crate::backend::meta::Meta;
+use crate::backend::summary::Summary;
 use crate::backend::table::{checksum_fault, verify_checksum};
 use crate::error::Fault;
 
