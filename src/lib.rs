@@ -44,6 +44,7 @@
 //! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`host`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |
+//! | [`pending_file`] | Atomic creation and replacement of a file | [`host`], [`error`] |
 //! | [`host`] | File system, clocks and randomness, replaceable in tests | [`data_dir`] |
 //! | [`data_dir`] | The paths and marker files of a data directory | [`error`] |
 //! | [`memory`] | The table of memory budgets, and their accounting | |
@@ -113,6 +114,7 @@ pub mod net;
 pub mod outgoing;
 #[allow(missing_docs)] // generated
 pub mod pb;
+mod pending_file;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod raft;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]

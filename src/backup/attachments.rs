@@ -12,10 +12,10 @@ use std::path::{Component, Path, PathBuf};
 use bytes::{Buf, BufMut};
 use tempfile::NamedTempFile;
 
-use super::output::{parent, sync_dir};
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
 use crate::host::inherit_owner;
+use crate::pending_file::{parent, sync_dir};
 
 const FORMAT_VERSION: u8 = 1;
 const MAX_FILES: usize = 256;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use super::directory;
 use super::input::WatchedReader;
 use super::names::BackupFile;
-use super::output::PendingFile;
 use super::s3::{Bucket, REQUEST_TIMEOUT, Upload};
 use super::stream::STALL_TIMEOUT;
 use crate::config::{Backups, BucketSettings, Env, lossless};
 use crate::error::Fault;
+use crate::pending_file::PendingFile;
 
 /// Where `bramble backup` puts its files in a directory that has others, such as a mount point.
 pub const SUBDIRECTORY: &str = "bramble";

@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::names::BackupFile;
-use super::output::{PARTIAL_SUFFIX, parent, sync_dir};
 use crate::error::Fault;
 use crate::go::format_bytes;
 use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
+use crate::pending_file::{PARTIAL_SUFFIX, parent, sync_dir};
 
 /// Free space that a backup leaves on a file system it shares with the member's data, well above the point where writes stop.
 const RESERVED_BYTES: u64 = 64 << 20;

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
 use super::names::BackupFile;
-use super::output::PendingFile;
 use crate::error::Fault;
+use crate::pending_file::PendingFile;
 
 const FILE: &str = "backups.json";
 /// The same format, for the thread of the backup log. It is written only for a piece of several parts.

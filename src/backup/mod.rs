@@ -6,7 +6,7 @@
 //! | [`export`], [`stream`] | Turn the replicated state into a snapshot; do so on a thread while the member serves |
 //! | [`throttle`] | Slow that thread down while clients write |
 //! | [`input`], [`unpack`], [`checksum`], [`open_error`] | Open a backup, remove its layers, and check it |
-//! | [`encoder`], [`target`], [`output`] | Add the layers; write to a file or a stream; create a file atomically |
+//! | [`encoder`], [`target`] | Add the layers; write to a file or a stream |
 //! | [`encryption`], [`gzip`], [`attachments`] | The layers: age, and gzip with the attached files in its headers |
 //! | [`member_state`] | The newest consistent state of a stopped member |
 //! | [`roll_forward`], [`startup`] | Bring a backup up to date with the WAL; repair or fill a starting member |
@@ -42,7 +42,6 @@ mod ledger;
 mod member_state;
 mod names;
 mod open_error;
-mod output;
 mod request;
 mod restore;
 mod retention;
@@ -77,7 +76,6 @@ pub(crate) use keyspace::{Contents, Keyspace, Location, check_rows};
 pub(crate) use ledger::Ledger;
 pub(crate) use member_state::MemberState;
 pub(crate) use names::{BackupFile, RESTORE_GAP, format_time, is_far_behind, next_sequence};
-pub(crate) use output::{PendingFile, parent, sync_dir};
 pub(crate) use request::{Requests, request_backup};
 pub(crate) use restore::new_cluster;
 pub use restore::{RestoreOptions, Restored, restore, restore_scheduled};

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::output::PendingFile;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
+use crate::pending_file::PendingFile;
 use crate::server::offline::check_stopped;
 
 /// How often the member looks for a request, and the command for the result.

@@ -6,10 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use super::output::{lock, parent, sync_dir};
 use crate::data_dir::{DataDir, FIXTURES, MEMBER, RESTORED};
 use crate::error::Fault;
 use crate::host::{Disk, Host, OsDisk};
+use crate::pending_file::{lock, parent, sync_dir};
 use crate::server::offline::{check_stopped, check_wal_dir_stopped};
 use crate::wal::Wal;
 

@@ -9,6 +9,7 @@ use super::{Progress, schema};
 use crate::bbolt::Database;
 use crate::error::Fault;
 use crate::host::crc32c::crc32c_append;
+use crate::pending_file::parent;
 
 /// The summary of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ impl Backup {
 /// `/tmp` is often in memory, and a container may have no temporary directory at all.
 pub fn scratch_dir(snapshot: &Path) -> PathBuf {
     let mut candidates = std::env::var_os("TMPDIR").into_iter().chain(["/var/tmp".into()]).map(PathBuf::from);
-    candidates.find(|dir| dir.is_dir()).unwrap_or_else(|| super::parent(snapshot).to_owned())
+    candidates.find(|dir| dir.is_dir()).unwrap_or_else(|| parent(snapshot).to_owned())
 }
 
 fn summarise(database: &Database, progress: Progress<'_>) -> Result<SnapshotStatus, Fault> {

@@ -10,8 +10,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::encoder::{Encoder, Encoding};
-use super::output::{PendingFile, parent};
 use crate::error::Fault;
+use crate::pending_file::{PendingFile, parent};
 use crate::server::offline::member_of_checkpoint;
 
 /// The name of standard input or output.

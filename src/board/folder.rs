@@ -5,10 +5,10 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use crate::backup::{PendingFile, parent, sync_dir};
 use crate::config::CLUSTER_RECORD_FILES;
 use crate::error::Fault;
 use crate::host::unix_time;
+use crate::pending_file::{PendingFile, parent, sync_dir};
 use crate::terminal::Exit;
 
 pub const CA_CERT: &str = "ca.crt";

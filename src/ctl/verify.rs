@@ -12,6 +12,7 @@ use super::snapshot::encoding_for;
 use super::stopped::{open_member, suggest_salvage};
 use crate::backup::{self, Salvage, SnapshotWriter, Target, Verified};
 use crate::config::lossless;
+use crate::pending_file::{PendingFile, parent};
 use crate::terminal::progress::with_progress;
 
 /// Check a stopped member's data directory, or salvage a corrupt one.
@@ -83,8 +84,8 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
         return Err(Exit::bad_args("--salvage needs a file, because the report goes to standard output"));
     }
     let encoding = encoding_for(path, &args.recipient, &[])?;
-    let mut member = open_member(&args.data_dir, &args.wal_dir, backup::parent(path))?;
-    let file = SnapshotWriter::new(Target::File(backup::PendingFile::create(path)?), path, &encoding)?;
+    let mut member = open_member(&args.data_dir, &args.wal_dir, parent(path))?;
+    let file = SnapshotWriter::new(Target::File(PendingFile::create(path)?), path, &encoding)?;
     match member.verify() {
         Ok(verified) => report(&verified),
         Err(fault) if fault.is_corruption() => println_escaped!("Corrupt: {}", fault.diagnosis()),

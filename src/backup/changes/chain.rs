@@ -12,8 +12,8 @@ use crate::backup::directory;
 use crate::backup::input::{Backup, OpenError, ReadOptions};
 use crate::backup::ledger::Mark;
 use crate::backup::names::{BackupFile, compact_time, describe_state, parse_time};
-use crate::backup::output::PARTIAL_SUFFIX;
 use crate::error::Fault;
+use crate::pending_file::PARTIAL_SUFFIX;
 
 /// A file of a log, as its name and size describe it.
 #[derive(Clone, Debug)]

@@ -6,12 +6,13 @@ use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
-use crate::backup::{BackupFile, Destination, SUBDIRECTORY, log_name, parent, sync_dir};
+use crate::backup::{BackupFile, Destination, SUBDIRECTORY, log_name};
 use crate::board::access::{self, UNUSABLE, check_value};
 use crate::board::mounts::{Mount, Mounts};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk as _, OsDisk, Owner, retry_as_owner};
+use crate::pending_file::{parent, sync_dir};
 use crate::terminal::Exit;
 
 /// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with `config`. It may not exist yet.

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::backup::{Destination, parent};
+use crate::backup::Destination;
 use crate::board::mounts::{Mount, Mounts};
+use crate::pending_file::parent;
 
 /// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
 pub const DEFAULT_DIR: &str = "/var/lib/bramble-backups";

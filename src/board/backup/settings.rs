@@ -8,13 +8,14 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use super::plan::{log_interval, writable_path};
-use crate::backup::{Destination, PendingFile, parent};
+use crate::backup::Destination;
 use crate::board::access::{check_value, unit_text};
 use crate::board::folder;
 use crate::board::mounts::Mounts;
 use crate::board::service::{Restart, Service};
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
+use crate::pending_file::{PendingFile, parent};
 use crate::terminal::Exit;
 
 /// The paths of one copy of the settings.

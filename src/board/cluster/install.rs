@@ -13,7 +13,6 @@ use super::install_plan::{Action, Decision, Facts, Folder, Question};
 use super::restart::StartedWith;
 use super::settings::Settings;
 use super::{configuration, founding, peer_urls, rejoin, removal, report};
-use crate::backup::parent;
 use crate::board::backup::resume_on_new_card;
 use crate::board::folder::{
     self, CA_CERT, CLIENT_CERT, CLIENT_KEY, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
@@ -28,6 +27,7 @@ use crate::board::store::{self, Aside, Store};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG, k3s};
 use crate::config::Tls;
 use crate::pb::etcdserverpb::ResponseHeader;
+use crate::pending_file::parent;
 use crate::terminal::{DRY_RUN, Exit, confirm_unless_flag};
 
 /// The flags of the command.

@@ -16,10 +16,11 @@ use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_de
 use super::restore::{Files, print_kubernetes_step};
 use super::service::Service;
 use super::store::Store;
-use crate::backup::{Attachments, Staging, parent};
+use crate::backup::{Attachments, Staging};
 use crate::data_dir::DataDir;
 use crate::escape::shell_word;
 use crate::host::volatility;
+use crate::pending_file::parent;
 use crate::server::offline::check_stopped;
 use crate::terminal::{Consent, Exit};
 use place::Place;

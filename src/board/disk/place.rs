@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use crate::backup::{chown_tree, parent, sync_dir};
+use crate::backup::chown_tree;
 use crate::board::access::{self, UNUSABLE, check_value, unit_text};
 use crate::board::folder;
 use crate::board::mounts::{Mount, Mounts};
@@ -12,6 +12,7 @@ use crate::board::service::{DEFAULT_DATA_DIR, DISK_VARIABLES, Service};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;
+use crate::pending_file::{parent, sync_dir};
 use crate::terminal::Exit;
 
 /// The data directory on a disk. Unlike the mount point, it is missing while the disk is.

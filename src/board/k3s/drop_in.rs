@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use super::config::{Origin, Settings};
-use crate::backup::parent;
 use crate::board::folder::{self, CLIENT_CERT, INSTALLED};
 use crate::host::crc32c::crc32c;
+use crate::pending_file::parent;
 use crate::terminal::Exit;
 
 /// The name of the file.

@@ -8,10 +8,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::journal::OTHER_FILES;
-use crate::backup::{Attachment, PendingFile, parent};
+use crate::backup::Attachment;
 use crate::board::backup::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD};
 use crate::board::folder;
 use crate::error::Fault;
+use crate::pending_file::{PendingFile, parent};
 use crate::server::bootstrap_key;
 use crate::terminal::Exit;
 

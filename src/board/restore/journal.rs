@@ -14,8 +14,9 @@ use std::path::Path;
 
 use super::arguments::Request;
 use super::source::Source;
-use crate::backup::{BackupFile, DatedRevision, sync_dir};
+use crate::backup::{BackupFile, DatedRevision};
 use crate::board::folder;
+use crate::pending_file::sync_dir;
 use crate::terminal::Exit;
 
 const DIR: &str = "/var/lib/bramble-restore";

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
 use crate::backup::{
-    At, Backup, Chain, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, Salvage, parent,
+    At, Backup, Chain, Contents, Destination, HashCheck, Identities, OpenError, Progress, ReadOptions, Salvage,
     salvage_with_backup,
 };
 use crate::board::backup::{DEFAULT_DIR, environment, installed_destination};
@@ -14,6 +14,7 @@ use crate::config::lossless;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::retry_as_owner;
+use crate::pending_file::parent;
 use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
 

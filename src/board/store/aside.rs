@@ -12,9 +12,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::backup::{parent, sync_dir};
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
+use crate::pending_file::{parent, sync_dir};
 
 /// The extension of the directory that collects several files before it gets its number.
 const PARTIAL: &str = "old-partial";

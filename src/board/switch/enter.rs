@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::facts::{Board, classify};
 use super::plan::{self, Own, StoreKind, Switch};
 use super::{release, sqlite};
-use crate::backup::{Destination, Identities, Staging, StoppedMember, new_cluster, parent, scratch_dir, sync_dir};
+use crate::backup::{Destination, Identities, Staging, StoppedMember, new_cluster, scratch_dir};
 use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination};
 use crate::board::folder;
 use crate::board::k3s::journal::{Command, Journal, Source};
@@ -17,6 +17,7 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
 use crate::pb::etcdserverpb::RangeRequest;
+use crate::pending_file::{parent, sync_dir};
 use crate::terminal::progress::{with_elapsed, with_steps};
 use crate::terminal::{Consent, Exit};
 

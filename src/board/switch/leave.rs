@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::facts::Board;
 use super::plan::{self, Leave};
 use super::{release, sqlite};
-use crate::backup::parent;
 use crate::board::k3s::journal::{Command, Journal};
 use crate::board::service::k3s;
 use crate::go::format_bytes;
 use crate::host::free_bytes;
 use crate::pb::etcdserverpb::RangeRequest;
+use crate::pending_file::parent;
 use crate::terminal::{Consent, Exit};
 
 /// Each running API server keeps one key in this range.

@@ -6,11 +6,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::backup::{Backup, parent, sync_dir};
+use crate::backup::Backup;
 use crate::board::folder;
 use crate::board::store::move_files_aside;
 use crate::error::Fault;
 use crate::migrate::KineExport;
+use crate::pending_file::{parent, sync_dir};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
 

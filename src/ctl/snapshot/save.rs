@@ -15,6 +15,7 @@ use crate::ctl::session::Session;
 use crate::ctl::stopped::{open_member, suggest_salvage};
 use crate::escape;
 use crate::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use crate::pending_file::parent;
 use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Flags of `snapshot save`.
@@ -86,7 +87,7 @@ pub fn encoding_for(path: &Path, recipients: &[String], includes: &[String]) -> 
 
 fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<Saved, Exit> {
     let is_stream = Target::is_stream(path);
-    let scratch = if is_stream { std::env::temp_dir() } else { backup::parent(path).to_owned() };
+    let scratch = if is_stream { std::env::temp_dir() } else { parent(path).to_owned() };
     let mut member = open_member(line.text("data-dir"), line.text("wal-dir"), &scratch)?;
     let target = Target::open(path)?;
     let is_on_stdout = matches!(target, Target::Stdout(_));

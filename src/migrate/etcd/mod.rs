@@ -41,12 +41,13 @@ use self::plan::Plan;
 use self::request::Rules;
 use super::Summary;
 use super::space::Footprint;
+use crate::backup::Progress;
 use crate::backup::schema::{self, RevisionKey};
-use crate::backup::{Progress, parent};
 use crate::bbolt::Database;
 use crate::config::{Config, Tls};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
+use crate::pending_file::parent;
 use crate::raft::{Index, LogId};
 use peers::OnTlsFailure;
 

@@ -10,13 +10,13 @@ use std::path::Path;
 
 use super::peers::OnTlsFailure;
 use super::{Source, log::list_files};
-use crate::backup::{parent, sync_dir};
 use crate::bbolt;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
 use crate::migrate::space::{self, Footprint};
+use crate::pending_file::{parent, sync_dir};
 
 /// The number of the new WAL. It is in a subdirectory, apart from etcd's files.
 const WAL_NUMBER: u64 = 1;

@@ -9,9 +9,10 @@ use std::path::Path;
 
 use super::Source;
 use super::database::{CONSISTENT_INDEX, CONSISTENT_TERM};
-use crate::backup::{Backup, PendingFile, schema};
+use crate::backup::{Backup, schema};
 use crate::bbolt::{Builder, Database, Layout};
 use crate::error::Fault;
+use crate::pending_file::PendingFile;
 
 impl Source {
     /// Replaces the file `db` with this member's database, updated to `newer`. That state must include the member's whole log.

@@ -1,4 +1,4 @@
-//! Creates a snapshot file atomically.
+//! Creates a file atomically.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Seek, Write};
@@ -32,7 +32,7 @@ impl PendingFile {
     }
 
     /// Like [`PendingFile::create`], but `destination` may be anything except a directory. A link is replaced, not followed.
-    pub(super) fn replace(destination: &Path) -> Result<PendingFile, Fault> {
+    pub fn replace(destination: &Path) -> Result<PendingFile, Fault> {
         if fs::symlink_metadata(destination).is_ok_and(|metadata| metadata.is_dir()) || destination.file_name().is_none() {
             return Err(not_a_file(destination));
         }
