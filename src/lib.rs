@@ -41,7 +41,7 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
-//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`host`], [`escape`], [`error`] |
+//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |
 //! | [`pending_file`] | Atomic creation and replacement of a file | [`host`], [`error`] |

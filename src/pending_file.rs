@@ -12,7 +12,7 @@ pub const PARTIAL_SUFFIX: &str = ".part";
 /// Bytes written between two syncs. A backlog of dirty pages would delay the WAL's syncs and take a small board's memory.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// A file of mode 0600 that gets its name on [`PendingFile::commit`]. Dropping it earlier removes it.
+/// A file, of mode 0600 by default, that gets its name on [`PendingFile::commit`]. Dropping it earlier removes it.
 pub struct PendingFile {
     file: File,
     path: PathBuf,
@@ -33,6 +33,17 @@ impl PendingFile {
 
     /// Like [`PendingFile::create`], but `destination` may be anything except a directory. A link is replaced, not followed.
     pub fn replace(destination: &Path) -> Result<PendingFile, Fault> {
+        PendingFile::open(destination, 0o600)
+    }
+
+    /// Like [`PendingFile::replace`], and writes `contents`. The umask applies to `mode`.
+    pub fn with_contents(destination: &Path, contents: &[u8], mode: u32) -> Result<PendingFile, Fault> {
+        let mut file = PendingFile::open(destination, mode)?;
+        file.write_all(contents).map_err(|error| Fault::io("write", destination, &error))?;
+        Ok(file)
+    }
+
+    fn open(destination: &Path, mode: u32) -> Result<PendingFile, Fault> {
         if fs::symlink_metadata(destination).is_ok_and(|metadata| metadata.is_dir()) || destination.file_name().is_none() {
             return Err(not_a_file(destination));
         }
@@ -43,7 +54,7 @@ impl PendingFile {
             lock(&leftover, &path)?;
             fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
+        let file = File::options().read(true).write(true).create_new(true).mode(mode).open(&path);
         let file = file.map_err(|error| Fault::io("create", &path, &error))?;
         lock(&file, &path)?;
         Ok(PendingFile { file, path, destination: destination.to_owned(), unsynced: 0, is_committed: false })
@@ -70,9 +81,19 @@ impl PendingFile {
     /// Makes the file durable under its final name.
     pub fn commit(mut self) -> Result<(), Fault> {
         self.sync()?;
+        self.rename()?;
+        sync_dir(parent(&self.destination))
+    }
+
+    /// Gives the file its final name without a sync, for `--unsafe-no-fsync`.
+    pub fn commit_unsynced(mut self) -> Result<(), Fault> {
+        self.rename()
+    }
+
+    fn rename(&mut self) -> Result<(), Fault> {
         fs::rename(&self.path, &self.destination).map_err(|error| Fault::io("rename", &self.path, &error))?;
         self.is_committed = true;
-        sync_dir(parent(&self.destination))
+        Ok(())
     }
 }
 

@@ -6,9 +6,8 @@
 
 mod history;
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -17,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_dir::DataDir;
 use crate::error::Fault;
-use crate::host::check_claim;
+use crate::pending_file::PendingFile;
 use crate::wal::Identity;
 
 pub(crate) use history::{History, OffBoardBackups, PowerCut};
@@ -202,7 +201,7 @@ impl RepairLog {
         let mut saved = self.saved.lock().expect("a panic aborts the process");
         let record = self.record().clone();
         if record != *saved {
-            self.write(&record).map_err(|error| Fault::io("write", &self.path, &error))?;
+            self.write(&record)?;
             *saved = record;
         }
         Ok(())
@@ -215,15 +214,10 @@ impl RepairLog {
         }
     }
 
-    fn write(&self, record: &Record) -> io::Result<()> {
-        check_claim(&self.path)?;
-        let temporary = self.path.with_extension("new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        let sync = |file: &File| if self.no_fsync { Ok(()) } else { file.sync_all() };
-        file.write_all(&serde_json::to_vec_pretty(record)?)?;
-        sync(&file)?;
-        fs::rename(&temporary, &self.path)?;
-        sync(&File::open(self.path.parent().expect("the log is in the member directory"))?)
+    fn write(&self, record: &Record) -> Result<(), Fault> {
+        let json = serde_json::to_vec_pretty(record).map_err(|error| Fault::io("write", &self.path, &error.into()))?;
+        let file = PendingFile::with_contents(&self.path, &json, 0o600)?;
+        if self.no_fsync { file.commit_unsynced() } else { file.commit() }
     }
 }
 

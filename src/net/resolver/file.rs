@@ -12,12 +12,13 @@
 //! Each line has the source, the host that was looked up, and the answer. The checksum covers all earlier lines.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use super::{Host, MAX_ANSWER_HOSTS, MAX_NAME_LEN, MAX_PEER_ENTRIES, Query, Source};
+use crate::error::Fault;
+use crate::pending_file::PendingFile;
 
 /// The file's name in the `member` directory.
 pub(super) const NAME: &str = "peer-addresses";
@@ -91,18 +92,12 @@ pub(super) fn load(path: &Path) -> Vec<Record> {
 }
 
 /// Replaces the file atomically, unless it already holds `records`. Returns whether it wrote.
-pub(super) fn save(path: &Path, records: &[Record]) -> io::Result<bool> {
+pub(super) fn save(path: &Path, records: &[Record]) -> Result<bool, Fault> {
     let text = encode(records);
     if read(path).map_or(records.is_empty(), |old| old == text.as_bytes()) {
         return Ok(false);
     }
-    crate::host::check_claim(path)?;
-    let temporary = path.with_extension("tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
     // The file is needed most after a power failure, which stops the name server too.
-    File::open(path.parent().expect("the path has a directory"))?.sync_all()?;
+    PendingFile::with_contents(path, text.as_bytes(), 0o600)?.commit()?;
     Ok(true)
 }

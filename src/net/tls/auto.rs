@@ -1,9 +1,8 @@
 //! `--auto-tls`: a self-signed certificate in the data directory, reused until it expires. The
 //! files have the same paths as etcd's, so either server can use the other's.
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -16,6 +15,7 @@ use super::files;
 use crate::config::Tls;
 use crate::error::Fault;
 use crate::host::{MIN_VALID_UNIX_TIME, unix_time};
+use crate::pending_file::PendingFile;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -111,11 +111,6 @@ fn params(hosts: &[String], years: Option<u32>) -> Result<CertificateParams, Str
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let _ = fs::remove_file(&new);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(new, path)
+fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Fault> {
+    PendingFile::with_contents(path, bytes, mode)?.commit()
 }

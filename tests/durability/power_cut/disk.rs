@@ -41,7 +41,7 @@ impl Kind {
             "spare" => Kind::Spare,
             "tmp" => Kind::UnfinishedSpare,
             "db" => Kind::Checkpoint,
-            "new" | "compact" => Kind::TemporaryCheckpoint,
+            "new" | "compact" | "part" => Kind::TemporaryCheckpoint,
             "boot" => Kind::BootMarker,
             _ => Kind::Other,
         }
