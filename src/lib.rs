@@ -41,8 +41,8 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
-//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`escape`], [`error`] |
-//! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`json`], [`escape`], [`error`] |
+//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`time_text`], [`escape`], [`error`] |
+//! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`time_text`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |
 //! | [`pending_file`] | Atomic creation and replacement of a file | [`host`], [`error`] |
 //! | [`host`] | File system, clocks and randomness, replaceable in tests | [`data_dir`] |
@@ -50,6 +50,7 @@
 //! | [`memory`] | The table of memory budgets, and their accounting | |
 //! | [`metrics`] | Counters, histograms and Prometheus's text format | |
 //! | [`go`] | Go's syntax for strings, numbers, durations and sizes | |
+//! | [`time_text`] | Formats dates and elapsed times | |
 //! | [`json`] | JSON with Go's escaping | |
 //! | [`escape`] | Escapes untrusted text for terminals and logs | |
 //! | [`outgoing`] | The output buffer of a connection | |
@@ -123,6 +124,7 @@ pub mod rpc;
 pub mod server;
 #[cfg(test)]
 mod testing;
+mod time_text;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod transport;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]

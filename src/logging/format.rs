@@ -16,6 +16,7 @@ use time::{OffsetDateTime, PrimitiveDateTime};
 
 use super::FATAL;
 use crate::escape;
+use crate::time_text::format_utc;
 
 /// Formats a record as etcd's logger, zap, does. Unlike Go's `encoding/json`, zap does not escape
 /// HTML, so this is plain serde_json with the escapes of [`escape::json`].
@@ -147,9 +148,5 @@ pub fn json_string(out: &mut String, text: &str) {
 pub fn timestamp(now: SystemTime, digits: usize) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let utc = time::Duration::try_from(since).ok().and_then(|since| OffsetDateTime::UNIX_EPOCH.checked_add(since));
-    let utc = utc.unwrap_or(PrimitiveDateTime::MAX.assume_utc());
-    let (hour, minute, second, nanos) = utc.to_hms_nano();
-    let fraction = format!(".{nanos:09}");
-    let length = if digits == 0 { 0 } else { digits + 1 };
-    format!("{}T{hour:02}:{minute:02}:{second:02}{fraction:.length$}Z", utc.date())
+    format_utc(utc.unwrap_or(PrimitiveDateTime::MAX.assume_utc()), digits)
 }

@@ -11,9 +11,10 @@ use std::time::Duration;
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 use super::files;
-use super::x509::{printable_subject, rfc3339};
+use super::x509::printable_subject;
 use crate::config::Tls;
 use crate::host::{system_time, unix_time};
+use crate::time_text::rfc3339;
 
 const DAY_SECS: i64 = 24 * 3600;
 /// How long before its expiry a certificate is reported, in seconds.

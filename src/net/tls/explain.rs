@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage, PeerIncompatible};
 
-use super::x509::rfc3339;
 use crate::config::Tls;
+use crate::time_text::rfc3339;
 
 /// The local end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -47,7 +47,6 @@ pub(crate) use explain::{Role, explain};
 pub use explain::{explain_accept_error, explain_connect_error};
 pub use files::client_config;
 pub(crate) use revocable::revoked_key_prefixes;
-pub(crate) use x509::rfc3339;
 
 // Names from release 0.1.0.
 #[doc(hidden)]

@@ -14,12 +14,12 @@ mod space;
 mod tests;
 
 use std::path::Path;
-use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::escape;
 use crate::server::Health;
+use crate::time_text::span;
 
 /// Introduces a command that needs the CA's directory, which is on no board.
 const AT_THE_FOLDERS: &str = "run this where you keep the cluster's folders";
@@ -149,14 +149,4 @@ fn shell_word(path: &Path) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
     let text = path.to_str().filter(|text| !text.chars().any(escape::is_unsafe))?;
     Some(escape::shell_argument(text))
-}
-
-/// Formats a duration in its largest whole unit, such as `3 h`. Days start at two.
-pub fn span(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ 0..60 => format!("{seconds} s"),
-        seconds @ 60..3600 => format!("{} min", seconds / 60),
-        seconds @ 3600..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
 }

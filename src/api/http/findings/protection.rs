@@ -5,9 +5,10 @@ use std::time::Duration;
 use super::Severity::{Critical, Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command, log_command, span};
 use crate::metrics::BackupStatus;
-use crate::net::tls::{Expiry, rfc3339};
+use crate::net::tls::Expiry;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::server::Health;
+use crate::time_text::rfc3339;
 
 /// How long a single repaired corruption is a warning, in seconds. Then it is a note.
 const FRESH_REPAIR_SECS: u64 = 24 * 3600;

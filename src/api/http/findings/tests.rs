@@ -1,5 +1,7 @@
 //! The choices that a real server takes too long to reach. `tests/e2e/health` causes each finding for real.
 
+use std::time::Duration;
+
 use super::*;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::server::{BackupPlace, InstalledRoster, MemberHealth, PowerCut, Setup};

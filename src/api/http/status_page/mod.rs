@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
-use super::findings::span;
 use super::gateway::HeaderMetadata;
 use super::{HttpEndpoints, PLAIN_TEXT, respond};
 use crate::go::format_bytes;
@@ -22,6 +21,7 @@ use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
 use crate::rpc::service::{Body, Peer};
 use crate::server::{Contact, Handle, Health, MemberHealth};
+use crate::time_text::span;
 pub use prefixes::MayRead;
 
 /// Seconds in a year.

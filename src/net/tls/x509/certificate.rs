@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use rustls::pki_types::CertificateDer;
-use time::OffsetDateTime;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::X509Version;
@@ -168,11 +167,4 @@ fn has_valid_value(extension: &X509Extension<'_>) -> bool {
 /// The subject of a certificate, such as `O=home, CN=pi1`, safe for a log or a terminal.
 pub fn printable_subject(certificate: &X509Certificate<'_>) -> String {
     printable(&certificate.subject().to_string())
-}
-
-/// Formats a Unix time in seconds as RFC 3339, in UTC.
-pub fn rfc3339(unix_time: i64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp(unix_time) else { return format!("Unix time {unix_time}") };
-    let (month, (hour, minute, second)) = (u8::from(time.month()), time.to_hms());
-    format!("{:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", time.year(), time.day())
 }
