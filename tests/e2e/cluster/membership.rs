@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 
-use crate::support::cluster::members::{Cluster, until_slowly};
+use crate::support::cluster::members::{Address, Cluster, until_slowly};
 use crate::support::requests::{key, put};
 use crate::support::server::free_port;
-use crate::support::{Code, Status};
+use crate::support::{Code, Status, under_test};
 
 /// How long members must have been connected before the membership may change.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -15,9 +15,13 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// Only a lower bound on the time is asserted, which a slow machine cannot break.
 #[test]
 fn membership_changes_wait_for_stable_connections() {
-    let started = Instant::now();
-    let cluster = Cluster::start(3);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut cluster = Cluster::at(&[(); 3].map(|()| Address::direct()), under_test(), &[]);
+    // The restarted members have never been connected to the third, however long the requests take.
+    (0..3).for_each(|member| cluster.kill(member));
+    (0..2).for_each(|member| cluster.spawn(member));
+    cluster.wait_ready();
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let add = MemberAddRequest { peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())], is_learner: true };
     let remove = MemberRemoveRequest { id: cluster.id(follower) };
     let [at_leader, at_follower] = [leader, follower].map(|member| {
@@ -27,15 +31,14 @@ fn membership_changes_wait_for_stable_connections() {
     });
     let results =
         [at_leader.try_call(&add).map(drop), at_follower.try_call(&add).map(drop), at_follower.try_call(&remove).map(drop)];
-    if started.elapsed() < HEALTHY_AFTER {
-        let unhealthy = Err(Status::new(Code::Unavailable, "etcdserver: unhealthy cluster"));
-        assert_eq!(results, [(); 3].map(|()| unhealthy.clone()));
-    }
+    let unhealthy = Err(Status::new(Code::Unavailable, "etcdserver: unhealthy cluster"));
+    assert_eq!(results, [(); 3].map(|()| unhealthy.clone()));
+
+    let started = Instant::now();
+    cluster.spawn(2);
     // An attempt may take effect without a response.
-    until_slowly("the learner to be added", || {
-        let result = cluster.try_call(leader, &add);
-        result.map_or_else(|status| status.message.contains("already exists"), |_| true).then_some(())
-    });
+    let is_added = |member| cluster.try_call(member, &add).err().is_none_or(|status| status.message.contains("already exists"));
+    until_slowly("the learner to be added", || (is_added(leader) || is_added(follower)).then_some(()));
     assert!(started.elapsed() >= HEALTHY_AFTER);
 }
 
