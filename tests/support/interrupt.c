@@ -1,7 +1,9 @@
 /* An LD_PRELOAD library that numbers the calls which change or sync a directory or file, or start a program
- * that may. It logs each to stderr, and kills the process instead of making call number KILL_AT. */
+ * that may. It logs each to stderr, and kills the process instead of making call number KILL_AT. It also
+ * kills the process after a rename to a path that matches the glob KILL_AFTER_RENAME. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fnmatch.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
@@ -50,7 +52,13 @@ int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags
 int rename(const char *from, const char *to) {
     int (*next)(const char *, const char *) = dlsym(RTLD_NEXT, "rename");
     step("rename", to);
-    return next(from, to);
+    int result = next(from, to);
+    const char *glob = getenv("KILL_AFTER_RENAME");
+    if (result == 0 && glob != NULL && fnmatch(glob, to, 0) == 0) {
+        dprintf(STDERR_FILENO, "killed after the rename to %s\n", to);
+        kill(getpid(), SIGKILL);
+    }
+    return result;
 }
 
 int unlink(const char *path) {

@@ -2,6 +2,8 @@
 //!
 //! An `LD_PRELOAD` library (`interrupt.c`) does that, so this uses the dynamically linked binary that cargo builds.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -23,6 +25,17 @@ impl Interrupter {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/interrupt.c");
         run(Path::new("cc"), &["-shared", "-fPIC", "-o", library.to_str().unwrap(), source]).success();
         Interrupter { library, _dir: dir }
+    }
+
+    /// Writes a script that runs the server until it has renamed a file to a path that matches `glob`. Returns its path.
+    pub fn script_until_rename(&self, glob: &str) -> PathBuf {
+        let script = self.library.with_file_name("bramble");
+        let library = self.library.display();
+        let binary = env!("CARGO_BIN_EXE_bramble");
+        let text = format!("#!/bin/sh\nLD_PRELOAD='{library}' KILL_AFTER_RENAME='{glob}' exec '{binary}' \"$@\"\n");
+        fs::write(&script, text).unwrap();
+        fs::set_permissions(&script, Permissions::from_mode(0o755)).unwrap();
+        script
     }
 
     /// Runs a server on `data_dir` until call number `step`, or until it logs `end`. Returns its log.

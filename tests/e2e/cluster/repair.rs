@@ -12,6 +12,7 @@ use crate::support::cluster::members::{Address, Cluster, until_slowly};
 use crate::support::cluster::net::Id;
 use crate::support::corruption::{corrupt_text, db_path, ruin, ruin_wal, segments, store_files};
 use crate::support::http::get;
+use crate::support::interrupt::Interrupter;
 use crate::support::random::Random;
 use crate::support::requests::{enable_auth, key, put};
 use crate::support::{Server, under_test};
@@ -169,16 +170,33 @@ fn repair_respects_the_operator() {
 fn repair_resumes_after_a_kill_at_each_step() {
     let mut cluster = cluster_with_value(&[]);
     kill_and_ruin_wal(&mut cluster, 2);
-    for step in ["found corrupt data", "rebuilding this member", "moved the damaged files aside", "starting member"] {
-        let seen = cluster.server(2).log().matches(step).count();
-        cluster.spawn(2);
-        // A step can be over by the time that the previous kill arrives.
-        let is_reached = |log: String| log.matches(step).count() > seen || log.contains("repaired corrupt data");
-        crate::support::wait::until(step, || is_reached(cluster.server(2).log()).then_some(()));
-        cluster.kill(2);
+    let interrupter = Interrupter::new();
+    let repair_log = cluster.server(2).data_dir().join("member/repair.json");
+    let kill_count = |cluster: &Cluster| cluster.server(2).log().matches("killed after the rename").count();
+    let mut new_ids = Vec::new();
+    for (renamed, stage) in [
+        ("*/repair.json", "requested"),
+        ("*/damaged/*.wal", "requested"),
+        ("*/damaged/*/db", "requested"),
+        ("*/repair.json", "set_aside"),
+        ("*.wal", "set_aside"),
+        ("*/repair.json", "catching_up"),
+    ] {
+        cluster.set_binary(2, interrupter.script_until_rename(renamed));
+        // The repair log also changes between stages, as when it records the incident. Each change gets a kill.
+        new_ids.push(until_slowly(stage, || {
+            let kills = kill_count(&cluster);
+            cluster.spawn(2);
+            cluster.wait_exited(2);
+            assert_eq!(kill_count(&cluster), kills + 1, "the member exited before the rename to {renamed}");
+            let record: serde_json::Value = serde_json::from_slice(&fs::read(&repair_log).unwrap()).unwrap();
+            let replacement = &record["replacement"];
+            replacement["new_id"].as_u64().filter(|_| replacement["stage"] == stage)
+        }));
     }
+    cluster.set_binary(2, under_test());
     assert_is_replaced(&mut cluster, 2);
-    assert!(cluster.server(2).log().matches("rebuilding this member").count() <= 1, "a kill restarted the repair");
+    assert!(new_ids.iter().all(|id| *id == cluster.id(2)), "a kill restarted the repair");
     cluster.wait_converged();
 }
 
