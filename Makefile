@@ -69,18 +69,16 @@ test: toolchain oracle ## Run all tests that need only Rust, a C compiler and Go
 
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
 SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(TEST) --no-fail-fast --test tests
-# The system tests that need the static or the ARM binary. CI builds those while the other tests run.
-CROSS_TESTS := $(addprefix boards::,system_ erratum::system_ sandbox::system_ year_2038::system_) costs::system_ system_snapshots_move_between
-# These count writes or stall disks, and run one at a time. Those in e2e mostly wait in namespaces of their own.
-SERIAL_TESTS := durability:: robustness:: support::
+# Tests named system_cross_* get the static and the ARM binaries, which CI builds while the other tests run. Those named
+# system_serial_* count writes or stall disks, and run one at a time. The rest mostly wait in namespaces of their own.
 .PHONY: test-system-native test-system-cross cross-binaries
 test-system: test-system-native test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
 test-system-native: toolchain oracle
 	@mkdir -p $(TARGET_DIR) && : >$(SKIP_LOG)
-	$(SYSTEM_TEST) --lib -- --test-threads=1 ::system_ --skip e2e:: $(addprefix --skip ,$(CROSS_TESTS))
-	$(SYSTEM_TEST) -- --test-threads=3 ::system_ $(addprefix --skip ,$(CROSS_TESTS) $(SERIAL_TESTS))
+	$(SYSTEM_TEST) --lib -- --test-threads=1 ::system_serial_
+	$(SYSTEM_TEST) --lib -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_
 test-system-cross: toolchain oracle cross-binaries
-	RELEASE_BIN=$(STATIC) ARM64_BIN=$(ARM64) BOARDS=$$(cross/emulate.sh dev armv7) $(SYSTEM_TEST) -- --test-threads=1 $(CROSS_TESTS)
+	RELEASE_BIN=$(STATIC) ARM64_BIN=$(ARM64) BOARDS=$$(cross/emulate.sh dev armv7) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_
 	@touch $(SKIP_LOG); sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
 cross-binaries: static arm64 armv7-dev
 armv7-dev: toolchain

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn system_direct_write_uses_o_dsync() {
+    fn system_serial_direct_write_uses_o_dsync() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let file = fs::File::create(&path).unwrap();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn system_direct_write_is_visible_to_buffered_read() {
+    fn system_serial_direct_write_is_visible_to_buffered_read() {
         let dir = tempfile::tempdir().unwrap();
         let file = OsDisk.create(&dir.path().join("file")).unwrap();
         file.write_at(&[1; 4 * SECTOR], 0).unwrap();

@@ -75,7 +75,7 @@ fn page_destroyed_after_a_kill_is_reported() {
 
 /// The mount option selects where the synced offset is recorded, and may change between starts.
 #[test]
-fn system_page_destroyed_after_a_kill_is_reported_with_any_lazytime_setting() {
+fn system_serial_page_destroyed_after_a_kill_is_reported_with_any_lazytime_setting() {
     for (first, second) in [("lazytime", "lazytime"), ("nolazytime", "lazytime"), ("lazytime", "nolazytime")] {
         let Some(volume) = Volume::mount_with(64 << 20, first) else { return };
         let mut server = Server::builder().flag("--wal-page-size=0").data_dir(volume.path().join("data")).start();

@@ -45,7 +45,7 @@ fn compacted_rows_are_written_only_to_the_wal() {
 
 /// Syncing a directory commits the journal if anything in the file system has changed it.
 #[test]
-fn system_puts_leave_the_journal_alone_with_lazytime() {
+fn system_serial_puts_leave_the_journal_alone_with_lazytime() {
     for (options, is_lazy) in [("noatime", false), ("noatime,lazytime", true)] {
         let Some(volume) = Volume::mount_with(64 << 20, options) else { return };
         let server = Server::builder().data_dir(volume.path().join("data")).start();
@@ -66,7 +66,7 @@ fn system_puts_leave_the_journal_alone_with_lazytime() {
 }
 
 #[test]
-fn system_status_omits_the_writes_of_a_launcher() {
+fn system_serial_status_omits_the_writes_of_a_launcher() {
     const LAUNCHER_BYTES: u64 = 16 << 20;
     let Some(volume) = Volume::mount_with(64 << 20, "noatime") else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -82,7 +82,7 @@ fn system_status_omits_the_writes_of_a_launcher() {
 }
 
 #[test]
-fn system_status_counts_the_device_and_advises_lazytime() {
+fn system_serial_status_counts_the_device_and_advises_lazytime() {
     for (options, is_advised) in [("noatime", true), ("lazytime", false), ("commit=60", false)] {
         let Some(volume) = Volume::mount_with(64 << 20, options) else { return };
         let server = Server::builder().data_dir(volume.path().join("data")).start();

@@ -32,7 +32,7 @@ fn boards() -> impl Iterator<Item = Builder> {
 }
 
 #[test]
-fn system_released_data_directories_open() {
+fn system_cross_released_data_directories_open() {
     for binary in binaries() {
         let bits = if binary.ends_with("armv6") || binary.ends_with("armv7") { 32 } else { 64 };
         crate::compat::released_formats::assert_fixtures_open(|| Server::builder().binary(binary.clone()), bits);
@@ -40,7 +40,7 @@ fn system_released_data_directories_open() {
 }
 
 #[test]
-fn system_data_survives_shutdown_and_kill() {
+fn system_cross_data_survives_shutdown_and_kill() {
     for board in boards() {
         let mut server = board.security(Security::Mutual).start();
         let etcdctl = Etcdctl::new(Version::V37, &server);
@@ -58,7 +58,7 @@ fn system_data_survives_shutdown_and_kill() {
 
 /// A checkpoint of several megabytes survives compaction, defragmentation and a restart.
 #[test]
-fn system_checkpoint_round_trips() {
+fn system_cross_checkpoint_round_trips() {
     const KEYS: usize = 60;
     let value = |n: usize| vec![n as u8; 100_000];
     for board in boards() {
@@ -83,7 +83,7 @@ fn system_checkpoint_round_trips() {
 
 /// Covers each path of the 32-bit `memcpy`: blocks, words and bytes. The key's length shifts the value's alignment.
 #[test]
-fn system_values_of_every_short_length_and_alignment_round_trip() {
+fn system_cross_values_of_every_short_length_and_alignment_round_trip() {
     let rows = |shift: usize| {
         (0..100u8).map(move |length| (format!("{shift}/{length:0width$}", width = 2 + shift), Vec::from_iter(1..=length)))
     };
@@ -103,7 +103,7 @@ fn system_values_of_every_short_length_and_alignment_round_trip() {
 
 /// Uses a lease ID and a TTL that exceed 32 bits, and a quota that a 32-bit process cannot map.
 #[test]
-fn system_64_bit_values_are_not_truncated() {
+fn system_cross_64_bit_values_are_not_truncated() {
     const ID: i64 = 0x7123_4567_89ab_cdef;
     const TTL: i64 = 9_000_000_000;
     for board in boards() {

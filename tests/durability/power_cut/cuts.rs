@@ -93,12 +93,12 @@ fn power_cuts(count: u64, random: &mut Random, setup: Setup) {
 }
 
 #[test]
-fn system_acknowledged_writes_survive_power_cuts() {
+fn system_serial_acknowledged_writes_survive_power_cuts() {
     power_cuts(14, &mut Random::from_seed(4), setup);
 }
 
 #[test]
-fn system_power_cuts_lose_only_relaxed_suffix() {
+fn system_serial_power_cuts_lose_only_relaxed_suffix() {
     power_cuts(14, &mut Random::from_seed(5), setup_relaxed);
 }
 
@@ -141,7 +141,7 @@ fn first_start(operation: Operation, after: u64, random: &mut Random) -> bool {
 }
 
 #[test]
-fn system_first_startup_survives_power_cut() {
+fn system_serial_first_startup_survives_power_cut() {
     let mut random = Random::from_seed(1);
     for after in (0..16).step_by(3) {
         first_start(Operation::Name, after, &mut random);
@@ -162,7 +162,7 @@ fn soak_first_startup_survives_power_cut() {
 /// The WAL releases the entries in the first checkpoint, so the checkpoint's directory entry must
 /// be durable by then.
 #[test]
-fn system_first_checkpoint_name_is_durable() {
+fn system_serial_first_checkpoint_name_is_durable() {
     let mut random = Random::from_seed(6);
     for _ in 0..3 {
         let Some((_disk, mut mounted, mut campaign)) = setup(&mut random) else { return };

@@ -66,7 +66,7 @@ fn failed_syncs(count: u64, random: &mut Random) {
 }
 
 #[test]
-fn system_failed_sync_is_fatal_and_loses_nothing() {
+fn system_serial_failed_sync_is_fatal_and_loses_nothing() {
     failed_syncs(4, &mut Random::from_seed(2));
 }
 
@@ -79,7 +79,7 @@ fn soak_failed_syncs_lose_nothing() {
 /// On a copy-on-write file system every write allocates, so even LMDB's meta page can find the disk
 /// full.
 #[test]
-fn system_checkpoint_survives_full_disk_at_each_write() {
+fn system_serial_checkpoint_survives_full_disk_at_each_write() {
     let Some((disk, _mounted, mut campaign)) = setup(&mut Random::from_seed(1)) else { return };
     let client = campaign.server.client();
     for after in 0..2 {
@@ -120,7 +120,7 @@ fn failed_writes(count: u64, random: &mut Random) {
 }
 
 #[test]
-fn system_failed_write_loses_nothing() {
+fn system_serial_failed_write_loses_nothing() {
     failed_writes(5, &mut Random::from_seed(5));
 }
 
@@ -155,7 +155,7 @@ fn failed_reads(count: u64, random: &mut Random) {
 }
 
 #[test]
-fn system_failed_read_loses_nothing() {
+fn system_serial_failed_read_loses_nothing() {
     failed_reads(4, &mut Random::from_seed(3));
 }
 

@@ -71,7 +71,7 @@ fn wear_of_puts(concurrency: usize) -> Option<Wear> {
 }
 
 #[test]
-fn system_put_costs_one_sync_and_one_frame() {
+fn system_serial_put_costs_one_sync_and_one_frame() {
     let Some(wear) = wear_of_puts(1) else { return };
     let log = wear.of(Kind::Segment);
     // Each frame has a 24-byte header, a 21-byte record, about 30 bytes of request, the key and the
@@ -84,7 +84,7 @@ fn system_put_costs_one_sync_and_one_frame() {
 }
 
 #[test]
-fn system_concurrent_puts_share_syncs() {
+fn system_serial_concurrent_puts_share_syncs() {
     let Some(wear) = wear_of_puts(64) else { return };
     let log = wear.of(Kind::Segment);
     assert!(log.syncs < 700, "{wear}");

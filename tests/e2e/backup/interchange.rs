@@ -106,7 +106,7 @@ fn etcds_snapshot_with_16_kib_pages_is_restored() {
 }
 
 #[test]
-fn system_snapshots_move_between_architectures() {
+fn system_cross_snapshots_move_between_architectures() {
     for binary in crate::e2e::boards::binaries() {
         let mut board = Snapshot::of(&populated(oracle("etcd"))).serve_with(
             &binary,

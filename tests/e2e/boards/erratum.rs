@@ -59,7 +59,7 @@ fn sequence_is_recognised() {
 }
 
 #[test]
-fn system_arm64_binary_has_no_affected_sequence() {
+fn system_cross_arm64_binary_has_no_affected_sequence() {
     let Some(path) = std::env::var_os("ARM64_BIN") else {
         return skipped("ARM64_BIN names no binary; `make test-system` and `make dist-test` set it");
     };

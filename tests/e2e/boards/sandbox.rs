@@ -111,7 +111,7 @@ fn exercise(server: Builder, dir: &Path, mut after_exit: impl FnMut()) {
 }
 
 #[test]
-fn system_unit_allows_every_system_call() {
+fn system_cross_unit_allows_every_system_call() {
     if !has_tools(&["systemd-analyze", "scmp_sys_resolver"]) {
         return;
     }
@@ -138,7 +138,7 @@ fn system_unit_allows_every_system_call() {
 
 /// An older unit file, or a container's filter, may deny them.
 #[test]
-fn system_advisory_calls_may_be_denied() {
+fn system_cross_advisory_calls_may_be_denied() {
     if !has_tools(&["strace"]) {
         return;
     }

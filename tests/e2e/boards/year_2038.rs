@@ -44,7 +44,7 @@ fn backup_age(server: &Server) -> Option<Duration> {
 }
 
 #[test]
-fn system_32_bit_binaries_work_in_2040() {
+fn system_cross_32_bit_binaries_work_in_2040() {
     let Some(clock) = WallClock::new() else { return };
     if !command::run(Path::new("sh"), &["-c", "ldd \"$(command -v qemu-arm)\""]).text().contains("libc.so") {
         return skipped("libfaketime needs a dynamically linked qemu-arm, as in Debian 12's qemu-user");

@@ -16,26 +16,26 @@ fn assert_within_limits(names: &[&str]) {
 }
 
 #[test]
-fn system_put_cost_is_within_limits() {
+fn system_cross_put_cost_is_within_limits() {
     assert_within_limits(&["put-1", "put-1-packed", "put-100"]);
 }
 
 #[test]
-fn system_txn_cost_is_within_limits() {
+fn system_cross_txn_cost_is_within_limits() {
     assert_within_limits(&["txn-100"]);
 }
 
 #[test]
-fn system_range_cost_is_within_limits() {
+fn system_cross_range_cost_is_within_limits() {
     assert_within_limits(&["range-1", "range-100", "serializable-100", "row"]);
 }
 
 #[test]
-fn system_keepalive_cost_is_within_limits() {
+fn system_cross_keepalive_cost_is_within_limits() {
     assert_within_limits(&["keepalive-1", "keepalive-100"]);
 }
 
 #[test]
-fn system_event_cost_is_within_limits() {
+fn system_cross_event_cost_is_within_limits() {
     assert_within_limits(&["event"]);
 }

@@ -95,7 +95,7 @@ fn fill_budgets(victim: &Victim<'_>, while_full: impl FnOnce()) {
 }
 
 #[test]
-fn system_leader_survives_full_budgets_in_a_small_cgroup() {
+fn system_serial_leader_survives_full_budgets_in_a_small_cgroup() {
     let Some(cgroup) = Cgroup::create(cgroup::MEMORY) else { return };
     let cluster = Cluster::of(under_test(), 3, &[&format!("--memory-limit={LIMIT}"), "--election-timeout=5000"]);
     let server = cluster.server(cluster.leader());

@@ -145,7 +145,7 @@ fn connect(victim: &Victim<'_>, n: usize, size: Size) -> Abandoned {
 }
 
 #[test]
-fn system_dead_peers_are_dropped() {
+fn system_serial_dead_peers_are_dropped() {
     if let Some(network) = Network::create_namespace() {
         vanishing_hosts(&network, Security::Plain, Size::Short);
     }
@@ -153,7 +153,7 @@ fn system_dead_peers_are_dropped() {
 
 #[test]
 #[ignore = "large, and needs a network namespace: make soak SUITE=hostile"]
-fn system_soak_dead_peers_are_dropped() {
+fn system_serial_soak_dead_peers_are_dropped() {
     let Some(network) = Network::create_namespace() else { return };
     for security in [Security::Plain, Security::Tls] {
         println!("{security:?}");

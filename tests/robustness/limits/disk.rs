@@ -89,7 +89,7 @@ fn delete_and_compact(client: &Client, ledger: &mut BTreeMap<String, i64>, of: u
 }
 
 #[test]
-fn system_full_disk_rejects_writes_and_recovers() {
+fn system_serial_full_disk_rejects_writes_and_recovers() {
     let Some(volume) = Volume::mount(112 << 20) else { return };
     let other_file = volume.path().join("others");
     std::fs::write(&other_file, vec![1; 16 << 20]).unwrap();
@@ -143,7 +143,7 @@ fn system_full_disk_rejects_writes_and_recovers() {
 }
 
 #[test]
-fn system_writes_resume_when_other_files_are_removed() {
+fn system_serial_writes_resume_when_other_files_are_removed() {
     let Some(volume) = Volume::mount(96 << 20) else { return };
     let mut server = Server::builder().data_dir(volume.path().join("data")).start();
     let client = server.client();
@@ -265,7 +265,7 @@ fn stall(server: &Server, volume: &Volume, round: i64) {
 }
 
 #[test]
-fn system_stalled_disk_blocks_only_writes() {
+fn system_serial_stalled_disk_blocks_only_writes() {
     let Some(volume) = Volume::mount(256 << 20) else { return };
     // The election timeout raises the request timeout above the length of the stall.
     let server = Server::builder().data_dir(volume.path().join("data")).flag("--election-timeout=10000");

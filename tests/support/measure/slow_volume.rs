@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn system_sync_waits_for_the_flush_delay() {
+    fn system_serial_sync_waits_for_the_flush_delay() {
         let Some(slow) = SlowVolume::mount() else { return };
         let path = slow.volume.path().join("file");
         let file = File::options().read(true).write(true).create(true).truncate(true).open(path).unwrap();

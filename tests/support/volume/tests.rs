@@ -15,7 +15,7 @@ const PAGE: usize = 4096;
 const METADATA: u64 = 64 << 10;
 
 #[test]
-fn system_device_counts_each_synced_page() {
+fn system_serial_device_counts_each_synced_page() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
     let file = File::create(volume.path().join("file")).unwrap();
     file.write_all_at(&[1; 200 * PAGE], 0).unwrap();
@@ -33,7 +33,7 @@ fn system_device_counts_each_synced_page() {
 }
 
 #[test]
-fn system_wear_includes_dirty_pages() {
+fn system_serial_wear_includes_dirty_pages() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
     let before = volume.settle();
     File::create(volume.path().join("file")).unwrap().write_all_at(&[1; 256 * PAGE], 0).unwrap();
@@ -44,7 +44,7 @@ fn system_wear_includes_dirty_pages() {
 }
 
 #[test]
-fn system_idle_file_system_has_no_wear() {
+fn system_serial_idle_file_system_has_no_wear() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
     File::create(volume.path().join("file")).unwrap().write_all_at(b"x", 0).unwrap();
     let before = volume.settle();
@@ -63,7 +63,7 @@ fn has_direct_writes(dir: &Path) -> bool {
 /// A WAL written through the page cache would cost 4 KiB per put, and 12 KiB if each write also
 /// journaled the file's timestamps.
 #[test]
-fn system_small_put_writes_one_sector() {
+fn system_serial_small_put_writes_one_sector() {
     // Each put takes a flash page of the segment, and these are too few to need a second one.
     const PUTS: u64 = 100;
     let Some(volume) = Volume::mount(64 << 20) else { return };

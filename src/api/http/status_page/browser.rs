@@ -98,7 +98,7 @@ fn degraded_cluster() -> MemberStatus {
 }
 
 #[test]
-fn system_page_fits_phone_and_desktop() {
+fn system_serial_page_fits_phone_and_desktop() {
     let Some(browser) = browser() else {
         return crate::testing::skipped("Chromium is not installed");
     };

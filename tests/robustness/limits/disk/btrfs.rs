@@ -33,7 +33,7 @@ fn copy_tree(from: &Path, to: &Path) {
 }
 
 #[test]
-fn system_new_files_have_no_copy_on_write() {
+fn system_serial_new_files_have_no_copy_on_write() {
     let Some(volume) = Volume::mount_btrfs(VOLUME_BYTES) else { return };
     let (data, wal) = (volume.path().join("data"), volume.path().join("wal"));
     fs::create_dir(&wal).unwrap();
@@ -54,7 +54,7 @@ fn system_new_files_have_no_copy_on_write() {
 }
 
 #[test]
-fn system_existing_store_is_converted_and_survives_a_full_disk() {
+fn system_serial_existing_store_is_converted_and_survives_a_full_disk() {
     let Some(volume) = Volume::mount_btrfs(VOLUME_BYTES) else { return };
     let mut server = Server::start();
     let client = server.client();
@@ -95,7 +95,7 @@ fn system_existing_store_is_converted_and_survives_a_full_disk() {
 }
 
 #[test]
-fn system_server_starts_if_conversion_does_not_fit() {
+fn system_serial_server_starts_if_conversion_does_not_fit() {
     let Some(volume) = Volume::mount_btrfs(VOLUME_BYTES) else { return };
     let mut server = Server::start();
     let mut ledger = BTreeMap::new();
