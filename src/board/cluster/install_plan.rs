@@ -223,3 +223,75 @@ fn value_of(store: &Store) -> Option<String> {
             .map(|usage| format!("{usage} (keys: {}), and belongs to no current member of this cluster", store.keys)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The decision for board `c`, whose member is stopped, while `a` and `b` run cluster 1 with `members`.
+    fn decide(is_installed: bool, members: &[Member], store: Store) -> Result<Decision, Exit> {
+        let roster = Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
+        let folder = Folder {
+            board: roster.boards[2].clone(),
+            ca: Fingerprint::of_key(b"ca"),
+            keys: Vec::new(),
+            record: Record::default(),
+        };
+        let facts = Facts {
+            installed: is_installed.then(|| folder.clone()),
+            folder,
+            peers: Vec::new(),
+            others: Others::Running(ClusterView { id: 1, members: members.to_vec() }),
+            is_running_member: false,
+            has_certificate: false,
+            may_found: false,
+            remove: Vec::new(),
+        };
+        facts.decide(&roster, || Ok(store))
+    }
+
+    fn members() -> [Member; 3] {
+        [(1, "a"), (2, "b"), (3, "c")].map(|(id, name)| Member {
+            id,
+            name: name.into(),
+            peer_ur_ls: vec![format!("https://{name}:{PEER_PORT}")],
+            ..Member::default()
+        })
+    }
+
+    fn used_store(cluster_id: u64, member_id: u64, members: &[Member]) -> Store {
+        Store::Intact(Summary { cluster_id, member_id, members: members.to_vec(), usage: Some("has keys"), ..Summary::default() })
+    }
+
+    #[test]
+    fn member_keeps_only_its_own_store() {
+        let members = members();
+        for (case, is_installed, store, is_kept) in [
+            ("own", true, used_store(1, 3, &members), true),
+            ("own, with a new card", false, used_store(1, 3, &members), true),
+            ("of another cluster", true, used_store(2, 3, &members), false),
+            ("of another member", true, used_store(1, 2, &members), false),
+            ("single, with the same ids", true, used_store(1, 3, &members[2..]), false),
+            ("unreadable", true, Store::Unreadable(String::new()), true),
+            ("unreadable, with a new card", false, Store::Unreadable(String::new()), false),
+            ("missing", true, Store::Missing, false),
+        ] {
+            assert_eq!(decide(is_installed, &members, store).ok(), is_kept.then_some((Action::Keep, None)), "{case}");
+        }
+    }
+
+    #[test]
+    fn joining_asks_before_it_gives_up_data() {
+        let members = members();
+        for (case, store, asks) in [
+            ("missing", Store::Missing, false),
+            ("unused", Store::Intact(Summary::default()), false),
+            ("of a removed member", used_store(1, 3, &members), true),
+            ("unreadable", Store::Unreadable(String::new()), true),
+        ] {
+            let (action, question) = decide(false, &members[..2], store).unwrap();
+            assert!(matches!(action, Action::Join(_)), "{case}");
+            assert_eq!(matches!(question, Some(Question::GiveUp(_))), asks, "{case}");
+        }
+    }
+}
