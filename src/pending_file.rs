@@ -123,7 +123,7 @@ impl Drop for PendingFile {
 }
 
 fn not_a_file(destination: &Path) -> Fault {
-    Fault::new(format!("cannot write a snapshot to {destination:?}: it is not a regular file"))
+    Fault::new(format!("cannot write to {destination:?}: it is not a regular file"))
 }
 
 /// Locks `file` exclusively until it is closed. A file system without locks, such as some network mounts, is accepted.

@@ -3,8 +3,7 @@
 //! A backup has etcd's format, and so lacks the Raft state. The anchor supplies that, and names the backup by its SHA-256. It
 //! goes wherever the WAL goes, so the backup of another store, or of a history that a restore has forked, cannot match it.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
 
 use prost::Message;
 
@@ -12,8 +11,9 @@ use super::Storage;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
-use crate::host::{Disk, OsDisk, check_claim};
+use crate::host::{Disk, OsDisk};
 use crate::pb::etcdserverpb as pb;
+use crate::pending_file::PendingFile;
 use crate::raft::{Index, LogId, MemberId, Term};
 use crate::server::state::membership::Membership;
 use crate::wal::Identity;
@@ -99,18 +99,10 @@ impl Storage {
     /// Durably replaces or removes the anchor, and then releases the WAL that only the previous one needed.
     pub fn set_anchor(&self, anchor: Option<&Anchor>) -> Result<(), Fault> {
         let path = self.dirs.anchor();
-        let write = || -> io::Result<()> {
-            check_claim(&path)?;
-            let Some(anchor) = anchor else { return fs::remove_file(&path) };
-            let temporary = path.with_extension("new");
-            let mut file = File::create(&temporary)?;
-            file.write_all(&anchor.to_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            OsDisk.sync_dir(&self.dirs.member)
-        };
-        if Anchor::load(&self.dirs).as_ref() != anchor {
-            write().map_err(|error| Fault::io("write", &path, &error))?;
+        match anchor {
+            _ if Anchor::load(&self.dirs).as_ref() == anchor => {}
+            Some(anchor) => PendingFile::with_contents(&path, &anchor.to_bytes(), 0o600)?.commit()?,
+            None => OsDisk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?,
         }
         self.pin.set(anchor.map(|anchor| anchor.applied().index));
         Ok(())
