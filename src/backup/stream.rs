@@ -11,7 +11,7 @@ use futures_lite::future;
 use smol::channel::{self, Receiver, Sender};
 
 use super::export::Export;
-use super::throttle::{Throttle, cpu_time};
+use super::throttle::{Pace, Throttle, cpu_time};
 use crate::error::Fault;
 use crate::metrics;
 use crate::mvcc::StoreSnapshot;
@@ -40,17 +40,17 @@ pub struct SnapshotStream {
 }
 
 impl SnapshotStream {
-    /// Starts exporting `view`. `permit` is dropped when the export thread ends.
+    /// Starts exporting `view` for a client. `permit` is dropped when the export thread ends.
     pub fn start(view: StateView, permit: impl Send + 'static) -> Result<SnapshotStream, Fault> {
         SnapshotStream::of(STALL_TIMEOUT, move |producer| {
             let _permit = permit;
-            export(view, producer)
+            export(view, producer, Pace::Foreground)
         })
     }
 
-    /// Starts exporting `view` for a consumer that may take `timeout` for one [`Chunk`].
+    /// Starts exporting `view` in the background, for a consumer that may take `timeout` for one [`Chunk`].
     pub fn with_stall_timeout(view: StateView, timeout: Duration) -> Result<SnapshotStream, Fault> {
-        SnapshotStream::of(timeout, move |producer| export(view, producer))
+        SnapshotStream::of(timeout, move |producer| export(view, producer, Pace::Background))
     }
 
     /// Runs `produce` on the export thread.
@@ -89,9 +89,9 @@ impl Producer {
     }
 
     /// Returns the function to call between two batches of `keyspace`. It fails once the consumer is gone.
-    pub fn throttle<'a>(&'a self, keyspace: &StoreSnapshot) -> impl FnMut() -> Result<(), Fault> + use<'a> {
+    pub fn throttle<'a>(&'a self, keyspace: &StoreSnapshot, pace: Pace) -> impl FnMut() -> Result<(), Fault> + use<'a> {
         let store_revision = keyspace.store_revision();
-        let mut throttle = Throttle::new(keyspace.revision());
+        let mut throttle = Throttle::new(pace, keyspace.revision());
         move || {
             thread::sleep(throttle.pause(store_revision(), cpu_time()));
             if self.sender.is_closed() { Err(abandoned(self.timeout)) } else { Ok(()) }
@@ -99,9 +99,9 @@ impl Producer {
     }
 }
 
-fn export(view: StateView, producer: &Producer) -> Result<(), Fault> {
+fn export(view: StateView, producer: &Producer, pace: Pace) -> Result<(), Fault> {
     let started = Instant::now();
-    let mut pause = producer.throttle(&view.keyspace);
+    let mut pause = producer.throttle(&view.keyspace, pace);
     let export = Export::new(view, &mut pause)?;
     let mut remaining = export.database_bytes();
     let mut buffer = Vec::with_capacity(CHUNK_BYTES);

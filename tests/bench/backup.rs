@@ -108,9 +108,9 @@ pub fn run() -> Missed {
         // A small file hardly delays the WAL, wherever it goes.
         for job in if megabytes == 50 { &JOBS[..1] } else { JOBS } {
             let [idle, saving, seconds] = sample(&servers, |server, _| put_latency(server, job));
-            report.row(&format!("  {}: save, s", job.name), median(&seconds), None);
+            report.row(&format!("  {}: save, s", job.name), median(&seconds), limit(1.5 * median(&seconds).etcd));
             report.row("    put p99 before, ms", median(&idle), None);
-            report.row("    put p99 meanwhile, ms", median(&saving), limit(2.0 * median(&idle).ours));
+            report.row("    put p99 meanwhile, ms", median(&saving), limit(median(&saving).etcd));
             figures.extend([(format!("{}, p99 before", job.name), idle), (format!("{}, p99 meanwhile", job.name), saving)]);
         }
         for (name, figure) in figures {

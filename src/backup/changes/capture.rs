@@ -10,6 +10,7 @@ use crate::backup::export::BATCH_BYTES;
 use crate::backup::ledger::Mark;
 use crate::backup::schema::Lease;
 use crate::backup::stream::{Chunk, Producer};
+use crate::backup::throttle::Pace;
 use crate::error::Fault;
 use crate::mvcc::StoreSnapshot;
 use crate::server::{StateView, Tables};
@@ -73,7 +74,7 @@ impl Summary {
 
 /// Sends the piece that `header` describes, with the rows of `keyspace`. The last chunk is its checksum.
 pub fn write_piece(header: &Header, mut keyspace: StoreSnapshot, producer: &Producer) -> Result<(), Fault> {
-    let mut pause = producer.throttle(&keyspace);
+    let mut pause = producer.throttle(&keyspace, Pace::Background);
     let mut context = Context::new(&SHA256);
     let mut chunk = Vec::new();
     let mut failure = header.write(&mut chunk).err();
