@@ -44,8 +44,6 @@ const FULL_DISK_SEGMENTS: u64 = 6;
 /// Space that a start holds for the previous checkpoint, whose position it does not know, in the same
 /// unit. A checkpoint is due after three. Without a limit, runs too short for one would pile them up.
 const HELD_AT_START: u64 = 16;
-/// Number of closed sparse segments that stay unfolded, because a checkpoint may soon release them.
-const UNFOLDED_SEGMENTS: usize = 1;
 
 /// A file that is ready to become a segment. Its contents are irrelevant, because the segment gets
 /// a new nonce.
@@ -316,7 +314,7 @@ impl Pool {
             Some(segment) => self.task_for(segment),
             None if wanted && self.spares.is_empty() => {
                 let is_full = self.disk.free_bytes(&self.dir).is_ok_and(|free| free < self.options.segment_bytes);
-                match foldable.and_then(|closed| self.fold(closed, is_full)) {
+                match foldable.and_then(|closed| self.fold(closed)) {
                     Some(task) => task,
                     // The attempt would fail, and would fill the disk for other processes meanwhile.
                     None if is_full => {
@@ -332,13 +330,10 @@ impl Pool {
         Some(self.job(task))
     }
 
-    /// Chooses the oldest sparse segment for folding, if there are more than the WAL may keep.
-    fn fold(&mut self, closed: &mut VecDeque<Closed>, is_disk_full: bool) -> Option<Task> {
-        let is_sparse = |segment: &Closed| segment.form == Form::Sparse && segment.len == self.options.segment_bytes;
-        if !is_disk_full && closed.iter().filter(|segment| is_sparse(segment)).count() <= UNFOLDED_SEGMENTS {
-            return None;
-        }
-        let segment = closed.iter_mut().find(|segment| is_sparse(segment))?;
+    /// Chooses the oldest sparse segment for folding, which writes far less than a new spare would.
+    fn fold(&mut self, closed: &mut VecDeque<Closed>) -> Option<Task> {
+        let segment =
+            closed.iter_mut().find(|segment| segment.form == Form::Sparse && segment.len == self.options.segment_bytes)?;
         segment.form = Form::Folding;
         Some(Task::Fold { segment: *segment, number: self.number() })
     }

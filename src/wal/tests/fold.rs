@@ -51,7 +51,7 @@ fn recover(disk: &SimDisk, layout: Layout, applied: LogId) -> Result<(Wal, Recov
 fn wal_stays_small_without_a_checkpoint() {
     let (_, disk) = sample(1, 300);
     let bytes: usize = disk.files(dir()).values().map(Vec::len).sum();
-    assert!(bytes < 4 * (128 << 10), "{bytes} bytes instead of 50 segments");
+    assert!(bytes < 3 * (128 << 10), "{bytes} bytes instead of 50 segments");
     scrub(&disk, dir(), Index(0), &mut |_| true).unwrap();
     let (mut wal, recovery) = recover(&disk, layout(), LogId::default()).unwrap();
     assert!(recovery.log.entries == entries(300));
