@@ -59,6 +59,8 @@ pub(super) trait WalIo: Send {
     fn submit(&self, batch: Unsynced) -> u64;
     /// Like [`WalIo::submit`], but the batch is reported as soon as it is written.
     fn submit_relaxed(&self, batch: Unsynced) -> u64;
+    /// Like [`WalIo::submit`], for a follower whose commit index is `committed`.
+    fn submit_replicated(&self, batch: Unsynced, committed: Index) -> u64;
     /// Writes this batch and all later ones to `log`, a new and empty WAL.
     fn switch_to(&self, log: wal::Wal, batch: Unsynced) -> u64;
     /// Requests a sync of everything submitted so far.
@@ -78,6 +80,10 @@ pub(super) trait WalIo: Send {
 impl WalIo for wal::Writer {
     fn submit(&self, batch: Unsynced) -> u64 {
         wal::Writer::submit(self, batch)
+    }
+
+    fn submit_replicated(&self, batch: Unsynced, committed: Index) -> u64 {
+        wal::Writer::submit_replicated(self, batch, committed)
     }
 
     fn submit_relaxed(&self, batch: Unsynced) -> u64 {

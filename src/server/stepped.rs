@@ -333,6 +333,10 @@ impl WalIo for SteppedWal {
         self.writer.submit(batch)
     }
 
+    fn submit_replicated(&self, batch: Unsynced, committed: Index) -> u64 {
+        self.writer.submit_replicated(batch, committed)
+    }
+
     fn submit_relaxed(&self, batch: Unsynced) -> u64 {
         self.writer.submit_relaxed(batch)
     }

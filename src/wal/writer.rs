@@ -22,6 +22,7 @@ use crate::raft::{Entry, HardState, Index, LogId, Unsynced};
 use super::record::Payload;
 use super::{FileJobResult, Wal};
 
+use group::Writers;
 pub(crate) use timer::{SLOW_SYNC, SyncTimer};
 pub use worker::Stepped;
 use worker::Worker;
@@ -123,6 +124,14 @@ impl Writer {
     /// is reached.
     pub fn submit_relaxed(&self, batch: Unsynced) -> u64 {
         self.enqueue(batch, false)
+    }
+
+    /// Like [`Writer::submit`], for a follower whose commit index is `committed`.
+    pub(crate) fn submit_replicated(&self, batch: Unsynced, committed: Index) -> u64 {
+        if let Some(last) = batch.entries.last() {
+            self.shared.lock().writers.on_replicated(last.id.index, committed);
+        }
+        self.submit(batch)
     }
 
     /// Switches to the empty WAL `log` for this batch and all later ones. Earlier batches are
@@ -286,6 +295,7 @@ struct NextLog {
 struct State {
     queue: Queue,
     next: Option<Box<NextLog>>,
+    writers: Writers,
     release: Index,
     sync: bool,
     rotate: bool,

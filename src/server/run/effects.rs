@@ -71,7 +71,8 @@ impl EventLoop {
         }
         let wal_seq = match self.proposals.are_relaxed(&unsynced.entries) && self.is_single_member() {
             true => self.io.wal.submit_relaxed(unsynced),
-            false => self.io.wal.submit(unsynced),
+            false if self.core.is_leader() => self.io.wal.submit(unsynced),
+            false => self.io.wal.submit_replicated(unsynced, self.core.committed()),
         };
         self.persisting.add(wal_seq, seq);
     }

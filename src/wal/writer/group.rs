@@ -4,14 +4,21 @@
 //! sync in turn, and every write takes two syncs. If the responses and the next requests take less time than a sync, it is
 //! faster to wait for them, and the disk gets half as many flushes.
 //!
-//! The writers may not come back, so the wait is limited to the time of one sync, and becomes rare while it keeps failing.
+//! The writers may not come back, so the wait is limited to the time of two syncs, and becomes rare while it keeps failing.
+//!
+//! A follower's sync may acknowledge nothing, because the other members were faster. It therefore counts only uncommitted
+//! entries, and so starts its sync together with the leader's.
 
 use std::time::Duration;
+
+use crate::raft::{Entry, Index};
 
 /// A sync that acknowledged fewer entries causes no wait, so a lone writer never waits.
 const MIN_ENTRIES: usize = 4;
 /// On a faster disk, the CPU is the limit, and two groups keep it busy during the syncs.
 const MIN_SYNC: Duration = Duration::from_millis(2);
+/// The limit of a wait, in syncs. A timeout splits the writers into two groups, so it must allow for a slow round.
+const MAX_WAIT_SYNCS: u32 = 2;
 const MAX_WAIT: Duration = Duration::from_millis(20);
 /// The moving average covers about this many syncs.
 const AVERAGED_SYNCS: u32 = 16;
@@ -23,9 +30,40 @@ const MAX_BACKOFF: u32 = 7;
 /// How long to delay the next sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Delay {
-    /// The delay ends once this many entries are queued.
+    /// The delay ends once this many uncommitted entries are queued.
     pub entries: usize,
     pub timeout: Duration,
+}
+
+/// Infers the number of writers from the entries that await their commit.
+#[derive(Default)]
+pub(super) struct Writers {
+    /// The commit index at the last batch that this member received as a follower.
+    committed: Index,
+    /// The most uncommitted entries since the last sync. A leader has 0.
+    peak: u64,
+    /// The same before that sync. A follower that lags can sync twice during one round of the writers.
+    previous_peak: u64,
+}
+
+impl Writers {
+    /// Records that a follower has received the entries up to `last`.
+    pub fn on_replicated(&mut self, last: Index, committed: Index) {
+        self.committed = committed;
+        self.peak = self.peak.max(last.0.saturating_sub(committed.0));
+    }
+
+    /// Returns the number of writers after a sync of `synced` entries, during which `queued` more have arrived.
+    pub fn on_synced(&mut self, synced: usize, queued: usize) -> usize {
+        let peak = self.peak.max(self.previous_peak);
+        self.previous_peak = std::mem::take(&mut self.peak);
+        if peak == 0 { synced.saturating_add(queued) } else { usize::try_from(peak).unwrap_or(usize::MAX) }
+    }
+
+    /// How many of the `queued` entries have a writer that still waits.
+    pub fn waiting(&self, queued: &[Entry]) -> usize {
+        queued.len() - queued.partition_point(|entry| entry.id.index <= self.committed)
+    }
 }
 
 /// The history that the decision depends on.
@@ -35,27 +73,30 @@ pub(super) struct GroupCommit {
     backoff: u32,
     /// The number of coming syncs that cause no wait.
     skipped: u32,
+    /// Whether the last delay waits for more entries than the sync before it had.
+    is_growing: bool,
 }
 
 impl GroupCommit {
-    /// Records a sync of `synced` entries, and returns the delay of the next, if any. `queued` counts the entries that arrived
-    /// meanwhile. The caller reports the end of a delay to [`GroupCommit::on_delay_ended`].
-    pub fn on_synced(&mut self, synced: usize, took: Duration, queued: impl FnOnce() -> usize) -> Option<Delay> {
+    /// Records a sync of `synced` entries, and returns the delay of the next, if any. `writers` is the result of
+    /// [`Writers::on_synced`]. The caller reports the end of a delay to [`GroupCommit::on_delay_ended`].
+    pub fn on_synced(&mut self, synced: usize, took: Duration, writers: usize) -> Option<Delay> {
         self.average_sync = (self.average_sync * (AVERAGED_SYNCS - 1) + took.min(MAX_SAMPLE)) / AVERAGED_SYNCS;
         if self.skipped > 0 {
             self.skipped -= 1;
             return None;
         }
         let is_useful = synced >= MIN_ENTRIES && self.average_sync >= MIN_SYNC;
-        is_useful.then(|| Delay { entries: synced.saturating_add(queued()), timeout: self.average_sync.min(MAX_WAIT) })
+        self.is_growing = writers > synced;
+        is_useful.then(|| Delay { entries: writers, timeout: (self.average_sync * MAX_WAIT_SYNCS).min(MAX_WAIT) })
     }
 
-    /// A timeout counts double, because independent arrivals fill every other batch by chance.
+    /// Independent arrivals can fill a batch too. A timeout therefore counts double, and a growing group is no success.
     pub fn on_delay_ended(&mut self, has_timed_out: bool) {
         if has_timed_out {
             self.skipped = (1 << self.backoff) - 1;
             self.backoff = (self.backoff + 2).min(MAX_BACKOFF);
-        } else {
+        } else if !self.is_growing {
             self.backoff = self.backoff.saturating_sub(1);
         }
     }
@@ -66,6 +107,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
+    use crate::raft::{EntryKind, LogId, Term};
 
     const SYNC: Duration = Duration::from_millis(10);
     const SYNCS: usize = 1000;
@@ -88,7 +130,7 @@ mod tests {
             let synced = arrivals.drain(..arrivals.partition_point(|at| *at <= now)).count();
             now += sync;
             outcome.entries += synced;
-            let delay = group.on_synced(synced, sync, || arrivals.partition_point(|at| *at <= now));
+            let delay = group.on_synced(synced, sync, synced + arrivals.partition_point(|at| *at <= now));
             for _ in 0..synced {
                 let start = arrivals.back().map_or(now, |last| now.max(*last));
                 arrivals.extend(turnaround.map(|turnaround| start + turnaround));
@@ -131,8 +173,22 @@ mod tests {
     }
 
     #[test]
+    fn lagging_follower_waits_for_one_round_of_writers() {
+        let mut writers = Writers::default();
+        for (last, committed) in [(32, 0), (64, 32), (96, 64), (106, 96)] {
+            writers.on_replicated(Index(last), Index(committed));
+        }
+        let entry = |index| Entry { id: LogId { term: Term(1), index }, kind: EntryKind::Normal, data: Default::default() };
+        let queued: Vec<Entry> = (65..=106).map(Index).map(entry).collect();
+        assert_eq!(writers.on_synced(64, queued.len()), 32);
+        assert_eq!(writers.waiting(&queued), 10);
+        assert_eq!(writers.on_synced(42, 0), 32);
+        assert_eq!(writers.on_synced(5, 2), 7, "the member has become the leader");
+    }
+
+    #[test]
     fn stall_causes_a_short_wait() {
-        let delay = GroupCommit::default().on_synced(10, Duration::from_secs(80), || 5);
-        assert_eq!(delay, Some(Delay { entries: 15, timeout: MAX_SAMPLE / AVERAGED_SYNCS }));
+        let delay = GroupCommit::default().on_synced(10, Duration::from_secs(80), 15);
+        assert_eq!(delay, Some(Delay { entries: 15, timeout: MAX_SAMPLE / AVERAGED_SYNCS * MAX_WAIT_SYNCS }));
     }
 }

@@ -268,10 +268,13 @@ impl Worker {
         self.shared.unsynced_since.store(0, Ordering::Relaxed);
         let last = self.wal.last().index.0;
         let entries = last.saturating_sub(self.shared.synced_to.swap(last, Ordering::Relaxed));
+        let entries = usize::try_from(entries).unwrap_or(0);
         // Count the queue before the report, which brings the writers back.
-        let queued = || self.shared.lock().queue.entries.len();
-        self.delay =
-            self.group.on_synced(usize::try_from(entries).unwrap_or(0), self.simulated_sync.unwrap_or(appended.sync), queued);
+        let mut state = self.shared.lock();
+        let queued = state.queue.entries.len();
+        let writers = state.writers.on_synced(entries, queued);
+        drop(state);
+        self.delay = self.group.on_synced(entries, self.simulated_sync.unwrap_or(appended.sync), writers);
         let bytes = std::mem::take(&mut self.unsynced_bytes);
         if bytes > 0 {
             self.observer.synced(bytes, appended.sync);
@@ -382,7 +385,7 @@ impl Stepped {
 fn is_group_incomplete(state: &State, entries: usize) -> bool {
     let queue = &state.queue;
     let is_relaxed = !queue.strict && !queue.entries.is_empty();
-    queue.entries.len() < entries && queue.bytes < FRAME_BYTES as u64 && !is_relaxed && !state.has_request()
+    state.writers.waiting(&queue.entries) < entries && queue.bytes < FRAME_BYTES as u64 && !is_relaxed && !state.has_request()
 }
 
 /// The number of entries for the next frame: all of them, or enough to reach [`FRAME_BYTES`].
