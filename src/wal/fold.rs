@@ -7,7 +7,7 @@
 //! The copy is written under its final name, and is durable before the original is recycled. If a
 //! crash leaves both names, the copy counts if its CRC matches, and otherwise the original.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -18,15 +18,17 @@ use flate2::write::DeflateEncoder;
 use crate::error::Fault;
 use crate::host::{Disk, File, crc32c};
 
-use super::frame::Kind;
+use super::frame::{self, Kind};
 use super::segment::{Header, Name, SECTOR, u32_at, u64_at};
 use super::tail::{WINDOW, Window};
 use super::{AppendError, failed};
 
 /// The last byte is the format version.
 const MAGIC: [u8; 8] = *b"BRMBLFD1";
-/// The fastest level that finds the repetitions between frames reliably.
-const COMPRESSION_LEVEL: u32 = 2;
+/// The next level takes three times the instructions, and saves little of what a fold costs the file system.
+const COMPRESSION_LEVEL: u32 = 1;
+/// Bytes that are passed to the compressor at a time.
+const WRITE_BYTES: usize = 32 << 10;
 const CRC_BYTES: usize = 4;
 /// Size of an extent's offset and length.
 const EXTENT_HEADER: usize = 12;
@@ -63,7 +65,9 @@ fn encode(file: &dyn File) -> io::Result<Option<Vec<u8>>> {
     let mut sector = [0; SECTOR];
     file.read_at(&mut sector, 0)?;
     let Ok(header) = Header::decode(&sector) else { return Ok(None) };
-    let mut encoder = DeflateEncoder::new(MAGIC.to_vec(), Compression::new(COMPRESSION_LEVEL));
+    // The encoder clears its 32 KiB of output buffer at every write.
+    let mut encoder =
+        BufWriter::with_capacity(WRITE_BYTES, DeflateEncoder::new(MAGIC.to_vec(), Compression::new(COMPRESSION_LEVEL)));
     let mut put = |at: u64, bytes: &[u8]| {
         let len = u32::try_from(bytes.len()).expect("a frame is far smaller than 4 GiB");
         [&at.to_le_bytes()[..], &len.to_le_bytes(), bytes].into_iter().try_for_each(|part| encoder.write_all(part))
@@ -78,7 +82,9 @@ fn encode(file: &dyn File) -> io::Result<Option<Vec<u8>>> {
         if !is_sparse(used, header.len) {
             return Ok(None);
         }
-        put(at, frame.bytes)?;
+        // The padding reads as zeros anyway.
+        let (content, padding) = frame.bytes.split_at(frame::HEADER + frame.payload.len());
+        put(at, if padding == &[0; SECTOR][..padding.len()] { content } else { frame.bytes })?;
         end = frame.end;
         chain = frame.crc;
     }
@@ -88,7 +94,7 @@ fn encode(file: &dyn File) -> io::Result<Option<Vec<u8>>> {
     }
     file.read_at(&mut sector, header.trailer_at())?;
     put(header.trailer_at(), &sector)?;
-    let mut bytes = encoder.finish()?;
+    let mut bytes = encoder.into_inner()?.finish()?;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     Ok(Some(bytes))
 }
