@@ -1,10 +1,12 @@
-//! Loads of 1 KiB puts on a thousand keys, at a low and at a high rate.
+//! Loads of puts at a low and at a high rate. Unless stated, they write 1 KiB to one of a thousand keys.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
 
+use crate::support::load::{Keys, LoadSpec, Workload};
+use crate::support::measure::etcd_benchmark;
 use crate::support::requests::{Revision, compact, delete, put};
 use crate::support::{Server, oracle};
 
@@ -57,5 +59,12 @@ pub fn many_puts(server: &Server, puts: u64) -> u64 {
         .status()
         .unwrap();
     assert!(status.success(), "etcd's benchmark tool failed: {status}");
+    puts
+}
+
+/// Makes `puts` puts of 256 bytes to new keys, from one client of etcd's `benchmark` tool. Returns `puts`.
+pub fn lone_puts(server: &Server, puts: u64) -> u64 {
+    let spec = LoadSpec { connections: 1, clients: 1, total: puts, rate: None };
+    etcd_benchmark::calls(server, &Workload::Put { keys: Keys::in_order(puts), value: 256 }, spec);
     puts
 }

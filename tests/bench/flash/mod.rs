@@ -224,6 +224,7 @@ pub fn run() -> Missed {
         pair.warm_up();
         pair.measure_in_turn(|server| loads::many_puts(server, 100_000))
     };
+    let lone = Pair::start(|builder| builder).measure_in_turn(|server| loads::lone_puts(server, 3_000)).map(Wear::kb_per_request);
 
     report.row("1 KiB put, 20 a second: kB to the device per put", puts.map(Wear::kb_per_request), Some(4.5));
     report.row("  write requests per put", puts.map(Wear::writes_per_request), None);
@@ -235,6 +236,7 @@ pub fn run() -> Missed {
     report.row("  write requests per put", many.map(Wear::writes_per_request), None);
     report.row("  flushes per put", many.map(Wear::flushes_per_request), None);
     report.row("  peak RSS, MB", many.map(|wear| wear.memory.peak as f64 / 1e6), Some(40.0));
+    report.row("256-byte put, one client, new store: kB per put", lone, Some((lone.etcd * 100.0).round() / 100.0));
     report.row("no request at all: kB to the device", Pair::map(&unloaded.written, |bytes| bytes / 1e3), Some(0.0));
     report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(10.0));
     report.row("fresh data directory, MB on disk", unloaded.fresh_bytes.map(|bytes| bytes / 1e6), Some(10.0));
