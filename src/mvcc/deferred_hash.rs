@@ -6,7 +6,7 @@
 
 use super::Revision;
 use super::hash_cache::{Checksum, DeferredHash, HashCache, HashKv, UnhashedCompaction};
-use super::read::parse_row;
+use super::row::parse_row;
 use super::state::State;
 use super::store::Store;
 use super::stored::RowSource;

@@ -17,7 +17,8 @@ use std::sync::RwLockReadGuard;
 
 use super::Revision;
 use super::hash_cache::{Checksum, HashKv};
-use super::read::{StoreResult, parse_row};
+use super::read::StoreResult;
+use super::row::parse_row;
 use super::state::State;
 use super::store::Store;
 use super::stored::{STEP_ROWS, StoredRows};

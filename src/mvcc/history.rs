@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Revision;
 use super::event::{EVENT_BYTES, Event, EventKind, History, HistoryError, HistoryPage, Prev};
-use super::row::encode_delete;
+use super::row::{encode_delete, parse_row};
 use super::state::State;
 use super::store::Store;
 use super::stored::{STEP_ROWS, validate_row};
@@ -50,7 +50,7 @@ impl Page<'_> {
         self.last_main = revision.main;
         self.scanned_rows += 1;
         self.scanned_bytes += row.len();
-        let fields = super::read::parse_row(row);
+        let fields = parse_row(row);
         if (self.wanted)(fields.key) {
             self.deleted_bytes += if fields.is_tombstone() { fields.key.len() + EVENT_BYTES } else { 0 };
             self.bytes += row.len();
@@ -200,7 +200,7 @@ fn finish(state: &State, page: Page<'_>, next: i64, current: i64) -> (HistoryPag
 }
 
 pub(super) fn event(state: &State, revision: Revision, row: Bytes) -> Arc<Event> {
-    let fields = super::read::parse_row(&row);
+    let fields = parse_row(&row);
     let key = row.slice_ref(fields.key);
     // There is no prev_kv if this transaction created the key, even after deleting it first. Nor is
     // there one at the compacted revision, whether or not the index is pruned yet.

@@ -11,7 +11,7 @@ use super::Revision;
 use super::budget::{DECODED_ROW_OVERHEAD, ResponseMeter};
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
-use super::row::{RowFields, encode_row};
+use super::row::{RowFields, encode_row, parse_row};
 use super::sorted_keys::Key;
 use super::state::State;
 use super::store::{Pin, Store};
@@ -460,11 +460,6 @@ fn select_row(state: &State, projection: Projection, found: &Found<'_>, scratch:
         Some(row) => SelectedRow::InMemory(projection.project(row).unwrap_or_else(|| row.clone())),
         None => SelectedRow::Stored(found.revision),
     }
-}
-
-/// Parses a row that is known to be valid.
-pub(super) fn parse_row(row: &[u8]) -> RowFields<'_> {
-    RowFields::parse(row).expect("rows are validated when written and when loaded")
 }
 
 /// The request's bounds on `mod_revision` and `create_revision`; 0 means unbounded.

@@ -82,6 +82,11 @@ impl<'a> RowFields<'a> {
     }
 }
 
+/// Parses a row that is known to be valid.
+pub(super) fn parse_row(row: &[u8]) -> RowFields<'_> {
+    RowFields::parse(row).expect("rows are validated when written and when loaded")
+}
+
 /// Encodes a row (or, with the zeros of a tombstone, the key alone). Field order and omitted zeros are those of etcd's encoder, so
 /// that equal stores have equal hashes.
 pub fn encode_row(fields: &RowFields<'_>) -> Bytes {

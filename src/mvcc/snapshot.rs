@@ -113,8 +113,7 @@ impl StoreSnapshot {
         while is_empty && let Some(from) = self.next.take() {
             let mut emit = |state: &State, revision: Revision, row: &[u8]| {
                 // Only compaction removes rows from the index, so newer rows need no lookup.
-                let is_indexed =
-                    || state.index.get(super::read::parse_row(row).key).is_some_and(|index| index.contains(revision));
+                let is_indexed = || state.index.get(super::row::parse_row(row).key).is_some_and(|index| index.contains(revision));
                 if revision.main > self.compacted || self.is_fully_compacted || is_indexed() {
                     is_empty = false;
                     each(revision, row);
