@@ -94,13 +94,12 @@ pub fn run() -> Missed {
     ));
     report.note(&format!("Latency: {} puts a second during {:?} of back-to-back saves.", FULL.rate, FULL.duration));
     let median = |figure: &Pair<Vec<f64>>| figure.map(|samples| samples[ROUNDS / 2]);
-    let limit = |value: f64| Some((value * 100.0).round() / 100.0);
     for megabytes in [50, 500] {
         let servers = Pair::from_fn(Side::start);
         let keys = megabytes * 1_000_000 / VALUE_BYTES as u64;
         servers.map(|server| fill(server.addr(), &Workload::Put { keys: rows(keys), value: VALUE_BYTES }, keys));
         let [save, memory, file, restore] = sample(&servers, save_and_restore);
-        report.row(&format!("{megabytes} MB of values: save, s"), median(&save), limit(1.5 * median(&save).etcd));
+        report.row(&format!("{megabytes} MB of values: save, s"), median(&save), Some(1.5 * median(&save).etcd));
         report.row("  extra anonymous memory, MB", memory.map(|samples| samples[ROUNDS - 1]), Some(16.0));
         report.row("  snapshot file, MB", median(&file), None);
         report.row("  restore, s", median(&restore), None);
@@ -108,9 +107,9 @@ pub fn run() -> Missed {
         // A small file hardly delays the WAL, wherever it goes.
         for job in if megabytes == 50 { &JOBS[..1] } else { JOBS } {
             let [idle, saving, seconds] = sample(&servers, |server, _| put_latency(server, job));
-            report.row(&format!("  {}: save, s", job.name), median(&seconds), limit(1.5 * median(&seconds).etcd));
+            report.row(&format!("  {}: save, s", job.name), median(&seconds), Some(1.5 * median(&seconds).etcd));
             report.row("    put p99 before, ms", median(&idle), None);
-            report.row("    put p99 meanwhile, ms", median(&saving), limit(median(&saving).etcd));
+            report.row("    put p99 meanwhile, ms", median(&saving), Some(median(&saving).etcd));
             figures.extend([(format!("{}, p99 before", job.name), idle), (format!("{}, p99 meanwhile", job.name), saving)]);
         }
         for (name, figure) in figures {

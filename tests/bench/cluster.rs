@@ -24,7 +24,7 @@ pub fn run() -> Missed {
         let pair = Pair { ours, etcd };
         match target {
             Target::Times(factor) => report.rate(title, pair, *factor),
-            Target::AtMostEtcd => report.row(title, pair, Some((etcd * 100.0).round() / 100.0)),
+            Target::AtMostEtcd => report.row(title, pair, Some(etcd)),
             Target::AtMost(max) => report.row(title, pair, Some(*max)),
         }
     }

@@ -48,11 +48,7 @@ pub fn run() -> Missed {
             [took.as_secs_f64(), (bytes - bytes_before) as f64 / 1e6, (reads - reads_before) as f64]
         });
         let figure = |index: usize| median(rounds.iter().map(|figures| figures[index]).collect());
-        report.own_row(
-            &format!("start with {mebibytes} MiB, s"),
-            figure(0),
-            Some((MAX_SLOWDOWN * sequential * 10.0).round() / 10.0),
-        );
+        report.own_row(&format!("start with {mebibytes} MiB, s"), figure(0), Some(MAX_SLOWDOWN * sequential));
         report.own_row("  read, MB", figure(1), None);
         report.own_row("  read requests", figure(2), None);
     }

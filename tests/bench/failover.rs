@@ -39,7 +39,7 @@ pub fn run() -> Missed {
         let pauses = Pair::from_fn(|side| write_pauses(side, rounds, fault));
         for (client, title) in ["retried every 100 ms", "waiting for the server"].into_iter().enumerate() {
             let medians = pauses.map(|pauses| median(pauses.iter().map(|pause| pause[client]).collect()));
-            let target = MAX_PAUSE_MS.min(medians.etcd.round());
+            let target = MAX_PAUSE_MS.min(medians.etcd);
             report.row(&format!("{signal} to the next put, {title}, ms"), medians, Some(target));
         }
         report.raw(signal, &pauses.map(|pauses| format!("{pauses:.0?}")));

@@ -82,7 +82,7 @@ fn measure_scrub(report: &mut Report) {
     let without = median(without);
     let during = median(during.into_iter().map(|(p99, _)| p99).collect());
     report.own_row("put p99 without a scrub, ms", without, None);
-    report.own_row("put p99 during a scrub, ms", during, Some((120.0 * without).round() / 100.0));
+    report.own_row("put p99 during a scrub, ms", during, Some(1.2 * without));
 }
 
 /// Runs the `repair` benchmark.

@@ -49,7 +49,7 @@ impl Report {
     /// Adds a row of costs. The target, if there is one, is that Bramble's is at most `max`.
     pub fn row(&mut self, title: &str, figures: Pair<f64>, max: Option<f64>) {
         let is_missed = max.is_some_and(|max| figures.ours > max);
-        self.add_row(title, figures, 2, &max.map_or(String::new(), |max| format!("<= {max}")), is_missed);
+        self.add_row(title, figures, 2, &max.map_or(String::new(), |max| format!("<= {max:.2}")), is_missed);
     }
 
     /// Adds a cost that etcd has no counterpart of. The target, if there is one, is that it is at most `max`.

@@ -25,7 +25,7 @@ pub fn run() -> Missed {
         let times = Pair::from_fn(|side| put_times(side, kilobytes * 1000));
         let later = times.map(|[_, later]| *later);
         let limit = later.etcd + milliseconds(ROUND_TRIP) / 2.0;
-        report.row(&format!("put of {kilobytes} kB, ms"), later, Some(limit.round()));
+        report.row(&format!("put of {kilobytes} kB, ms"), later, Some(limit));
         report.row("  the first on a connection, ms", times.map(|[first, _]| *first), None);
     }
     report.note(&format!("Medians of {ROUNDS} rounds, each on a new connection, with a round trip of {ROUND_TRIP:?}."));

@@ -236,7 +236,7 @@ pub fn run() -> Missed {
     report.row("  write requests per put", many.map(Wear::writes_per_request), None);
     report.row("  flushes per put", many.map(Wear::flushes_per_request), None);
     report.row("  peak RSS, MB", many.map(|wear| wear.memory.peak as f64 / 1e6), Some(40.0));
-    let limit = (lone.etcd * 100.0).round() / 100.0;
+    let limit = lone.etcd;
     report.row("256-byte put, one client, new store: kB per put", lone, Some(limit));
     report.row("no request at all: kB to the device", Pair::map(&unloaded.written, |bytes| bytes / 1e3), Some(0.0));
     report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(10.0));
