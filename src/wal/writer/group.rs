@@ -26,6 +26,10 @@ const AVERAGED_SYNCS: u32 = 16;
 const MAX_SAMPLE: Duration = Duration::from_millis(100);
 /// After a failed wait, up to 2 to the power of this many syncs follow without one.
 const MAX_BACKOFF: u32 = 7;
+/// Each complete group earns this many timeouts without a backoff. A checkpoint on any member causes a few timeouts, and a member that
+/// backed off would make the others' waits fail too.
+const RETRIES_PER_GROUP: u32 = 4;
+const MAX_RETRIES: u32 = 16;
 
 /// How long to delay the next sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +74,8 @@ impl Writers {
 #[derive(Default)]
 pub(super) struct GroupCommit {
     average_sync: Duration,
+    /// The number of coming timeouts that cause no backoff.
+    retries: u32,
     backoff: u32,
     /// The number of coming syncs that cause no wait.
     skipped: u32,
@@ -91,13 +97,16 @@ impl GroupCommit {
         is_useful.then(|| Delay { entries: writers, timeout: (self.average_sync * MAX_WAIT_SYNCS).min(MAX_WAIT) })
     }
 
-    /// Independent arrivals can fill a batch too. A timeout therefore counts double, and a growing group is no success.
+    /// Independent arrivals can fill a batch too, so a group counts as complete only if it has stopped growing.
     pub fn on_delay_ended(&mut self, has_timed_out: bool) {
-        if has_timed_out {
+        if has_timed_out && self.retries > 0 {
+            self.retries -= 1;
+        } else if has_timed_out {
             self.skipped = (1 << self.backoff) - 1;
             self.backoff = (self.backoff + 2).min(MAX_BACKOFF);
         } else if !self.is_growing {
-            self.backoff = self.backoff.saturating_sub(1);
+            self.backoff = 0;
+            self.retries = (self.retries + RETRIES_PER_GROUP).min(MAX_RETRIES);
         }
     }
 }
@@ -169,6 +178,20 @@ mod tests {
         let steady = simulate(SYNC, (0..20_000).map(Duration::from_millis).collect(), None);
         for outcome in [slow, steady] {
             assert!(outcome.delays < SYNCS / 20, "{} delays", outcome.delays);
+        }
+    }
+
+    #[test]
+    fn complete_groups_earn_a_limited_number_of_retries() {
+        for (groups, retries) in [(0, 0), (1, RETRIES_PER_GROUP), (100, MAX_RETRIES)] {
+            let mut group = GroupCommit { average_sync: SYNC, ..GroupCommit::default() };
+            let mut delays = 0;
+            while delays < 1000 && group.on_synced(32, SYNC, 32).is_some() {
+                group.on_delay_ended(delays >= groups);
+                delays += 1;
+            }
+            // The first backoff skips no sync, and the second ends the loop.
+            assert_eq!(delays - groups, retries + 2, "after {groups} complete groups");
         }
     }
 
