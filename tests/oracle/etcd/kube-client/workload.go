@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +20,9 @@ const prefix = "/registry/pods/"
 // headerSize is the length of the start of a value: the object's index and its generation, which
 // is the number of its updates.
 const headerSize = 8
+
+// maxRetries limits the repetitions of a write that found SQLite locked.
+const maxRetries = 3
 
 // object is a key and the state of its last acknowledged write.
 type object struct {
@@ -70,6 +74,10 @@ func (w *workload) write(ctx context.Context, index int, value []byte) error {
 		txn = txn.Else(clientv3.OpGet(o.key))
 	}
 	response, err := txn.Commit()
+	// On a slow disk, kine can starve a writer beyond SQLite's busy timeout. Nothing was written then.
+	for retry := 0; retry < maxRetries && err != nil && strings.Contains(err.Error(), "database is locked"); retry++ {
+		response, err = txn.Commit()
+	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", o.key, err)
 	}
