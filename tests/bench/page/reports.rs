@@ -77,6 +77,7 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("kB per put of 1 KiB, 20 a second", &["20 a second: kB"]),
             ("The same with `--wal-page-size=16384`", &["with --wal-page-size: kB"]),
             ("kB per put of 1 KiB, 1000 clients", &["1000 clients: kB"]),
+            ("kB per put of 256 bytes, the first 3,000 of one client", &["new store: kB"]),
         ],
     ),
     (

@@ -27,7 +27,7 @@ fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Option<St
 /// The README's summary.
 pub fn headline(measured: &Measured) -> Option<String> {
     let process = |figure| move |store| measured.one_member(PROCESS, store, figure);
-    let wear = |figure| move |store| measured.wear(&wear::defaults(store), wear::NOATIME, figure);
+    let wear = |figure| move |store| measured.wear(&wear::real(store), wear::NOATIME, figure);
     let rows = [
         row("Kubernetes updates a second on a simulated SD card", &BOTH, |store| {
             measured.card(&Scenario::OneMember.name(Profile::Throttled), store, "update_rate")
@@ -36,7 +36,7 @@ pub fn headline(measured: &Measured) -> Option<String> {
             measured.kubernetes(if store == Store::Etcd { Store::EtcdGrpcOnly } else { store }, "update_rate")
         }),
         row("Puts a second, 1000 clients", &BOTH, |store| measured.one_member("put-1000", store, "per_second")),
-        row("Device writes under a simulated idle Kubernetes, GB a day", &BOTH, wear("gb_per_day")),
+        row("Device writes under an idle Kubernetes control plane, GB a day", &BOTH, wear("gb_per_day")),
         row("Device flushes a minute meanwhile", &BOTH, wear("flushes_per_minute")),
         reports::silent_leader(),
         row("Memory (RSS), idle, MB", &BOTH, process("idle_mb")),
