@@ -26,7 +26,6 @@ fn add_rows(report: &mut Report, name: &str, both: &Pair<Latencies>) {
     let at = |period: fn(&Latencies) -> &Histogram, quantile: f64| both.map(|puts| milliseconds(period(puts).at(quantile)));
     let baseline = at(|puts| &puts.baseline, 0.99);
     let during = at(|puts| &puts.during, 0.99);
-    // Rounded to the precision of the table.
     let target = (2.0 * baseline.ours).max(during.etcd);
     report.row(&format!("{name}: put p50 ms"), at(|puts| &puts.during, 0.5), None);
     report.row("  put p99 ms, baseline", baseline, None);
