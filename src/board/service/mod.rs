@@ -145,8 +145,11 @@ impl Service {
 
     /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server exits.
     pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T, Exit> {
+        let was_running = Unit::query().is_ok_and(|unit| unit.is_running());
         self.start_in_background()?;
-        println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");
+        if !was_running {
+            println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");
+        }
         let start = Instant::now();
         loop {
             sleep(RETRY_DELAY);

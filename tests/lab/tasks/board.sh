@@ -66,9 +66,12 @@ task_new_card() {
     mount_disk pi1 usb
     changes_nothing on pi1 'sudo bramble restore /mnt/usb --dry-run'
     answering y pi1 'sudo bramble restore /mnt/usb'
+    said 'and restore\? \[y/N\]'
+    said 'Starting bramble.service'
     check_token pi1
     [ "$(as_root pi1 cat /etc/rancher/node/password)" = "$password" ] || fail "the node's password should be back"
     install_k3s pi1
+    ! grep -q 'Starting bramble.service' "$box/output" || fail "a running service should not be reported as starting"
     check_healthy
     check_backs_up pi1 /mnt/usb/bramble
 }

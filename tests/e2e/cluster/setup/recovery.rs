@@ -69,7 +69,7 @@ fn system_three_boards_recover_from_a_lost_quorum() {
     assert!(boards.on(1, "bramble cluster recover --dry-run").success().contains("will remove the other members"));
     boards.on(1, "bramble cluster recover").failure(1, "add --yes");
     assert_eq!(boards.on(1, "bramble member list --consistency=s").success().lines().count(), 3);
-    interrupt(&boards, 1, recover, 5);
+    interrupt(&boards, 1, recover, 6);
     assert!(boards.on(1, recover).success().contains("Next, on pi2 and pi3: sudo bramble cluster rejoin pi1"));
     let recovered = revision(&boards, 1);
     assert!((20_000_000..40_000_000).contains(&recovered), "{recovered}");
@@ -92,7 +92,7 @@ fn system_three_boards_recover_from_a_lost_quorum() {
     assert!(boards.on(3, "bramble cluster rejoin pi1 --dry-run; bramble get unseen").success().contains("would be given up"));
     interrupt(&boards, 3, rejoin, 4);
     assert!(boards.on(3, rejoin).success().contains("Next, on pi2: sudo bramble cluster rejoin pi1"));
-    interrupt(&boards, 2, "bramble cluster rejoin", 5);
+    interrupt(&boards, 2, "bramble cluster rejoin", 6);
     boards.on(2, "bramble cluster rejoin").success();
     boards.on(2, "bramble cluster rejoin").failure(1, "healthy member");
 
