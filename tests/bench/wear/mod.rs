@@ -222,6 +222,7 @@ impl Instance {
             ("shutdown_kb", (stopped.bytes - running.bytes) as f64 / 1e3),
             ("backup_kb", (running.bytes - before_backup.bytes) as f64 / 1e3),
             ("rss_mb", memory.resident as f64 / 1e6),
+            ("anonymous_mb", memory.anonymous as f64 / 1e6),
             ("minutes", length.as_secs_f64() / 60.0),
         ]
         .map(|(name, figure)| (name.to_owned(), figure))
