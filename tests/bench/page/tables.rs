@@ -133,10 +133,16 @@ pub fn restart(measured: &Measured) -> Option<String> {
     with_provenance(&table, restart::NAME, &measured.restart)
 }
 
-/// The wear under a real control plane.
+/// The wear and the memory use under a real control plane.
 pub fn real_wear(measured: &Measured) -> Option<String> {
     let version = measured.wear.machine.get("kubernetes")?;
-    Some(format!("{}\nMeasured with {version}, in the same run as the next table.\n", wear_table(measured, wear::REAL_CASES)?))
+    let rss = |store| measured.wear(&wear::real(store), wear::NOATIME, "rss_mb").map(show);
+    Some(format!(
+        "{}\nMeasured with {version}, in the same run as the next table. At its end, Bramble's RSS was {} MB, and etcd's {} MB.\n",
+        wear_table(measured, wear::REAL_CASES)?,
+        rss(Store::Bramble)?,
+        rss(Store::Etcd)?
+    ))
 }
 
 fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
