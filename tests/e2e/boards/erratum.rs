@@ -1,7 +1,8 @@
 //! Checks that the ARM64 binary was linked with the workaround for erratum 843419 of the Cortex-A53, which emulators do not have.
 //!
 //! An ADRP in the last two words of a 4 KiB page, then a load or store, then a load or store through the ADRP's register, may use a
-//! wrong address. The scan covers the common forms of the second instruction, which is enough to notice a missing workaround.
+//! wrong address. One more instruction may precede the last, unless it branches or writes that register (Arm's errata notice
+//! ARM-EPM-048406). The scan covers the common forms of the second instruction, which is enough to notice a missing workaround.
 
 use crate::support::skipped;
 
@@ -19,17 +20,33 @@ fn has_unsigned_offset(word: u32) -> bool {
     word & 0x3b00_0000 == 0x3900_0000
 }
 
-/// Whether `word` loads or stores one register, or stores a pair, and leaves `register` unchanged.
-fn is_plain_access(word: u32, register: u32) -> bool {
-    let is_single = has_unsigned_offset(word) || matches!(word & 0x3b20_0c00, 0x3800_0000 | 0x3820_0800);
-    let is_integer_load = (word >> 26) & 1 == 0 && (word >> 22) & 3 != 0;
-    word & 0x3bc0_0000 == 0x2900_0000 || (is_single && !(is_integer_load && word & 31 == register))
+fn is_single_access(word: u32) -> bool {
+    has_unsigned_offset(word) || matches!(word & 0x3b20_0c00, 0x3800_0000 | 0x3820_0800)
+}
+
+fn is_pair_store(word: u32) -> bool {
+    word & 0x3bc0_0000 == 0x2900_0000
+}
+
+/// Whether `word` is known to write the integer register `register`. A form that is not decoded counts as no write, so the scan
+/// reports its sequence.
+fn writes(word: u32, register: u32) -> bool {
+    // ADRP, ADR, ADD, MOVZ and the rest of "data processing, immediate".
+    let is_immediate_operation = word & 0x1c00_0000 == 0x1000_0000;
+    // MOV, ADD, SUB and logical operations on registers.
+    let is_register_operation = word & 0x1e00_0000 == 0x0a00_0000;
+    let is_prefetch = word & 0xc0c0_0000 == 0xc080_0000;
+    let is_integer_load = is_single_access(word) && (word >> 26) & 1 == 0 && (word >> 22) & 3 != 0 && !is_prefetch;
+    word & 31 == register && (is_immediate_operation || is_register_operation || is_integer_load)
 }
 
 fn is_affected([first, second, third, fourth]: [u32; 4]) -> bool {
     let register = first & 31;
     let uses_register = |word: u32| has_unsigned_offset(word) && (word >> 5) & 31 == register;
-    is_adrp(first) && is_plain_access(second, register) && (uses_register(third) || (!is_branch(third) && uses_register(fourth)))
+    is_adrp(first)
+        && (is_single_access(second) || is_pair_store(second))
+        && !writes(second, register)
+        && (uses_register(third) || (!is_branch(third) && !writes(third, register) && uses_register(fourth)))
 }
 
 /// The file offsets of affected sequences in the executable segments of a 64-bit ELF file. An offset and its address have the same
@@ -59,9 +76,35 @@ fn sequence_is_recognised() {
 }
 
 #[test]
+fn sequence_ends_when_its_register_is_written() {
+    let adrp_x8 = 0x9000_0008;
+    let load_d8_from_x8 = 0xfd40_0108;
+    let load_d9_from_x8 = 0xfd40_0109;
+    for (assembly, third, affected) in [
+        ("adrp x8, 0", adrp_x8, false),
+        ("add x8, x8, #8", 0x9100_2108, false),
+        ("mov x8, x1", 0xaa01_03e8, false),
+        ("ldr x8, [x1]", 0xf940_0028, false),
+        ("adrp x9, 0", 0x9000_0009, true),
+        ("ldr x8, [x8]", 0xf940_0108, true),
+        // These have 8 where other instructions name their destination.
+        ("str x8, [x1]", 0xf900_0028, true),
+        ("ldr d8, [x1]", 0xfd40_0028, true),
+        ("prfm plil1keep, [x1]", 0xf980_0028, true),
+        ("ccmp x1, x2, #8, eq", 0xfa42_0028, true),
+    ] {
+        assert_eq!(is_affected([adrp_x8, load_d8_from_x8, third, load_d9_from_x8]), affected, "{assembly}");
+    }
+}
+
+#[test]
 fn system_cross_arm64_binary_has_no_affected_sequence() {
     let Some(path) = std::env::var_os("ARM64_BIN") else {
         return skipped("ARM64_BIN names no binary; `make test-system` and `make dist-test` set it");
     };
-    assert_eq!(affected_offsets(&std::fs::read(path).unwrap()), [0; 0]);
+    assert_eq!(
+        affected_offsets(&std::fs::read(path).unwrap()),
+        [0; 0],
+        "file offsets of affected sequences; see cross/README.md"
+    );
 }
