@@ -27,12 +27,16 @@ run: toolchain ## Build and serve on 127.0.0.1:2379, with the data in ./data
 RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 IS_RUST_VERSION = $(filter $(RUST_VERSION).%,$(shell $(CARGO) --version))
 DENY_WARNINGS = $(if $(CI)$(IS_RUST_VERSION),-D warnings)
-check: toolchain ## Check formatting, lints and documentation
-	$(CARGO) fmt --check
+check: tidy ## Check formatting, the module map, lints and documentation
+	$(CARGO) fmt --check --all
 	$(CARGO) fmt --check --manifest-path fuzz/Cargo.toml
 	$(CARGO) fmt --check --manifest-path tests/compat/public_api/lister/Cargo.toml
-	$(CARGO) clippy --locked --all-targets -- $(DENY_WARNINGS)
+	$(CARGO) clippy --locked --workspace --all-targets -- $(DENY_WARNINGS)
 	RUSTDOCFLAGS="$(DENY_WARNINGS) --cfg internal_docs" $(CARGO) doc --locked --no-deps --document-private-items
+
+.PHONY: tidy
+tidy: toolchain ## Check the module map and the mutation guards' quotations, in seconds
+	$(TEST) --quiet --package tidy
 
 check-api: toolchain ## Compare the crate's public API with its pinned list; BLESS=1 rewrites the list
 	@test -n "$(IS_RUST_VERSION)" || { echo "rustdoc's JSON differs between Rust releases, and the list is that of $(RUST_VERSION). Run:"; \
@@ -64,7 +68,7 @@ unit: toolchain ## Run the unit tests, which need no Go
 
 # Many tests mostly wait, so more of them run at once than a small machine has cores.
 THREADS ?= 6
-test: toolchain oracle ## Run all tests that need only Rust, a C compiler and Go
+test: tidy oracle ## Run all tests that need only Rust, a C compiler and Go
 	$(TEST) --no-fail-fast -- --skip ::system_ --test-threads=$(THREADS)
 
 SKIP_LOG = $(TARGET_DIR)/skipped.txt

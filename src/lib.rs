@@ -6,7 +6,7 @@
 //!
 //! # Layers
 //!
-//! The tables below are the module map. `tests/tidy.rs` reads them and fails on an import that they
+//! The tables below are the module map. `tests/tidy` reads them and fails on an import that they
 //! do not allow, and on import cycles.
 //!
 //! A module uses only modules below it. Any of them may also use the support modules, except the

@@ -7,4 +7,3 @@ mod golden;
 mod mutation;
 mod robustness;
 mod support;
-mod tidy;

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::entry::{Guard, Target, Test};
+use tidy::guards::{Guard, Target, Test};
+
 use super::switches;
 use crate::support::command::Running;
 

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::ops::Range;
 use std::path::Path;
 
-use super::entry::Guard;
+use tidy::guards::Guard;
 
 /// Returns the code for the crate root that reads the active switch from the file `number`. An
 /// environment variable would not work, because tests replace their servers' environment.

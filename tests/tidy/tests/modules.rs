@@ -34,7 +34,7 @@ struct Source {
 }
 
 fn src() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+    tidy::root().join("src")
 }
 
 /// All product files, except those of the [`EXEMPT`] modules.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The `-` lines are text that must occur exactly once in the file, and the `+` lines replace it.
-//! `lib` names a unit test of the crate, `tests` a test of this target, and `sim` a simulator test.
+//! `lib` names a unit test of the crate, `tests` a black-box test, and `sim` a simulator test.
 //! Every listed test must fail under the mutation.
 
 use std::fs;
@@ -85,8 +85,17 @@ impl Guard {
     }
 }
 
+/// The entries of all `*.guards` files.
+pub fn all() -> Vec<Guard> {
+    let dir = crate::root().join("tests/mutation/guards");
+    let entries = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
+    let mut files: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|kind| kind == "guards")).collect();
+    files.sort();
+    files.iter().flat_map(|path| read(path)).collect()
+}
+
 /// Parses the entries of a `*.guards` file. Panics on a syntax error.
-pub fn read(path: &Path) -> Vec<Guard> {
+fn read(path: &Path) -> Vec<Guard> {
     let text = fs::read_to_string(path).unwrap();
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
     let mut guards: Vec<Guard> = Vec::new();
