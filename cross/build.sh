@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds a static binary for another machine, without containers: target/TARGET/PROFILE/bramble.
 # Usage: build.sh TARGET [PROFILE [check]]. PROFILE defaults to release; `check` only type-checks.
-# Needs rustup, and pip for the C compiler, which is installed in target/cross/tools (400 MB). The binary depends on the commit,
+# Needs rustup, and pip for the C compiler, which is installed in target/cross/tools (400 MB). The binary depends on the source,
 # on rustc and on cross/requirements.txt, but not on the directory or the machine.
 set -eu
 
@@ -78,7 +78,5 @@ esac
 # Cargo locks a build directory, so a separate one lets this build run beside others. The targets that need RUSTC_BOOTSTRAP share
 # one, and with it the compiled macros.
 export CARGO_BUILD_BUILD_DIR="$out/cross/build/$build_dir"
-commit=$(cross/commit.sh | cut -c-7)
-[ "$commit" = unknown ] || export BRAMBLE_GIT_SHA="$commit"
 # cargo-zigbuild uses the first Zig that Python finds.
 PYTHONPATH=$tools RUSTFLAGS=$flags "$tools/bin/cargo-zigbuild" "$command" --locked --bin bramble --profile "$profile" --target "$target"

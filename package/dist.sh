@@ -39,6 +39,10 @@ case $prebuilt in
 esac
 installer=$(package/fill-installer.sh "${RELEASE_URL:-}")
 
+# For `etcd --version`. Other builds lack the commit, because each new one would rebuild them.
+commit=$(cross/commit.sh | cut -c-7)
+[ "$commit" = unknown ] || export BRAMBLE_GIT_SHA="$commit"
+
 rm -rf "$out/dist"
 for name; do
     target=$(target_of "$name")
