@@ -35,6 +35,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
             (ROOT / "stalled").touch()
             self.rfile.read()
 
+    def end_headers(self):
+        # Without this header, wget sends its next request on the connection that is about to be closed.
+        self.send_header("Connection", "close")
+        super().end_headers()
+
     def log_message(self, *_):
         pass
 
