@@ -1,13 +1,17 @@
 //! Data in released formats must keep opening with all its contents. This file tests the formats of 31b32ef; the
-//! submodules test those added in f171c9a and 3f2e32f.
+//! submodules test those added since. `e2e::recovery::switched` tests the files of `k3s switch`, which need a board.
 
+// LMDB's layout depends on the word size, and most data directories are from a 64-bit binary.
+#[cfg(target_pointer_width = "64")]
+mod anchor;
 mod backup;
 mod cluster_init;
-// LMDB's layout depends on the word size, and these fixtures are from a 64-bit binary.
 #[cfg(target_pointer_width = "64")]
 mod data_directories;
 #[cfg(target_pointer_width = "64")]
 mod markers;
+#[cfg(target_pointer_width = "64")]
+mod verdicts;
 
 use std::fmt::Write as _;
 

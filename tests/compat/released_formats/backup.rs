@@ -7,6 +7,7 @@ use super::{add_user, assert_user_is_confined, describe_auth};
 use crate::support::command::run;
 use crate::support::dataset::{dump, populate};
 use crate::support::requests::{delete, enable_auth, put};
+use crate::support::server::Builder;
 use crate::support::snapshot::Snapshot;
 use crate::support::wait::until;
 use crate::support::{Server, fixtures, released, under_test};
@@ -14,7 +15,8 @@ use crate::support::{Server, fixtures, released, under_test};
 /// An archive of the backup, because its file name is part of the format.
 const FIXTURE: &str = "f171c9a-scheduled-backup";
 const ENCRYPTED: &str = "3f2e32f-encrypted-backup";
-const LOG: &str = "backup-log1";
+const LOG: &str = "b71f30b1-backup-log";
+const ENCRYPTED_LOG: &str = "b71f30b1-encrypted-backup-log";
 /// The paths and contents of the files that the encrypted backup carries.
 const FILES: [(&str, &str); 2] =
     [("etc/kubernetes/pki/ca.key", "not a key\n"), ("var/lib/rancher/k3s/server/token", "throwaway\n")];
@@ -32,6 +34,15 @@ pub(super) fn wait_for_backup(dir: &Path, sequence: u32) -> Vec<String> {
     let prefix = format!("m1-{sequence:06}-");
     let is_done = |names: &Vec<String>| names.len() <= 3 && names.last().is_some_and(|name| name.starts_with(&prefix));
     until("the next backup", || Some(backups(dir)).filter(is_done))
+}
+
+fn identity_flag() -> String {
+    format!("--identity={}", fixtures::path("age-identity.txt").display())
+}
+
+fn recipient_flag() -> String {
+    let identity = fs::read_to_string(fixtures::path("age-identity.txt")).unwrap();
+    format!("--backup-recipient={}", identity.split_whitespace().find(|word| word.starts_with("age1")).unwrap())
 }
 
 fn contents(server: &Server) -> String {
@@ -72,7 +83,7 @@ fn encrypted_backup_restores_with_its_files() {
     let dir = tempfile::tempdir().unwrap();
     fixtures::unpack(ENCRYPTED, dir.path());
     let path = dir.path().join(&backups(dir.path())[0]).display().to_string();
-    let identity = format!("--identity={}", fixtures::path("age-identity.txt").display());
+    let identity = identity_flag();
     let extracted = dir.path().join("files");
     run(&under_test(), &["snapshot", "files", &path, &identity, "--extract", extracted.to_str().unwrap()]).success();
     for (file, text) in FILES {
@@ -88,9 +99,7 @@ fn encrypted_backup_restores_with_its_files() {
 #[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
 fn write_encrypted_fixture() {
     let dir = tempfile::tempdir().unwrap();
-    let identity = fs::read_to_string(fixtures::path("age-identity.txt")).unwrap();
-    let recipient = identity.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
-    let mut flags = vec![format!("--backup-recipient={recipient}")];
+    let mut flags = vec![recipient_flag()];
     for (file, text) in FILES {
         let source = dir.path().join(Path::new(file).file_name().unwrap());
         fs::write(&source, text).unwrap();
@@ -107,21 +116,29 @@ fn write_fixture() {
 
 #[test]
 fn log_replays_intact() {
-    let dir = tempfile::tempdir().unwrap();
-    fixtures::unpack(LOG, dir.path());
-    let mut server = Server::builder().prepare();
-    Snapshot { path: dir.path().display().to_string(), dir }.restore_with(&under_test(), &server, &[]).success();
-    server.restart();
-    assert_eq!(contents(&server), fixtures::expected(LOG));
+    let identity = identity_flag();
+    for (fixture, flags) in [("backup-log1", &[][..]), (LOG, &[]), (ENCRYPTED_LOG, &[identity.as_str()])] {
+        let dir = tempfile::tempdir().unwrap();
+        fixtures::unpack(fixture, dir.path());
+        let mut server = Server::builder().prepare();
+        Snapshot { path: dir.path().display().to_string(), dir }.restore_with(&under_test(), &server, flags).success();
+        server.restart();
+        assert_eq!(contents(&server), fixtures::expected(fixture), "{fixture}");
+    }
 }
 
 #[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_log_fixture() {
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_log_fixtures() {
+    write_log(LOG, Server::builder());
+    write_log(ENCRYPTED_LOG, Server::builder().flag(recipient_flag()));
+}
+
+fn write_log(fixture: &str, builder: Builder) {
     let mount = tempfile::tempdir().unwrap();
     let dir = mount.path().join("bramble");
     fs::create_dir(&dir).unwrap();
-    let builder = Server::builder().flag("--bcrypt-cost=4").flag("--backup-log-interval=1s");
+    let builder = builder.binary(released()).flag("--bcrypt-cost=4").flag("--backup-log-interval=1s");
     let mut server = builder.flag(format!("--backup-dir={}", dir.display())).start();
     let client = server.client();
     client.call(&put("kept", "1"));
@@ -132,9 +149,9 @@ fn write_log_fixture() {
     until("a piece", || crate::support::http::get(&server, "/status").body.contains("would lose nothing").then_some(()));
     client.call(&bramble::pb::etcdserverpb::LeaseRevokeRequest { id: 11 });
     add_user(&enable_auth(&client), "early");
-    fixtures::set_expected(LOG, &contents(&server));
+    fixtures::set_expected(fixture, &contents(&server));
     server.terminate();
-    fixtures::pack_entry(LOG, mount.path(), "bramble");
+    fixtures::pack_entry(fixture, mount.path(), "bramble");
 }
 
 fn write_backup(fixture: &str, flags: &[String]) {

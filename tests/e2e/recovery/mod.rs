@@ -7,6 +7,9 @@ mod interrupted;
 mod log;
 mod new_card;
 mod restore;
+// LMDB's layout depends on the word size, and the fixtures are from a 64-bit binary.
+#[cfg(target_pointer_width = "64")]
+mod switched;
 
 use super::cluster::setup::boards::Boards;
 use crate::support::command::Output;

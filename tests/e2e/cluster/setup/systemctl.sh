@@ -49,6 +49,20 @@ if [ -e /run/interrupt ] && [ "$1" != supervise ]; then
     [ $calls -gt 0 ] || { rm /run/interrupt && kill -9 $PPID && exit 1; }
 fi
 
+# k3s.service runs the test's script /root/k3s at each start, and then counts as running. The script gets the caller's pid.
+case $* in
+"show k3s "*)
+    printf 'LoadState=loaded\nSubState=%s\n' "$(cat $state/k3s 2>/dev/null || echo dead)"
+    exit
+    ;;
+start*" k3s" | restart*" k3s")
+    sh -e /root/k3s $PPID
+    echo running >$state/k3s
+    exit
+    ;;
+"stop k3s") exec rm -f $state/k3s ;;
+esac
+
 case $1 in
 show)
     printf 'Environment=ETCD_DATA_DIR=/var/lib/bramble ETCD_NAME=board ETCD_BACKUP_DEFAULT_DIR=/var/lib/bramble-backups %s\n' \

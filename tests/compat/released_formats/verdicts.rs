@@ -1,0 +1,70 @@
+//! The verdicts of release b71f30b1. An upgrade must not return a stopped member to service.
+
+use std::fs;
+
+use super::data_directories::released_under_another_boot_id;
+use crate::support::cluster::members::{Address, Cluster};
+use crate::support::requests::{key, put};
+use crate::support::wait::until;
+use crate::support::{Server, fixtures};
+
+/// One of three members. It was forced into a cluster of its own, and stopped when the other two returned.
+const FIXTURE: &str = "b71f30b1-64bit-rival";
+const MARKER: &str = "member/verdict.rival";
+const READY: &str = "ready to serve client requests";
+
+#[test]
+fn rival_serves_only_after_the_operator_chooses_it() {
+    let mut server = Server::builder().prepare();
+    fixtures::unpack(FIXTURE, server.data_dir());
+    server.spawn();
+    server.wait_for_phase("its former cluster has had a quorum since");
+    assert!(!server.log().contains(READY));
+    server.kill();
+    fs::remove_file(server.data_dir().join(MARKER)).unwrap();
+    server.restart();
+    assert_eq!(["shared", "own"].map(|name| server.client().call(&key(name)).count), [1, 1]);
+}
+
+/// A marker is empty, so the other verdicts differ only in its name.
+#[test]
+fn every_released_name_keeps_its_meaning() {
+    for (name, reason) in [
+        ("second-cluster", "has started without its data"),
+        ("conflict", "holds committed writes that the other members lack"),
+        ("clone", "is a copy of that of a member"),
+        ("diverged", "differs from the majority's"),
+        ("outdated", "older than the writes that it has acknowledged"),
+    ] {
+        let mut server = Server::builder().prepare();
+        fixtures::unpack(FIXTURE, server.data_dir());
+        let marker = server.data_dir().join(MARKER);
+        fs::rename(&marker, marker.with_extension(name)).unwrap();
+        server.spawn();
+        until(reason, || server.log().contains(reason).then_some(()));
+        assert!(!server.log().contains(READY), "{name}");
+        server.kill();
+    }
+}
+
+#[test]
+#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
+fn write_fixture() {
+    let dir = tempfile::tempdir().unwrap();
+    // No other test can have these ports when the member asks its former peers.
+    let addresses = [1, 2, 3].map(|proxy_port| Address { proxy_port, ..Address::free() });
+    let mut cluster = Cluster::at(&addresses, released_under_another_boot_id(dir.path()), &[]);
+    cluster.call_with_retry(0, &put("shared", ""));
+    cluster.wait_converged();
+    for member in 0..3 {
+        cluster.terminate(member);
+    }
+    cluster.add_flag(0, "--force-new-cluster");
+    cluster.spawn(0);
+    cluster.call_with_retry(0, &put("own", ""));
+    cluster.spawn(1);
+    cluster.spawn(2);
+    cluster.wait_exited(0);
+    assert!(cluster.server(0).data_dir().join(MARKER).exists());
+    fixtures::pack(FIXTURE, cluster.server(0).data_dir());
+}
