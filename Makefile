@@ -270,8 +270,8 @@ oracle: toolchain-go
 oracle-kube: toolchain-go
 	tests/oracle/build.sh kube
 
-# Releases 0.1.0 to 0.3.0, built from this repository's history as $(RELEASED_DIR)/bramble-COMMIT.
-RELEASED := 31b32ef f171c9a 3f2e32f
+# Releases 0.1.0 to 0.4.0, built from this repository's history as $(RELEASED_DIR)/bramble-COMMIT.
+RELEASED := 31b32ef f171c9a 3f2e32f b71f30b1
 LAST_RELEASE := $(lastword $(RELEASED))
 RELEASED_DIR = $(TARGET_DIR)/released
 released: $(addprefix $(RELEASED_DIR)/bramble-,$(RELEASED))
@@ -284,16 +284,15 @@ $(RELEASED_DIR)/bramble-%: | toolchain
 	cd $(RELEASED_DIR)/$* && $(CARGO) build --locked --target-dir target
 	cp $(RELEASED_DIR)/$*/target/debug/bramble $@
 
-# The last release reuses the tests' compiled dependencies, and `--examples` selects the same features of them. Its own
-# optimisation level is faster to build, and keeps its files apart from this checkout's. Its own C flags would rebuild the
-# dependencies, and only pace its commits.
+# The last release reuses the tests' compiled dependencies: it gets this checkout's profiles and C flags, and `--examples` selects
+# the same features. Its version keeps its files apart from this checkout's.
 .PHONY: last-release
 last-release: $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
 $(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
 	$(call unpack-release,$(LAST_RELEASE))
-	rm $(RELEASED_DIR)/$(LAST_RELEASE)/.cargo/config.toml
-	cd $(RELEASED_DIR)/$(LAST_RELEASE) && CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --locked --target-dir target \
-		--profile test --config profile.test.package.bramble.opt-level=0 --bin bramble --examples
+	cp .cargo/config.toml $(RELEASED_DIR)/$(LAST_RELEASE)/.cargo
+	{ git show $(LAST_RELEASE):Cargo.toml | sed '/^\[profile/,$$d'; sed -n '/^\[profile/,$$p' Cargo.toml; } >$(RELEASED_DIR)/$(LAST_RELEASE)/Cargo.toml
+	cd $(RELEASED_DIR)/$(LAST_RELEASE) && CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --locked --target-dir target --bin bramble --examples
 	cp $(RELEASED_DIR)/$(LAST_RELEASE)/target/debug/bramble $@
 
 # That binary in a package for this machine, made by the release's own scripts.

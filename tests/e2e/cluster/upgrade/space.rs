@@ -1,16 +1,15 @@
 //! A full store in a cluster that still has a member of an earlier release.
 
-use super::{RELEASE_0_3, released};
+use super::{RELEASE_0_3, RELEASE_0_4, released};
 use crate::e2e::serving::cleanup::{COMPACTION_KEY, is_admitted, update};
 use crate::e2e::serving::nospace::{AUTO_DISARM, QUOTA, exceed_quota};
 use crate::support::cluster::members::{Cluster, until_slowly};
 use crate::support::requests::{delete_range, put};
 use crate::support::under_test;
 
-#[test]
-#[ignore = "builds the released binary: make test-upgrade"]
-fn full_store_recovers_without_new_entries_beside_3f2e32f() {
-    let mut cluster = Cluster::of(released(RELEASE_0_3), 3, &[QUOTA, AUTO_DISARM]);
+/// `admits_cleanup` says whether the release can apply Kubernetes's cleanup under the alarm.
+fn assert_full_store_recovers(commit: &str, admits_cleanup: bool) {
+    let mut cluster = Cluster::of(released(commit), 3, &[QUOTA, AUTO_DISARM]);
     for member in [0, 1] {
         cluster.terminate(member);
         cluster.set_binary(member, under_test());
@@ -21,11 +20,28 @@ fn full_store_recovers_without_new_entries_beside_3f2e32f() {
     let client = cluster.server(0).client();
     client.call(&put(COMPACTION_KEY, "0"));
     exceed_quota(&client);
-    assert!(!is_admitted(&client, &update(&client, COMPACTION_KEY, "1")));
+    let try_cleanup = || is_admitted(&client, &update(&client, COMPACTION_KEY, "1"));
+    if admits_cleanup {
+        until_slowly("the members to report their releases", || try_cleanup().then_some(()));
+    } else {
+        assert!(!try_cleanup());
+    }
     client.call(&delete_range("key", "key999"));
     until_slowly("writes to resume", || {
         cluster.move_leader(0);
-        client.try_call(&update(&client, COMPACTION_KEY, "1")).ok()
+        client.try_call(&update(&client, COMPACTION_KEY, "1")).and_then(|_| client.try_call(&put("new", "1"))).ok()
     });
     cluster.wait_converged();
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn full_store_recovers_without_new_entries_beside_3f2e32f() {
+    assert_full_store_recovers(RELEASE_0_3, false);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn full_store_admits_cleanup_beside_b71f30b1() {
+    assert_full_store_recovers(RELEASE_0_4, true);
 }
