@@ -21,7 +21,7 @@ help: ## List these targets
 
 DATA ?= data
 run: toolchain ## Build and serve on 127.0.0.1:2379, with the data in ./data
-	$(CARGO) run --release --locked -- --data-dir=$(DATA)
+	$(CARGO) run --profile quick --locked -- --data-dir=$(DATA)
 
 # Every Rust release adds lints. Warnings are therefore errors only in CI, and with the release that Cargo.toml names.
 RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
