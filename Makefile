@@ -63,13 +63,28 @@ audit: toolchain ## Check the dependencies' licences, sources and advisories; ne
 	@if timeout 60 $(CARGO_DENY) fetch --config .ci/deny.toml db; then $(CARGO_DENY) --locked check --config .ci/deny.toml advisories; \
 	else echo "advisories were NOT checked: their database cannot be reached"; fi
 
-unit: toolchain ## Run the unit tests, which need no Go
-	$(TEST) --lib -- --skip ::system_
-
 # Many tests mostly wait, so more of them run at once than a small machine has cores.
 THREADS ?= 6
-test: tidy oracle ## Run all tests that need only Rust, a C compiler and Go
-	$(TEST) --no-fail-fast -- --skip ::system_ --test-threads=$(THREADS)
+DEFAULT_TESTS = --skip ::system_ --test-threads=$(THREADS)
+# Optimising the library a second time, for its unit tests, would take longer than it saves.
+UNIT_TEST = $(TEST) --profile dev --lib
+BLACK_BOX_TEST = $(TEST) --no-fail-fast --test sim --test tests
+
+unit: toolchain ## Run the unit tests, which need no Go; FILTER=wal:: selects some
+	$(UNIT_TEST) -- $(DEFAULT_TESTS) $(FILTER)
+
+# etcd is built on the core that rustc leaves idle.
+.PHONY: test-binaries black-box doc-tests
+test: tidy toolchain-go ## Run all tests that need only Rust, a C compiler and Go
+	@echo oracle test-binaries | xargs -n 1 -P 2 $(MAKE) --no-print-directory
+	@$(MAKE) --no-print-directory --keep-going unit black-box doc-tests
+test-binaries: toolchain
+	$(UNIT_TEST) --no-run
+	$(BLACK_BOX_TEST) --no-run
+black-box: toolchain oracle ## Run the simulator and the black-box tests; FILTER=e2e::backup:: selects some
+	$(BLACK_BOX_TEST) -- $(DEFAULT_TESTS) $(FILTER)
+doc-tests: toolchain
+	$(TEST) --doc
 
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
 SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(TEST) --no-fail-fast --test tests
@@ -79,8 +94,9 @@ SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(TEST) --no-fail-fast --test tests
 test-system: test-system-native test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
 test-system-native: toolchain oracle
 	@mkdir -p $(TARGET_DIR) && : >$(SKIP_LOG)
-	$(SYSTEM_TEST) --lib -- --test-threads=1 ::system_serial_
-	$(SYSTEM_TEST) --lib -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_
+	SKIP_LOG=$(SKIP_LOG) $(UNIT_TEST) -- --test-threads=1 ::system_
+	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
+	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_
 test-system-cross: toolchain oracle cross-binaries
 	RELEASE_BIN=$(STATIC) ARM64_BIN=$(ARM64) BOARDS=$$(cross/emulate.sh dev armv7) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_
 	@touch $(SKIP_LOG); sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
@@ -217,7 +233,8 @@ fuzz: toolchain ## Fuzz one parser: TARGET=http2 SECONDS=60
 		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/robustness/fuzz/corpus/$(TARGET)
 
 bless: toolchain ## Rewrite the golden scripts' expected output, docs/flags.md and the man page's options; review the diff
-	BLESS=1 $(TEST) --lib --test tests -- golden:: config::tests::reference::
+	BLESS=1 $(UNIT_TEST) -- config::tests::reference::
+	BLESS=1 $(TEST) --test tests -- golden::
 
 cross: TARGET = aarch64-unknown-linux-musl
 cross: toolchain ## Build a static binary: TARGET=aarch64-unknown-linux-musl
@@ -246,7 +263,7 @@ recovery-test: $(if $(KUBE_BIN),,oracle-kube)
 	package/try-recovery.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb
 
 screenshots: toolchain ## Update the status page's screenshots in docs/img; needs Chromium
-	SCREENSHOTS=$(abspath docs/img) $(TEST) --lib -- status_page::browser
+	SCREENSHOTS=$(abspath docs/img) $(UNIT_TEST) -- status_page::browser
 
 clean: ## Remove the build output
 	$(CARGO) clean
@@ -265,7 +282,7 @@ arm64: toolchain
 	cross/check.sh $(ARM64)
 
 oracle: toolchain-go
-	tests/oracle/build.sh etcd etcdctl34
+	nice tests/oracle/build.sh etcd etcdctl34
 
 oracle-kube: toolchain-go
 	tests/oracle/build.sh kube

@@ -151,7 +151,7 @@ impl Sandbox {
         let mut command = Command::new(env!("CARGO"));
         command.args(["test", "--locked", "--no-run", "--message-format=json-render-diagnostics"]);
         match target {
-            Target::Lib => command.arg("--lib"),
+            Target::Lib => command.args(["--profile", "dev", "--lib"]),
             Target::Tests => command.args(["--test", "tests"]),
             Target::Sim => command.args(["--test", "sim"]),
         };
