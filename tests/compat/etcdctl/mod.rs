@@ -223,8 +223,29 @@ scripts! {
     auth_with_etcdctl_3_7: "auth", V37, Plain;
     members_with_etcdctl_3_4: "members", V34, Plain;
     members_with_etcdctl_3_7: "members", V37, Plain;
-    check_perf_with_etcdctl_3_4: "perf", V34, Plain;
-    check_perf_with_etcdctl_3_7: "perf", V37, Plain;
+}
+
+/// `check perf` always takes a minute, at a low rate. All four runs share that minute, each on its own ports.
+#[test]
+fn check_perf_with_etcdctl_3_4_and_3_7() {
+    let script = Script::parse("perf", include_str!("perf.txt"));
+    let run = |binary, version| {
+        let address = Address::free();
+        let mut transcript = run_script(&script, binary, version, Security::Plain, &[address]);
+        for (_, outcome) in &mut transcript {
+            *outcome = outcome.replace(&format!(":{}", address.ports.client), ":PORT");
+        }
+        transcript
+    };
+    std::thread::scope(|scope| {
+        for version in [Version::V34, Version::V37] {
+            let expected = scope.spawn(move || run(oracle("etcd"), version));
+            scope.spawn(move || {
+                let actual = run(under_test(), version);
+                assert_same(&format!("perf-{version:?}"), &expected.join().unwrap(), &actual);
+            });
+        }
+    });
 }
 
 /// Defines one test per script and transport that compares Bramble's commands with etcdctl.
