@@ -51,7 +51,7 @@ fn soak_printed_commands_renew_and_replace() {
 }
 
 #[test]
-fn system_cross_printed_commands_turn_backups_on_and_move_them() {
+fn system_printed_commands_turn_backups_on_and_move_them() {
     let Some(boards) = Boards::boot(1) else { return };
     boards.on(1, MOUNT_USB).success();
     until_slowly("the service", || boards.on(1, "bramble put a b").text().contains("OK").then_some(()));
@@ -63,7 +63,7 @@ fn system_cross_printed_commands_turn_backups_on_and_move_them() {
 }
 
 #[test]
-fn system_cross_printed_commands_bring_back_a_mount_and_finish_a_restore() {
+fn system_printed_commands_bring_back_a_mount_and_finish_a_restore() {
     let Some(boards) = Boards::boot(1) else { return };
     boards.on(1, "bramble put a b; bramble snapshot save \"my copy.db\"; systemctl stop bramble").success();
     boards.on(1, "mv /var/lib/bramble ssd; mkdir /var/lib/bramble").success();
@@ -80,7 +80,7 @@ fn system_cross_printed_commands_bring_back_a_mount_and_finish_a_restore() {
 }
 
 #[test]
-fn system_cross_printed_commands_bring_boards_into_agreement() {
+fn system_printed_commands_bring_boards_into_agreement() {
     let Some(boards) = Boards::boot(2) else { return };
     boards.sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 --ssh").success();
     boards.on(1, "grep -qz ETCD_DEFAULT_MEMBER_LOCAL_ADDR=true /proc/$(cat /run/service/pid)/environ").success();
@@ -100,7 +100,7 @@ fn system_cross_printed_commands_bring_boards_into_agreement() {
 }
 
 #[test]
-fn system_cross_printed_commands_follow_the_loss_of_the_board_with_the_backups() {
+fn system_printed_commands_follow_the_loss_of_the_board_with_the_backups() {
     let Some(boards) = Boards::boot(2) else { return };
     (1..=2).for_each(|number| drop(boards.on(number, MOUNT_USB).success()));
     boards.on(2, "bramble backup /mnt/usb").success();
