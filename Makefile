@@ -43,7 +43,7 @@ check-api: toolchain ## Compare the crate's public API with its pinned list; BLE
 		echo "rustup toolchain install $(RUST_VERSION).0 && RUSTUP_TOOLCHAIN=$(RUST_VERSION).0 make check-api"; exit 1; }
 	BLESS=$(BLESS) tests/compat/public_api/check.sh
 
-.PHONY: check-cross audit armv7-dev
+.PHONY: check-cross audit arm64-dev armv7-dev
 check-cross: toolchain ## Type-check ARMv6; `make test-system` builds the other boards
 	cross/build.sh arm-unknown-linux-musleabihf dev check
 
@@ -98,9 +98,12 @@ test-system-native: toolchain oracle
 	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_
 test-system-cross: toolchain oracle cross-binaries
-	RELEASE_BIN=$(STATIC) ARM64_BIN=$(ARM64) BOARDS=$$(cross/emulate.sh dev armv7) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_
+	RELEASE_BIN=$(STATIC) BOARDS=$$(cross/emulate.sh dev aarch64 armv7) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_ --skip erratum::
 	@touch $(SKIP_LOG); sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
-cross-binaries: static arm64 armv7-dev
+# Only the instruction limits need an optimised binary. `make dist-test` runs the optimised ARM ones, and scans for the erratum.
+cross-binaries: static arm64-dev armv7-dev
+arm64-dev: toolchain
+	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
 armv7-dev: toolchain
 	if command -v qemu-arm >/dev/null; then cross/build.sh armv7-unknown-linux-musleabihf dev; fi
 
@@ -109,8 +112,8 @@ test-upgrade: last-release ## Upgrade a cluster from the last release, and repai
 	RELEASED_DIR=$(RELEASED_DIR) $(TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
 
 .PHONY: test-board
-test-board: arm64 ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
-	tests/board/run.sh $(ARM64) bookworm-small
+test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
+	tests/board/run.sh $(or $(AT),$(ARM64)) bookworm-small
 
 .PHONY: test-kubeadm
 test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
@@ -250,6 +253,17 @@ push-image: ## Push the images in target/dist as one multi-architecture image: R
 
 test-install: ## Test install.sh against a server on loopback; needs dpkg, python3, curl and wget
 	tests/install/run.sh
+
+# With CI set, a check that lacks a prerequisite fails. AT keeps the binaries of `make dist` from being rebuilt without their commit.
+.PHONY: release-check
+release-check: export CI = true
+release-check: ## Build a release, and run the checks that are too long for CI; needs root
+	@test "$$(id -u)" = 0 || { echo "make release-check needs root, for the emulated board and the lab"; exit 1; }
+	@test $(words $(filter $(BOARDS),aarch64 $(shell uname -m))) = 2 || { echo "BOARDS must include aarch64 and this machine"; exit 1; }
+	$(MAKE) test-install dist dist-test
+	$(MAKE) test-board AT=$(ARM64)
+	$(MAKE) test-upgrade test-lab AT=$(STATIC) LAST_RELEASE=3f2e32f
+	$(MAKE) soak-clients soak-guards
 
 test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
 

@@ -56,6 +56,11 @@ sysroot=$(rustc --print sysroot)
 musl=$sysroot/lib/rustlib/$target/lib/self-contained
 build_dir=$target
 [ -d "$musl" ] || rustup target add "$target" >/dev/null 2>&1 || build_std
+# Test builds share their compiled macros, some of which are rebuilt whenever this variable changes.
+if [ "$profile" = dev ]; then
+    build_dir=build-std
+    export RUSTC_BOOTSTRAP=1
+fi
 
 # Keep this machine's paths out of the binary.
 flags="--remap-path-prefix=$out=target --remap-path-prefix=$root=bramble --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo"

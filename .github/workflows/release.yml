@@ -16,13 +16,15 @@ jobs:
   # This job runs the dependencies' code, so it cannot write to the repository.
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
     permissions:
       contents: read
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          # The upgrade tests build an earlier release.
+          fetch-depth: 0
       - name: Check the tag against the version and the changelog
         run: package/release-notes.sh "$GITHUB_REF_NAME"
       - uses: actions/setup-go@v6
@@ -36,10 +38,15 @@ jobs:
           rustup toolchain install "$rust" --profile minimal --no-self-update
           echo "RUSTUP_TOOLCHAIN=$rust" >>"$GITHUB_ENV"
           sudo apt-get update
-          sudo apt-get install -y --no-install-recommends qemu-user libfaketime seccomp strace
-      - run: make test-install
-      - run: make dist RELEASE_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
-      - run: make dist-test
+          sudo apt-get install -y --no-install-recommends qemu-user libfaketime seccomp strace \
+            qemu-system-arm cpio kmod debian-archive-keyring mmdebstrap systemd-container \
+            python3-pip default-jdk-headless maven npm postgresql
+      - name: Build and check the release
+        env:
+          DEBIAN_MIRROR: http://deb.debian.org/debian
+        run: |
+          sudo --preserve-env env HOME="$HOME" PATH="$PATH" make release-check \
+            RELEASE_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v6
         with:
           name: dist

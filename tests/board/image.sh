@@ -10,6 +10,7 @@ MODULES=(virtio_mmio virtio_blk crc32c_generic ext4 overlay)
 KERNEL_SUITE=trixie
 
 debian_mirror() {
+    [ -z "${DEBIAN_MIRROR:-}" ] || { echo "$DEBIAN_MIRROR" && return; }
     # shellcheck disable=SC2016 # apt expands it
     apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p
 }

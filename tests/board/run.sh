@@ -43,7 +43,7 @@ missing_prerequisite() {
     for tool in qemu-system-aarch64:qemu-system-arm depmod:kmod cpio:cpio mke2fs:e2fsprogs xz:xz-utils jq:jq apt-get:apt; do
         command -v "${tool%:*}" >/dev/null || { echo "install the Debian package ${tool#*:}" && return; }
     done
-    [ -n "$(debian_mirror)" ] || echo "apt knows no Debian mirror; on Debian, run apt-get update"
+    [ -n "$(debian_mirror)" ] || echo "apt knows no Debian mirror; on Debian, run apt-get update, and elsewhere set DEBIAN_MIRROR"
 }
 
 is_selected() {

@@ -100,7 +100,7 @@ fn sequence_ends_when_its_register_is_written() {
 #[test]
 fn system_cross_arm64_binary_has_no_affected_sequence() {
     let Some(path) = std::env::var_os("ARM64_BIN") else {
-        return skipped("ARM64_BIN names no binary; `make test-system` and `make dist-test` set it");
+        return skipped("ARM64_BIN names no binary; `make dist-test` sets it");
     };
     assert_eq!(
         affected_offsets(&std::fs::read(path).unwrap()),
