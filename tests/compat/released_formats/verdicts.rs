@@ -41,8 +41,9 @@ fn every_released_name_keeps_its_meaning() {
         let marker = server.data_dir().join(MARKER);
         fs::rename(&marker, marker.with_extension(name)).unwrap();
         server.spawn();
-        until(reason, || server.log().contains(reason).then_some(()));
-        assert!(!server.log().contains(READY), "{name}");
+        // A member without peers cannot be repaired, so it exits on the last two verdicts.
+        until("the member to wait or exit", || (server.has_exited() || server.log().contains("this member waits")).then_some(()));
+        assert!(server.log().contains(reason) && !server.log().contains(READY), "{name}");
         server.kill();
     }
 }
