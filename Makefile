@@ -262,7 +262,7 @@ release-check: ## Build a release, and run the checks that are too long for CI; 
 	@test $(words $(filter $(BOARDS),aarch64 $(shell uname -m))) = 2 || { echo "BOARDS must include aarch64 and this machine"; exit 1; }
 	$(MAKE) test-install dist dist-test
 	$(MAKE) test-board AT=$(ARM64)
-	$(MAKE) test-upgrade test-lab AT=$(STATIC) LAST_RELEASE=3f2e32f
+	$(MAKE) test-upgrade test-lab AT=$(STATIC) LAST_RELEASE=$(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
 	$(MAKE) soak-clients soak-guards
 
 test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
@@ -316,11 +316,13 @@ $(RELEASED_DIR)/bramble-%: | toolchain
 	cp $(RELEASED_DIR)/$*/target/debug/bramble $@
 
 # The last release reuses the tests' compiled dependencies: it gets this checkout's profiles and C flags, and `--examples` selects
-# the same features. Its version keeps its files apart from this checkout's.
+# the same features. Only the version keeps Cargo from taking this checkout's binary for the release's.
 .PHONY: last-release
 last-release: $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
 $(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
 	$(call unpack-release,$(LAST_RELEASE))
+	@! git show $(LAST_RELEASE):Cargo.toml | grep -qxF "$$(grep -m1 '^version' Cargo.toml)" || \
+		{ echo "this checkout has the version of release $(LAST_RELEASE): set the next one in Cargo.toml"; exit 1; }
 	cp .cargo/config.toml $(RELEASED_DIR)/$(LAST_RELEASE)/.cargo
 	{ git show $(LAST_RELEASE):Cargo.toml | sed '/^\[profile/,$$d'; sed -n '/^\[profile/,$$p' Cargo.toml; } >$(RELEASED_DIR)/$(LAST_RELEASE)/Cargo.toml
 	cd $(RELEASED_DIR)/$(LAST_RELEASE) && CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --locked --target-dir target --bin bramble --examples
