@@ -56,8 +56,11 @@ sysroot=$(rustc --print sysroot)
 musl=$sysroot/lib/rustlib/$target/lib/self-contained
 build_dir=$target
 [ -d "$musl" ] || rustup target add "$target" >/dev/null 2>&1 || build_std
-# Test builds share their compiled macros, some of which are rebuilt whenever this variable changes.
+artifacts=$out
 if [ "$profile" = dev ]; then
+    # Cargo locks target/debug for a cross build too, and every native test would wait for it.
+    artifacts=$out/cross/dev
+    # These builds share their compiled macros, some of which are rebuilt whenever the variable changes.
     build_dir=build-std
     export RUSTC_BOOTSTRAP=1
 fi
@@ -86,4 +89,9 @@ esac
 # one, and with it the compiled macros.
 export CARGO_BUILD_BUILD_DIR="$out/cross/build/$build_dir"
 # cargo-zigbuild uses the first Zig that Python finds.
-PYTHONPATH=$tools RUSTFLAGS=$flags "$tools/bin/cargo-zigbuild" "$command" --locked --bin bramble --profile "$profile" --target "$target"
+PYTHONPATH=$tools RUSTFLAGS=$flags "$tools/bin/cargo-zigbuild" "$command" --locked --bin bramble --profile "$profile" --target "$target" \
+    --target-dir "$artifacts"
+if [ "$profile" = dev ] && [ "$command" != check ]; then
+    mkdir -p "$out/$target/debug"
+    ln -f "$artifacts/$target/debug/bramble" "$out/$target/debug/bramble"
+fi
