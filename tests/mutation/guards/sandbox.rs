@@ -13,8 +13,8 @@ use tidy::guards::{Guard, Target, Test};
 use super::switches;
 use crate::support::command::Running;
 
-/// The paths to copy. Tests include files of the manual and of the package.
-const PARTS: [&str; 8] = ["Cargo.toml", "Cargo.lock", "build.rs", "docs", "package", "src", "systemd", "tests"];
+/// The paths to copy. Tests include pages of the manual, and the units.
+const PARTS: [&str; 7] = ["Cargo.toml", "Cargo.lock", "build.rs", "docs", "src", "systemd", "tests"];
 /// Binaries that the tests need. The directory is symlinked instead of copied.
 const LINKED: &str = "tests/oracle/bin";
 /// The file in the copy that holds the number of the active switch.
