@@ -1,13 +1,14 @@
-//! Reads k3s's settings as k3s does. A flag overrides the configuration files, of which the last one wins, and those override a
-//! variable.
+//! Reads k3s's settings as k3s does. A later configuration file replaces a setting, or appends to it with `key+`. The files' values
+//! become flags that precede those of the command line, and a variable applies only if there is no flag.
 
-use std::collections::BTreeMap;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::board::folder;
 use crate::board::service::Unit;
 use crate::config::yaml::{self, Node};
+use crate::error::Fault;
 use crate::terminal::Exit;
 
 /// The setting that selects the datastore.
@@ -15,6 +16,8 @@ pub const ENDPOINT: &str = "datastore-endpoint";
 
 const DEFAULT_FILE: &str = "/etc/rancher/k3s/config.yaml";
 const DEFAULT_DATA_DIR: &str = "/var/lib/rancher/k3s";
+/// The settings that decide where the data is, and which token opens it. Their values must be understood.
+const DECISIVE: [&str; 6] = [ENDPOINT, "data-dir", "cluster-init", "server", "token", "token-file"];
 
 /// Where a setting is made. A greater one overrides a lesser.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,21 +28,48 @@ pub enum Origin {
     Flag,
 }
 
-/// The effective value of a setting.
+/// One value of a setting.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Setting {
     pub value: String,
     pub origin: Origin,
 }
 
-/// k3s's scalar settings, by the name of their flag.
+/// A variable, a flag or a key of a file.
+struct Assignment {
+    /// The name of the flag.
+    name: String,
+    origin: Origin,
+    values: Vec<Setting>,
+    /// Whether the earlier values stay.
+    appends: bool,
+}
+
+/// k3s's settings.
 pub struct Settings {
-    /// Each list ends with the effective value.
-    values: BTreeMap<String, Vec<Setting>>,
-    /// Whether the unit runs `k3s agent`.
-    pub is_agent: bool,
+    /// In the order of their origins.
+    assignments: Vec<Assignment>,
+    /// The unit's command line, starting with the program.
+    pub command: Vec<String>,
+    /// The unit's variables.
+    pub environment: Vec<(String, String)>,
+    pub main_file: PathBuf,
     /// The directory of the files that follow the main one.
     pub drop_in_dir: PathBuf,
+}
+
+impl Assignment {
+    fn new(name: &str, origin: &Origin, values: Vec<String>, appends: bool) -> Assignment {
+        let name = match name {
+            "c" => "config",
+            "d" => "data-dir",
+            "s" => "server",
+            "t" => "token",
+            name => name,
+        };
+        let values = values.into_iter().map(|value| Setting { value, origin: origin.clone() }).collect();
+        Assignment { name: name.to_owned(), origin: origin.clone(), values, appends }
+    }
 }
 
 impl Settings {
@@ -50,24 +80,43 @@ impl Settings {
         Settings::of(command.unwrap_or_default(), &unit.map(Unit::environment).transpose()?.unwrap_or_default())
     }
 
-    /// A setting that is not empty.
+    /// The value of a scalar setting, unless it is empty. Of a list, the last item counts.
     pub fn get(&self, name: &str) -> Option<&Setting> {
-        self.values.get(name)?.last().filter(|setting| !setting.value.is_empty())
+        self.list(name, None).pop().filter(|setting| !setting.value.is_empty())
     }
 
     /// Like [`Settings::get`], as if `ignored` did not make the setting.
     pub fn get_without(&self, name: &str, ignored: &Origin) -> Option<&Setting> {
-        self.values.get(name)?.iter().rfind(|setting| setting.origin != *ignored).filter(|setting| !setting.value.is_empty())
+        self.list(name, Some(ignored)).pop().filter(|setting| !setting.value.is_empty())
     }
 
-    /// The origin of a setting, which may be empty.
+    /// All values of a repeatable setting, as if `ignored` did not make it.
+    pub fn list(&self, name: &str, ignored: Option<&Origin>) -> Vec<&Setting> {
+        let mut variable = Vec::new();
+        let mut flags = Vec::new();
+        for assignment in self.assignments.iter().filter(|made| made.name == name && Some(&made.origin) != ignored) {
+            let values = if assignment.origin == Origin::Variable { &mut variable } else { &mut flags };
+            if !assignment.appends {
+                values.clear();
+            }
+            values.extend(&assignment.values);
+        }
+        if flags.is_empty() { variable } else { flags }
+    }
+
+    /// The last origin of a setting, which may be empty.
     pub fn origin(&self, name: &str) -> Option<&Origin> {
-        Some(&self.values.get(name)?.last()?.origin)
+        Some(&self.assignments.iter().rfind(|made| made.name == name)?.origin)
     }
 
     /// Whether a setting is neither empty nor false.
     pub fn is_on(&self, name: &str) -> bool {
         self.get(name).is_some_and(|setting| !["false", "f", "0", "no", "off"].contains(&&*setting.value.to_ascii_lowercase()))
+    }
+
+    /// Whether the unit runs `k3s agent`.
+    pub fn is_agent(&self) -> bool {
+        self.command.get(1).is_some_and(|word| word == "agent")
     }
 
     /// The directory of a server's database, token and certificates.
@@ -76,81 +125,102 @@ impl Settings {
     }
 
     /// Reads the settings of a unit with this command line and environment.
-    pub(super) fn of(command: &str, environment: &[(String, String)]) -> Result<Settings, Exit> {
-        let command = expand_variables(command, environment);
+    pub(in crate::board) fn of(command: &str, environment: &[(String, String)]) -> Result<Settings, Exit> {
+        let command = split_command(&expand_variables(command, environment));
         let flags = parse_flags(&command);
-        let variables: BTreeMap<String, String> = environment
-            .iter()
-            .filter_map(|(name, value)| Some((name.strip_prefix("K3S_")?.to_ascii_lowercase().replace('_', "-"), value.clone())))
-            .map(|(name, value)| (if name == "url" { "server".to_owned() } else { name }, value))
-            .collect();
-        let main = PathBuf::from(variables.get("config-file").or(flags.get("config")).map_or(DEFAULT_FILE, String::as_str));
-        let drop_in_dir = main.with_added_extension("d");
-        let mut layers =
-            BTreeMap::from([(Origin::Variable, variables), (Origin::MainFile, read_file(&main)?), (Origin::Flag, flags)]);
-        for path in fs::read_dir(&drop_in_dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
-            if path.is_file()
-                && path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"))
-            {
-                layers.insert(Origin::DropIn(path.clone()), read_file(&path)?);
-            }
+        let mut assignments: Vec<Assignment> = environment.iter().filter_map(parse_variable).collect();
+        let config =
+            assignments.iter().find(|made| made.name == "config-file").or(flags.iter().find(|made| made.name == "config"));
+        let main_file = PathBuf::from(config.map_or(DEFAULT_FILE, |made| &made.values[0].value));
+        let drop_in_dir = main_file.with_added_extension("d");
+        assignments.extend(read_file(&main_file, &Origin::MainFile)?);
+        for path in list_drop_ins(&drop_in_dir)? {
+            assignments.extend(read_file(&path, &Origin::DropIn(path.clone()))?);
         }
-        let mut values: BTreeMap<String, Vec<Setting>> = BTreeMap::new();
-        for (origin, layer) in layers {
-            for (name, value) in layer {
-                values.entry(name).or_default().push(Setting { value, origin: origin.clone() });
-            }
-        }
-        Ok(Settings { values, is_agent: command.split_whitespace().nth(1) == Some("agent"), drop_in_dir })
+        assignments.extend(flags);
+        Ok(Settings { assignments, command, environment: environment.to_vec(), main_file, drop_in_dir })
     }
 }
 
 /// Replaces the words `$NAME` and each `${NAME}`, as systemd does. Distributions' units pass k3s's flags in this way.
 fn expand_variables(command: &str, environment: &[(String, String)]) -> String {
-    let expand = |word: &str| {
-        let whole = environment.iter().find(|(name, _)| word.strip_prefix('$') == Some(name));
-        let replace = |word: String, (name, value): &(String, String)| word.replace(&format!("${{{name}}}"), value);
-        whole.map_or_else(|| environment.iter().fold(word.to_owned(), replace), |(_, value)| value.clone())
+    let expand = |word: &str| match word.strip_prefix('$').filter(|name| !name.starts_with(['{', '$'])) {
+        Some(whole) => environment.iter().find(|(name, _)| name == whole).map(|(_, value)| value.clone()).unwrap_or_default(),
+        None => environment.iter().fold(word.to_owned(), |word, (name, value)| word.replace(&format!("${{{name}}}"), value)),
     };
     command.split_whitespace().map(expand).collect::<Vec<_>>().join(" ")
 }
 
-/// The long form of a flag's name.
-fn long_name(name: &str) -> String {
-    match name {
-        "c" => "config",
-        "d" => "data-dir",
-        "s" => "server",
-        name => name,
+/// Splits a command line, and joins each flag to its value with `=`. systemd shows no quotes, but k3s has no positional arguments, so
+/// all words up to the next flag are one value.
+fn split_command(command: &str) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in command.split_whitespace() {
+        // The value of a `--*-arg` flag may itself start with dashes.
+        let is_value_of = |flag: &str| !word.starts_with('-') || flag.ends_with("-arg") && !flag.contains('=');
+        match words.last_mut().filter(|last| last.starts_with('-') && is_value_of(last)) {
+            Some(flag) => *flag += &format!("{}{word}", if flag.contains('=') { ' ' } else { '=' }),
+            None => words.push(word.to_owned()),
+        }
     }
-    .to_owned()
+    words
 }
 
-/// Parses `--name=value`, `--name value` and `--switch`, with one dash or two.
-fn parse_flags(command: &str) -> BTreeMap<String, String> {
-    let mut words = command.split_whitespace().peekable();
-    let mut flags = BTreeMap::new();
-    while let Some(word) = words.next() {
-        let Some(flag) = word.strip_prefix('-').map(|flag| flag.trim_start_matches('-')) else { continue };
-        let (name, value) =
-            flag.split_once('=').unwrap_or_else(|| (flag, words.next_if(|next| !next.starts_with('-')).unwrap_or("true")));
-        flags.insert(long_name(name), value.to_owned());
-    }
-    flags
+/// Parses `--name=value` and `--switch`, with one dash or two.
+fn parse_flags(command: &[String]) -> Vec<Assignment> {
+    let flags = command.iter().filter(|word| word.starts_with('-')).map(|flag| flag.trim_start_matches('-'));
+    let pairs = flags.map(|flag| flag.split_once('=').unwrap_or((flag, "true")));
+    pairs.map(|(name, value)| Assignment::new(name, &Origin::Flag, vec![value.to_owned()], true)).collect()
 }
 
-fn read_file(path: &Path) -> Result<BTreeMap<String, String>, Exit> {
-    let text = folder::read_if_exists(path)?.unwrap_or_default();
-    let parsed = yaml::parse(text.trim_start_matches('\u{feff}'));
-    let (root, _) = parsed.map_err(|(line, why)| Exit::error(format!("cannot read {}, line {line}: {why}", path.display())))?;
-    let Node::Map(entries) = root else { return Ok(BTreeMap::new()) };
-    let scalar = |entry: yaml::Entry| match entry.value {
-        Node::Text(text) => Some((long_name(&entry.key), text)),
-        Node::Bool(is_on) => Some((long_name(&entry.key), is_on.to_string())),
-        Node::Null => Some((long_name(&entry.key), String::new())),
-        _ => None,
+fn parse_variable((name, value): &(String, String)) -> Option<Assignment> {
+    let name = name.strip_prefix("K3S_")?.to_ascii_lowercase().replace('_', "-");
+    Some(Assignment::new(if name == "url" { "server" } else { &name }, &Origin::Variable, vec![value.clone()], false))
+}
+
+fn list_drop_ins(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(|error| Fault::io("list", dir, &error))?,
     };
-    Ok(entries.into_iter().filter_map(scalar).collect())
+    let is_yaml = |path: &PathBuf| {
+        path.is_file() && path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"))
+    };
+    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_yaml).collect();
+    paths.sort();
+    Ok(paths)
+}
+
+fn read_file(path: &Path, origin: &Origin) -> Result<Vec<Assignment>, Exit> {
+    let text = folder::read_if_exists(path)?.unwrap_or_default();
+    let invalid = |line: usize, why: &str| Exit::error(format!("cannot read {}, line {line}: {why}", path.display()));
+    let entries = match yaml::parse(text.trim_start_matches('\u{feff}')).map_err(|(line, why)| invalid(line, &why))?.0 {
+        Node::Map(entries) => entries,
+        Node::Null => Vec::new(),
+        _ => return Err(invalid(1, "expected lines of the form `name: value`")),
+    };
+    let mut assignments = Vec::new();
+    for yaml::Entry { key, line, value } in entries {
+        let items = if let Node::List(items) = value { items } else { vec![value] };
+        let values: Option<Vec<String>> = items.into_iter().map(scalar_text).collect();
+        let is_understood = values.is_some();
+        let assignment = Assignment::new(key.trim_end_matches('+'), origin, values.unwrap_or_default(), key.ends_with('+'));
+        if !is_understood && DECISIVE.contains(&assignment.name.as_str()) {
+            return Err(invalid(line, &format!("the value of {key} is not text: put it in quotes")));
+        }
+        assignments.push(assignment);
+    }
+    Ok(assignments)
+}
+
+fn scalar_text(node: Node) -> Option<String> {
+    match node {
+        Node::Text(text) => Some(text),
+        Node::Bool(is_on) => Some(is_on.to_string()),
+        Node::Integer(number) => Some(number.to_string()),
+        Node::Null => Some(String::new()),
+        Node::Float | Node::List(_) | Node::Map(_) => None,
+    }
 }
 
 #[cfg(test)]
@@ -178,12 +248,44 @@ mod tests {
         assert_eq!(settings.server_dir(), Path::new("/d/server"));
     }
 
+    fn read(main: &str, drop_in: &str, flags: &str) -> Result<Settings, Exit> {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("k.d")).unwrap();
+        fs::write(dir.path().join("k"), main).unwrap();
+        fs::write(dir.path().join("k.d/1.yaml"), drop_in).unwrap();
+        Settings::of(&format!("/k3s server -c {}/k {flags}", dir.path().display()), &[("K3S_A_ARG".into(), "variable".into())])
+    }
+
+    #[test]
+    fn lists_are_replaced_or_extended() {
+        for (main, drop_in, flags, expected) in [
+            ("a-arg: [x, 2]", "", "", "x|2"),
+            ("a-arg: [x, y]", "a-arg: z", "", "z"),
+            ("a-arg: x", "a-arg+: [y]", "--a-arg --z=1 --a-arg=two words", "x|y|--z=1|two words"),
+            ("", "a-arg+: y", "", "y"),
+            ("a-arg: x", "a-arg: []", "", "variable"),
+        ] {
+            let settings = read(main, drop_in, flags).unwrap();
+            let values: Vec<&str> = settings.list("a-arg", None).iter().map(|item| item.value.as_str()).collect();
+            assert_eq!(values.join("|"), expected);
+            assert_eq!(settings.get("a-arg").unwrap().value, *values.last().unwrap());
+        }
+    }
+
+    #[test]
+    fn settings_that_locate_the_data_must_be_understood() {
+        for text in ["datastore-endpoint: {url: x}", "d+: [[x]]", "token: 1.5", "datastore-endpoint=http://x", "- a"] {
+            assert!(read(text, "", "").is_err_and(|exit| exit.text.contains("line 1")), "{text}");
+        }
+        assert!(read("node-label: {a: b}", "# empty", "").is_ok());
+    }
+
     #[test]
     fn variables_in_the_command_line_are_expanded() {
         let environment = [("ARGS", "agent -c /none --a 1"), ("DISK", "/ssd"), ("K3S_URL", "https://pi1:6443")];
         let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let settings = Settings::of("/k3s $ARGS --data-dir=${DISK}/k3s $UNSET", &environment).unwrap();
-        assert!(settings.is_agent && settings.is_on("a") && settings.is_on("server"));
+        assert!(settings.is_agent() && settings.is_on("a") && settings.is_on("server"));
         assert_eq!(settings.server_dir(), Path::new("/ssd/k3s/server"));
     }
 }

@@ -67,7 +67,7 @@ pub fn sqlite_target(settings: &Settings, own: &Origin) -> (PathBuf, bool) {
 
 /// The reason why the drop-in `own` cannot select this server's datastore, as a clause.
 pub fn obstacle(settings: &Settings, own: &Origin) -> Option<String> {
-    if settings.is_agent {
+    if settings.is_agent() {
         return Some("k3s.service runs an agent, which has no datastore".into());
     }
     if settings.drop_in_dir.to_string_lossy().contains("://") {

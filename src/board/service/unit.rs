@@ -142,7 +142,7 @@ impl Unit {
             assignments.push('\n');
             assignments += &folder::read_if_exists(Path::new(path))?.unwrap_or_default();
         }
-        let pairs = assignments.lines().filter_map(|line| line.split_once('='));
+        let pairs = assignments.split(['\n', '\r']).filter_map(|line| line.split_once('='));
         let last: BTreeMap<&str, &str> =
             pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\'']))).collect();
         let set = last.into_iter().filter(|(name, value)| !name.starts_with(['#', ';']) && !value.is_empty());
@@ -178,7 +178,7 @@ mod tests {
     fn files_override_the_unit() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a (b)");
-        fs::write(&file, "#B=comment\n C = '/c d'\nD=\n").unwrap();
+        fs::write(&file, "#B=comment\r C = '/c d'\nD=\n").unwrap();
         let unit = Unit::parse(format!(
             "Environment=A=1 \"B=/x y\" C=3 D=4 A=2\nEnvironmentFiles={0} (ignore_errors=no)\n\
              EnvironmentFiles={0}.missing (ignore_errors=yes)\n",
