@@ -68,7 +68,7 @@ impl Run for Verify {
 }
 
 fn report(verified: &Verified) {
-    let Verified { identity, stats, view, checkpoint_index, last_index, notes } = verified;
+    let Verified { identity, stats, view, checkpoint_index, last_index, notes, .. } = verified;
     println_escaped!("The data directory of {identity} is intact");
     println_escaped!("Log: checkpoint at index {checkpoint_index}, WAL up to index {last_index}");
     println_escaped!("Store: {} keys and {} leases at revision {}", stats.keys, view.leases.len(), stats.current);

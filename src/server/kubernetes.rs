@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::error::Fault;
+use crate::host::crc32c::crc32c;
 use crate::mvcc::{RowFields, Store};
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
@@ -23,7 +24,7 @@ const MAX_REVISION_DIGITS: usize = 19;
 const MAX_LEASE_BYTES: usize = 4 << 10;
 const NODES: &[u8] = b"/registry/minions/";
 /// The directory in which k3s keeps its CAs, encrypted with its token.
-const BOOTSTRAP: &str = "/bootstrap/";
+pub(crate) const BOOTSTRAP: &str = "/bootstrap/";
 /// The hexadecimal digits of the token's hash that name the key there.
 const BOOTSTRAP_DIGITS: usize = 12;
 /// Most objects of one kind that are read from a store.
@@ -189,14 +190,28 @@ pub(crate) fn bootstrap_key(token: &[u8]) -> String {
     format!("{BOOTSTRAP}{digits}")
 }
 
-/// The [`bootstrap_key`] in `store` that was written last, if k3s uses the store.
-pub(super) fn stored_bootstrap_key(store: &Store) -> Result<Option<String>, Fault> {
-    let newest = max_under(store, BOOTSTRAP.as_bytes(), |row| {
-        let digits = row.key.strip_prefix(BOOTSTRAP.as_bytes())?;
+/// k3s's bootstrap data: its CAs, passwords and encryption keys. Of several, the greatest is the one that was written last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Bootstrap {
+    pub mod_revision: i64,
+    /// The [`bootstrap_key`] of the token that decrypts it.
+    pub key: String,
+    /// The CRC of the encrypted value.
+    pub checksum: u32,
+}
+
+impl Bootstrap {
+    /// `None` for any other key.
+    pub fn parse(key: &[u8], value: &[u8], mod_revision: i64) -> Option<Bootstrap> {
+        let digits = key.strip_prefix(BOOTSTRAP.as_bytes())?;
         let is_of_k3s = digits.len() == BOOTSTRAP_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
-        is_of_k3s.then(|| (row.mod_revision, String::from_utf8_lossy(row.key).into_owned()))
-    })?;
-    Ok(newest.map(|(_, key)| key))
+        is_of_k3s.then(|| Bootstrap { mod_revision, key: String::from_utf8_lossy(key).into_owned(), checksum: crc32c(value) })
+    }
+}
+
+/// The bootstrap data in `store`, if k3s uses the store.
+pub(super) fn stored_bootstrap(store: &Store) -> Result<Option<Bootstrap>, Fault> {
+    max_under(store, BOOTSTRAP.as_bytes(), |row| Bootstrap::parse(row.key, row.value, row.mod_revision))
 }
 
 fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {

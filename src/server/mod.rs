@@ -69,7 +69,7 @@ mod wal_progress;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
 pub(crate) use health::{BackupPlace, Contact, Figures, HIGH_REVISION, InstalledRoster, Setup, SyncCounts, VolatileStore};
-pub(crate) use kubernetes::{REVISION_LIMIT_32_BIT, bootstrap_key, lease_renewal};
+pub(crate) use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, lease_renewal};
 pub use peer::NoResponse;
 #[cfg(test)]
 pub(crate) use repair_log::PowerCut;

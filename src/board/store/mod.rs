@@ -10,6 +10,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::Member;
+use crate::server::Bootstrap;
 use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
@@ -50,6 +51,8 @@ pub struct Summary {
     pub removed: Vec<u64>,
     /// The first evidence that the store has been used, as a phrase. `None` if there is none.
     pub usage: Option<&'static str>,
+    /// Present if the store holds a k3s cluster.
+    pub bootstrap: Option<Bootstrap>,
 }
 
 impl Store {
@@ -121,6 +124,7 @@ impl Summary {
             members: members.list().iter().map(Member::from).collect(),
             removed: members.removed().map(|id| id.0).collect(),
             usage: usage(verified),
+            bootstrap: verified.bootstrap.clone(),
         }
     }
 

@@ -14,7 +14,7 @@ use crate::raft::{Index, MemberId};
 use crate::server::health::{
     Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, Protection, Setup, SyncCounts, kept_files,
 };
-use crate::server::kubernetes::{has_revision_limit, stored_bootstrap_key};
+use crate::server::kubernetes::{has_revision_limit, stored_bootstrap};
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
@@ -181,7 +181,7 @@ impl Handle {
             filling: self.filling(),
             kept_files: Vec::new(),
             written: self.written(),
-            bootstrap_key: stored_bootstrap_key(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
+            bootstrap_key: stored_bootstrap(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?.map(|data| data.key),
             moved: roster.as_ref().filter(|_| !is_reached).and_then(InstalledRoster::moved),
             roster,
             has_revision_limit: has_limit.map_err(|fault| self.shared.on_read_fault(fault)).ok()?,

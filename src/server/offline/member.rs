@@ -15,6 +15,7 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::mvcc::Stats;
 use crate::raft::Index;
+use crate::server::kubernetes::{Bootstrap, stored_bootstrap};
 use crate::server::state::{LoadedState, StateView};
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::wal_dir;
@@ -38,6 +39,7 @@ pub(crate) struct Verified {
     pub view: StateView,
     pub checkpoint_index: Index,
     pub last_index: Index,
+    pub bootstrap: Option<Bootstrap>,
     /// Findings that do not prevent a start, one sentence each.
     pub notes: Vec<String>,
 }
@@ -137,8 +139,18 @@ impl StoppedMember {
         if unconfirmed > 0 && replay.state.members().voters().count() > 1 {
             notes.push(format!("the last {unconfirmed} entries are included, although the member had not recorded their commit"));
         }
-        let (stats, view) = (replay.state.store.stats(), replay.view());
-        Ok(Verified { identity: log.identity, stats, view, checkpoint_index: applied.index, last_index: log.last.index, notes })
+        let bootstrap = stored_bootstrap(&replay.state.store)?;
+        let stats = replay.state.store.stats();
+        let view = replay.view();
+        Ok(Verified {
+            identity: log.identity,
+            stats,
+            view,
+            checkpoint_index: applied.index,
+            last_index: log.last.index,
+            bootstrap,
+            notes,
+        })
     }
 
     /// A missing or blank checkpoint counts as empty, as it does at startup.
