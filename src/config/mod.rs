@@ -67,6 +67,14 @@ pub const ETCD_VERSION: &str = "3.7.3";
 
 /// The directory in which `bramble cluster install` puts a board's certificates and settings.
 pub(crate) const CLUSTER_DIR: &str = "/etc/bramble-cluster";
+/// The directory of the certificates that `bramble k3s switch --tls` issues.
+pub(crate) const LOOPBACK_TLS_DIR: &str = "/etc/bramble-k3s";
+
+/// Whether a command has installed this certificate or key, so that `sudo bramble` finds it without flags.
+pub(crate) fn is_board_certificate(path: impl AsRef<std::path::Path>) -> bool {
+    [CLUSTER_DIR, LOOPBACK_TLS_DIR].iter().any(|dir| path.as_ref().starts_with(dir))
+}
+
 /// The files in [`CLUSTER_DIR`] that boards read from each other: the roster, the issued and revoked keys, and the history.
 pub(crate) const CLUSTER_RECORD_FILES: [&str; 4] = ["boards.txt", "issued.txt", "revoked.txt", "history.txt"];
 

@@ -10,6 +10,7 @@ use crate::board::pki::certificates::certified_key;
 use crate::board::pki::record::Record;
 use crate::board::pki::roster::parse_address;
 use crate::board::service::Unit;
+use crate::board::service::tuning::{DROP_IN as TUNING, TLS_DIRECTIVE};
 use crate::config::CLUSTER_RECORD_FILES;
 
 /// Precedes the name of each part of the script's output. Login scripts may print other lines.
@@ -75,9 +76,11 @@ fn script() -> String {
         r#"part() {{ printf '{PART}%s\n' "$1"; }}
 {{
 url=http://127.0.0.1:2379
+if [ -e {DROP_IN} ] || grep -q '^{TLS_DIRECTIVE}' {TUNING}; then
+    url=$(sed -n 's/^ETCD_LISTEN_METRICS_URLS=[^a-z]*\(http:[^,]*[0-9]\).*/\1/p' /etc/default/bramble | tail -n 1)
+fi
 if [ -e {DROP_IN} ]; then
     for file in {files} {CA_CERT} {MEMBER_CERT} {CLIENT_CERT}; do part $file; cat {INSTALLED}/$file; done
-    url=$(sed -n 's/^ETCD_LISTEN_METRICS_URLS=[^a-z]*\(http:[^,]*[0-9]\).*/\1/p' /etc/default/bramble | tail -n 1)
     part help; bramble cluster --help
 fi
 unit=$(systemctl show bramble --property=LoadState,SubState,StatusText)

@@ -23,6 +23,7 @@ use crate::board::pki::certificates;
 use crate::board::pki::record::{Record, read_list};
 use crate::board::pki::roster::{Board, PEER_PORT};
 use crate::board::service::Service;
+use crate::board::service::tuning::Tuning;
 use crate::board::store::{self, Aside, Store};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG, k3s};
 use crate::config::Tls;
@@ -111,7 +112,8 @@ fn client_tls(dir: &Path, record: &Record) -> Tls {
 fn inspect(service: &Service, dir: &Path, folder: Folder, options: &Options) -> Result<(Facts, Others), Exit> {
     let Folder { board, record, .. } = &folder;
     let installed = read_folder(Path::new(INSTALLED)).ok().filter(|_| Path::new(DROP_IN).exists());
-    let is_running_member = service.found.is_running() && service.variable("ETCD_LISTEN_PEER_URLS").is_some();
+    let is_running_member =
+        service.found.is_running() && service.variable("ETCD_LISTEN_PEER_URLS").is_some() && !service.has_loopback_tls();
     let is_update = is_running_member && installed.as_ref().is_some_and(|old| old.ca == folder.ca);
     let others = if is_update && service.local_status().is_ok_and(|status| status.leader != 0) {
         Quorum::at(membership::local_client(&service.tls))
@@ -265,7 +267,8 @@ impl Installer<'_> {
         self.record.write_history(target)?;
         folder::create_dir(parent(drop_in), 0o755)?;
         folder::write(drop_in, &self.settings.drop_in())?;
-        self.service.reload()?;
+        // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.
+        Tuning { tls: false, ..self.service.tuning.clone() }.write(&self.service)?;
         self.service.enable()
     }
 

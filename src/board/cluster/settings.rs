@@ -7,6 +7,7 @@ use std::path::Path;
 use crate::board::folder::{CA_CERT, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
 use crate::board::service::Unit;
+use crate::board::service::tuning::{METRICS, REQUEST_LIMIT};
 use crate::terminal::Exit;
 
 /// The copy of the member's key that systemd makes when it starts the service.
@@ -15,8 +16,6 @@ pub const KEY_CREDENTIAL: &str = "/run/credentials/bramble.service/cluster.key";
 /// Keeps client certificates off the peer port, where no role is checked. Every member certificate that any release has
 /// issued is valid for this name, and no client certificate is.
 const PEER_NAME: (&str, &str) = ("ETCD_PEER_CERT_ALLOWED_HOSTNAME", "localhost");
-/// Serves the status page, which a browser cannot get from the client port without a certificate.
-const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1:2381");
 /// Dials from the address in the certificate. `ETCD_FEATURE_GATES` stays the operator's, and earlier releases ignore this.
 const LOCAL_ADDRESS: (&str, &str) = ("ETCD_DEFAULT_MEMBER_LOCAL_ADDR", "true");
 
@@ -65,7 +64,7 @@ impl Settings {
                 (format!("{prefix}_CLIENT_CERT_AUTH"), "true".into()),
             ]);
         }
-        Settings { fixed, defaults: vec![METRICS, LOCAL_ADDRESS] }
+        Settings { fixed, defaults: vec![METRICS, LOCAL_ADDRESS, REQUEST_LIMIT] }
     }
 
     /// Leaves out the settings for which the operator has made another choice. Fails if the service has settings that would

@@ -110,6 +110,24 @@ impl Authority {
     }
 }
 
+/// Writes a new CA's certificate into the empty `dir`, with the keys and certificates of a member on loopback and of its client.
+///
+/// They expire with the CA, so nothing renews them, and the CA's key is not stored. [`check`] fails until all files are there.
+pub fn issue_for_loopback(dir: &Path) -> Result<(), Exit> {
+    let ca_key = KeyPair::generate().map_err(cannot_issue)?;
+    let ca = ca_params().self_signed(&ca_key).map_err(cannot_issue)?;
+    let issuer = Issuer::new(ca_params(), ca_key);
+    let mut member = params("localhost", &["localhost".into(), "127.0.0.1".into()])?;
+    member.extended_key_usages = vec![ServerAuth, ClientAuth];
+    for (params, cert_file, key_file) in
+        [(member, MEMBER_CERT, MEMBER_KEY), (client_params(CLIENT_NAME)?, CLIENT_CERT, CLIENT_KEY)]
+    {
+        let key = generate_key(&dir.join(key_file))?;
+        folder::write(&dir.join(cert_file), &params.signed_by(&key, &issuer).map_err(cannot_issue)?.pem())?;
+    }
+    folder::write(&dir.join(CA_CERT), &ca.pem())
+}
+
 /// The parameters of a client certificate. It has no host name, and the peer port requires the name `localhost`.
 fn client_params(user: &str) -> Result<CertificateParams, Exit> {
     let mut params = params(user, &[])?;
@@ -217,4 +235,24 @@ pub fn check(dir: &Path) -> Result<(), Exit> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_certificates_are_valid_whatever_the_clock_says() {
+        let dir = tempfile::tempdir().unwrap();
+        issue_for_loopback(dir.path()).unwrap();
+        assert_eq!(check(dir.path()), Ok(()));
+        for name in [CA_CERT, MEMBER_CERT, CLIENT_CERT] {
+            let der = first_block(&folder::read(&dir.path().join(name)).unwrap());
+            let validity = X509Certificate::from_der(&der).unwrap().1.validity().clone();
+            assert_eq!([validity.not_before, validity.not_after].map(|time| time.to_datetime().year()), [1970, 4096]);
+        }
+        assert!(!dir.path().join(CA_KEY).exists());
+        std::fs::remove_file(dir.path().join(CA_CERT)).unwrap();
+        assert!(check(dir.path()).is_err());
+    }
 }

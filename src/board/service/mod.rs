@@ -2,6 +2,7 @@
 
 pub mod k3s;
 mod restart;
+pub mod tuning;
 mod unit;
 
 use std::fs::File;
@@ -16,11 +17,12 @@ use super::pki::roster::{Board, CLIENT_PORT, Roster};
 use super::store::{self, Aside};
 use super::{CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::server_config::server_config;
-use crate::config::{Config, Tls};
+use crate::config::{Config, LOOPBACK_TLS_DIR, Tls};
 use crate::error::Fault;
 use crate::host::{OsRandom, Random as _};
 use crate::pb::etcdserverpb::StatusResponse;
 use crate::terminal::Exit;
+use tuning::Tuning;
 use unit::systemctl;
 
 pub use restart::Restart;
@@ -33,7 +35,7 @@ pub const DISK_VARIABLES: &str = "/etc/bramble-disk.env";
 /// The directory whose lock excludes a second command.
 const UNIT_DIR: &str = "/etc/systemd/system";
 
-/// `bramble.service`. No second command can change it while this value exists.
+/// `bramble.service`. Once it is opened, no second command can change it while this value exists.
 pub struct Service {
     /// The state in which the command has found the service.
     pub found: Unit,
@@ -45,35 +47,50 @@ pub struct Service {
     pub boards: Option<(Roster, Board)>,
     /// The board's client certificate, if it has one.
     pub tls: Tls,
-    _lock: File,
+    /// The settings of `k3s switch`.
+    pub tuning: Tuning,
+    lock: Option<File>,
 }
 
 impl Service {
     /// Reads the settings on behalf of `command`, which needs root.
     pub fn open(command: &str) -> Result<Service, Exit> {
-        let mut service = Service::lock(command, |_| true)?;
+        let lock = lock(command)?;
+        Ok(Service { lock: Some(lock), ..Service::inspect()? })
+    }
+
+    /// Reads the settings for a caller that changes nothing.
+    pub fn inspect() -> Result<Service, Exit> {
+        let mut service = Service::read(|_| true)?;
         let dir = Path::new(INSTALLED);
         // An interrupted `cluster install` may have copied the folder without configuring the service.
         if dir.join(ROSTER).exists() && Path::new(folder::DROP_IN).exists() {
             let (roster, this) = Roster::read(dir)?;
             service.boards = this.map(|this| (roster, this));
             service.tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
+        } else if service.has_loopback_tls() {
+            service.tls = certificates::tls(Path::new(LOOPBACK_TLS_DIR), CLIENT_CERT, CLIENT_KEY);
         }
         Ok(service)
+    }
+
+    /// Reads the settings again, after the command has changed them.
+    pub fn reread(&mut self) -> Result<(), Exit> {
+        let mut changed = Service::inspect()?;
+        std::mem::swap(&mut changed.found, &mut self.found);
+        *self = Service { lock: self.lock.take(), ..changed };
+        Ok(())
     }
 
     /// Opens the service for a command that replaces its settings, which may therefore be invalid. Of `config`, only the
     /// directories are the service's.
     pub fn open_to_reconfigure(command: &str) -> Result<Service, Exit> {
-        Service::lock(command, |name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))
+        let lock = lock(command)?;
+        Ok(Service { lock: Some(lock), ..Service::read(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))? })
     }
 
-    fn lock(command: &str, is_parsed: fn(&str) -> bool) -> Result<Service, Exit> {
-        if !rustix::process::geteuid().is_root() {
-            return Err(Exit::error(format!("{command} changes the service: run it with sudo")));
-        }
+    fn read(is_parsed: fn(&str) -> bool) -> Result<Service, Exit> {
         let found = Unit::query()?;
-        let lock = folder::lock(Path::new(UNIT_DIR))?;
         if found.has_flags() {
             return Err(Exit::error(
                 "bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble",
@@ -87,7 +104,12 @@ impl Service {
         if !config.data_dir.is_absolute() || config.wal_dir.as_ref().is_some_and(|dir| !dir.is_absolute()) {
             return Err(Exit::error("bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path"));
         }
-        Ok(Service { found, config, environment, boards: None, tls: Tls::default(), _lock: lock })
+        Ok(Service { found, config, environment, boards: None, tls: Tls::default(), tuning: Tuning::read()?, lock: None })
+    }
+
+    /// Whether the certificates of `k3s switch --tls` are in force.
+    pub fn has_loopback_tls(&self) -> bool {
+        self.variable("ETCD_TRUSTED_CA_FILE").is_some_and(|file| Path::new(file).starts_with(LOOPBACK_TLS_DIR))
     }
 
     /// The non-empty value of one of the service's variables.
@@ -300,4 +322,13 @@ impl Service {
     pub fn probe_others(&self) -> Vec<Probe> {
         probe::all(&self.other_boards(), &self.tls).into_iter().flatten().collect()
     }
+}
+
+/// Excludes a second command on behalf of `command`, which needs root.
+fn lock(command: &str) -> Result<File, Exit> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Exit::error(format!("{command} changes the service: run it with sudo")));
+    }
+    // Without systemd, that is the cause to report.
+    folder::lock(Path::new(UNIT_DIR)).map_err(|exit| Unit::query().err().unwrap_or(exit))
 }

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use crate::board::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
+use crate::board::service::tuning::Tuning;
+use crate::config::LOOPBACK_TLS_DIR;
 use crate::ctl::flags::CommandLine;
 
 /// The certificates of kubeadm's stacked etcd, on the node and in the pod.
@@ -10,8 +12,8 @@ const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
 const KUBEADM_FILES: [&str; 3] = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
 const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";
 
-/// Makes the client certificate of an installed folder, or else kubeadm's, the default. It has no effect if a flag or a
-/// variable says where or how to connect.
+/// Makes the client certificate of an installed folder, of `k3s switch --tls` or of kubeadm the default. It has no effect if a flag
+/// or a variable says where or how to connect.
 pub fn use_installed_certificates(line: &mut CommandLine) {
     let connection_flags =
         ["endpoints", "discovery-srv", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
@@ -20,6 +22,8 @@ pub fn use_installed_certificates(line: &mut CommandLine) {
     }
     let (dir, files) = if Path::new(INSTALLED).join(ROSTER).exists() {
         (INSTALLED, [CA_CERT, CLIENT_CERT, CLIENT_KEY])
+    } else if Tuning::read().is_ok_and(|tuning| tuning.tls) {
+        (LOOPBACK_TLS_DIR, [CA_CERT, CLIENT_CERT, CLIENT_KEY])
     } else if has_stacked_etcd() {
         (KUBEADM_PKI, KUBEADM_FILES)
     } else {

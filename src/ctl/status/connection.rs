@@ -1,6 +1,6 @@
 //! Gives the commands on a status page the flags with which that page was fetched. The server cannot know them.
 
-use crate::config::CLUSTER_DIR;
+use crate::config::is_board_certificate;
 use crate::ctl::flags::CommandLine;
 use crate::escape::shell_argument;
 
@@ -16,7 +16,7 @@ impl ConnectionFlags {
         // The next command inherits a variable, and would refuse a flag beside it.
         let is_variable = |name: &str| std::env::var_os(format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))).is_some();
         // It also finds the board's own certificate again.
-        let is_default = !line.is_given("endpoints") && line.text("key").starts_with(CLUSTER_DIR);
+        let is_default = !line.is_given("endpoints") && is_board_certificate(line.text("key"));
         let flags = FLAGS.into_iter().filter(|name| line.is_given(name) && !is_variable(name) && !is_default).map(|name| {
             let value = match name {
                 "endpoints" => endpoint,

@@ -10,7 +10,7 @@ use super::{Miss, quotes_os_error};
 use crate::board::outage::{self, Cause};
 use crate::board::service::{STARTING_STATUS, State, Unit};
 use crate::client::Endpoint;
-use crate::config::CLUSTER_DIR;
+use crate::config::is_board_certificate;
 use crate::escape::shell_argument;
 
 /// The start of the status text of a server that exits with an error. The cause follows.
@@ -90,7 +90,7 @@ fn describe_tls(unit: &Unit, url: &str) -> Problem {
     };
     let metrics = variable(unit, "ETCD_LISTEN_METRICS_URLS").unwrap_or_default();
     let command = metrics.split(',').find(|url| url.starts_with("http:")).map(status_at);
-    let command = command.or_else(|| ca?.starts_with(CLUSTER_DIR).then(|| "sudo bramble status".to_owned()));
+    let command = command.or_else(|| is_board_certificate(ca?).then(|| "sudo bramble status".to_owned()));
     let message = format!("bramble.service runs, but accepts only {accepted}: {url} needs {flags}.");
     Problem::critical("client-certificate", message, command.as_deref())
 }

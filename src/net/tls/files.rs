@@ -154,7 +154,11 @@ fn private_key(path: &Path) -> Result<PrivateKey, String> {
 }
 
 fn read(kind: &str, path: &Path) -> Result<Vec<u8>, String> {
-    let bytes = fs::read(path).map_err(|error| format!("cannot read the {kind} file {}: {error}", path.display()))?;
+    let bytes = fs::read(path).map_err(|error| {
+        let needs_root = error.kind() == std::io::ErrorKind::PermissionDenied && crate::config::is_board_certificate(path);
+        let remedy = if needs_root { ". Only root may use this store: run the command with sudo" } else { "" };
+        format!("cannot read the {kind} file {}: {error}{remedy}", path.display())
+    })?;
     if bytes.is_empty() {
         return Err(format!("the {kind} file {} is empty", path.display()));
     }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::config::{CLUSTER_DIR, Config};
+use crate::config::{CLUSTER_DIR, Config, LOOPBACK_TLS_DIR};
 use crate::error::Installation;
 use crate::host::{Volatility, volatility};
 
@@ -18,6 +18,8 @@ pub(crate) struct Setup {
     pub is_service: bool,
     /// `bramble cluster` set the member up.
     pub is_managed: bool,
+    /// The member has the certificates of `k3s switch --tls`.
+    pub has_loopback_tls: bool,
     /// The member has kubeadm's certificates.
     pub is_kubeadm: bool,
     pub volatile: Option<VolatileStore>,
@@ -53,6 +55,7 @@ impl Setup {
         Setup {
             is_service: std::env::var_os(SERVICE_VARIABLE).is_some(),
             is_managed: has_certificate_in(CLUSTER_DIR),
+            has_loopback_tls: has_certificate_in(LOOPBACK_TLS_DIR),
             is_kubeadm: has_certificate_in(KUBEADM_CERTIFICATES),
             volatile: None,
             revocation_list: config.peer_tls.crl_file.as_ref().or(config.client_tls.crl_file.as_ref()).cloned(),

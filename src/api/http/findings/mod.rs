@@ -129,9 +129,10 @@ impl Finding {
     }
 }
 
-/// A client command. After `cluster install` and with kubeadm, only root can read the client certificate.
+/// A client command. After `cluster install` or `k3s switch --tls`, and with kubeadm, only root can read the client certificate.
 fn client_command(health: &Health, arguments: &str) -> String {
-    format!("{}bramble {arguments}", if health.setup.is_managed || health.setup.is_kubeadm { "sudo " } else { "" })
+    let needs_root = health.setup.is_managed || health.setup.has_loopback_tls || health.setup.is_kubeadm;
+    format!("{}bramble {arguments}", if needs_root { "sudo " } else { "" })
 }
 
 /// `bramble backup`, which needs the packaged service. Any `arguments` start with a space.
