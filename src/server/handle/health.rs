@@ -12,7 +12,8 @@ use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::raft::{Index, MemberId};
 use crate::server::health::{
-    Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, Protection, Setup, SyncCounts, kept_files,
+    Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport, Protection, Setup, SyncCounts,
+    kept_files,
 };
 use crate::server::kubernetes::{has_revision_limit, stored_bootstrap};
 use crate::server::message::Input;
@@ -182,6 +183,7 @@ impl Handle {
             kept_files: Vec::new(),
             written: self.written(),
             bootstrap_key: stored_bootstrap(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?.map(|data| data.key),
+            k3s: self.shared.health.setup.is_service.then(K3sReport::read).flatten(),
             moved: roster.as_ref().filter(|_| !is_reached).and_then(InstalledRoster::moved),
             roster,
             has_revision_limit: has_limit.map_err(|fault| self.shared.on_read_fault(fault)).ok()?,

@@ -3,6 +3,7 @@
 //! They are kept where a reader needs neither the event loop nor the disk, because they matter most when those are stuck.
 
 mod growth;
+mod k3s;
 mod kept_files;
 mod members;
 mod off_board;
@@ -22,6 +23,7 @@ use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
 
 pub(super) use growth::{Footprint, Growth};
+pub(crate) use k3s::{K3sFinding, K3sReport, K3sTopic};
 pub(super) use kept_files::{KeptFiles, kept_files};
 pub(crate) use members::Contact;
 pub(super) use members::{DefragPhase, HEALTH_QUESTION, HealthAnswer, MemberTracker};
@@ -89,6 +91,8 @@ pub(crate) struct Figures {
     pub has_revision_limit: Option<bool>,
     /// The key of k3s's bootstrap data, if the store has one.
     pub bootstrap_key: Option<String>,
+    /// Present for the packaged service on a board with k3s.
+    pub k3s: Option<K3sReport>,
     /// Present if `bramble cluster` set the member up.
     pub roster: Option<InstalledRoster>,
     pub moved: Option<MovedBoard>,

@@ -1,16 +1,24 @@
 //! Checks that the boards agree with the cluster: their addresses, roster and revocations, and their local clients' settings.
 
-use super::Severity::{Critical, Warning};
+use super::Severity::{Critical, Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, log_command};
 use crate::config::CLUSTER_DIR;
 use crate::escape::is_plain_word;
-use crate::server::{Health, MemberHealth};
+use crate::server::{Health, K3sFinding, K3sTopic, MemberHealth};
 
 const SYNC: &str = "bramble cluster sync --ssh";
 
 pub fn address(health: &Health) -> Vec<Finding> {
     let Some((message, command)) = health.figures.moved.as_ref().map(|moved| moved.advice()) else { return Vec::new() };
     vec![Finding::new("address-changed", if health.leader.is_some() { Warning } else { Critical }, message).run(command)]
+}
+
+pub fn k3s(health: &Health) -> Vec<Finding> {
+    let convert = |found: &K3sFinding| {
+        let severity = if found.id == K3sTopic::Advice { Note } else { Warning };
+        Finding::new(found.id.name(), severity, &found.message).run(found.command.clone())
+    };
+    health.figures.k3s.iter().flat_map(|report| &report.findings).map(convert).collect()
 }
 
 pub fn local_clients(health: &Health) -> Vec<Finding> {

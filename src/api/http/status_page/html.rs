@@ -55,7 +55,8 @@ fn header(status: &MemberStatus, name: &str, page: &mut String) {
     let findings = findings::check(&status.health);
     let verdict = Verdict::of(&findings).name();
     let cluster = members_count(status);
-    _ = writeln!(page, "<header><h1>{name}</h1><p>{role} of {cluster}</p><b class=\"{verdict}\">{verdict}</b></header>");
+    let k3s = status.health.figures.k3s.as_ref().map(|k3s| format!(" · k3s {}", escaped(&k3s.summary))).unwrap_or_default();
+    _ = writeln!(page, "<header><h1>{name}</h1><p>{role} of {cluster}{k3s}</p><b class=\"{verdict}\">{verdict}</b></header>");
     for finding in &findings {
         let severity = finding.severity.name();
         _ = write!(page, "<div class=\"finding {severity}\"><h2>{severity}</h2><p>{}</p>", escaped(&finding.message));

@@ -38,6 +38,9 @@ struct Status<'a> {
     disk_free_bytes: Option<u64>,
     sync_pending_seconds: f64,
     history: History<'a>,
+    /// The state of this board's k3s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    k3s: Option<&'a str>,
 }
 
 /// Times are in Unix seconds.
@@ -191,6 +194,7 @@ pub fn write(status: &MemberStatus) -> String {
         written_bytes: status.written_bytes(),
         written_bytes_per_year: status.bytes_per_year(),
         device,
+        k3s: status.health.figures.k3s.as_ref().map(|k3s| k3s.state.as_str()),
         advice: advice.as_slice(),
         writes_by_prefix: status.written().writes.iter().map(|(prefix, count)| PrefixWrites { prefix, writes: *count }).collect(),
         syncs: status.syncs.iter().map(|(bound, count)| SyncBucket { seconds: bound, count: *count }).collect(),

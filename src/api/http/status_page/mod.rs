@@ -384,6 +384,20 @@ pub mod tests {
     }
 
     #[test]
+    fn report_about_k3s_decides_the_health_and_stays_text() {
+        let mut status = sample();
+        for (id, health) in [("k3s-advice", "healthy"), ("k3s-datastore", "degraded")] {
+            let report =
+                format!(r#"{{"state":"s","summary":"uses <x>","findings":[{{"id":"{id}","message":"m","command":"c"}}]}}"#);
+            status.health.figures.k3s = Some(serde_json::from_str(&report).unwrap());
+            let json = json::write(&status);
+            assert!(json.contains(&format!(r#""health":"{health}","findings":[{{"id":"{id}""#)) && json.contains(r#""k3s":"s""#));
+            assert!(text::write(&status).contains("\nk3s       uses <x>\n"));
+            assert!(html::write(&status).contains("k3s uses &lt;x&gt;"));
+        }
+    }
+
+    #[test]
     fn times_from_a_wrong_clock_are_unknown() {
         for (now, last_scrub) in [(1_700_000_000, 1_800_000_000), (1_800_000_000, 100)] {
             let mut status = sample();

@@ -31,6 +31,9 @@ pub fn write(status: &MemberStatus) -> String {
     if let Some(summary) = status.quorum_summary() {
         line("quorum", summary);
     }
+    if let Some(k3s) = &figures.k3s {
+        line("k3s", k3s.summary.clone());
+    }
     line("store", format!("{} keys at revision {}", figures.store.keys, figures.store.current));
     let quota =
         if figures.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", format_bytes(figures.quota_bytes)) };
