@@ -3,7 +3,7 @@
 //! A snapshot stores its rows in revision order, so each query is a scan. Callers remember the [`Location`] of a value instead
 //! of the value, which keeps their memory use independent of the size of the values.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::bbolt::Database;
 use crate::error::Fault;
 use crate::mvcc::RowFields;
 use crate::pb::mvccpb::KeyValue;
-use crate::server::lease_renewal;
+use crate::server::{Bootstrap, lease_renewal};
 
 /// A snapshot that is open for reading.
 pub struct Keyspace {
@@ -49,14 +49,15 @@ pub struct Contents {
 }
 
 impl Backup {
-    /// The live keys that start with `prefix`.
-    pub fn keys_with_prefix(&self, prefix: &[u8], progress: Progress<'_>) -> Result<Vec<Vec<u8>>, Fault> {
-        let mut live: BTreeSet<Vec<u8>> = BTreeSet::new();
+    /// k3s's bootstrap data, if the state has any.
+    pub(crate) fn bootstrap(&self, progress: Progress<'_>) -> Result<Option<Bootstrap>, Fault> {
+        let mut live: BTreeMap<String, Option<Bootstrap>> = BTreeMap::new();
         check_rows(&self.database, progress, &mut |row| {
-            _ = row.key.starts_with(prefix)
-                && if row.is_tombstone() { live.remove(row.key) } else { live.insert(row.key.into()) };
+            if let Some(data) = Bootstrap::parse(row.key, row.value, row.mod_revision) {
+                live.insert(data.key.clone(), Some(data).filter(|_| !row.is_tombstone()));
+            }
         })?;
-        Ok(live.into_iter().collect())
+        Ok(live.into_values().flatten().max())
     }
 
     /// Checks every row, and counts the keys. Also returns the Unix time at which Kubernetes last renewed a Lease.

@@ -8,7 +8,7 @@
 //! members/   requests to running members
 //! store/     inspects a store, and moves it aside
 //! service/   the systemd service: its state, its settings and its restart
-//! k3s/       k3s's datastore settings
+//! k3s/       the model of this board's k3s
 //! backup/    `backup`
 //! restore/   `restore`
 //! disk/      `disk`
@@ -27,7 +27,7 @@ pub mod backup;
 pub mod cluster;
 pub mod disk;
 pub mod folder;
-mod k3s;
+pub mod k3s;
 mod members;
 mod mounts;
 pub mod outage;

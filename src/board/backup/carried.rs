@@ -7,17 +7,20 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::backup::{Attachment, Attachments, Requests};
-use crate::board::k3s::config::Settings;
-use crate::board::service::{Unit, k3s};
+use crate::board::k3s::facts::Facts;
+use crate::board::k3s::installation::{Installation, TOKEN as K3S_TOKEN};
+use crate::board::k3s::record::{self, Record};
+use crate::board::k3s::report;
+use crate::board::service::{Service, Unit, k3s};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::terminal::Exit;
 
-/// The token with which k3s encrypts its CAs in the store.
-pub const K3S_TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+/// The directory of k3s's configuration.
+pub const K3S_CONFIG: &str = "/etc/rancher/k3s";
 /// The password with which this node proves its name to k3s. The store has its hash.
 pub const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 /// kubeadm's CAs, certificates and service account key.
@@ -26,43 +29,92 @@ pub const KUBEADM_PKI: &str = "/etc/kubernetes/pki";
 pub const KEPT_EXTENSION: &str = "before-restore-";
 
 /// `bramble-files.path` watches the same paths.
-const PLACES: [&str; 3] = [K3S_TOKEN, NODE_PASSWORD, KUBEADM_PKI];
+const PLACES: [&str; 4] = [K3S_TOKEN, NODE_PASSWORD, K3S_CONFIG, KUBEADM_PKI];
 /// Marks the entries of `ETCD_BACKUP_INCLUDE` by which release 0.3.0 passed these files.
 const CREDENTIAL_MARK: &str = "=backup-file-";
 /// The directory levels that are searched: the PKI directory, and `etcd` within it.
 const MAX_DEPTH: u8 = 2;
 /// How long the files must stay unchanged. An installation writes many, and a backup for each would push the older ones out.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// How long a start of k3s is awaited. No file changes when it becomes ready.
+const K3S_START_TIMEOUT: Duration = Duration::from_secs(300);
+/// The limits on k3s's configuration files, which must leave room for its token.
+const MAX_CONFIG_FILES: usize = 64;
+const MAX_CONFIG_BYTES: usize = 256 << 10;
 
-/// Updates the copy in `dirs`. Returns whether it has changed.
-pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
-    let copy = Attachments::load(&dirs.carried_files()).ok();
-    let mut files = Vec::new();
-    for place in PLACES {
-        if let Some(token) = (place == K3S_TOKEN).then(moved_token).flatten() {
-            files.push(Attachment::new(Path::new(place), 0o600, token)?);
-            continue;
-        }
-        let mut paths = Vec::new();
-        collect(Path::new(place), MAX_DEPTH, &mut paths)?;
-        files.extend_from_slice(&Attachments::collect(&paths)?);
-        // The store still needs the files of a Kubernetes that was uninstalled, or lost with the card.
-        if let Some(copy) = copy.as_ref().filter(|_| paths.is_empty()) {
-            files.extend(copy.iter().filter(|file| file.path().starts_with(place)).cloned());
-        }
-    }
-    let files = Attachments::new(files)?;
-    let has_changed = copy.as_ref() != Some(&files);
-    if has_changed {
-        files.store(&dirs.carried_files())?;
-    }
-    Ok(has_changed)
+/// Whether a carried file is part of k3s's settings.
+fn is_k3s_setting(path: &Path) -> bool {
+    !path.starts_with(KUBEADM_PKI) && path != Path::new(K3S_TOKEN) && path != Path::new(NODE_PASSWORD)
 }
 
-/// The token of a k3s with its own `data-dir`. It is carried under the default path, because a restore writes known paths only.
-fn moved_token() -> Option<Vec<u8>> {
-    let path = Settings::read(k3s::query().as_ref()).ok()?.server_dir().join("token");
-    (path != Path::new(K3S_TOKEN)).then(|| fs::read(path).ok())?.filter(|token| !token.is_empty())
+/// Updates the copy in `dirs`. Returns whether the change calls for a backup. An edit of k3s's settings does not: it waits for the
+/// next one, so that an evening of edits pushes no backup out.
+pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
+    let copy = Attachments::load(&dirs.carried_files()).ok();
+    let kept = copy.clone().unwrap_or_default();
+    let service = Service::inspect().ok();
+    let k3s = Installation::read().ok();
+    let board = k3s.as_ref().zip(service.as_ref());
+    let facts = board.map(|(k3s, service)| Facts::ask(k3s, service));
+    let mut files = read_place(Path::new(KUBEADM_PKI))?;
+    // A service with flags of its own cannot be asked. A k3s with unreadable settings may use any datastore.
+    if facts.as_ref().map_or(service.is_none() || kept.is_empty(), Facts::carries_token) {
+        files.extend(read_place(Path::new(NODE_PASSWORD))?);
+        for token in read_place(&k3s.as_ref().map_or(K3S_TOKEN.into(), Installation::token_path))? {
+            files.push(Attachment::new(Path::new(K3S_TOKEN), token.mode(), token.contents().to_vec())?);
+        }
+    }
+    // The store still needs the files of a Kubernetes that was uninstalled, or lost with the card.
+    for place in [K3S_TOKEN, NODE_PASSWORD, KUBEADM_PKI] {
+        if !files.iter().any(|file| file.path().starts_with(place)) {
+            files.extend(kept.iter().filter(|file| file.path().starts_with(place)).cloned());
+        }
+    }
+    match board.filter(|_| facts.as_ref().is_some_and(Facts::carries_settings)) {
+        Some((k3s, service)) => files.extend(read_settings(k3s)?.into_iter().chain([Record::of(k3s, service).to_file()?])),
+        None => files.extend(kept.iter().filter(|file| is_k3s_setting(file.path())).cloned()),
+    }
+    let files = Attachments::new(files)?;
+    // A restore or a switch may have replaced the copy, and the store, meanwhile.
+    if copy.as_ref() != Some(&files) && Attachments::load(&dirs.carried_files()).ok() == copy {
+        files.store(&dirs.carried_files())?;
+    }
+    let essentials = |files: &Attachments| {
+        let credentials: Vec<Attachment> = files.iter().filter(|file| !is_k3s_setting(file.path())).cloned().collect();
+        (credentials, files.find(Path::new(record::PATH)).is_some())
+    };
+    Ok(copy.as_ref().map(essentials) != Some(essentials(&files)))
+}
+
+fn read_place(place: &Path) -> Result<Vec<Attachment>, Fault> {
+    let mut paths = Vec::new();
+    collect(place, MAX_DEPTH, &mut paths)?;
+    Ok(Attachments::collect(&paths)?.to_vec())
+}
+
+/// k3s's configuration files, and those beside them, such as `registries.yaml`. Of Bramble's drop-in, only the operator's lines.
+fn read_settings(k3s: &Installation) -> Result<Vec<Attachment>, Fault> {
+    let mut paths = Vec::new();
+    for place in [&k3s.settings.main_file, &k3s.settings.drop_in_dir, Path::new(K3S_CONFIG)] {
+        // A file that vanishes meanwhile must not keep the token from being carried.
+        _ = collect(place, MAX_DEPTH, &mut paths);
+    }
+    // k3s writes the administrator's kubeconfig anew at each start.
+    paths.retain(|path| *path != k3s.drop_in.path && *path != Path::new(K3S_CONFIG).join("k3s.yaml"));
+    let mut files: Vec<Attachment> = Vec::new();
+    let additions = k3s.drop_in.without_datastore().config;
+    if !additions.trim().is_empty() {
+        files.push(Attachment::new(&k3s.drop_in.path, 0o600, additions.into())?);
+    }
+    for path in paths {
+        let room = MAX_CONFIG_BYTES.saturating_sub(files.iter().map(|file| file.contents().len()).sum());
+        match Attachments::collect(std::slice::from_ref(&path)).as_deref() {
+            Ok([file]) if files.iter().any(|known| known.path() == file.path()) => {}
+            Ok([file]) if file.contents().len() <= room && files.len() < MAX_CONFIG_FILES => files.push(file.clone()),
+            _ => println_escaped!("Warning: backups cannot carry {}: it is unreadable, or beyond their limits.", path.display()),
+        }
+    }
+    Ok(files)
 }
 
 /// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when a backup matters most.
@@ -72,24 +124,31 @@ pub fn refresh_or_warn(dirs: &DataDir) {
     }
 }
 
-/// The job of `bramble-files.service`: updates the copy, and asks for a backup if it has changed. It takes no lock, because it
-/// runs whenever another command starts the service.
+/// The job of `bramble-files.service`: updates the copy and the report about k3s, and asks for a backup if one is due. It takes no
+/// lock, because it runs whenever another command starts the service.
 pub fn follow_change() -> Result<(), Exit> {
     let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
     let dirs = DataDir::at(Path::new(&data_dir));
     if !dirs.member.exists() {
         return Ok(());
     }
+    let start = Instant::now();
+    let mut is_due = false;
     // systemd does not watch while this runs, so the last step is always a comparison.
-    while refresh(&dirs)? {
-        sleep(SETTLE_TIME);
-        while refresh(&dirs)? {
+    loop {
+        let is_starting = k3s::query().is_some_and(|unit| unit.is_starting()) && start.elapsed() < K3S_START_TIMEOUT;
+        let report = report::publish();
+        let has_changed = refresh(&dirs)?;
+        if is_due && !has_changed {
+            println_lossy!("Kubernetes's files have changed. Asking for a backup.");
+            Requests::new(&dirs.member).submit()?;
+        } else if has_changed || is_starting {
             sleep(SETTLE_TIME);
+        } else if report::publish() == report {
+            return Ok(());
         }
-        println_lossy!("Kubernetes's files have changed. Asking for a backup.");
-        Requests::new(&dirs.member).submit()?;
+        is_due = has_changed;
     }
-    Ok(())
 }
 
 /// Prints what backups carry.

@@ -28,7 +28,7 @@ use crate::board::service::Service;
 use crate::terminal::{Consent, Exit};
 use change::{Change, back_up};
 
-pub use carried::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
+pub use carried::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
 pub use change::warn_of_shared_device;
 pub use last::save_stopped;
 pub use plan::DEFAULT_DIR;

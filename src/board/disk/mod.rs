@@ -13,7 +13,8 @@ mod switch;
 use std::path::PathBuf;
 
 use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
-use super::restore::{Files, print_kubernetes_step};
+use super::k3s::report::print_step_after_replacement;
+use super::restore::{Files, Incoming};
 use super::service::Service;
 use super::store::Store;
 use crate::backup::{Attachments, Staging};
@@ -23,10 +24,11 @@ use crate::host::volatility;
 use crate::pending_file::parent;
 use crate::server::offline::check_stopped;
 use crate::terminal::{Consent, Exit};
-use place::Place;
 use plan::{Refusal, Step};
 
+pub use place::Place;
 pub use plan::Keep;
+pub use switch::relocate_without_store;
 
 /// The arguments of the command.
 pub struct Request {
@@ -54,7 +56,7 @@ impl Request {
         println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
         let step = self.decide(&present, &disk)?;
         let files = match step {
-            Step::Adopt | Step::AdoptInstead => files_of(&DataDir::at(&place.found), &disk)?,
+            Step::Adopt | Step::AdoptInstead => files_of(&service, &DataDir::at(&place.found), &disk)?,
             Step::Move | Step::AwaitRestore => Files::default(),
         };
         report(step, &place);
@@ -62,7 +64,7 @@ impl Request {
         place.warn_unless_in_fstab()?;
         if self.consent.is_given_to(&risks(&service, &place, step))? {
             self.switch(&service, &place, step, &disk, &files)?;
-            finish(&service, &place, step, &disk)?;
+            finish(&service, &place, step, &disk, &files)?;
         }
         Ok(())
     }
@@ -97,7 +99,7 @@ impl Request {
             service.undo_stop();
             Exit::error(format!("{text}. The service keeps its present store"))
         })?;
-        files.put_back()?;
+        files.put_back(service)?;
         if matches!(step, Step::Adopt | Step::AdoptInstead) {
             resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name));
         }
@@ -122,9 +124,11 @@ impl Request {
 }
 
 /// The files beside an adopted store that the board lacks.
-fn files_of(dirs: &DataDir, store: &Store) -> Result<Files, Exit> {
+fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files, Exit> {
     let files = Attachments::load(&dirs.carried_files()).inspect_err(|fault| println_escaped!("Warning: {fault}"));
-    Files::plan(&files.unwrap_or_default(), store.intact().is_some_and(|store| store.is_alone()))
+    let bootstrap = store.intact().and_then(|store| store.bootstrap.as_ref());
+    let is_same_node = store.intact().is_some_and(|store| store.is_alone());
+    Files::plan(service, Incoming { carried: &files.unwrap_or_default(), bootstrap, is_same_node })
 }
 
 fn member_name(store: &Store) -> Option<&str> {
@@ -160,7 +164,7 @@ fn risks(service: &Service, place: &Place, step: Step) -> Vec<String> {
     risks.into_iter().flatten().collect()
 }
 
-fn finish(service: &Service, place: &Place, step: Step, disk: &Store) -> Result<(), Exit> {
+fn finish(service: &Service, place: &Place, step: Step, disk: &Store, files: &Files) -> Result<(), Exit> {
     let is_serving = match step {
         Step::Move => service.start().map(|()| true)?,
         Step::Adopt | Step::AdoptInstead => start(service, disk)?,
@@ -170,7 +174,7 @@ fn finish(service: &Service, place: &Place, step: Step, disk: &Store) -> Result<
         println_escaped!("bramble.service serves the store in {}.", place.dir.display());
         installed_destination(service).iter().for_each(|destination| warn_of_shared_device(destination, &place.dir));
         if step != Step::Move {
-            print_kubernetes_step();
+            print_step_after_replacement(files.record().as_ref());
         }
     }
     Ok(())

@@ -53,6 +53,15 @@ pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<(), E
     place.configure(service)
 }
 
+/// Points the stopped service, which has no store, at `place`. The caller fills that.
+pub fn relocate_without_store(place: &Place, service: &Service) -> Result<(), Exit> {
+    place.create()?;
+    place.give_to_service()?;
+    place.configure(service)?;
+    // Lost settings must not start an empty store.
+    Ok(store::block_empty_start(&service.config.data_dir)?)
+}
+
 fn move_aside(data_dir: &Path, store: &Store) -> Result<(), Fault> {
     store::move_aside(data_dir, None, if holds_data(store) { Aside::Old } else { Aside::Unused }).map(drop)
 }

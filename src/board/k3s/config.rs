@@ -73,11 +73,10 @@ impl Assignment {
 }
 
 impl Settings {
-    /// Reads the settings of `unit`, or those that a new installation would have.
-    pub fn read(unit: Option<&Unit>) -> Result<Settings, Exit> {
-        let command =
-            unit.and_then(|unit| unit.property("ExecStart").split(" ; ").find_map(|field| field.strip_prefix("argv[]=")));
-        Settings::of(command.unwrap_or_default(), &unit.map(Unit::environment).transpose()?.unwrap_or_default())
+    /// Reads the settings of `unit`.
+    pub fn read(unit: &Unit) -> Result<Settings, Exit> {
+        let command = unit.property("ExecStart").split(" ; ").find_map(|field| field.strip_prefix("argv[]="));
+        Settings::of(command.unwrap_or_default(), &unit.environment()?)
     }
 
     /// The value of a scalar setting, unless it is empty. Of a list, the last item counts.

@@ -1,5 +1,6 @@
 //! Finds the datastore that k3s selects at its next start. `docs/internals/administration.md` lists the rules and their sources.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::config::{ENDPOINT, Origin, Settings};
@@ -10,11 +11,18 @@ pub const SQLITE_ENDPOINT: &str = "sqlite://";
 /// Settings that make this server a part of a larger control plane, or that replace its data at the next start.
 const UNSUPPORTED_SETTINGS: [&str; 4] = ["server", "disable-etcd", "disable-apiserver", "cluster-reset"];
 
+/// The text that takes the place of a converted database. SQLite rejects it, so a k3s that has lost its endpoint exits. It would
+/// otherwise serve old data or none, and the kubelets would stop the pods that this lacks.
+pub const TOMBSTONE: &str = "This file is not a database, on purpose: k3s's data has moved to Bramble.\n\
+    To point k3s at it again, run: sudo bramble k3s switch\nTo return to SQLite, then run: sudo bramble k3s leave\n";
+
 /// The place of k3s's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Datastore {
     /// k3s has no data yet, and would create a datastore of its own.
     None,
+    /// k3s has had data, but its settings lead to none.
+    Missing,
     /// The path of kine's database.
     Sqlite(PathBuf),
     /// The data directory of the embedded etcd.
@@ -33,13 +41,42 @@ impl Datastore {
         }
         let endpoint = settings.get(ENDPOINT).map_or(SQLITE_ENDPOINT, |setting| &setting.value);
         match sqlite_path(settings, endpoint) {
+            Some(path) if is_tombstone(&path) => Datastore::Missing,
             // A link to a disk that is not mounted is not the same as no data.
             Some(path) if path.symlink_metadata().is_ok() || parent_is_dangling(&path) => Datastore::Sqlite(path),
+            Some(_) if has_started_before(settings) => Datastore::Missing,
             Some(_) => Datastore::None,
             None if is_bramble(endpoint) => Datastore::Bramble,
             None => Datastore::External(endpoint.split_once("://").map_or("unknown", |(scheme, _)| scheme).to_owned()),
         }
     }
+
+    /// Whether k3s itself keeps the data.
+    pub fn is_own(&self) -> bool {
+        matches!(self, Datastore::Sqlite(_) | Datastore::Etcd(_))
+    }
+
+    /// The name in a sentence.
+    pub fn name(&self) -> String {
+        match self {
+            Datastore::None | Datastore::Missing => "no known datastore".into(),
+            Datastore::Sqlite(_) => "SQLite".into(),
+            Datastore::Etcd(_) => "its embedded etcd".into(),
+            Datastore::Bramble => "Bramble".into(),
+            Datastore::External(scheme) => format!("an external datastore ({scheme})"),
+        }
+    }
+}
+
+/// Whether the file at `path` is a [`TOMBSTONE`].
+pub fn is_tombstone(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.len() == TOMBSTONE.len() as u64)
+        && fs::read(path).is_ok_and(|text| text == TOMBSTONE.as_bytes())
+}
+
+/// A token alone may come from a restore, and CAs alone from an owner who supplies them.
+fn has_started_before(settings: &Settings) -> bool {
+    ["token", "tls/server-ca.crt"].iter().all(|name| settings.server_dir().join(name).exists())
 }
 
 fn parent_is_dangling(path: &Path) -> bool {
@@ -67,11 +104,13 @@ pub fn sqlite_target(settings: &Settings, own: &Origin) -> (PathBuf, bool) {
 
 /// The reason why the drop-in `own` cannot select this server's datastore, as a clause.
 pub fn obstacle(settings: &Settings, own: &Origin) -> Option<String> {
-    if settings.is_agent() {
-        return Some("k3s.service runs an agent, which has no datastore".into());
-    }
     if settings.drop_in_dir.to_string_lossy().contains("://") {
         return Some("k3s reads its configuration from a URL".into());
+    }
+    if let Some(dir) = settings.drop_in_dir.ancestors().find(|dir| dir.exists())
+        && rustix::fs::access(dir, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS)
+    {
+        return Some(format!("k3s's configuration is read-only, in {}", dir.display()));
     }
     if let Some(name) = UNSUPPORTED_SETTINGS.iter().find(|name| settings.is_on(name)) {
         return Some(format!("k3s has the setting `{name}`"));
@@ -84,8 +123,6 @@ pub fn obstacle(settings: &Settings, own: &Origin) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     /// A server in a temporary directory, with these flags and files.
@@ -99,7 +136,7 @@ mod tests {
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(path, text).unwrap();
             }
-            let command = format!("/k3s server -c {0}/k.yaml -d {0} {flags}", dir.path().display());
+            let command = format!("/k3s server {flags} -c {0}/k.yaml -d {0}", dir.path().display());
             Server(dir, Settings::of(&command, &[]).unwrap())
         }
 
@@ -138,6 +175,17 @@ mod tests {
         let server = Server::new("", &[("server/token", "")]);
         std::os::unix::fs::symlink(server.path("ssd/db"), server.path("server/db")).unwrap();
         assert_eq!(server.datastore(), Datastore::Sqlite(server.path(STATE.0)));
+    }
+
+    #[test]
+    fn server_that_has_had_data_is_not_taken_for_a_new_one() {
+        let token = ("server/token", "");
+        let ca = ("server/tls/server-ca.crt", "");
+        assert_eq!([token, ca].map(|file| Server::new("", &[file]).datastore()), [Datastore::None, Datastore::None]);
+        assert_eq!(Server::new("", &[token, ca]).datastore(), Datastore::Missing);
+        assert_eq!(Server::new("", &[(STATE.0, TOMBSTONE)]).datastore(), Datastore::Missing);
+        let listed = ("k.yaml", "datastore-endpoint:\n  - http://nas:2379");
+        assert_eq!(Server::new("", &[listed]).datastore(), Datastore::External("http".into()));
     }
 
     #[test]

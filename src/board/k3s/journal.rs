@@ -23,8 +23,8 @@ impl Command {
     /// The command line.
     pub fn line(self) -> &'static str {
         match self {
-            Command::Switch => "sudo bramble k3s switch",
-            Command::Leave => "sudo bramble k3s leave",
+            Command::Switch => super::state::SWITCH,
+            Command::Leave => super::state::LEAVE,
         }
     }
 }
@@ -34,7 +34,7 @@ impl Command {
 pub struct Source {
     /// The revision of its data.
     pub revision: i64,
-    /// The new name of the embedded etcd's `member` directory. `None` for SQLite, whose files stay in place.
+    /// The new name of the embedded etcd's `member` directory. `None` for SQLite, whose files stay in place until k3s is up.
     pub etcd_member: Option<PathBuf>,
 }
 

@@ -1,23 +1,27 @@
 //! Puts back the Kubernetes files that a backup carries.
 //!
-//! The paths and modes in a backup are untrusted, so only known paths are written, and with fixed modes.
+//! The paths and modes in a backup are untrusted, so only known paths are written, and with mode 0600 or 0644.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::journal::OTHER_FILES;
-use crate::backup::Attachment;
-use crate::board::backup::{K3S_TOKEN, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD};
+use super::journal::{self, OTHER_FILES};
+use crate::backup::{Attachment, Attachments};
+use crate::board::backup::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD};
 use crate::board::folder;
+use crate::board::k3s::datastore::Datastore;
+use crate::board::k3s::facts::{ask_for_bootstrap, carried_files};
+use crate::board::k3s::installation::{EXTRACTED_DIRS, Installation, Role, TOKEN};
+use crate::board::k3s::record::{self, Record};
+use crate::board::k3s::token::{Fit, Tokens};
+use crate::board::service::Service;
+use crate::board::service::tuning::{METRICS, Tuning};
 use crate::error::Fault;
-use crate::pending_file::{PendingFile, parent};
-use crate::server::bootstrap_key;
+use crate::pending_file::{PendingFile, parent, sync_dir};
+use crate::server::Bootstrap;
 use crate::terminal::Exit;
-
-/// The files that k3s has extracted from another token's store. It refuses to start if these are newer than the store's.
-const K3S_DERIVED: [&str; 2] = ["/var/lib/rancher/k3s/server/tls", "/var/lib/rancher/k3s/server/cred"];
 
 /// The way in which an attached file is restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,98 +33,235 @@ enum Action {
     Extract,
 }
 
-/// The carried files that the board lacks.
+/// The state that the service is going to serve.
+#[derive(Clone, Copy)]
+pub struct Incoming<'a> {
+    pub carried: &'a [Attachment],
+    pub bootstrap: Option<&'a Bootstrap>,
+    /// Whether it comes from this node. Only then does a node password replace the board's.
+    pub is_same_node: bool,
+}
+
+/// The changes to the board that a state needs.
 #[derive(Default)]
-pub struct Files(Vec<(Attachment, Action)>);
+pub struct Files {
+    files: Vec<(Attachment, Action)>,
+    /// The directories that k3s must extract from the store again.
+    outdated: Vec<PathBuf>,
+    /// The settings that the state's service had, if this one needs them.
+    tuning: Option<Tuning>,
+    /// k3s's files, if their token fits the state. Its backups go on carrying them, whether they are put back or not.
+    k3s_files: Vec<Attachment>,
+    lacks_token: bool,
+}
 
 impl Files {
-    /// Compares `carried` with the board's files. A node password replaces the board's only if it `is_same_node`'s.
-    pub fn plan(carried: &[Attachment], is_same_node: bool) -> Result<Files, Exit> {
+    /// Compares the carried files with the board's. A k3s with another datastore keeps its files, which that datastore needs.
+    pub fn plan(service: &Service, state: Incoming<'_>) -> Result<Files, Exit> {
+        let k3s =
+            Installation::read().map_err(|Exit { text, .. }| Exit::error(format!("{text}. Correct that, or add --no-files")))?;
+        let mut plan = Files::without_changes(state);
+        plan.plan_kubeadm_and_others(state.carried)?;
+        let tokens = k3s.tokens(state.carried);
+        let present = ask_for_bootstrap(service).ok().flatten();
+        let has_other_datastore = match k3s.datastore(service) {
+            // The endpoint may be another name for this store.
+            Datastore::External(_) => {
+                tokens.has_cas
+                    && [present.as_ref(), state.bootstrap].iter().all(|data| tokens.fit(key_of(*data), true) != Fit::Fits)
+            }
+            datastore => datastore.is_own() && !matches!(k3s.role, Role::OtherUnit(_)),
+        };
+        if !has_other_datastore && k3s.role != Role::Agent {
+            let is_extracted = present.zip(state.bootstrap).is_some_and(|(old, new)| old.checksum == new.checksum);
+            plan.plan_k3s(&k3s, state, is_extracted)?;
+        }
+        let is_new_board = !service.tuning.is_present() || tokens.file != tokens.carried;
+        plan.tuning = Record::find(state.carried).filter(|_| is_new_board).and_then(|record| inherit(record.tuning, service));
+        plan.lacks_token = tokens.fit(key_of(state.bootstrap), true) == Fit::Lost;
+        Ok(plan)
+    }
+
+    /// The plan that puts nothing back.
+    pub fn without_changes(state: Incoming<'_>) -> Files {
+        let key = key_of(state.bootstrap);
+        let fits = Tokens::of_carried(state.carried).fit(key, true) == Fit::Recoverable;
+        Files {
+            k3s_files: state.carried.iter().filter(|file| fits && is_of_k3s(file.path())).cloned().collect(),
+            lacks_token: Installation::read().is_ok_and(|k3s| k3s.tokens(&[]).fit(key, true) == Fit::Lost),
+            ..Files::default()
+        }
+    }
+
+    /// The plan that lets `k3s` start on the state, whatever datastore it has had.
+    pub fn for_k3s(k3s: &Installation, state: Incoming<'_>) -> Result<Files, Exit> {
+        let mut plan = Files::default();
+        plan.plan_k3s(k3s, state, false)?;
+        Ok(plan)
+    }
+
+    fn plan_kubeadm_and_others(&mut self, carried: &[Attachment]) -> Result<(), Exit> {
         // A board with the same CA has valid certificates of its own, perhaps renewed, and the backup may be another board's.
         let ca = Path::new(KUBEADM_PKI).join("ca.crt");
         let has_same_ca = carried.iter().any(|file| file.path() == ca && fs::read(&ca).is_ok_and(|own| own == file.contents()));
-        let mut files = Vec::new();
-        // The service reads a file that has been deleted as a blank one.
-        for file in carried.iter().filter(|file| !file.contents().trim_ascii().is_empty()) {
-            let path = file.path();
-            let is_pki = path.starts_with(KUBEADM_PKI) && path != Path::new(KUBEADM_PKI);
-            let is_password = path == Path::new(NODE_PASSWORD);
-            if !is_pki && !is_password && path != Path::new(K3S_TOKEN) {
-                files.push((file.clone(), Action::Extract));
-                continue;
-            }
-            match fs::read(path) {
-                Ok(own) if own == file.contents() || is_pki && has_same_ca || is_password && !is_same_node => {}
-                Ok(_) => files.push((file.clone(), Action::Replace)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => files.push((file.clone(), Action::Create)),
-                Err(error) => return Err(Exit::error(format!("{}, or add --no-files", Fault::io("read", path, &error)))),
+        for file in carried.iter().filter(|file| !is_of_k3s(file.path()) && !is_blank(file)) {
+            if is_below(file.path(), KUBEADM_PKI) {
+                self.add(file, Action::Create, (!has_same_ca).then_some(Action::Replace))?;
+            } else {
+                self.files.push((file.clone(), Action::Extract));
             }
         }
-        Ok(Files(files))
+        Ok(())
     }
 
-    /// Keeps the board's token if only that fits a store with these `bootstrap_keys`. Returns a warning if no token fits.
-    pub fn check_token(&mut self, bootstrap_keys: &[Vec<u8>]) -> Option<String> {
-        let fits = |token: &[u8]| bootstrap_keys.contains(&bootstrap_key(token).into_bytes());
-        let is_token = |file: &Attachment| file.path() == Path::new(K3S_TOKEN);
-        if bootstrap_keys.is_empty() || self.0.iter().any(|(file, _)| is_token(file) && fits(file.contents())) {
-            return None;
+    fn plan_k3s(&mut self, k3s: &Installation, state: Incoming<'_>, is_extracted: bool) -> Result<(), Exit> {
+        let recovery = k3s.tokens(state.carried).recovery(key_of(state.bootstrap), is_extracted);
+        let record = Record::find(state.carried);
+        let is_successor = state.is_same_node || record.as_ref().is_some_and(|record| record.is_single);
+        // The settings that come back may name another directory.
+        let mut server_dirs = vec![k3s.settings.server_dir()];
+        server_dirs.extend(record.map(|record| record.server_dir).filter(|dir| recovery.writes_token && dir.ends_with("server")));
+        server_dirs.dedup();
+        if recovery.resets_cas {
+            let dirs = server_dirs.iter().flat_map(|dir| EXTRACTED_DIRS.map(|name| dir.join(name)));
+            self.outdated = dirs.filter(|dir| dir.exists()).collect();
         }
-        if fs::read(K3S_TOKEN).is_ok_and(|token| fits(&token)) {
-            self.0.retain(|(file, _)| !is_token(file));
-            return None;
+        // An owner who takes a running cluster back in time keeps today's settings.
+        let needs_settings = is_successor && (recovery.writes_token || k3s.unit.is_none());
+        for file in state.carried.iter().filter(|file| !is_blank(file)) {
+            if file.path() == Path::new(TOKEN) && recovery.writes_token {
+                for dir in &server_dirs {
+                    let token = Attachment::new(&dir.join("token"), 0o600, file.contents().to_vec())?;
+                    self.add(&token, Action::Create, Some(Action::Replace))?;
+                }
+            } else if file.path() == Path::new(NODE_PASSWORD) {
+                self.add(file, Action::Create, state.is_same_node.then_some(Action::Replace))?;
+            } else if is_below(file.path(), K3S_CONFIG) {
+                self.add(file, if needs_settings { Action::Create } else { Action::Extract }, Some(Action::Extract))?;
+            }
         }
-        Some(format!(
-            "k3s's token is missing or does not fit this state, so k3s will not start on it. Afterwards, copy the token of that time \
-             to {K3S_TOKEN}, from another server or another backup"
-        ))
+        Ok(())
+    }
+
+    fn add(&mut self, file: &Attachment, if_missing: Action, if_different: Option<Action>) -> Result<(), Exit> {
+        let action = match fs::read(file.path()) {
+            Ok(own) => if_different.filter(|_| own != file.contents()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(if_missing),
+            Err(error) => return Err(Exit::error(format!("{}, or add --no-files", Fault::io("read", file.path(), &error)))),
+        };
+        self.files.extend(action.map(|action| (file.clone(), action)));
+        Ok(())
+    }
+
+    /// How the state's k3s was installed.
+    pub fn record(&self) -> Option<Record> {
+        Record::find(&self.k3s_files)
     }
 
     /// Prints what [`Files::put_back`] would do.
     pub fn report(&self) {
-        for (file, action) in &self.0 {
+        for (file, action) in &self.files {
             let path = file.path().display();
             match action {
                 Action::Create => println_escaped!("Putting back: {path}"),
                 Action::Replace => println_escaped!("Putting back: {path}, and keeping the present one as *.{KEPT_EXTENSION}N"),
                 Action::Extract => println_escaped!("Saving for you to put back: {OTHER_FILES}{path}"),
             }
-            for dir in K3S_DERIVED.iter().filter(|dir| replaces_token(file, *action) && Path::new(dir).exists()) {
-                println_lossy!("Renaming to *.{KEPT_EXTENSION}N, so that k3s recreates it from the store: {dir}");
-            }
+        }
+        for dir in &self.outdated {
+            println_escaped!("Renaming to *.{KEPT_EXTENSION}N, so that k3s recreates it from the store: {}", dir.display());
+        }
+        if let Some(tuning) = &self.tuning {
+            let flags =
+                [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")].map(|(is_on, flag)| if is_on { flag } else { "" });
+            println_lossy!("Putting back: the service's settings from `switch{}`", flags.concat());
+        }
+        if self.lacks_token {
+            println_lossy!(
+                "Warning: k3s's token is missing or does not fit this state, so k3s will not start on it. Afterwards, copy the token \
+                 of that time to {TOKEN}, from another server or another backup."
+            );
         }
     }
 
-    /// Writes the files.
-    pub fn put_back(&self) -> Result<(), Exit> {
-        // The CA comes last: a rerun that finds it leaves the other files alone.
-        let mut files: Vec<_> = self.0.iter().collect();
-        files.sort_by_key(|(file, _)| file.path() == Path::new(KUBEADM_PKI).join("ca.crt"));
+    /// Writes the files, and the settings of the stopped service.
+    pub fn put_back(&self, service: &Service) -> Result<(), Exit> {
+        if let Some(tuning) = &self.tuning {
+            tuning.clone().without_busy_listener().write(service)?;
+        }
+        for dir in &self.outdated {
+            keep_aside(dir)?;
+        }
+        // The CA and the token come last: a rerun that finds them leaves the other files alone.
+        let mut files: Vec<_> = self.files.iter().collect();
+        files.sort_by_key(|(file, _)| file.path() == Path::new(KUBEADM_PKI).join("ca.crt") || file.path().ends_with("token"));
         for (file, action) in files {
             let path = match action {
                 Action::Create | Action::Replace => file.path().to_owned(),
-                Action::Extract => Path::new(OTHER_FILES).join(file.path().strip_prefix("/").unwrap_or(file.path())),
+                Action::Extract => {
+                    journal::create()?;
+                    Path::new(OTHER_FILES).join(file.path().strip_prefix("/").unwrap_or(file.path()))
+                }
             };
-            if replaces_token(file, *action) {
-                K3S_DERIVED.into_iter().try_for_each(|dir| keep_aside(Path::new(dir)))?;
-            }
-            write(&path, file.contents())?;
+            write(&path, file)?;
         }
         Ok(())
     }
+
+    /// Makes the service's backups carry the state's token. The old store must have been moved aside, with its own copy.
+    pub fn update_carried(&self, service: &Service) -> Result<(), Exit> {
+        if self.k3s_files.is_empty() {
+            return Ok(());
+        }
+        let present = carried_files(service);
+        let others = present.iter().filter(|file| !is_of_k3s(file.path()));
+        Ok(Attachments::new(others.chain(&self.k3s_files).cloned())?.store(&service.config.dirs().carried_files())?)
+    }
+}
+
+/// The service's settings with those of `recorded` added, unless that changes nothing. A restore never opens a closed store.
+fn inherit(recorded: Tuning, service: &Service) -> Option<Tuning> {
+    let mut tuning = service.tuning.clone();
+    tuning.tls |= recorded.tls && Tuning::tls_conflict(service).is_none();
+    tuning.low_wear |= recorded.low_wear;
+    tuning.variables.extend(recorded.variables.into_iter().filter(|(name, value)| Tuning::accepts(name, value)));
+    if tuning.tls && !service.tuning.tls {
+        tuning.variables.entry(METRICS.0.into()).or_insert(METRICS.1.into());
+    }
+    (tuning != service.tuning && service.boards.is_none()).then_some(tuning)
+}
+
+fn key_of(bootstrap: Option<&Bootstrap>) -> Option<&str> {
+    bootstrap.map(|data| data.key.as_str())
+}
+
+fn is_of_k3s(path: &Path) -> bool {
+    [TOKEN, NODE_PASSWORD, record::PATH].iter().any(|known| path == Path::new(known)) || is_below(path, K3S_CONFIG)
+}
+
+fn is_below(path: &Path, dir: &str) -> bool {
+    path.starts_with(dir) && path != Path::new(dir)
+}
+
+/// The service reads a file that has been deleted as a blank one.
+fn is_blank(file: &Attachment) -> bool {
+    file.contents().trim_ascii().is_empty()
 }
 
 /// Writes a file durably. A different file at `path` is renamed.
-fn write(path: &Path, contents: &[u8]) -> Result<(), Exit> {
+fn write(path: &Path, carried: &Attachment) -> Result<(), Exit> {
+    let contents = carried.contents();
     if fs::read(path).is_ok_and(|own| own == contents) {
         return Ok(());
     }
     let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| !dir.exists()).collect();
     // k3s keeps its directory private, but does not correct an existing one.
-    let dir_mode = |dir: &Path| if dir == parent(Path::new(K3S_TOKEN)) { 0o700 } else { 0o755 };
+    let dir_mode = |dir: &Path| if dir.ends_with("server") { 0o700 } else { 0o755 };
     missing.into_iter().rev().try_for_each(|dir| folder::create_dir(dir, dir_mode(dir)))?;
     keep_aside(path)?;
-    let is_public = path.extension().is_some_and(|extension| extension == "crt" || extension == "pub");
+    // k3s's kubectl reads the configuration as any user.
+    let is_public = path.extension().is_some_and(|extension| extension == "crt" || extension == "pub")
+        || is_below(path, K3S_CONFIG) && carried.mode() & 0o004 != 0;
     let mode = Permissions::from_mode(if is_public { 0o644 } else { 0o600 });
     let mut file = PendingFile::create(path)?;
     let written = file.write_all(contents).and_then(|()| fs::set_permissions(file.path(), mode));
@@ -128,16 +269,13 @@ fn write(path: &Path, contents: &[u8]) -> Result<(), Exit> {
     Ok(file.commit()?)
 }
 
-fn replaces_token(file: &Attachment, action: Action) -> bool {
-    action == Action::Replace && file.path() == Path::new(K3S_TOKEN)
-}
-
-/// Renames `path`, if it exists.
-fn keep_aside(path: &Path) -> Result<(), Fault> {
+/// Renames `path` durably, if it exists.
+pub fn keep_aside(path: &Path) -> Result<(), Fault> {
     if fs::symlink_metadata(path).is_ok() {
         let mut names = (1_u32..).map(|number| path.with_added_extension(format!("{KEPT_EXTENSION}{number}")));
         let kept = names.find(|name| fs::symlink_metadata(name).is_err()).expect("a directory has fewer entries");
         fs::rename(path, &kept).map_err(|error| Fault::io("move", path, &error))?;
+        sync_dir(parent(path))?;
     }
     Ok(())
 }

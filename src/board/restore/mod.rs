@@ -40,13 +40,13 @@ use revision::Traces;
 use source::{Checked, Reader, Source};
 
 pub use arguments::Request;
-pub use files::Files;
+pub use files::{Files, Incoming, keep_aside};
 pub use journal::unfinished_command;
-pub use replace::print_kubernetes_step;
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
-    let service = &Service::open("restore")?;
+    let mut opened = Service::open("restore")?;
+    let service = &opened;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
     let source = Source::resolve(request.source.as_deref(), service)?;
@@ -70,7 +70,10 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
         Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {}.", refusal.text),
         checked => checked?,
     }
-    let Some(plan) = Plan::make(&source, chains, &present, request, service, reader)? else { return Ok(()) };
+    let Some(plan) = Plan::make(&source, chains, &present, request, service, reader)? else {
+        super::k3s::report::print_problem();
+        return Ok(());
+    };
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &plan, &journal);
     let resumption = resumption(plan.file.as_ref());
@@ -85,16 +88,18 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
     // The answer may have taken long.
     service.check_others_are_down()?;
     replace::replace(service, &source, request, plan, &files, &traces, reader)?;
-    replace::start(service, resumption)
+    // The state may have brought settings along.
+    opened.reread()?;
+    replace::start(&opened, resumption)
 }
 
 /// Chooses the files to put back, and reports them.
 fn plan_files(plan: &Plan, request: &Request, service: &Service) -> Result<Files, Exit> {
     let Some(Checked { backup, .. }) = &plan.backup else { return Ok(Files::default()) };
     let is_same_node = plan.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
-    let mut files = if request.no_files { Files::default() } else { Files::plan(&backup.attachments, is_same_node)? };
-    let warning = files.check_token(&with_progress(|progress| backup.keys_with_prefix(b"/bootstrap/", progress))?);
+    let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
+    let state = Incoming { carried: &backup.attachments, bootstrap: bootstrap.as_ref(), is_same_node };
+    let files = if request.no_files { Files::without_changes(state) } else { Files::plan(service, state)? };
     files.report();
-    warning.iter().for_each(|warning| println_lossy!("Warning: {warning}."));
     Ok(files)
 }

@@ -21,6 +21,9 @@ use crate::backup::{
     DatedRevision, Encoding, OpenError, RestoreOptions, SnapshotWriter, StoppedMember, Target, record_restore, save,
 };
 use crate::board::backup::{Resumption, refresh_or_warn};
+use crate::board::k3s::facts::carried_files;
+use crate::board::k3s::record::Record;
+use crate::board::k3s::report::print_step_after_replacement;
 use crate::board::service::Service;
 use crate::board::store::block_empty_start;
 use crate::terminal::Exit;
@@ -44,7 +47,7 @@ pub fn replace(
         let (state, old_revision) = final_state(service, plan.backup, plan.rolls_forward.then_some(source), reader)?;
         let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
-        files.put_back()?;
+        files.put_back(service)?;
         journal::begin(source, request, plan.file.as_ref(), revision)?;
         block_empty_start(&service.config.data_dir)?;
         Ok((state, revision))
@@ -56,6 +59,7 @@ pub fn replace(
         }
     })?;
     let old_store = service.move_store_aside()?;
+    files.update_carried(service)?;
     let options = RestoreOptions { bump_revision: revision.abs_diff(state.contents.revision), ..RestoreOptions::default() };
     let restored = with_progress(|progress| state.backup.restore(&service.restore_config(), options, progress));
     let restored = restored.map_err(|fault| {
@@ -73,6 +77,7 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
     let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
+    let record = Record::find(&carried_files(service));
     refresh_or_warn(&service.config.dirs());
     service.start()?;
     if device() != written_to {
@@ -81,7 +86,7 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
     println_lossy!("bramble.service serves the restored store.");
     resumption.apply(service);
     service.print_rejoin_step();
-    print_kubernetes_step();
+    print_step_after_replacement(record.as_ref());
     journal::finish()
 }
 
@@ -114,20 +119,4 @@ fn final_state(
         }
     }
     Ok((backup.map_or_else(|| reader.open_file(salvage), Ok)?, old_revision))
-}
-
-/// Tells the operator how Kubernetes gets to use a replaced store.
-pub fn print_kubernetes_step() {
-    let has_k3s_unit = ["/etc", "/usr/lib"].iter().any(|dir| Path::new(dir).join("systemd/system/k3s.service").exists());
-    if has_k3s_unit {
-        println_lossy!("Next, on every control plane node: sudo systemctl restart k3s");
-    } else if Path::new("/var/lib/rancher/k3s").exists() {
-        println_lossy!(
-            "Next, run `sudo bramble k3s switch`, and install k3s with its old settings. On any other k3s server, restart it."
-        );
-    } else {
-        println_lossy!(
-            "Next, restart kube-apiserver, kube-controller-manager, kube-scheduler and the kubelet, or any other clients."
-        );
-    }
 }

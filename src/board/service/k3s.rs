@@ -1,5 +1,6 @@
 //! Queries and controls `k3s.service`, which a k3s server has and an agent has not.
 
+use std::fs;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -16,6 +17,21 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The unit, if k3s is installed as a server.
 pub fn query() -> Option<Unit> {
     UNIT_DIRS.iter().any(|dir| Path::new(dir).join("k3s.service").exists()).then(|| Unit::query_other("k3s"))?
+}
+
+/// The name and the text of each other unit file whose name starts with `k3s`.
+pub fn other_units() -> Vec<(String, String)> {
+    let entries = UNIT_DIRS.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
+    let read = |entry: fs::DirEntry| {
+        let name = entry.file_name().into_string().ok().filter(|name| name.starts_with("k3s-") && name.ends_with(".service"))?;
+        Some((name, fs::read_to_string(entry.path()).ok()?))
+    };
+    entries.filter_map(read).collect()
+}
+
+/// Makes systemd read the unit's drop-ins again.
+pub fn reload() -> Result<(), Exit> {
+    systemctl("daemon-reload").map(drop)
 }
 
 /// Begins a restart.

@@ -155,6 +155,11 @@ impl Service {
         Ok(Unit::query()?.is_stopped())
     }
 
+    /// Whether the service serves clients now.
+    pub fn is_running(&self) -> bool {
+        Unit::query().is_ok_and(|unit| unit.is_running())
+    }
+
     /// Stops the service, and returns when the server has exited.
     pub fn stop(&self) -> Result<(), Exit> {
         systemctl("stop bramble").map(drop)
@@ -167,7 +172,7 @@ impl Service {
 
     /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server exits.
     pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T, Exit> {
-        let was_running = Unit::query().is_ok_and(|unit| unit.is_running());
+        let was_running = self.is_running();
         self.start_in_background()?;
         if !was_running {
             println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");

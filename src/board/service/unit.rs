@@ -114,7 +114,8 @@ impl Unit {
         inode(&self.process().join("exe")).zip(inode(Path::new(binary))).is_some_and(|(old, new)| old != new)
     }
 
-    fn process(&self) -> PathBuf {
+    /// The main process's directory in `/proc`.
+    pub fn process(&self) -> PathBuf {
         Path::new("/proc").join(self.property("MainPID"))
     }
 

@@ -1,129 +1,166 @@
-//! The steps of `k3s switch`, and its rollback.
+//! The steps of `k3s switch`.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use super::facts::{Board, classify};
-use super::plan::{self, Own, StoreKind, Switch};
-use super::{release, sqlite};
-use crate::backup::{Destination, Identities, Staging, StoppedMember, new_cluster, scratch_dir};
+use super::facts::Board;
+use super::inherit::Wishes;
+use super::plan::{self, Choice, Own, Switch};
+use super::proposal::{self, Proposal};
+use super::{Request, release, rollback, sqlite};
+use crate::backup::{Destination, Identities, new_cluster};
 use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination};
+use crate::board::disk::relocate_without_store;
 use crate::board::folder;
+use crate::board::k3s::datastore::{self, Datastore};
+use crate::board::k3s::facts::{self, StoreKind, carried_files};
+use crate::board::k3s::installation::{EXTRACTED_DIRS, Installation};
 use crate::board::k3s::journal::{Command, Journal, Source};
+use crate::board::k3s::record::Record;
+use crate::board::k3s::{elections, report};
+use crate::board::restore::keep_aside;
 use crate::board::service::k3s;
 use crate::board::store::{self, Aside, Store};
 use crate::data_dir::DataDir;
-use crate::error::Fault;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
 use crate::pb::etcdserverpb::RangeRequest;
-use crate::pending_file::{parent, sync_dir};
-use crate::terminal::progress::{with_elapsed, with_steps};
-use crate::terminal::{Consent, Exit};
+use crate::terminal::progress::with_steps;
+use crate::terminal::{Exit, choose, confirm};
 
 /// Runs the command.
-pub fn run(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit> {
-    let step = plan::switch(&board.facts)?;
-    let mut journal = board.journal.clone().unwrap_or(Journal::new(Command::Switch, board.facts.is_serving));
-    journal.command = Command::Switch;
-    let journal = match step {
-        Switch::Nothing => {
-            println_lossy!("k3s is already set to use Bramble.");
-            None
-        }
-        Switch::Select => select(board, consent, journal)?,
-        Switch::Convert(own) => convert(board, consent, &own, journal)?,
-        Switch::Finish => {
-            println_lossy!("k3s is already set to use Bramble. Only the end of an interrupted command remains.");
-            consent.is_given_to(&[])?.then_some(journal)
-        }
+pub fn run(board: &mut Board, request: &Request) -> Result<(), Exit> {
+    let asks = request.consent.can_ask();
+    let step = match plan::switch(&board.facts, request.choice, asks)? {
+        Switch::Ask => plan::switch(&board.facts, Some(ask(board)?), asks)?,
+        step => step,
     };
-    journal.map_or(Ok(()), |journal| finish(board, journal, timeout))
-}
-
-/// Points a k3s without data at Bramble. Returns the journal, unless this is a dry run.
-fn select(board: &Board, consent: Consent, mut journal: Journal) -> Result<Option<Journal>, Exit> {
-    let text = board.text_for_bramble()?;
-    println_escaped!("k3s has no data yet. Plan: point it at Bramble, in {}.", board.drop_in.path.display());
-    if !consent.is_given_to(&[])? {
-        return Ok(None);
+    let proposal = Proposal::make(board, step, request.wishes, asks)?;
+    let is_wanted = asks || request.wishes != Wishes::default();
+    if has_work(board, &proposal, is_wanted)? {
+        proposal.report(board);
+        if !request.consent.is_given_to(&proposal.risks)? {
+            return Ok(());
+        }
+        confirm("Go ahead?", !asks || !proposal.risks.is_empty())?;
+        carry_out(board, &proposal, request.timeout)?;
+    } else {
+        println_lossy!("k3s is already set to use Bramble.");
+        if is_wanted && !request.consent.dry_run && board.facts.runs_on_store() && needs_tombstone(board) {
+            sqlite::retire(&board.k3s.sqlite_path())?;
+        }
+        if request.choice == Some(Choice::Fresh) && board.facts.is_installed() {
+            println_lossy!("To start afresh, uninstall k3s first.");
+        }
     }
-    board.service.start()?;
-    journal.source = None;
-    journal.save()?;
-    if board.facts.is_installed {
-        k3s::stop()?;
-        board.check_k3s_is_unchanged().inspect_err(|_| _ = k3s::start())?;
-    }
-    board.drop_in.write(&text)?;
-    Ok(Some(journal))
-}
-
-/// Converts `own`, and points k3s at the result. Returns the journal, unless this is a dry run.
-fn convert(board: &Board, consent: Consent, own: &Own, mut journal: Journal) -> Result<Option<Journal>, Exit> {
-    let text = board.text_for_bramble()?;
-    let history = report_plan(board, own)?;
-    if !consent.is_given_to(&risks(own))? {
-        return Ok(None);
-    }
-    journal.save()?;
-    let converted = release::stop_both(board).and_then(|()| fill_store(board, own, history, &mut journal));
-    match converted.and_then(|()| commit(board, own, &text, &journal)) {
-        Ok(()) => Ok(Some(journal)),
-        Err(failure) => Err(release::recover(board, journal, failure)),
-    }
-}
-
-/// Makes the stopped k3s select Bramble. `text` is that of the drop-in.
-fn commit(board: &Board, own: &Own, text: &str, journal: &Journal) -> Result<(), Exit> {
-    board.check_k3s_is_unchanged()?;
-    // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its ports.
-    if matches!(own, Own::Sqlite(_)) {
-        board.service.enable()?;
-    }
-    board.drop_in.write(text)?;
-    println_escaped!("Pointed k3s at Bramble, in {}.", board.drop_in.path.display());
-    if let (Own::Etcd(dir), Some(Source { etcd_member: Some(kept), .. })) = (own, &journal.source) {
-        rename(&DataDir::at(dir).member, kept)?;
-        println_escaped!("Moved etcd's data to {}.", kept.display());
+    if let Some(offer) = proposal::remaining_offer(board, request.wishes) {
+        println_lossy!("{offer}");
     }
     Ok(())
 }
 
-/// Checks what can be checked while k3s runs, and prints the plan.
-fn report_plan(board: &Board, own: &Own) -> Result<History, Exit> {
-    let config = &board.service.config;
-    let (name, path, bytes) = match own {
-        Own::Sqlite(path) => {
-            fs::metadata(path).map_err(|error| Fault::io("read", path, &error))?;
-            ("SQLite", path, sqlite::size(path))
-        }
-        Own::Etcd(dir) => {
-            plan::check_single_etcd(board.count_etcd_members(dir)?)?;
-            ("its embedded etcd", dir, DataDir::at(dir).db.metadata().map_or(0, |db| db.len()))
-        }
+fn ask(board: &Board) -> Result<Choice, Exit> {
+    let (keys, revision) = board.store.as_ref().map_or((0, 0), |store| (store.keys, store.revision));
+    println_lossy!(
+        "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
+    );
+    println_lossy!("a) Continue that cluster (--continue)");
+    match &board.facts.datastore {
+        own if own.is_own() => println_lossy!("b) Move it aside, and keep the cluster that k3s has in {} (--fresh)", own.name()),
+        _ => println_lossy!("b) Move it aside, and start with an empty cluster (--fresh)"),
+    }
+    Ok([Choice::Continue, Choice::Fresh][choose(2)?])
+}
+
+/// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says that the owner is there, or has
+/// named a setting.
+fn has_work(board: &Board, proposal: &Proposal, is_wanted: bool) -> Result<bool, Exit> {
+    let facts = &board.facts;
+    let is_unsafe = facts.stops_elections && !facts.is_sole_server();
+    let is_broken = board.journal.is_some() || !facts.is_serving || !board.service.tuning.has_its_keys();
+    let is_outdated = proposal.changes_service(board) || board.texts_for_bramble()? != board.k3s.drop_in.texts;
+    Ok(proposal.step != Switch::Adjust || is_unsafe || is_broken || is_wanted && is_outdated)
+}
+
+fn carry_out(board: &mut Board, proposal: &Proposal, timeout: Duration) -> Result<(), Exit> {
+    let mut journal = board.journal.clone().unwrap_or(Journal::new(Command::Switch, board.facts.is_serving));
+    journal.command = Command::Switch;
+    if !matches!(proposal.step, Switch::Adjust | Switch::Convert(_)) {
+        // The datastore that an interrupted run has converted is no way back any more.
+        journal.source = None;
+        journal.copy = None;
+    }
+    let has_worked = proposal.step == Switch::Adjust && board.facts.is_running() && board.journal.is_none();
+    let previous = board.service.tuning.clone();
+    // A k3s that starts replaces this record.
+    let record =
+        Record::find(&carried_files(&board.service)).filter(|_| matches!(proposal.step, Switch::Select | Switch::Continue(_)));
+    let record = record.filter(|_| board.facts.store.bootstrap_key.is_some());
+    journal.save()?;
+    let started = match prepare(board, proposal, &mut journal).and_then(|()| commit(board, proposal, &journal)) {
+        Err(failure) if !has_worked => return Err(release::recover(board, journal, failure)),
+        changed => changed.and_then(|()| start(board, record.as_ref(), timeout)),
     };
-    let check_space = |bytes| migrate::check_space(&config.data_dir, bytes, config.quota_backend_bytes);
-    if check_space(0).is_err() {
-        return Err(plan::refused(&format!("the disk of {} is full", config.data_dir.display())));
-    }
-    if config.dirs().staging().exists() && !board.facts.is_resumed {
-        return Err(plan::refused("bramble.service awaits the end of a restore or a move"));
-    }
-    Staging::check_replaceable(&config.data_dir)?;
-    let (history, sentence) = plan::history(own, bytes, check_space(bytes).is_ok());
-    println_escaped!("k3s uses {name}, in {}. {sentence}", path.display());
-    println_lossy!("Plan: stop k3s, convert and compare its data, start it on Bramble, and take a backup. The old data is kept.");
-    Ok(history)
+    let Err(Exit { text, .. }) = started else { return finish(board, journal) };
+    let outcome = if has_worked {
+        rollback::restore_settings(board, journal, &previous)
+    } else {
+        rollback::roll_back(board, journal, timeout)
+    };
+    Err(Exit::error(format!(
+        "{text}. {}",
+        outcome.unwrap_or_else(|Exit { text, .. }| format!("The way back has failed: {text}"))
+    )))
 }
 
-fn risks(own: &Own) -> Vec<String> {
-    let lacks_program = matches!(own, Own::Sqlite(_)) && !sqlite::is_installed();
-    let rollback = format!("if k3s fails after its first write, only the sqlite3 program can take it back: {}", sqlite::INSTALL);
-    ["Kubernetes's API is down meanwhile".to_owned()].into_iter().chain(lacks_program.then_some(rollback)).collect()
+/// Stops k3s, and gives the service its settings and its store.
+fn prepare(board: &mut Board, proposal: &Proposal, journal: &mut Journal) -> Result<(), Exit> {
+    release::stop_k3s(board)?;
+    board.check_k3s_is_unchanged()?;
+    if !proposal.changes_service(board) {
+        return Ok(());
+    }
+    board.service.stop()?;
+    if matches!(proposal.step, Switch::Convert(_) | Switch::Fresh(_)) {
+        clear_store(board, &proposal.step, journal)?;
+    }
+    if let Some(place) = &proposal.place {
+        relocate_without_store(place, &board.service)?;
+    }
+    proposal.tuning.clone().without_busy_listener().write(&board.service)?;
+    board.service.reread()?;
+    proposal.step.source().map_or(Ok(()), |own| fill_store(board, own, proposal.history, journal))
 }
 
-/// Replaces the stopped service's store with a verified conversion of `own`, and records that in `journal`.
+/// Moves the stopped service's store aside.
+fn clear_store(board: &Board, step: &Switch, journal: &Journal) -> Result<(), Exit> {
+    let config = &board.service.config;
+    board.service.link_data_dir()?;
+    // Clients could write until the stop.
+    let kind = StoreKind::of(&board.service, &Store::inspect(config)?, Some(journal));
+    if !matches!(step, Switch::Fresh(_)) {
+        plan::check_replaceable(kind)?;
+    }
+    if *step == Switch::Fresh(None) {
+        for name in EXTRACTED_DIRS.iter().chain(&["token"]) {
+            keep_aside(&board.k3s.settings.server_dir().join(name))?;
+        }
+    }
+    store::move_aside(
+        &config.data_dir,
+        config.wal_dir.as_deref(),
+        if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old },
+    )?;
+    // The old store has taken its token along.
+    folder::remove(&config.dirs().carried_files())?;
+    if *step == Switch::Fresh(None) {
+        // An empty staging directory only waits for the restore that the owner has declined.
+        _ = fs::remove_dir(config.dirs().staging());
+    }
+    Ok(())
+}
+
+/// Gives the stopped service a verified conversion of `own`, and records that in `journal`.
 fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal) -> Result<(), Exit> {
     let config = board.service.restore_config();
     let (from, cluster_id, etcd_member) = match own {
@@ -135,12 +172,6 @@ fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal)
             (dir, etcd.cluster_id(), Some(store::first_unused(&member, "old")))
         }
     };
-    board.service.link_data_dir()?;
-    // Clients could write until the stop.
-    let kind = classify(&board.service, &Store::inspect(&config)?, Some(journal));
-    plan::check_replaceable(kind)?;
-    let aside = if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old };
-    store::move_aside(&config.data_dir, config.wal_dir.as_deref(), aside)?;
     journal.copy = Some(cluster_id);
     journal.save()?;
     let options = Options { from: from.clone(), ..Options::default() };
@@ -153,18 +184,70 @@ fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal)
     journal.save()
 }
 
-/// Starts both services, and takes a backup once k3s writes. Rolls back if it does not.
-fn finish(board: &Board, journal: Journal, timeout: Duration) -> Result<(), Exit> {
-    if let Err(Exit { text, .. }) = start(board, timeout) {
-        let outcome =
-            roll_back(board, journal, timeout).unwrap_or_else(|Exit { text, .. }| format!("The way back has failed: {text}"));
-        return Err(Exit::error(format!("{text}. {outcome}")));
+/// Makes the stopped k3s select Bramble.
+fn commit(board: &Board, proposal: &Proposal, journal: &Journal) -> Result<(), Exit> {
+    board.check_k3s_is_unchanged()?;
+    // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its ports.
+    if !matches!(board.facts.datastore, Datastore::Etcd(_)) {
+        board.service.enable()?;
     }
-    if !board.facts.is_installed {
-        println_lossy!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start");
+    board.k3s.drop_in.write(&board.texts_for_bramble()?)?;
+    println_escaped!("Pointed k3s at Bramble, in {}.", board.k3s.drop_in.path.display());
+    if let Datastore::Etcd(dir) = &board.facts.datastore {
+        let member = DataDir::at(dir).member;
+        let recorded = journal.source.as_ref().and_then(|source| source.etcd_member.clone());
+        let kept = recorded.unwrap_or_else(|| store::first_unused(&member, "old"));
+        rollback::rename(&member, &kept)?;
+        println_escaped!("Moved etcd's data to {}.", kept.display());
+    }
+    // Until here, k3s's own datastore has needed its token and CAs.
+    proposal.files.put_back(&board.service)
+}
+
+/// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's cluster had.
+fn start(board: &Board, record: Option<&Record>, timeout: Duration) -> Result<(), Exit> {
+    let service = &board.service;
+    service.enable()?;
+    let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
+    match (board.facts.is_installed(), record) {
+        (false, None) => println_lossy!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
+        (false, Some(record)) => {
+            println_escaped!("k3s will use Bramble. Next, install it as it was: {}", record.installer_line())
+        }
+        (true, _) => report::print_installer_step(record, service),
+    }
+    if !board.facts.is_installed() {
+        return Ok(());
+    }
+    k3s::start()?;
+    println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
+    let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
+    match k3s::wait_until(timeout, &|| facts::list(service, "/", newer.clone()).is_ok_and(|found| !found.kvs.is_empty())) {
+        true => Ok(()),
+        false => Err(Exit::error(format!("k3s has not come up on Bramble within {timeout:?}: see `sudo journalctl -u k3s`"))),
+    }
+}
+
+/// Before an installation, a playbook may still want to create k3s's directory itself.
+fn needs_tombstone(board: &Board) -> bool {
+    let database = board.k3s.sqlite_path();
+    (board.facts.is_installed() || database.exists()) && !datastore::is_tombstone(&database)
+}
+
+/// Takes k3s's old database out of use, and takes a backup.
+fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
+    if needs_tombstone(board) {
+        sqlite::retire(&board.k3s.sqlite_path())?;
+    }
+    if !board.facts.is_installed() {
         return journal.remove();
     }
     println_lossy!("k3s runs on Bramble.");
+    if board.facts.is_sole_server() {
+        for name in elections::remaining(&Installation::read()?.settings) {
+            println_lossy!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
+        }
+    }
     let destination = installed_destination(&board.service);
     let backed_up = destination.iter().try_for_each(|_| back_up_now(&board.service));
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) {
@@ -178,79 +261,4 @@ fn finish(board: &Board, journal: Journal, timeout: Duration) -> Result<(), Exit
         println_lossy!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
     }
     Ok(())
-}
-
-fn start(board: &Board, timeout: Duration) -> Result<(), Exit> {
-    let service = &board.service;
-    service.enable()?;
-    let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
-    if !board.facts.is_installed {
-        return Ok(());
-    }
-    k3s::start()?;
-    println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
-    let newer =
-        RangeRequest { key: b"/"[..].into(), range_end: b"0"[..].into(), min_mod_revision: revision + 1, ..Default::default() };
-    match k3s::wait_until(timeout, &|| board.list(newer.clone()).is_ok_and(|found| !found.kvs.is_empty())) {
-        true => Ok(()),
-        false => Err(Exit::error(format!("k3s has not come up on Bramble within {timeout:?}: see `sudo journalctl -u k3s`"))),
-    }
-}
-
-/// Returns k3s to the datastore that it had, with any writes since then. Returns a sentence about the result.
-fn roll_back(board: &Board, journal: Journal, timeout: Duration) -> Result<String, Exit> {
-    // Since an interrupted run, the store may have been restored, or may have gained members.
-    let is_copy = classify(&board.service, &Store::inspect(&board.service.config)?, Some(&journal)) == StoreKind::Copy;
-    let Some(source) = journal.source.clone().filter(|_| is_copy && board.facts.obstacle.is_none()) else {
-        journal.remove()?;
-        return Ok("k3s stays set to use Bramble, which has all of its data".into());
-    };
-    println_lossy!("k3s has not come up. Going back to its own datastore.");
-    if let Err(failure) = release::stop_both(board).and_then(|()| give_back(board, &source)) {
-        return Err(release::recover(board, journal, failure));
-    }
-    release::finish(board, journal)?;
-    let state = if k3s::wait_until(timeout, &|| true) { "runs" } else { "is starting" };
-    Ok(format!("k3s {state} on its own datastore again, which has every write"))
-}
-
-/// Makes the stopped k3s select the datastore `source`, after bringing that up to date.
-fn give_back(board: &Board, source: &Source) -> Result<(), Exit> {
-    let has_writes = {
-        let config = &board.service.config;
-        let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
-        with_elapsed("Reading the store", || migrate::has_writes_after(&mut member.verify()?, source.revision))?
-    };
-    let Some(kept) = &source.etcd_member else {
-        // Since an interrupted run, the old database may have been deleted.
-        if has_writes || !release::sqlite_path(board).exists() {
-            release::export_to_sqlite(board)?;
-        }
-        return release::select_sqlite(board);
-    };
-    let member = if has_writes { update_etcd(board, kept)? } else { kept.clone() };
-    // Otherwise Bramble would take etcd's ports after a reboot.
-    board.service.disable()?;
-    rename(&member, &DataDir::at(parent(kept)).member)
-}
-
-/// Copies etcd's member directory `kept`, with the stopped service's data in place of its own. Returns the copy.
-fn update_etcd(board: &Board, kept: &Path) -> Result<PathBuf, Exit> {
-    let copy = kept.with_extension("partial");
-    // Only an interrupted run has left one.
-    _ = fs::remove_dir_all(&copy);
-    let fill = || {
-        let original = EtcdMember::open(kept, None, &board.service.config)?;
-        folder::create_dir(&copy, 0o700)?;
-        let copied = store::copy_tree(kept, &copy).and_then(|()| Ok(rustix::fs::syncfs(fs::File::open(&copy)?)?));
-        copied.map_err(|error| Fault::io("copy etcd's files to", &copy, &error))?;
-        Ok(original.write_updated(&release::read_store(board)?, &DataDir::of_member(&copy).db)?)
-    };
-    fill().inspect_err(|_: &Exit| _ = fs::remove_dir_all(&copy))?;
-    Ok(copy)
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), Exit> {
-    fs::rename(from, to).map_err(|error| Fault::io("rename", from, &error))?;
-    Ok(sync_dir(parent(to))?)
 }

@@ -5,25 +5,27 @@ use std::time::Duration;
 use super::facts::Board;
 use super::plan::{self, Leave};
 use super::{release, sqlite};
+use crate::board::k3s::facts::StoreKind;
 use crate::board::k3s::journal::{Command, Journal};
+use crate::board::k3s::report;
+use crate::board::service::Restart;
 use crate::board::service::k3s;
+use crate::board::service::tuning::Tuning;
 use crate::go::format_bytes;
 use crate::host::free_bytes;
-use crate::pb::etcdserverpb::RangeRequest;
 use crate::pending_file::parent;
 use crate::terminal::{Consent, Exit};
-
-/// Each running API server keeps one key in this range.
-const API_SERVERS: [&[u8]; 2] = [b"/registry/masterleases/", b"/registry/masterleases0"];
 
 /// Runs the command.
 pub fn run(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit> {
     match plan::leave(&board.facts)? {
         Leave::Nothing => {
             println_lossy!("k3s already uses SQLite.");
+            report::print_problem();
             Ok(())
         }
         Leave::Export => export(board, consent, timeout),
+        Leave::Detach => detach(board, consent),
         Leave::Finish => {
             println_lossy!("k3s already has its own datastore. Only the end of an interrupted command remains.");
             if !consent.is_given_to(&[])? {
@@ -36,9 +38,35 @@ pub fn run(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exi
     }
 }
 
+fn detach(board: &Board, consent: Consent) -> Result<(), Exit> {
+    let drop_in = &board.k3s.drop_in;
+    println_escaped!("No k3s server runs on this board. Plan: remove Bramble's settings from {}.", drop_in.path.display());
+    if !consent.is_given_to(&[])? {
+        return Ok(());
+    }
+    // A store that holds a cluster stays closed.
+    if board.facts.store.kind == StoreKind::Empty && board.service.tuning.is_present() {
+        Tuning::default().write(&board.service)?;
+        if board.facts.is_serving {
+            board.service.restart(Restart::Regardless)?;
+        }
+    }
+    drop_in.write(&if board.service.boards.is_some() {
+        drop_in.with_folder_variables()?
+    } else {
+        drop_in.without_datastore()
+    })?;
+    if board.k3s.settings.main_file.exists() {
+        println_escaped!("An agent also exits on any server's settings in {}.", board.k3s.settings.main_file.display());
+    }
+    board.journal.clone().map_or(Ok(()), Journal::remove)
+}
+
 fn export(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit> {
-    let database = release::sqlite_path(board);
-    check_prerequisites(board)?;
+    let database = board.k3s.sqlite_path();
+    if !sqlite::is_installed() {
+        return Err(Exit::error(format!("the sqlite3 program is missing: {}. Nothing was changed", sqlite::INSTALL)));
+    }
     println_escaped!(
         "Plan: write Bramble's data to {}, start k3s on it, and turn bramble.service off. No data is deleted.",
         database.display()
@@ -51,7 +79,7 @@ fn export(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit
     let mut commit = || {
         release::stop_both(board)?;
         release::export_to_sqlite(board)?;
-        journal.copy = board.store_id;
+        journal.copy = board.store.as_ref().map(|store| store.cluster_id);
         journal.save()?;
         board.check_k3s_is_unchanged()?;
         if !board.service.is_stopped()? {
@@ -70,23 +98,9 @@ fn export(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit
     await_k3s(board, timeout, &|| sqlite::revision(&database) > exported)
 }
 
-fn check_prerequisites(board: &Board) -> Result<(), Exit> {
-    if !sqlite::is_installed() {
-        return Err(Exit::error(format!("the sqlite3 program is missing: {}. Nothing was changed", sqlite::INSTALL)));
-    }
-    let [key, range_end] = API_SERVERS.map(Into::into);
-    match board.list(RangeRequest { key, range_end, ..RangeRequest::default() }) {
-        Ok(servers) if servers.count > 1 => {
-            Err(plan::refused(&format!("{} API servers use this store, and SQLite serves one only", servers.count)))
-        }
-        // No server uses a store that does not respond.
-        Ok(_) | Err(_) => Ok(()),
-    }
-}
-
 fn risks(board: &Board) -> Vec<String> {
     let mut risks = vec!["Kubernetes's API is down meanwhile, and Bramble's backups end".to_owned()];
-    let database = release::sqlite_path(board);
+    let database = board.k3s.sqlite_path();
     // The database, and the temporary snapshot from which it is made, may share a disk.
     let needed = 2 * board.service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
     let free = parent(&database).ancestors().find_map(|dir| free_bytes(dir).ok()).unwrap_or(u64::MAX);
@@ -97,7 +111,7 @@ fn risks(board: &Board) -> Vec<String> {
 }
 
 fn await_k3s(board: &Board, timeout: Duration, has_written: &dyn Fn() -> bool) -> Result<(), Exit> {
-    if board.facts.is_installed && !k3s::wait_until(timeout, has_written) {
+    if board.facts.is_installed() && !k3s::wait_until(timeout, has_written) {
         return Err(Exit::error(format!(
             "k3s has its own datastore, but has not come up within {timeout:?}: see `sudo journalctl -u k3s`. To return to \
              Bramble, run `{}`",

@@ -1,12 +1,15 @@
 //! `k3s switch` and `k3s leave`: move a k3s server's data between its own datastore and Bramble.
 //!
 //! ```text
-//! facts.rs    inspects k3s, the service and its store
-//! plan.rs     decides what a command does
-//! enter.rs    the steps of `switch`, and its rollback
-//! leave.rs    the steps of `leave`
-//! release.rs  gives k3s its own datastore, and retires Bramble's copy
-//! sqlite.rs   creates kine's database with the `sqlite3` program
+//! facts.rs     inspects k3s, the service and its store
+//! plan.rs      decides what a command does
+//! inherit.rs   decides the service's settings
+//! proposal.rs  checks and describes the details of a switch
+//! enter.rs     the steps of `switch`
+//! rollback.rs  undoes them
+//! leave.rs     the steps of `leave`
+//! release.rs   gives k3s its own datastore, and retires Bramble's copy
+//! sqlite.rs    creates kine's database, or takes it out of use
 //! ```
 //!
 //! The datastore that k3s would select at its next start always has every write. Each command builds and verifies the other copy
@@ -15,9 +18,12 @@
 
 mod enter;
 mod facts;
+mod inherit;
 mod leave;
-mod plan;
+pub(super) mod plan;
+mod proposal;
 mod release;
+mod rollback;
 mod sqlite;
 
 use std::time::Duration;
@@ -26,6 +32,8 @@ use crate::terminal::{Consent, Exit};
 use facts::Board;
 
 pub use super::k3s::journal::Command;
+pub use inherit::Wishes;
+pub use plan::Choice;
 
 /// The arguments of either command.
 pub struct Request {
@@ -33,15 +41,19 @@ pub struct Request {
     pub consent: Consent,
     /// How long k3s may take to become ready and to write.
     pub timeout: Duration,
+    pub choice: Option<Choice>,
+    pub wishes: Wishes,
 }
 
 impl Request {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Exit> {
-        let board = Board::inspect()?;
-        match self.command {
-            Command::Switch => enter::run(&board, self.consent, self.timeout),
+        let mut board = Board::inspect()?;
+        let outcome = match self.command {
+            Command::Switch => enter::run(&mut board, self),
             Command::Leave => leave::run(&board, self.consent, self.timeout),
-        }
+        };
+        super::k3s::report::publish();
+        outcome
     }
 }

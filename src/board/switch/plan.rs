@@ -1,8 +1,12 @@
 //! Decides what `k3s switch` and `k3s leave` do. It performs no I/O.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::board::k3s::datastore::Datastore;
+use crate::board::k3s::facts::{Facts, StoreKind};
+use crate::board::k3s::installation::Role;
+use crate::board::k3s::state::{self, CONTINUE, FRESH, RESTORE, SWITCH, State};
+use crate::board::k3s::token::Fit;
 use crate::go::format_bytes;
 use crate::migrate::History;
 use crate::terminal::Exit;
@@ -12,32 +16,6 @@ const MAX_HISTORY_BYTES: u64 = 256 << 20;
 /// The manual's section with the remedy for each refusal.
 const REFUSALS: &str = "When the command refuses";
 
-/// The state of the service's store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoreKind {
-    /// It is missing, or holds nothing.
-    Empty,
-    /// An interrupted command has made it from k3s's own datastore, or that datastore from it.
-    Copy,
-    Data,
-    /// It belongs to a cluster of several members.
-    Shared,
-    Damaged,
-}
-
-/// The inputs of both decisions.
-#[derive(Clone, Debug)]
-pub struct Facts {
-    pub datastore: Datastore,
-    /// Why Bramble's drop-in cannot select the datastore, as a clause.
-    pub obstacle: Option<String>,
-    pub is_installed: bool,
-    pub store: StoreKind,
-    pub is_serving: bool,
-    /// Whether either command was interrupted.
-    pub is_resumed: bool,
-}
-
 /// A datastore that `switch` converts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Own {
@@ -45,15 +23,53 @@ pub enum Own {
     Etcd(PathBuf),
 }
 
+/// The owner's answer where the store holds an earlier cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Choice {
+    Continue,
+    Fresh,
+}
+
 /// The work of `switch`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Switch {
-    Nothing,
-    /// k3s has no data, so only its setting changes.
+    /// k3s is set to use the store, so at most their settings change.
+    Adjust,
+    /// k3s has no data of its own, and is pointed at the store.
     Select,
     Convert(Own),
-    /// k3s has selected Bramble, but may not have started.
-    Finish,
+    /// k3s gets the token of the store's cluster. Its CAs, and any datastore of its own, are moved aside.
+    Continue(Option<Own>),
+    /// The store is moved aside. k3s's own datastore is converted, or else k3s founds a new cluster.
+    Fresh(Option<Own>),
+    /// The owner must make a [`Choice`] first.
+    Ask,
+}
+
+impl Own {
+    fn of(datastore: &Datastore) -> Option<Own> {
+        match datastore {
+            Datastore::Sqlite(path) => Some(Own::Sqlite(path.clone())),
+            Datastore::Etcd(dir) => Some(Own::Etcd(dir.clone())),
+            Datastore::None | Datastore::Missing | Datastore::Bramble | Datastore::External(_) => None,
+        }
+    }
+
+    /// The database's file, or etcd's directory.
+    pub fn path(&self) -> &Path {
+        let (Own::Sqlite(path) | Own::Etcd(path)) = self;
+        path
+    }
+}
+
+impl Switch {
+    /// The datastore that is converted.
+    pub fn source(&self) -> Option<&Own> {
+        match self {
+            Switch::Convert(own) | Switch::Fresh(Some(own)) => Some(own),
+            Switch::Adjust | Switch::Select | Switch::Continue(_) | Switch::Fresh(None) | Switch::Ask => None,
+        }
+    }
 }
 
 /// The work of `leave`.
@@ -61,6 +77,8 @@ pub enum Switch {
 pub enum Leave {
     Nothing,
     Export,
+    /// No server uses the store, so only Bramble's settings for k3s are removed.
+    Detach,
     /// k3s has selected its own datastore, but may not have started.
     Finish,
 }
@@ -83,25 +101,84 @@ pub fn check_single_etcd(count: usize) -> Result<(), Exit> {
     }
 }
 
-/// Decides the work of `switch`.
-pub fn switch(facts: &Facts) -> Result<Switch, Exit> {
-    let own = match (&facts.datastore, &facts.obstacle) {
-        (Datastore::External(scheme), _) => {
-            return Err(refusal(&format!("k3s uses an external datastore ({scheme})"), "Other datastores"));
+/// Decides the work of `switch`. A `choice` has no effect where there is nothing to choose, so a command can be repeated.
+pub fn switch(facts: &Facts, choice: Option<Choice>, can_ask: bool) -> Result<Switch, Exit> {
+    let state = State::of(facts);
+    let own = Own::of(&facts.datastore);
+    check_is_supported(facts, state)?;
+    let has_cluster = facts.fit() != Fit::NoCluster;
+    let step = match (state, choice) {
+        (State::Switched | State::Disconnected, Some(Choice::Fresh)) if has_cluster && !facts.is_installed() => {
+            Switch::Fresh(None)
         }
-        (Datastore::Bramble, _) if facts.is_resumed => return Ok(Switch::Finish),
-        (Datastore::Bramble, _) if facts.is_serving => return Ok(Switch::Nothing),
-        // Another etcd may have that address, and Bramble's store would then lack the data.
-        (Datastore::Bramble, _) => return Err(refused("k3s is set to Bramble's address, but bramble.service is not running")),
-        (_, Some(obstacle)) => return Err(refused(obstacle)),
-        (Datastore::None, None) => return Ok(Switch::Select),
-        (Datastore::Sqlite(path), None) => Own::Sqlite(path.clone()),
-        (Datastore::Etcd(dir), None) => Own::Etcd(dir.clone()),
+        (State::Switched | State::Disconnected, Some(Choice::Continue)) if has_cluster && !facts.is_running() => {
+            Switch::Continue(None)
+        }
+        (State::Switched, _) => Switch::Adjust,
+        (State::New | State::Disconnected, _) => Switch::Select,
+        (State::NotSwitched, Some(Choice::Fresh)) if facts.store.kind == StoreKind::Data => Switch::Fresh(own),
+        (State::NotSwitched, _) => Switch::Convert(own.expect("k3s has a datastore of its own")),
+        (State::DataMissing | State::LockedOut, _) if facts.is_running() && facts.datastore == Datastore::Missing => {
+            return Err(refused("k3s is running, but its settings do not show on which data"));
+        }
+        (State::DataMissing | State::LockedOut | State::Diverged, Some(Choice::Fresh)) => Switch::Fresh(own),
+        (State::DataMissing, _) => {
+            return Err(refused(&format!(
+                "k3s has had a cluster, but neither its own datastore nor Bramble's store holds it. Mount its disk, run `{RESTORE}`, \
+                 or give it up with `{FRESH}`"
+            )));
+        }
+        (State::Diverged | State::LockedOut, None) if can_ask && check_can_discard(facts).is_ok() => Switch::Ask,
+        (State::Diverged, None) => {
+            return Err(refused(&format!(
+                "both k3s and Bramble's store hold data. Keep the store's with `{CONTINUE}`, or k3s's with `{FRESH}`"
+            )));
+        }
+        // The installer may yet be given the token.
+        (State::LockedOut, _) if facts.fit() != Fit::Recoverable && !facts.is_installed() => Switch::Select,
+        (State::Diverged | State::LockedOut, _) => Switch::Continue(own),
+        (State::Unmanaged | State::Agent | State::External, _) => unreachable!("such a board is not supported"),
     };
-    if !facts.is_installed {
-        return Err(refused("k3s has data on this board, but there is no k3s.service"));
+    check_step(facts, &step).map(|()| step)
+}
+
+fn check_is_supported(facts: &Facts, state: State) -> Result<(), Exit> {
+    let is_known = facts.is_serving || facts.is_tuned || facts.unfinished.is_some();
+    Err(match (&facts.role, &facts.datastore, &facts.obstacle) {
+        (Role::Agent, ..) => refused("this board runs an agent, which has no datastore. Run the command on the server"),
+        (Role::Kubeadm, ..) => refused("this board has no k3s.service, and seems to run kubeadm"),
+        (Role::OtherUnit(name), ..) => {
+            refused(&format!("k3s's server runs as {name}, and this command controls only k3s.service"))
+        }
+        (_, external @ Datastore::External(_), _) => refusal(&format!("k3s uses {}", external.name()), "Other datastores"),
+        // Another etcd may have that address, and Bramble's store would then lack the data.
+        (_, Datastore::Bramble, _) if !is_known => refused("k3s is set to Bramble's address, but bramble.service is not running"),
+        (_, datastore, Some(obstacle)) if *datastore != Datastore::Bramble || state == State::Disconnected => refused(obstacle),
+        _ if facts.store.kind == StoreKind::Damaged => return check_replaceable(StoreKind::Damaged),
+        _ => return Ok(()),
+    })
+}
+
+fn check_step(facts: &Facts, step: &Switch) -> Result<(), Exit> {
+    match step {
+        _ if step.source().is_some() && !facts.is_installed() => {
+            Err(refused("k3s has data on this board, but there is no k3s.service"))
+        }
+        Switch::Convert(_) => check_replaceable(facts.store.kind),
+        Switch::Fresh(_) => check_can_discard(facts),
+        Switch::Continue(_) => state::token_obstacle(facts.fit()).map_or(Ok(()), |obstacle| Err(refused(obstacle))),
+        Switch::Adjust | Switch::Select | Switch::Ask => Ok(()),
     }
-    check_replaceable(facts.store).map(|()| Switch::Convert(own))
+}
+
+fn check_can_discard(facts: &Facts) -> Result<(), Exit> {
+    if facts.store.kind == StoreKind::Shared {
+        Err(refused("this board is a member of a Bramble cluster, whose data one board cannot give up"))
+    } else if facts.runs_on_store() || !facts.is_local && facts.store.api_servers > 0 {
+        Err(refused("a running server uses the store: stop it first"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Fails unless a conversion may take the place of `store`.
@@ -117,21 +194,34 @@ pub fn check_replaceable(store: StoreKind) -> Result<(), Exit> {
 /// Decides the work of `leave`.
 pub fn leave(facts: &Facts) -> Result<Leave, Exit> {
     match &facts.datastore {
-        Datastore::Bramble => {}
-        Datastore::Sqlite(_) | Datastore::Etcd(_) | Datastore::None if facts.is_resumed => return Ok(Leave::Finish),
+        _ if facts.role == Role::Agent && facts.has_server_settings => return Ok(Leave::Detach),
+        Datastore::Bramble if facts.role != Role::Agent => {}
+        _ if facts.unfinished.is_some() && matches!(State::of(facts), State::New | State::NotSwitched) => {
+            return Ok(Leave::Finish);
+        }
         Datastore::Sqlite(_) => return Ok(Leave::Nothing),
-        Datastore::Etcd(_) | Datastore::None | Datastore::External(_) => {
+        Datastore::Missing => return Err(refused(&format!("k3s is not connected to its data: run `{SWITCH}` first"))),
+        Datastore::Bramble | Datastore::Etcd(_) | Datastore::None | Datastore::External(_) => {
             return Err(Exit::error("k3s on this board does not use Bramble. Nothing was changed"));
         }
     }
-    if let Some(obstacle) = &facts.obstacle {
-        return Err(refused(obstacle));
+    match (&facts.role, &facts.obstacle) {
+        (Role::OtherUnit(_) | Role::Kubeadm, _) => check_is_supported(facts, State::Unmanaged)?,
+        (_, Some(obstacle)) => return Err(refused(obstacle)),
+        (_, None) => {}
     }
-    match facts.store {
+    match facts.store.kind {
         StoreKind::Shared => Err(refused("this board is a member of a Bramble cluster, and SQLite serves one server only")),
         StoreKind::Damaged => Err(refused("Bramble's store is damaged")),
+        StoreKind::Empty if !facts.is_installed() && facts.has_server_settings => Ok(Leave::Detach),
         // Otherwise a setting that was changed by hand, or that names another etcd, would replace k3s's data with none.
         StoreKind::Empty => Err(refused("k3s is set to Bramble's address, but Bramble's store is empty")),
+        _ if facts.store.api_servers > 1 => {
+            Err(refused(&format!("{} API servers use this store, and SQLite serves one only", facts.store.api_servers)))
+        }
+        _ if State::of(facts) == State::LockedOut => {
+            Err(refused(&format!("k3s's token or CAs do not fit the store: run `{CONTINUE}` first")))
+        }
         StoreKind::Copy | StoreKind::Data => Ok(Leave::Export),
     }
 }
@@ -156,22 +246,35 @@ pub fn history(own: &Own, bytes: u64, fits: bool) -> (History, String) {
 mod tests {
     use super::*;
 
-    /// Every combination of the facts.
+    use crate::board::k3s::facts::StoreFacts;
+    use crate::board::k3s::installation::Activity;
+    use crate::board::k3s::journal::Command;
+    use crate::board::k3s::token::Token;
+    use crate::server::bootstrap_key;
+
+    /// Every combination of the facts that the decisions use.
     fn all_facts() -> Vec<Facts> {
         use StoreKind::*;
-        let datastores =
-            [Datastore::None, Datastore::Sqlite("s".into()), Datastore::Etcd("e".into()), Datastore::Bramble, external()];
+        let own = [Datastore::Sqlite("s".into()), Datastore::Etcd("e".into())];
+        let roles = [Role::Absent, Role::Agent, Role::Kubeadm, Role::Server(Activity::Running), Role::Server(Activity::Failing)];
         let mut all = Vec::new();
-        for datastore in datastores {
-            for store in [Empty, Copy, Data, Shared, Damaged] {
-                all.extend((0..16).map(|bits| Facts {
-                    datastore: datastore.clone(),
-                    obstacle: (bits & 1 != 0).then(|| "an obstacle".to_owned()),
-                    is_installed: bits & 2 != 0,
-                    store,
-                    is_serving: bits & 4 != 0,
-                    is_resumed: bits & 8 != 0,
-                }));
+        for datastore in [Datastore::None, Datastore::Missing, Datastore::Bramble, external()].iter().chain(&own) {
+            for (kind, role) in
+                [Empty, Copy, Data, Shared, Damaged].into_iter().flat_map(|kind| roles.iter().map(move |role| (kind, role)))
+            {
+                for bits in 0..128 {
+                    let bit = |number: u8| bits >> number & 1 == 1;
+                    let bootstrap_key = (bit(0) && !matches!(kind, Empty | Damaged)).then(|| bootstrap_key(b"right"));
+                    let mut facts =
+                        Facts::sample(role.clone(), datastore.clone(), StoreFacts { kind, bootstrap_key, api_servers: 0 });
+                    facts.obstacle = bit(1).then(|| "an obstacle".to_owned());
+                    facts.is_serving = bit(2);
+                    facts.unfinished = bit(3).then_some(Command::Switch);
+                    facts.tokens.file = Token::parse(if bit(4) { b"right" } else { b"wrong" });
+                    facts.tokens.carried = Token::parse(b"right").filter(|_| bit(5));
+                    facts.tokens.has_cas = bit(6);
+                    all.push(facts);
+                }
             }
         }
         all
@@ -182,16 +285,27 @@ mod tests {
     }
 
     #[test]
-    fn switch_replaces_no_store_with_data_and_hides_none_of_k3s() {
+    fn switch_gives_up_no_data_unless_the_owner_has_chosen_that() {
         for facts in all_facts() {
-            let has_own_data = matches!(facts.datastore, Datastore::Sqlite(_) | Datastore::Etcd(_));
-            let is_replaceable = matches!(facts.store, StoreKind::Empty | StoreKind::Copy);
-            let can_convert = has_own_data && is_replaceable && facts.is_installed && facts.obstacle.is_none();
-            match switch(&facts) {
-                Ok(Switch::Convert(_)) => assert!(can_convert, "{facts:?}"),
-                Ok(Switch::Select) => assert!(facts.datastore == Datastore::None && facts.obstacle.is_none(), "{facts:?}"),
-                Ok(Switch::Nothing | Switch::Finish) => assert_eq!(facts.datastore, Datastore::Bramble),
-                Err(Exit { text, .. }) => assert!(!can_convert && text.contains("migration.md"), "{facts:?}"),
+            let is_replaceable = matches!(facts.store.kind, StoreKind::Empty | StoreKind::Copy)
+                && matches!(facts.fit(), Fit::Fits | Fit::NoCluster);
+            let can_convert = facts.datastore.is_own() && is_replaceable && facts.is_installed() && facts.obstacle.is_none();
+            for (choice, can_ask) in [(None, false), (None, true), (Some(Choice::Continue), false), (Some(Choice::Fresh), false)]
+            {
+                let is_right = match switch(&facts, choice, can_ask) {
+                    Ok(Switch::Convert(_)) => can_convert,
+                    Ok(Switch::Select) => {
+                        !facts.datastore.is_own() && (facts.datastore != Datastore::Missing || facts.fit() != Fit::NoCluster)
+                    }
+                    Ok(Switch::Adjust) => facts.datastore == Datastore::Bramble,
+                    Ok(Switch::Continue(own)) => facts.fit() != Fit::Lost && (own.is_none() || choice == Some(Choice::Continue)),
+                    Ok(Switch::Fresh(_)) => {
+                        choice == Some(Choice::Fresh) && facts.store.kind != StoreKind::Shared && !facts.runs_on_store()
+                    }
+                    Ok(Switch::Ask) => can_ask,
+                    Err(Exit { text, .. }) => !can_convert && text.contains("migration.md"),
+                };
+                assert!(is_right, "{choice:?}, {facts:?}");
             }
         }
     }
@@ -199,11 +313,11 @@ mod tests {
     #[test]
     fn leave_exports_only_the_data_that_k3s_uses() {
         for facts in all_facts() {
-            let has_data = matches!(facts.store, StoreKind::Copy | StoreKind::Data);
-            let can_export = facts.datastore == Datastore::Bramble && has_data && facts.obstacle.is_none();
+            let has_data = matches!(facts.store.kind, StoreKind::Copy | StoreKind::Data);
+            let can_export = State::of(&facts) == State::Switched && has_data && facts.obstacle.is_none();
             assert_eq!(leave(&facts) == Ok(Leave::Export), can_export, "{facts:?}");
             if leave(&facts) == Ok(Leave::Finish) {
-                assert!(facts.is_resumed && ![Datastore::Bramble, external()].contains(&facts.datastore), "{facts:?}");
+                assert!(facts.unfinished.is_some() && ![Datastore::Bramble, external()].contains(&facts.datastore), "{facts:?}");
             }
         }
     }

@@ -1,32 +1,38 @@
 //! The steps that `leave` and the rollback of `switch` share: gives k3s its own datastore, and retires Bramble's copy.
 
 use std::fs;
-use std::path::PathBuf;
 
-use super::facts::{Board, classify};
-use super::plan::StoreKind;
+use super::facts::Board;
 use super::sqlite;
 use crate::backup::{Backup, MemberState, Staging, scratch_dir};
 use crate::board::k3s::datastore::{self, Datastore, SQLITE_ENDPOINT};
+use crate::board::k3s::drop_in;
+use crate::board::k3s::facts::StoreKind;
 use crate::board::k3s::journal::Journal;
 use crate::board::service::k3s;
+use crate::board::service::tuning::Tuning;
 use crate::board::store::Store;
 use crate::error::Fault;
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
 
-/// The SQLite database that k3s gets.
-pub fn sqlite_path(board: &Board) -> PathBuf {
-    datastore::sqlite_target(&board.settings, &board.drop_in.origin()).0
+/// Stops k3s, if it is installed.
+pub fn stop_k3s(board: &Board) -> Result<(), Exit> {
+    if board.facts.is_installed() {
+        println_lossy!("Stopping k3s. Its pods keep running.");
+        k3s::stop()?;
+    }
+    Ok(())
 }
 
 /// Stops k3s, and then the service, so that no write follows.
 pub fn stop_both(board: &Board) -> Result<(), Exit> {
-    if board.facts.is_installed {
-        println_lossy!("Stopping k3s. Its pods keep running.");
-        k3s::stop()?;
-    }
+    stop_k3s(board)?;
     board.service.stop()
+}
+
+fn start_k3s(board: &Board) -> Result<(), Exit> {
+    if board.facts.is_installed() { k3s::start() } else { Ok(()) }
 }
 
 /// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the error to report.
@@ -34,8 +40,10 @@ pub fn recover(board: &Board, journal: Journal, failure: Exit) -> Exit {
     let outcome = board.datastore_now().and_then(|datastore| match datastore {
         Datastore::Bramble => {
             let started = board.service.enable().and_then(|()| board.service.start_in_background());
-            k3s::start().and(started).map(|()| "k3s is set to use Bramble")
+            start_k3s(board).and(started).map(|()| "k3s is set to use Bramble")
         }
+        // k3s would start on an empty database.
+        Datastore::Missing => board.service.start_in_background().map(|()| "k3s stays stopped, and its pods keep running"),
         _ => finish(board, journal).map(|()| "k3s keeps its own datastore"),
     });
     Exit::error(format!("{}. {}", failure.text, outcome.map_or_else(|second| format!("Also, {}", second.text), str::to_owned)))
@@ -54,13 +62,13 @@ pub fn read_store(board: &Board) -> Result<Backup, Exit> {
 
 /// Replaces k3s's SQLite database with the stopped service's data.
 pub fn export_to_sqlite(board: &Board) -> Result<(), Exit> {
-    sqlite::replace(&sqlite_path(board), &read_store(board)?)
+    sqlite::replace(&board.k3s.sqlite_path(), &read_store(board)?)
 }
 
 /// Makes k3s select SQLite.
 pub fn select_sqlite(board: &Board) -> Result<(), Exit> {
-    let drop_in = &board.drop_in;
-    let (_, is_named) = datastore::sqlite_target(&board.settings, &drop_in.origin());
+    let drop_in = &board.k3s.drop_in;
+    let (_, is_named) = datastore::sqlite_target(&board.k3s.settings, &drop_in.origin());
     drop_in.write(&if is_named { drop_in.with_endpoint(SQLITE_ENDPOINT) } else { drop_in.without_datastore() })
 }
 
@@ -72,6 +80,9 @@ pub fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
         Datastore::Bramble => return Err(Exit::error("k3s's settings have changed meanwhile. Run this command again")),
         datastore => matches!(datastore, Datastore::Etcd(_)),
     };
+    if board.facts.store.kind == StoreKind::Shared {
+        return start_k3s(board).and_then(|()| journal.remove());
+    }
     service.stop()?;
     // The embedded etcd needs Bramble's ports.
     let keeps_service = journal.keeps_service && !is_etcd;
@@ -79,13 +90,17 @@ pub fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
         service.disable()?;
     }
     if is_etcd {
-        board.drop_in.write(&board.drop_in.without_datastore())?;
+        board.k3s.drop_in.write(&board.k3s.drop_in.without_datastore())?;
     }
-    if board.facts.is_installed {
-        k3s::start()?;
-    }
-    if classify(service, &Store::inspect(config)?, Some(&journal)) == StoreKind::Copy {
+    drop_in::write_unit("")?;
+    start_k3s(board)?;
+    let kind = StoreKind::of(service, &Store::inspect(config)?, Some(&journal));
+    if kind == StoreKind::Copy {
         service.move_store_aside()?;
+    }
+    // A store that still holds a cluster stays closed.
+    if matches!(kind, StoreKind::Copy | StoreKind::Empty) {
+        Tuning::default().write(service)?;
     }
     let staging = config.dirs().staging();
     if journal.copy.is_some() && staging.exists() && !config.dirs().member.exists() {

@@ -1,4 +1,4 @@
-//! Creates kine's database with the `sqlite3` program.
+//! kine's database: creates one with the `sqlite3` program, and takes one out of use.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter};
@@ -8,6 +8,9 @@ use std::process::{Command, Stdio};
 
 use crate::backup::Backup;
 use crate::board::folder;
+use crate::board::k3s::datastore::{TOMBSTONE, is_tombstone};
+use crate::board::k3s::installation::has_open;
+use crate::board::service::Unit;
 use crate::board::store::move_files_aside;
 use crate::error::Fault;
 use crate::migrate::KineExport;
@@ -49,14 +52,40 @@ pub fn replace(database: &Path, store: &Backup) -> Result<(), Exit> {
     let staged = staging.join("state.db");
     let built = build(&staged, &export).and_then(|()| Ok(with_progress(|progress| export.compare(&staged, progress))?));
     built.inspect_err(|_| _ = remove_staging())?;
-    if let Some(kept) = move_files_aside(&files(database), database)? {
-        println_escaped!("Moved the old database to {}.", kept.display());
+    if !is_tombstone(database) {
+        move_aside(database)?;
     }
     fs::rename(&staged, database).map_err(|error| Fault::io("rename", &staged, &error))?;
     _ = remove_staging();
     sync_dir(parent(database))?;
     export.warnings().iter().for_each(|warning| println_escaped!("Warning: {warning}."));
     println_escaped!("Wrote {} keys to {}, and compared them with the store.", export.keys(), database.display());
+    Ok(())
+}
+
+/// Moves `database` aside, and leaves a [`TOMBSTONE`] in its place. k3s must not be set to use it.
+pub fn retire(database: &Path) -> Result<(), Exit> {
+    let database = &resolve(database);
+    move_aside(database)?;
+    if !parent(database).exists() {
+        folder::create_dir(parent(database), 0o700)?;
+    }
+    folder::write(database, TOMBSTONE)
+}
+
+/// The name of a process outside the control group of `k3s` that has `database` open, such as a replicator.
+pub fn other_reader(database: &Path, k3s: Option<&Unit>) -> Option<String> {
+    let group = |process: &Path| fs::read(process.join("cgroup")).ok();
+    let own = group(&k3s?.process())?;
+    let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
+    let reader = processes.find(|process| group(process).is_some_and(|group| group != own) && has_open(process, database))?;
+    Some(crate::escape::bytes(fs::read(reader.join("comm")).ok()?.trim_ascii()))
+}
+
+fn move_aside(database: &Path) -> Result<(), Fault> {
+    if let Some(kept) = move_files_aside(&files(database), database)? {
+        println_escaped!("Moved the old database to {}.", kept.display());
+    }
     Ok(())
 }
 

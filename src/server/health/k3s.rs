@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The assessment. It holds no secret, and a reboot removes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct K3sReport {
-    /// A stable name for programs, such as `in-use`.
+    /// A stable name for programs, such as `switched`.
     pub state: String,
     /// The same in a few words.
     pub summary: String,

@@ -4,7 +4,8 @@ use super::boards::Boards;
 use super::lifecycle::{INIT, assert_has_access, assert_serves, three_boards};
 
 const DIRECTORY_HASH: &str = "find bramble-cluster -type f | sort | xargs sha256sum";
-const K3S_SETTINGS: &str = "cat /etc/rancher/k3s/config.yaml.d/bramble.yaml";
+/// Until k3s is installed, they are where an agent does not read them.
+const K3S_SETTINGS: &str = "test ! -e /etc/rancher && cat /etc/systemd/system/k3s.service.d/bramble.conf";
 
 #[test]
 fn system_old_directory_and_refusals_undo_nothing() {
@@ -49,7 +50,7 @@ fn system_data_founds_the_cluster_and_outlives_the_ca() {
     let Some(boards) = Boards::boot(3) else { return };
     boards.sh("ssh pi2 bramble put a b; ssh pi3 bramble put c d").success();
     boards.sh(INIT).failure(1, "pi2 has 1 keys, pi3 has 1 keys");
-    boards.on(3, "bramble del c; mkdir -p /var/lib/rancher/k3s/server/db").success();
+    boards.on(3, "bramble del c; install -D /dev/null /var/lib/rancher/k3s/server/db/state.db").success();
     assert!(boards.sh("bramble cluster init pi1 pi2 --ssh").success().contains("pi2 founds the cluster"));
     boards.sh("bramble cluster add pi3 --ssh").success();
     let k3s = boards.on(1, K3S_SETTINGS).success();

@@ -1,0 +1,120 @@
+//! How k3s was installed: its version, flags and variables, and the service's settings for it. Backups carry this as a file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde::{Deserialize, Serialize};
+
+use super::drop_in;
+use super::installation::Installation;
+use crate::backup::Attachment;
+use crate::board::service::Service;
+use crate::board::service::tuning::Tuning;
+use crate::escape::shell_argument;
+use crate::terminal::Exit;
+
+/// The path under which backups carry the record. No such file exists on a board.
+pub const PATH: &str = "/var/lib/rancher/k3s/server/bramble-installation.json";
+const FORMAT_VERSION: u32 = 1;
+
+/// The record. One from a backup is untrusted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    version: u32,
+    /// As `v1.34.1+k3s1`.
+    k3s_version: Option<String>,
+    /// The unit's flags, each in one word.
+    flags: Vec<String>,
+    variables: BTreeMap<String, String>,
+    pub server_dir: PathBuf,
+    /// Whether the store has no other member, so that any board that restores it succeeds this one.
+    pub is_single: bool,
+    pub tuning: Tuning,
+}
+
+impl Record {
+    /// Describes an installed server. It leaves out the datastore and the token, which a restore and a switch provide.
+    pub fn of(k3s: &Installation, service: &Service) -> Record {
+        let command = &k3s.settings.command;
+        let is_provided = |flag: &str| {
+            ["datastore-", "token=", "token-file=", "t="].iter().any(|start| flag.trim_start_matches('-').starts_with(start))
+        };
+        let own = drop_in::unit_variables().unwrap_or_default();
+        let variables = k3s.settings.environment.iter().filter(|variable| is_passed_on(&variable.0) && !own.contains(variable));
+        Record {
+            version: FORMAT_VERSION,
+            k3s_version: command.first().and_then(|program| version_of(program)),
+            flags: command.iter().filter(|word| word.starts_with('-') && !is_provided(word)).cloned().collect(),
+            variables: variables.cloned().collect(),
+            server_dir: k3s.settings.server_dir(),
+            is_single: service.config.initial_cluster.len() <= 1,
+            // A cluster's store stays closed on a new card too, until the board has its folder again.
+            tuning: Tuning { tls: service.tuning.tls || service.boards.is_some(), ..service.tuning.clone() },
+        }
+    }
+
+    /// The record among `files`, if there is one of this format.
+    pub fn find(files: &[Attachment]) -> Option<Record> {
+        let file = files.iter().find(|file| file.path() == Path::new(PATH))?;
+        serde_json::from_slice(file.contents()).ok().filter(|record: &Record| record.version == FORMAT_VERSION)
+    }
+
+    /// The record as a carried file.
+    pub fn to_file(&self) -> Result<Attachment, Exit> {
+        let json = serde_json::to_vec(self).map_err(|error| Exit::error(format!("cannot record k3s's settings: {error}")))?;
+        Ok(Attachment::new(Path::new(PATH), 0o600, json)?)
+    }
+
+    /// The command that installs the same k3s. It may hold secrets, such as the agents' token.
+    pub fn installer_line(&self) -> String {
+        let version = self.k3s_version.iter().map(|version| ("INSTALL_K3S_VERSION", version));
+        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| is_passed_on(name));
+        let assignments: String =
+            version.chain(variables).map(|(name, value)| format!("{name}={} ", shell_argument(value))).collect();
+        let flags: String = self.flags.iter().map(|flag| format!(" {}", shell_argument(flag))).collect();
+        format!("curl -sfL https://get.k3s.io | {assignments}sh -s - server{flags}")
+    }
+}
+
+/// Whether k3s's installer writes this variable to the unit's file, and the record needs it.
+fn is_passed_on(name: &str) -> bool {
+    let is_known = name.starts_with("K3S_") || name.starts_with("CONTAINERD_") || name.to_ascii_uppercase().ends_with("_PROXY");
+    let is_provided = name.starts_with("K3S_DATASTORE_") || name.starts_with("K3S_TOKEN");
+    is_known && !is_provided && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+/// The program prints `k3s version v1.34.1+k3s1 (COMMIT)`. A wrapper of another name might start the server instead.
+fn version_of(program: &str) -> Option<String> {
+    let program = Some(program).filter(|program| program.ends_with("/k3s"))?;
+    let output = Command::new("timeout").args(["20", program, "--version"]).stdin(Stdio::null()).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).split_whitespace().nth(2).filter(|word| word.starts_with('v')).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORMAT_1: &str = concat!(
+        r#"{"version":1,"k3s_version":"v1.34.1+k3s1","flags":["--secrets-encryption","--node-label=a=$(b c)"],"#,
+        r#""variables":{"K3S_KUBECONFIG_MODE":"644","K3S_X;reboot":"1","LD_PRELOAD":"/x"},"server_dir":"/ssd/server","is_single":true,"#,
+        r#""tuning":{"tls":true,"low_wear":false,"variables":{"ETCD_MAX_REQUEST_BYTES":"2101248"}}}"#
+    );
+
+    fn parse(text: &str) -> Option<Record> {
+        Record::find(&[Attachment::new(Path::new(PATH), 0o600, text.into()).unwrap()])
+    }
+
+    #[test]
+    fn format_1_is_read_and_written() {
+        assert_eq!(parse(FORMAT_1).unwrap().to_file().unwrap().contents(), FORMAT_1.as_bytes());
+        assert_eq!(parse(&FORMAT_1.replace(":1,", ":2,")), None);
+    }
+
+    #[test]
+    fn installer_line_keeps_the_records_text_from_the_shell() {
+        let expected = "curl -sfL https://get.k3s.io | INSTALL_K3S_VERSION='v1.34.1+k3s1' K3S_KUBECONFIG_MODE=644 \
+                        sh -s - server --secrets-encryption '--node-label=a=$(b c)'";
+        assert_eq!(parse(FORMAT_1).unwrap().installer_line(), expected);
+    }
+}

@@ -1,0 +1,230 @@
+//! The table from the facts about k3s to its state, and from that to the owner's next step. It performs no I/O.
+
+use super::datastore::Datastore;
+use super::facts::{Facts, StoreKind};
+use super::installation::{Activity, Role};
+use super::token::Fit;
+use crate::server::{K3sFinding, K3sReport, K3sTopic};
+
+/// The commands that a finding can name.
+pub const SWITCH: &str = "sudo bramble k3s switch";
+pub const CONTINUE: &str = "sudo bramble k3s switch --continue";
+pub const FRESH: &str = "sudo bramble k3s switch --fresh";
+pub const LEAVE: &str = "sudo bramble k3s leave";
+pub const RESTORE: &str = "sudo bramble restore";
+pub const RESTART: &str = "sudo systemctl restart k3s";
+/// It prints the installer's line, which may hold secrets.
+pub const SHOW_INSTALLER: &str = "sudo bramble k3s status";
+
+/// How k3s relates to the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The board runs kubeadm, or a k3s that the commands do not control.
+    Unmanaged,
+    Agent,
+    /// k3s uses a datastore elsewhere.
+    External,
+    /// Neither k3s nor the store has a cluster, and k3s is not set to use the store.
+    New,
+    /// Only k3s's own datastore has a cluster.
+    NotSwitched,
+    /// k3s's own datastore has a cluster, and so has the store.
+    Diverged,
+    /// k3s has had a cluster, which is neither in its own datastore nor in the store.
+    DataMissing,
+    /// The store has a cluster, which k3s's token or CAs do not fit.
+    LockedOut,
+    /// k3s fits the store, but its settings do not lead there.
+    Disconnected,
+    /// k3s is set to use the store, and can.
+    Switched,
+}
+
+impl State {
+    /// Decides the state.
+    pub fn of(facts: &Facts) -> State {
+        let has_started = facts.tokens.has_cas && facts.tokens.file.is_some() && facts.role != Role::Server(Activity::Starting);
+        // Once k3s has been pointed at the copy, that may have writes which the original lacks.
+        let is_copy = facts.store.kind == StoreKind::Copy && !facts.has_lost_drop_in;
+        match (&facts.role, &facts.datastore, facts.fit()) {
+            (Role::OtherUnit(_) | Role::Kubeadm, ..) => State::Unmanaged,
+            (Role::Agent, ..) => State::Agent,
+            (_, Datastore::External(_), _) => State::External,
+            (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::NoCluster) => State::NotSwitched,
+            (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::Fits) if is_copy => State::NotSwitched,
+            (_, Datastore::Sqlite(_) | Datastore::Etcd(_), _) => State::Diverged,
+            (_, Datastore::None, Fit::NoCluster) => State::New,
+            (_, Datastore::Missing, Fit::NoCluster) => State::DataMissing,
+            (_, Datastore::Bramble, Fit::NoCluster) if has_started && facts.store.kind == StoreKind::Empty => State::DataMissing,
+            (_, _, Fit::Recoverable | Fit::Overridden | Fit::Lost) => State::LockedOut,
+            (_, Datastore::Bramble, _) if !facts.is_misconnected && !facts.serves_sqlite => State::Switched,
+            (_, Datastore::None | Datastore::Missing | Datastore::Bramble, _) => State::Disconnected,
+        }
+    }
+
+    /// The name in JSON, which is stable.
+    pub fn name(self) -> &'static str {
+        match self {
+            State::Unmanaged => "unmanaged",
+            State::Agent => "agent",
+            State::External => "external",
+            State::New => "new",
+            State::NotSwitched => "not-switched",
+            State::Diverged => "diverged",
+            State::DataMissing => "data-missing",
+            State::LockedOut => "locked-out",
+            State::Disconnected => "disconnected",
+            State::Switched => "switched",
+        }
+    }
+}
+
+/// The state, and what the owner should do about it.
+pub fn assess(facts: &Facts) -> K3sReport {
+    let state = State::of(facts);
+    // In any other state, more has happened since the interruption, and repeating the command is not the cure.
+    let can_resume = matches!(state, State::New | State::Switched) || state == State::NotSwitched && facts.is_installed();
+    let findings = match facts.unfinished.filter(|_| can_resume) {
+        Some(command) => {
+            let message = "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
+            vec![finding(K3sTopic::Unfinished, message, command.line())]
+        }
+        None if state == State::Switched => {
+            [second_server(facts), activity(facts), improvement(facts)].into_iter().flatten().collect()
+        }
+        None => next_step(state, facts).into_iter().collect(),
+    };
+    K3sReport { state: state.name().into(), summary: summary(state, facts), findings }
+}
+
+/// Why k3s cannot be made to fit the store, and the remedy. `None` if a command can do that.
+pub fn token_obstacle(fit: Fit) -> Option<&'static str> {
+    match fit {
+        Fit::Overridden => Some(
+            "k3s's setting `token`, `token-file` or K3S_TOKEN does not fit the cluster in the store: remove or correct that setting",
+        ),
+        Fit::Lost => Some(
+            "k3s lacks the token of the cluster in the store: take it from another server or an older backup, and set it as `token` \
+             in k3s's config.yaml",
+        ),
+        Fit::NoCluster | Fit::Fits | Fit::Recoverable => None,
+    }
+}
+
+fn summary(state: State, facts: &Facts) -> String {
+    match (&facts.role, state) {
+        (Role::OtherUnit(name), _) => format!("runs as {name}, which Bramble does not check"),
+        (Role::Agent, _) => "is an agent".into(),
+        (Role::Absent, State::Switched) => "is not installed, and will use this store".into(),
+        (Role::Absent | Role::Kubeadm, _) => "is not installed".into(),
+        (_, State::New) => "has no data yet".into(),
+        (_, State::DataMissing) => "has lost sight of its data".into(),
+        (_, State::LockedOut) => "does not fit this store".into(),
+        (_, State::Disconnected) => "is not connected to this store".into(),
+        (_, State::Switched) => "uses this store".into(),
+        _ => format!("uses {}", facts.datastore.name()),
+    }
+}
+
+/// Whether this board's k3s is the store's only client, or has been. Otherwise a board needs no k3s.
+fn is_expected(facts: &Facts) -> bool {
+    facts.is_local && facts.has_record && facts.fit() != Fit::NoCluster
+}
+
+fn next_step(state: State, facts: &Facts) -> Option<K3sFinding> {
+    let name = facts.datastore.name();
+    Some(match state {
+        State::Agent if facts.has_server_settings => {
+            let message = "The k3s agent exits on the server's settings in config.yaml.d/bramble.yaml: remove them.";
+            finding(K3sTopic::Datastore, message, LEAVE)
+        }
+        State::Agent | State::External if is_expected(facts) => {
+            let message = format!(
+                "k3s {} now, so nothing uses the cluster in this store: if that is intended, turn Bramble off.",
+                summary(state, facts)
+            );
+            finding(K3sTopic::Datastore, message, "sudo systemctl disable --now bramble")
+        }
+        State::Unmanaged | State::Agent | State::External | State::Switched => return None,
+        State::DataMissing => {
+            let message = "k3s has had a cluster, but neither its own datastore nor this store holds it: mount or adopt the disk that \
+                           has it, or restore a backup.";
+            finding(K3sTopic::Datastore, message, RESTORE)
+        }
+        State::NotSwitched if !facts.is_installed() && is_expected(facts) => not_installed(),
+        _ if !facts.is_installed() && !is_expected(facts) => return None,
+        State::NotSwitched if matches!(facts.datastore, Datastore::Etcd(_)) && facts.is_serving => finding(
+            K3sTopic::Datastore,
+            "k3s's embedded etcd cannot start while Bramble has its ports: switch, or stop Bramble.",
+            SWITCH,
+        ),
+        State::New | State::NotSwitched => finding(
+            K3sTopic::Advice,
+            format!("k3s {}, and Bramble neither serves it nor backs it up.", summary(state, facts)),
+            SWITCH,
+        ),
+        State::Diverged => {
+            let message = format!(
+                "k3s is set to use {name}, without backups, although this store holds a cluster: choose whether to continue that one \
+                 (--continue) or to keep k3s's (--fresh)."
+            );
+            finding(K3sTopic::Datastore, message, SWITCH)
+        }
+        State::LockedOut => match token_obstacle(facts.fit()) {
+            Some(obstacle) => finding(K3sTopic::Token, format!("{obstacle} first, or start afresh with --fresh."), SWITCH),
+            None => {
+                let message = "k3s lacks the token or the CAs of the cluster in this store, as after an uninstall: choose whether to \
+                               continue that cluster (--continue) or to start afresh (--fresh).";
+                finding(K3sTopic::Token, message, SWITCH)
+            }
+        },
+        State::Disconnected => {
+            finding(K3sTopic::Datastore, "k3s is not connected to its cluster in this store: point it here.", SWITCH)
+        }
+    })
+}
+
+fn second_server(facts: &Facts) -> Option<K3sFinding> {
+    let count = facts.store.api_servers;
+    let cause = if count > 1 { format!("{count} API servers use") } else { "other servers can reach".into() };
+    let problem = format!("k3s holds no leader elections, but {cause} this store, so controllers may work against each other");
+    if facts.stops_elections && !facts.is_sole_server() {
+        return Some(finding(K3sTopic::Elections, format!("{problem}: turn them on."), SWITCH));
+    }
+    let message = format!("{problem}: remove leader-elect=false from its settings, and restart it.");
+    (facts.owner_stops_elections && count > 1).then(|| finding(K3sTopic::Elections, message, RESTART))
+}
+
+fn activity(facts: &Facts) -> Option<K3sFinding> {
+    match facts.role {
+        Role::Absent if is_expected(facts) => Some(not_installed()),
+        Role::Server(Activity::Stopped) => Some(finding(K3sTopic::Advice, "k3s is stopped.", RESTART)),
+        Role::Server(Activity::Failing) => {
+            let message =
+                format!("k3s has exited, and is not ready again. If it calls files newer than the datastore, run `{CONTINUE}`.");
+            Some(finding(K3sTopic::Failing, message, "sudo journalctl -u k3s -n 50"))
+        }
+        _ => None,
+    }
+}
+
+fn not_installed() -> K3sFinding {
+    finding(K3sTopic::Datastore, "This store holds a cluster, but k3s is not installed: install it as it was.", SHOW_INSTALLER)
+}
+
+fn improvement(facts: &Facts) -> Option<K3sFinding> {
+    let message = match (facts.is_open, facts.is_tuned) {
+        _ if !facts.is_sole_server() || facts.obstacle.is_some() => return None,
+        (true, true) => "Every user of this board, and every pod on its network, can read Kubernetes's Secrets: close the store.",
+        (true, false) => {
+            "Every user of this board can read Kubernetes's Secrets, and k3s holds leader elections that one server does not need: \
+             switch again, and add --low-wear for an SD card."
+        }
+        (false, _) => return None,
+    };
+    Some(finding(K3sTopic::Advice, message, &format!("{SWITCH} --tls")))
+}
+
+fn finding(id: K3sTopic, message: impl Into<String>, command: &str) -> K3sFinding {
+    K3sFinding { id, message: message.into(), command: Some(command.to_owned()) }
+}
