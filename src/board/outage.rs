@@ -3,7 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::k3s::datastore::Datastore;
+use super::k3s::facts::StoreKind;
 use super::k3s::journal::Journal;
+use super::k3s::report::Assessment;
+use super::k3s::state::SWITCH;
 use super::mounts::Mounts;
 use super::restore::unfinished_command;
 use super::service::{DISK_VARIABLES, Unit};
@@ -25,6 +29,18 @@ pub fn missing_store(unit: &Unit) -> Option<Cause> {
     let dir = fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir);
     let dirs = DataDir::at(&dir);
     missing_mount(&dir).or_else(unfinished_switch).or_else(|| unfinished_move(&dirs)).or_else(|| unfinished_restore(&dirs))
+}
+
+/// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can see that.
+pub fn unused_service() -> Option<Cause> {
+    let facts = Assessment::take().ok()?.facts.filter(|facts| facts.is_installed() && facts.is_local)?;
+    let advice = match facts.datastore {
+        Datastore::Etcd(_) => "Do not start it, because it would take etcd's ports",
+        Datastore::Sqlite(_) if facts.store.kind == StoreKind::Empty => "Nothing is wrong, unless k3s should use Bramble",
+        _ => return None,
+    };
+    let message = format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
+    Some(Cause { id: "service-stopped", message, command: SWITCH.into() })
 }
 
 /// Why a starting member waits in vain for the others.

@@ -46,6 +46,9 @@ impl Run for Status {
             Format::Simple | Format::Json => "application/json",
             format => return Err(Exit::bad_feature(format!("{} not supported as output format", format.name()))),
         };
+        if !names_endpoints(line) {
+            refresh_k3s_report();
+        }
         let endpoints = session.endpoints();
         let mut failed = None;
         for (at, endpoint) in endpoints.iter().enumerate() {
@@ -68,6 +71,13 @@ impl Run for Status {
             }
         }
         failed.map_or(Ok(()), |code| Err(Exit { code, text: String::new() }))
+    }
+}
+
+/// Lets the page show k3s's state as of now, if this user is root. A stalled disk or server must not hold the page up.
+fn refresh_k3s_report() {
+    if rustix::process::geteuid().is_root() {
+        block_on(timeout_after(Some(FIRST_ATTEMPT), smol::unblock(crate::board::k3s::report::publish)));
     }
 }
 

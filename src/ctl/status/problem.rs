@@ -22,6 +22,10 @@ impl Problem {
         Problem { id: id.into(), severity: "critical".into(), message: message.into(), command: command.map(str::to_owned) }
     }
 
+    pub fn note(id: &str, message: String, command: Option<&str>) -> Problem {
+        Problem { severity: "note".into(), ..Problem::critical(id, message, command) }
+    }
+
     fn of_finding(finding: &Value) -> Problem {
         let text = |name: &str| finding[name].as_str().map(str::to_owned);
         Problem {

@@ -52,13 +52,24 @@ pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
         _ if unit.is_stopped() && !matches!(unit.property("Job"), "" | "0") => {
             starting("waiting for the network or for its data disk.", "systemctl list-jobs")
         }
-        _ if unit.is_stopped() => stopped("bramble.service is stopped.", "sudo systemctl start bramble"),
+        _ if unit.is_stopped() => describe_stop(miss),
         _ if unit.state == State::Stopping => match reported_failure(unit) {
             Some(_) => describe_failure(unit),
             None => stopped("bramble.service is stopping.", SHOW_LOG),
         },
         _ => describe_start(unit),
     })
+}
+
+fn describe_stop(miss: &Miss) -> Problem {
+    match (outage::unused_service(), miss) {
+        (Some(Cause { id, message, command }), _) => Problem::note(id, message, Some(&command)),
+        (None, Miss::Rejected(_) | Miss::Answered(_)) => stopped(
+            "bramble.service is stopped, and another server has its port, such as k3s's embedded etcd.",
+            "sudo bramble k3s status",
+        ),
+        (None, _) => stopped("bramble.service is stopped.", "sudo systemctl start bramble"),
+    }
 }
 
 fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
