@@ -4,9 +4,10 @@
 //! - After a command that reports nothing, no serving member accepts a key that the command or another member has revoked.
 //! - From every state, the manual's steps lead back to a full cluster with the data.
 //!
-//! `SEED` selects the first sequence, and `RUNS` their number.
+//! `k3s.rs` does the same for one board and its k3s. `SEED` selects the first sequence, and `RUNS` their number.
 
 mod boards;
+mod k3s;
 mod laptop;
 
 use super::admin::plan::Command;
@@ -157,15 +158,19 @@ impl World {
     }
 }
 
-#[test]
-fn commands_hold_in_any_order() {
+fn seeds() -> std::ops::Range<u64> {
     let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first = variable("SEED", 1);
-    let runs = variable("RUNS", 3000);
+    first..first + variable("RUNS", 3000)
+}
+
+#[test]
+fn commands_hold_in_any_order() {
+    let runs = seeds().end - seeds().start;
     let mut successes = 0;
     let mut survivals = 0;
     let mut failed = Vec::new();
-    for seed in first..first + runs {
+    for seed in seeds() {
         println!("SEED={seed}");
         let outcome = std::panic::catch_unwind(|| {
             let random = SimRandom::new(seed);
