@@ -119,8 +119,10 @@ test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board
 test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
 	tests/kubeadm/run.sh $(STATIC) init objects snapshot power-cut
 
+# These tasks start with `k3s switch`, which 0.3.0 lacks.
+K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-new-card
 .PHONY: test-lab
-test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace
+test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(LAST_RELEASE)),,$(K3S_TASKS))
 test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 
 # Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.

@@ -9,9 +9,11 @@ set -Eeuo pipefail
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 # The last release builds the first cluster. `refill` returns to one board, which `grow` makes a cluster again.
+# `k3s-released` starts over.
 sequence=(quick-start grow-released upgrade replace move k3s-rejected
     refill token new-card backups ssd old-ssd reinstall purge
-    grow client forgotten-disk board-down revoke old-directory recover restore-cluster every-card-new laptop-lost purge-member remove-add leave)
+    grow client forgotten-disk board-down revoke old-directory recover restore-cluster every-card-new laptop-lost purge-member remove-add leave
+    k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-playbook k3s-rotation k3s-new-card k3s-agent k3s-purge k3s-ssd k3s-fresh k3s-grow)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
@@ -22,6 +24,8 @@ sequence=(quick-start grow-released upgrade replace move k3s-rejected
 . "$here/tasks/board.sh"
 # shellcheck source=tests/lab/tasks/cluster.sh
 . "$here/tasks/cluster.sh"
+# shellcheck source=tests/lab/tasks/k3s.sh
+. "$here/tasks/k3s.sh"
 
 usage() {
     echo "$1" >&2

@@ -184,7 +184,8 @@ task_laptop_lost() {
 
 # k3s loses its certificate settings, and the status must notice.
 task_k3s_rejected() {
-    on pi2 'sudo sed -i "/certfile\|keyfile/d" /etc/rancher/k3s/config.yaml.d/bramble.yaml; sudo systemctl restart --no-block k3s'
+    on pi2 'sudo find /etc -name bramble.yaml -o -name bramble.conf | sudo xargs sed -i "/certfile\|keyfile/Id"
+        sudo systemctl daemon-reload; sudo systemctl restart --no-block k3s'
     reports pi2 client-rejected
     follow laptop 'bramble cluster'
     check_healthy

@@ -118,7 +118,7 @@ check_switched() {
     check_uses external
     check_is_finished
     backup_has_token pi1 /var/lib/bramble-backups || fail "the newest backup should carry the token"
-    until_true "the only finding is the place of the backups" status_is pi1 '[.findings[].id] - ["backup-same-device", "backup-on-card"] == []'
+    until_true "the only findings are advice" status_is pi1 '[.findings[].id] - ["backup-same-device", "backup-on-card", "k3s-advice"] == []'
     changes_nothing on pi1 "$SWITCH"
     reboot_board pi1
     check_uses external
@@ -140,7 +140,7 @@ scenario_sqlite() {
     changes_nothing on pi1 'sudo bramble k3s switch --dry-run'
     answering y pi1 'sudo bramble k3s switch'
     check_switched
-    checksums $SERVER/db >"$box/old"
+    checksums $SERVER/db/state.db.old-1 >"$box/old"
     check_kubernetes on-bramble
     changes_nothing on pi1 'sudo bramble k3s leave --dry-run'
     answering y pi1 'sudo bramble k3s leave'
@@ -152,7 +152,7 @@ scenario_sqlite() {
     checksums $SERVER/db >"$box/old"
     on pi1 "$SWITCH"
     check_switched
-    checksums $SERVER/db | diff "$box/old" - || fail "the switch should not change SQLite's files"
+    checksums $SERVER/db/state.db.old-{1,2} | diff "$box/old" - || fail "the switch should not change SQLite's files"
     check_kubernetes on-bramble-again
 }
 
@@ -162,8 +162,11 @@ scenario_etcd() {
     create_kubernetes_objects on-etcd
     changes_nothing on pi1 'sudo bramble k3s switch --dry-run'
     on pi1 'sudo systemctl stop k3s'
+    printf 'etcd-expose-metrics: true\netcd-arg: [quota-backend-bytes=900000000, snapshot-count=5]\n' >>"$box/pi1/etc/rancher/k3s/config.yaml"
     checksums $SERVER/db/etcd >"$box/old"
-    on pi1 "$SWITCH"
+    on pi1 "$SWITCH; bramble status -w json --endpoints=http://$(address pi1):2381"
+    said '"quotaBytes":900000000'
+    said 'Not carried over: the etcd-arg snapshot-count'
     said 'After an embedded etcd'
     check_switched
     checksums $SERVER/db/etcd | diff "$box/old" - || fail "the switch should not change etcd's files"
@@ -188,12 +191,16 @@ scenario_fresh() {
     on pi1 'sudo bramble k3s switch'
     said 'Next, install it'
     changes_nothing on pi1 'sudo bramble k3s switch'
-    refused pi1 "$LEAVE" 'store is empty'
+    on pi1 "$LEAVE; test ! -e /etc/rancher/k3s/config.yaml.d/bramble.yaml"
     on pi1 'sudo mkdir /etc/lab; sudo touch /etc/lab/no-apiserver; sudo rm -r /etc/rancher; sudo cp /lab/guest/k3s.service /etc/systemd/system'
     on pi1 'sudo systemctl enable --quiet k3s; sudo bramble k3s switch'
     write_key
     check_switched
-    [ ! -e "$box/pi1$SERVER/db" ] || fail "k3s should have no database of its own"
+    grep -q 'not a database' "$box/pi1$SERVER/db/state.db" || fail "k3s should have no database of its own"
+    on pi1 'sudo rm /etc/rancher/k3s/config.yaml.d/bramble.yaml; sudo systemctl restart --no-block k3s'
+    until_true "kine rejects that file" as_root pi1 journalctl --unit=k3s --grep='not a database'
+    on pi1 "$SWITCH"
+    check_switched
 }
 
 # The history exceeds the quota. With a smaller quota, so does the current state.
@@ -267,7 +274,7 @@ scenario_refusals() {
     flash pi1
     install_package pi1
     on pi1 'sudo mkdir -p /var/lib/rancher/k3s/agent'
-    refused pi1 "$SWITCH" 'seems to be a k3s agent'
+    refused pi1 "$SWITCH" 'runs an agent'
 }
 
 # check_rolls_back sqlite|etcd: first k3s exits on Bramble, and then it serves without becoming ready.
@@ -298,6 +305,12 @@ check_rolls_back() {
     on pi1 "$SWITCH"
     check_switched
     check_kubernetes at-last
+    # The same failure after a change of the settings brings the previous ones back.
+    touch "$box/pi1/etc/lab/exit"
+    fails pi1 "$SWITCH --tls --wait 3" 'previous settings are back'
+    rm "$box/pi1/etc/lab/exit"
+    check_uses external
+    on pi1 'bramble endpoint health'
 }
 
 scenario_rollback_sqlite() {
@@ -339,7 +352,7 @@ scenario_kill_sqlite() {
     until [ "$is_done" = switchleave ]; do
         ((++step))
         is_done=
-        killed $step switch || is_done+=switch
+        killed $step switch --tls --low-wear || is_done+=switch
         ((step % 2)) || resume_services
         ((step % 3)) || { quietly "$LEAVE" && check_uses sqlite; }
         quietly "$SWITCH"

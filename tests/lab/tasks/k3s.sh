@@ -1,0 +1,226 @@
+# shellcheck shell=bash disable=SC2154,SC2034 # run.sh sources the files that share these variables
+# The life of one k3s server. After each of k3s's own actions, the owner does what the status says.
+
+K3S_DROP_IN=/etc/rancher/k3s/config.yaml.d/bramble.yaml
+K3S_DATABASE=/var/lib/rancher/k3s/server/db/state.db
+K3S_VERSION=v1.34.1+k3s1
+# With Secrets encryption, a k3s that lacks this flag cannot use the cluster.
+INSTALL_K3S="sudo env INSTALL_K3S_VERSION=$K3S_VERSION k3s install --secrets-encryption"
+ALL_ELECTIONS='controller-manager scheduler cloud-controller-manager k3s:30s'
+
+# has_file BOARD PATH TEXT
+has_file() {
+    [ "$(as_root "$1" cat "$2")" = "$3" ] || fail "$2 on $1 should be: $3"
+}
+
+# page_is JQ_CONDITION: reads the page as a browser would, so that only bramble-files.service can have updated it.
+page_is() {
+    as_root pi1 bramble status --endpoints=http://127.0.0.1:2381 -w json | jq '{health, k3s, findings}' | tee /dev/stderr | jq -e "$1"
+}
+
+# page_reports STATE
+page_reports() {
+    until_true "the page shows that k3s is $1" page_is ".k3s == \"$1\" and .health == \"degraded\""
+    fails pi1 'sudo bramble k3s status' warning
+}
+
+# Runs the installer line of the last output. The stand-in takes the place of the download.
+follow_installer() {
+    said 'curl -sfL https://get.k3s.io'
+    on pi1 "curl() { echo 'sudo -E k3s install \"\$@\"'; }; $(grep -om1 'curl -sfL.*' "$box/output" | tr -d '\r')"
+    has_file pi1 /usr/local/share/k3s-version $K3S_VERSION
+}
+
+check_closed() {
+    fails pi1 'bramble get /bootstrap/ --prefix' 'with sudo'
+    fails pi1 'etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/bramble-k3s/ca.crt --command-timeout=1s get /' 'deadline exceeded'
+    fails pi1 'bramble status --endpoints=http://127.0.0.1:2380 --command-timeout=1s' 'cannot get the status'
+    has_file pi1 /run/k3s/elections k3s:150s
+    until_true "the page is healthy" page_is '.k3s == "switched" and .health == "healthy"'
+    check_data
+}
+
+# The last release has switched a k3s from SQLite. An upgrade changes nothing, and notices the old database when k3s returns to it.
+task_k3s_released() {
+    members=(pi1)
+    package=released
+    cut_power "${!init_pid[@]}"
+    rm -f "$box"/state/{objects,usb.disk}
+    set_up pi1
+    mount_disk pi1 usb
+    on pi1 "sudo mkdir -p /etc/rancher/k3s; echo 'kube-scheduler-arg: [v=2]' | sudo tee /etc/rancher/k3s/config.yaml; $INSTALL_K3S"
+    on pi1 'sudo bramble k3s switch --yes; sudo bramble backup /mnt/usb; sudo k3s rotate-keys'
+    create_objects shop 50
+    package=current
+    install_package pi1
+    check_healthy
+    on pi1 'bramble get /bootstrap/ --prefix --keys-only; sudo bramble status'
+    said 'run: sudo bramble k3s switch --tls'
+    changes_nothing on pi1 'sudo bramble k3s switch --yes'
+    has_file pi1 /run/k3s/elections "$ALL_ELECTIONS"
+    on pi1 "sudo rm -r $K3S_DROP_IN /var/lib/rancher/k3s/server/cred; sudo systemctl restart k3s"
+    reports pi1 k3s-datastore
+    refused pi1 'sudo bramble k3s switch --yes' 'both k3s and Bramble.*--continue.*--fresh'
+    rehearsed pi1 'sudo bramble k3s switch --yes --continue'
+    check_healthy
+}
+
+# A rerun with a question closes the store. Each setting can be taken back.
+task_k3s_close() {
+    answering y pi1 'sudo bramble k3s switch --low-wear'
+    check_closed
+    on pi1 "cat $K3S_DROP_IN; head -c 2090000 /dev/zero | sudo k3s etcdctl put /large; sudo bramble del /large; findmnt -no OPTIONS /"
+    said lazytime
+    changes_nothing on pi1 'sudo bramble k3s switch --yes --tls --fresh'
+    on pi1 'sudo bramble k3s switch --yes --no-tls --no-low-wear; bramble endpoint health; sudo bramble k3s status'
+    said 'syncs +every write$'
+    rehearsed pi1 'sudo bramble k3s switch --yes --tls --low-wear'
+    on pi1 'sudo rm /etc/bramble-k3s/client.key; sudo bramble k3s switch --yes'
+    reboot_board pi1
+    check_data
+    check_closed
+}
+
+# Configuration management deletes the drop-in. k3s must serve neither old data nor none.
+task_k3s_drop_in() {
+    on pi1 "sudo rm $K3S_DROP_IN"
+    page_reports disconnected
+    fails pi1 'sudo systemctl restart k3s' failed
+    on pi1 'sudo bramble k3s switch'
+    check_closed
+}
+
+# First the owner repeats the quick start, and then installs k3s alone.
+task_k3s_reinstall() {
+    on pi1 'sudo k3s uninstall'
+    page_reports locked-out
+    on pi1 'sudo bramble k3s switch --yes'
+    page_reports switched
+    follow_installer
+    has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
+    check_closed
+    on pi1 "sudo k3s uninstall; $INSTALL_K3S"
+    page_reports diverged
+    answering "$'a\ny'" pi1 'sudo bramble k3s switch'
+    check_closed
+}
+
+# A playbook's reset installs the same token, with new CAs.
+task_k3s_playbook() {
+    local token
+    token=$(as_root pi1 sed 's/.*://' "$K3S_TOKEN")
+    on pi1 "sudo k3s uninstall; $INSTALL_K3S --token=other"
+    refused pi1 'sudo bramble k3s switch --yes --continue' 'remove or correct that setting'
+    on pi1 "sudo k3s uninstall; $INSTALL_K3S --token=$token"
+    page_reports diverged
+    on pi1 'sudo bramble k3s switch --yes --continue'
+    check_closed
+}
+
+# A restore goes back to before a rotation of the encryption key.
+task_k3s_rotation() {
+    on pi1 'sudo bramble snapshot save before.db; sudo bramble restore before.db --dry-run'
+    ! grep -q Renaming "$box/output" || fail "without a rotation, k3s should keep its files"
+    on pi1 'sudo k3s rotate-keys; sudo bramble restore before.db --yes'
+    follow pi1 'sudo systemctl restart k3s'
+    check_closed
+}
+
+replace_card() {
+    check_backs_up pi1 /mnt/usb/bramble
+    set_up pi1
+    mount_disk pi1 usb
+}
+
+# The first new card follows the manual. On the second, k3s is installed before the restore, and without its flag.
+task_k3s_new_card() {
+    replace_card
+    rehearsed pi1 'sudo bramble restore /mnt/usb --yes'
+    follow pi1 'sudo bramble k3s switch'
+    follow_installer
+    has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
+    check_closed
+    replace_card
+    on pi1 'sudo k3s install; sudo bramble restore /mnt/usb --yes; sudo systemctl restart k3s'
+    said 'sudo bramble k3s switch --continue'
+    follow_installer
+    on pi1 'sudo bramble k3s switch --continue --yes'
+    check_closed
+}
+
+task_k3s_agent() {
+    fails pi1 'sudo k3s uninstall; sudo bramble k3s switch --yes; sudo k3s install agent' failed
+    page_reports agent
+    follow pi1 'sudo bramble k3s leave'
+    said 'also exits on .*/config.yaml'
+    on pi1 'sudo rm /etc/rancher/k3s/config.yaml'
+    until_true "the agent runs" as_root pi1 systemctl is-active k3s-agent
+    refused pi1 'sudo bramble k3s switch --yes' 'runs an agent'
+    on pi1 'sudo k3s uninstall; sudo bramble k3s switch --yes'
+    follow_installer
+    check_closed
+}
+
+# A running k3s must not get the empty store of a new installation.
+task_k3s_purge() {
+    on pi1 'sudo dpkg --purge bramble'
+    said 'sudo bramble k3s leave'
+    install_package pi1
+    fails pi1 'sudo bramble status' 'sudo bramble restore'
+    on pi1 'sudo bramble restore --yes'
+    follow pi1 'sudo systemctl restart k3s'
+    check_closed
+}
+
+# k3s returns to SQLite, moves to an SSD, and is switched again. Its data stays on the SSD, which outlives the card.
+task_k3s_ssd() {
+    on pi1 'sudo bramble k3s leave --yes'
+    [ -z "$(as_root pi1 find /etc -name bramble-k3s -o -name k3s.conf -o -name bramble.conf -o -name bramble.yaml)" ] ||
+        fail "leave should remove every setting"
+    fails pi1 'sudo bramble status' 'Nothing is wrong'
+    mount_disk pi1 nvme
+    on pi1 'sudo systemctl stop k3s; sudo mv /var/lib/rancher/k3s /mnt/nvme; sudo ln -s /mnt/nvme/k3s /var/lib/rancher; sudo systemctl start k3s'
+    on pi1 "sudo systemd-run --quiet --unit=replicator --service-type=exec --property=StandardInput=file:$K3S_DATABASE sleep 600"
+    refused pi1 'sudo bramble k3s switch --yes' "sleep has k3s's database open"
+    on pi1 'sudo systemctl stop replicator'
+    rehearsed pi1 'sudo bramble k3s switch --yes --tls'
+    check_closed
+    switch_off pi1
+    set_up pi1
+    mount_disk pi1 nvme
+    on pi1 'sudo mkdir /var/lib/rancher; sudo ln -s /mnt/nvme/k3s /var/lib/rancher'
+    refused pi1 'sudo bramble k3s switch --yes' 'has had a cluster'
+    on pi1 'sudo bramble disk /mnt/nvme'
+    follow pi1 'sudo bramble k3s switch'
+    follow_installer
+    check_closed
+}
+
+# The owner starts afresh, before an installation and after one.
+task_k3s_fresh() {
+    on pi1 "sudo k3s uninstall; sudo bramble k3s switch --yes --fresh; $INSTALL_K3S"
+    : >"$box/state/objects"
+    check_closed
+    put_objects pi1 discarded 10 >/dev/null
+    on pi1 "sudo k3s uninstall; $INSTALL_K3S"
+    rehearsed pi1 'sudo bramble k3s switch --yes --fresh'
+    check_closed
+}
+
+# The closed store becomes a cluster's. One new board gets a server, and the other an agent.
+task_k3s_grow() {
+    on pi1 'sudo bramble put /registry/masterleases/a ""; sudo bramble put /registry/masterleases/b ""'
+    reports pi1 k3s-elections
+    on pi1 'sudo bramble del --prefix /registry/masterleases/'
+    as_root pi1 cat "$K3S_TOKEN" >"$box/state/token"
+    set_up laptop pi2 pi3
+    on laptop "bramble cluster init $(places pi2 pi1 pi3)--ssh"
+    has_file pi1 /run/k3s/elections "$ALL_ELECTIONS"
+    join_k3s pi2
+    on pi3 'sudo k3s install agent; sudo bramble status --check; sudo k3s uninstall'
+    join_k3s pi3
+    members=(pi1 pi2 pi3)
+    changes_nothing on pi2 'sudo bramble k3s switch --yes --tls'
+    on pi2 'head -c 2090000 /dev/zero | sudo bramble put /large; sudo bramble del /large'
+    check_healthy
+}
