@@ -7,6 +7,7 @@
 //! settings.rs   the service's backup settings, which are tried before they are kept
 //! carried.rs    the Kubernetes files that backups carry
 //! resume.rs     continues the backups of a lost card
+//! discard.rs    moves the backups of a discarded store aside
 //! last.rs       the backup that a purge leaves
 //! ```
 //!
@@ -15,6 +16,7 @@
 mod carried;
 mod change;
 mod directory;
+mod discard;
 mod last;
 mod plan;
 mod resume;
@@ -30,6 +32,7 @@ use change::{Change, back_up};
 
 pub use carried::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
 pub use change::warn_of_shared_device;
+pub use discard::move_backups_aside;
 pub use last::save_stopped;
 pub use plan::DEFAULT_DIR;
 pub use resume::{Resumption, resume_on_new_card};

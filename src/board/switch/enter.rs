@@ -10,7 +10,7 @@ use super::plan::{self, Choice, Own, Switch};
 use super::proposal::{self, Proposal};
 use super::{Request, release, rollback, sqlite};
 use crate::backup::{Destination, Identities, new_cluster};
-use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination};
+use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination, move_backups_aside};
 use crate::board::disk::relocate_without_store;
 use crate::board::folder;
 use crate::board::k3s::datastore::{self, Datastore};
@@ -151,6 +151,9 @@ fn clear_store(board: &Board, step: &Switch, journal: &Journal) -> Result<(), Ex
         config.wal_dir.as_deref(),
         if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old },
     )?;
+    if matches!(step, Switch::Fresh(_)) {
+        move_backups_aside(&board.service);
+    }
     // The old store has taken its token along.
     folder::remove(&config.dirs().carried_files())?;
     if *step == Switch::Fresh(None) {
