@@ -13,7 +13,7 @@ use crate::backup::{Attachment, Attachments, Requests};
 use crate::board::k3s::facts::Facts;
 use crate::board::k3s::installation::{Installation, TOKEN as K3S_TOKEN};
 use crate::board::k3s::record::{self, Record};
-use crate::board::k3s::report;
+use crate::board::k3s::report::{self, Assessment};
 use crate::board::service::{Service, Unit, k3s};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -36,8 +36,8 @@ const CREDENTIAL_MARK: &str = "=backup-file-";
 const MAX_DEPTH: u8 = 2;
 /// How long the files must stay unchanged. An installation writes many, and a backup for each would push the older ones out.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// How long a start of k3s is awaited. No file changes when it becomes ready.
-const K3S_START_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long an unsettled k3s is awaited. After that, the timer takes over.
+const K3S_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limits on k3s's configuration files, which must leave room for its token.
 const MAX_CONFIG_FILES: usize = 64;
 const MAX_CONFIG_BYTES: usize = 256 << 10;
@@ -136,19 +136,28 @@ pub fn follow_change() -> Result<(), Exit> {
     let mut is_due = false;
     // systemd does not watch while this runs, so the last step is always a comparison.
     loop {
-        let is_starting = k3s::query().is_some_and(|unit| unit.is_starting()) && start.elapsed() < K3S_START_TIMEOUT;
+        let is_unsettled = is_k3s_unsettled() && start.elapsed() < K3S_TIMEOUT;
         let report = report::publish();
         let has_changed = refresh(&dirs)?;
         if is_due && !has_changed {
             println_lossy!("Kubernetes's files have changed. Asking for a backup.");
             Requests::new(&dirs.member).submit()?;
-        } else if has_changed || is_starting {
+        } else if has_changed || is_unsettled {
             sleep(SETTLE_TIME);
         } else if report::publish() == report {
             return Ok(());
         }
         is_due = has_changed;
     }
+}
+
+/// Whether k3s's state is about to change without a change of its files: it becomes ready after it has written its token, and a
+/// rotation writes the token before the store.
+fn is_k3s_unsettled() -> bool {
+    Assessment::take().ok().and_then(|assessment| assessment.facts).is_some_and(|facts| {
+        facts.is_installed() && k3s::query().is_some_and(|unit| unit.is_starting())
+            || facts.runs_on_store() && !facts.carries_token()
+    })
 }
 
 /// Prints what backups carry.

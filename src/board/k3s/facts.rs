@@ -105,7 +105,7 @@ impl StoreFacts {
     }
 
     /// Asks the service, and opens none of the store's files, so it cannot disturb a start. Without an answer, the store is taken
-    /// to hold the cluster of the carried token, or that of a k3s that may be using it.
+    /// to hold the cluster of the carried token, or that of a k3s that runs on it.
     pub fn ask(service: &Service, k3s: &Installation, journal: Option<&Journal>) -> StoreFacts {
         let has_id = |id: u64| {
             !service.is_running() || service.local_status().is_ok_and(|status| status.header.unwrap_or_default().cluster_id == id)
@@ -125,7 +125,9 @@ impl StoreFacts {
         }
         let Tokens { file, carried, .. } = k3s.tokens(&carried_files(service));
         let exists = service.config.dirs().member.exists();
-        let token = file.filter(|_| service.found.is_running() && !k3s.datastore(service).is_own()).or(carried);
+        let may_run = matches!(k3s.role, Role::Server(Activity::Running) | Role::OtherUnit(_)) || carried.is_none();
+        let is_client = may_run && service.found.is_running() && !k3s.datastore(service).is_own() && !k3s.serves_sqlite();
+        let token = file.filter(|_| is_client).or(carried);
         StoreFacts { kind: kind(!exists), bootstrap_key: token.filter(|_| exists).map(|token| token.key), api_servers: 0 }
     }
 }
@@ -198,7 +200,7 @@ impl Facts {
         !is_unrelated && self.tokens.replaces_carried(self.store.bootstrap_key.as_deref(), self.runs_on_store())
     }
 
-    /// The same for k3s's settings. Only those with which k3s has started on the store replace earlier ones.
+    /// The same for k3s's settings. They replace earlier ones only while k3s runs on the store.
     pub fn carries_settings(&self) -> bool {
         let is_proven = self.is_running() || self.is_installed() && !self.has_record;
         is_proven && self.fit() == Fit::Fits && matches!(self.datastore, Datastore::Bramble | Datastore::External(_))

@@ -124,6 +124,10 @@ task_k3s_rotation() {
     on pi1 'sudo k3s rotate-keys; sudo bramble restore before.db --yes'
     follow pi1 'sudo systemctl restart k3s'
     check_closed
+    # A rotation of the token changes the file first, and restarts nothing.
+    on pi1 "data=\$(sudo k3s etcdctl get /bootstrap/ --prefix --print-value-only); sudo sed -i 's/[^:]*\$/rotated/' $K3S_TOKEN; sleep 3
+        sudo k3s etcdctl del /bootstrap/ --prefix; sudo k3s etcdctl put /bootstrap/$(printf rotated | sha256sum | cut -c1-12) \$data"
+    until_true "the backups carry the new token" as_root pi1 grep -q server:rotated /var/lib/bramble/member.files
 }
 
 replace_card() {
