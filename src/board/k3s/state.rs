@@ -46,11 +46,15 @@ impl State {
         let has_started = facts.tokens.has_cas && facts.tokens.file.is_some() && facts.role != Role::Server(Activity::Starting);
         // Once k3s has been pointed at the copy, that may have writes which the original lacks.
         let is_copy = facts.store.kind == StoreKind::Copy && !facts.has_lost_drop_in;
+        // k3s has lost its endpoint since its start, so its database is the old one.
+        let is_still_connected =
+            facts.is_running() && !facts.serves_sqlite && facts.is_local && facts.store.api_servers > 0 && !is_copy;
         match (&facts.role, &facts.datastore, facts.fit()) {
             (Role::OtherUnit(_) | Role::Kubeadm, ..) => State::Unmanaged,
             (Role::Agent, ..) => State::Agent,
             (_, Datastore::External(_), _) => State::External,
             (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::NoCluster) => State::NotSwitched,
+            (_, Datastore::Sqlite(_), Fit::Fits) if is_still_connected => State::Disconnected,
             (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::Fits) if is_copy => State::NotSwitched,
             (_, Datastore::Sqlite(_) | Datastore::Etcd(_), _) => State::Diverged,
             (_, Datastore::None, Fit::NoCluster) => State::New,

@@ -138,7 +138,9 @@ fn clear_store(board: &Board, step: &Switch, journal: &Journal) -> Result<(), Ex
     board.service.link_data_dir()?;
     // Clients could write until the stop.
     let kind = StoreKind::of(&board.service, &Store::inspect(config)?, Some(journal));
-    if !matches!(step, Switch::Fresh(_)) {
+    if matches!(step, Switch::Fresh(_)) {
+        move_backups_aside(&board.service);
+    } else {
         plan::check_replaceable(kind)?;
     }
     if *step == Switch::Fresh(None) {
@@ -151,9 +153,6 @@ fn clear_store(board: &Board, step: &Switch, journal: &Journal) -> Result<(), Ex
         config.wal_dir.as_deref(),
         if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old },
     )?;
-    if matches!(step, Switch::Fresh(_)) {
-        move_backups_aside(&board.service);
-    }
     // The old store has taken its token along.
     folder::remove(&config.dirs().carried_files())?;
     if *step == Switch::Fresh(None) {

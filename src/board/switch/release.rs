@@ -9,6 +9,7 @@ use crate::board::k3s::datastore::{self, Datastore, SQLITE_ENDPOINT};
 use crate::board::k3s::drop_in;
 use crate::board::k3s::facts::StoreKind;
 use crate::board::k3s::journal::Journal;
+use crate::board::k3s::token::Fit;
 use crate::board::service::k3s;
 use crate::board::service::tuning::Tuning;
 use crate::board::store::Store;
@@ -37,13 +38,22 @@ fn start_k3s(board: &Board) -> Result<(), Exit> {
 
 /// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the error to report.
 pub fn recover(board: &Board, journal: Journal, failure: Exit) -> Exit {
+    let facts = &board.facts;
+    // k3s would start on an empty database, or on the one that an earlier switch has converted.
+    let lacks_newest_data = match facts.datastore {
+        Datastore::None => facts.fit() != Fit::NoCluster,
+        Datastore::Sqlite(_) => facts.fit() == Fit::Fits && facts.store.kind != StoreKind::Copy && !facts.serves_sqlite,
+        _ => false,
+    };
     let outcome = board.datastore_now().and_then(|datastore| match datastore {
         Datastore::Bramble => {
             let started = board.service.enable().and_then(|()| board.service.start_in_background());
             start_k3s(board).and(started).map(|()| "k3s is set to use Bramble")
         }
-        // k3s would start on an empty database.
-        Datastore::Missing => board.service.start_in_background().map(|()| "k3s stays stopped, and its pods keep running"),
+        _ if datastore == Datastore::Missing || lacks_newest_data => board
+            .service
+            .start_in_background()
+            .map(|()| "k3s stays stopped, and its pods keep running. Remove the cause, and repeat this"),
         _ => finish(board, journal).map(|()| "k3s keeps its own datastore"),
     });
     Exit::error(format!("{}. {}", failure.text, outcome.map_or_else(|second| format!("Also, {}", second.text), str::to_owned)))

@@ -84,7 +84,11 @@ impl Board {
             (_, Some((_, true))) => StoreKind::Copy,
             _ => StoreKind::Data,
         };
-        let store = StoreFacts { kind, bootstrap_key: self.store.map(|store| store.token().key), api_servers: 0 };
+        let store = StoreFacts {
+            kind,
+            bootstrap_key: self.store.map(|store| store.token().key),
+            api_servers: self.runs_on_store().into(),
+        };
         Facts {
             tokens: Tokens {
                 configured: k3s.password.and_then(|password| Token::parse(password.to_string().as_bytes())),
