@@ -58,7 +58,7 @@ impl Proposal {
             risks: Vec::new(),
             details: Vec::new(),
         };
-        proposal.choose_disk(board)?;
+        proposal.choose_disk(board, asks)?;
         proposal.choose_tuning(board, wishes, asks)?;
         if let Some(own) = step.source() {
             proposal.check_source(board, own)?;
@@ -114,7 +114,7 @@ impl Proposal {
     }
 
     /// Keeps the data on k3s's disk, unless the owner has chosen one for the store.
-    fn choose_disk(&mut self, board: &Board) -> Result<(), Exit> {
+    fn choose_disk(&mut self, board: &Board, asks: bool) -> Result<(), Exit> {
         let config = &board.service.config;
         let data = existing_part(&self.step.source().map_or(board.k3s.sqlite_path(), |own| own.path().to_owned()));
         let store = existing_part(&config.data_dir);
@@ -131,14 +131,20 @@ impl Proposal {
             self.details.push(format!("The store stays in {}. To move it to k3s's disk: {command}", config.data_dir.display()));
             return Ok(());
         }
+        let is_within_k3s = mount.point.starts_with(existing_part(parent(&board.k3s.settings.server_dir())));
         match Place::resolve(&mount.point) {
             Ok(place) if DataDir::at(&place.found).member.exists() => {
                 return Err(refused(&format!("k3s's disk has a store of Bramble, which may be newer: run `{command}` first")));
             }
+            Ok(_) if is_within_k3s && !asks => self.risks.push(format!(
+                "the data moves to {}, because k3s's uninstaller would empty its disk. To keep it there nevertheless: {command}",
+                config.data_dir.display()
+            )),
             Ok(place) => {
                 self.details.push(format!("The data stays on its disk, in {}.", place.dir.display()));
-                if place.dir.starts_with(existing_part(parent(&board.k3s.settings.server_dir()))) {
-                    self.details.push("That is within k3s's directory, so k3s's uninstaller would delete the store.".into());
+                if is_within_k3s {
+                    self.risks
+                        .push("the disk is mounted within k3s's directory, so k3s's uninstaller would delete the store".into());
                 }
                 place.warn_unless_in_fstab()?;
                 self.place = Some(place);
