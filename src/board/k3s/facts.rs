@@ -140,7 +140,8 @@ impl Facts {
         let listeners = &service.config.listen_client_urls;
         let value = |name: &str| settings.get(name).map_or("", |setting| &setting.value);
         let uses_tls = value(ENDPOINT).starts_with("https:");
-        let lacks_certificate = service.has_loopback_tls() && !value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR);
+        let lacks_certificate = service.has_loopback_tls()
+            && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR) && service.tuning.has_its_keys());
         Facts {
             role: k3s.role.clone(),
             datastore: k3s.datastore(service),

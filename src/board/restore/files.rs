@@ -60,7 +60,7 @@ impl Files {
     pub fn plan(service: &Service, state: Incoming<'_>) -> Result<Files, Exit> {
         let k3s =
             Installation::read().map_err(|Exit { text, .. }| Exit::error(format!("{text}. Correct that, or add --no-files")))?;
-        let mut plan = Files::without_changes(state);
+        let mut plan = Files::without_files(service, state);
         plan.plan_kubeadm_and_others(state.carried)?;
         let tokens = k3s.tokens(state.carried);
         let present = ask_for_bootstrap(service).ok().flatten();
@@ -76,19 +76,20 @@ impl Files {
             let is_extracted = present.zip(state.bootstrap).is_some_and(|(old, new)| old.checksum == new.checksum);
             plan.plan_k3s(&k3s, state, is_extracted)?;
         }
-        let is_new_board = !service.tuning.is_present() || tokens.file != tokens.carried;
-        plan.tuning = Record::find(state.carried).filter(|_| is_new_board).and_then(|record| inherit(record.tuning, service));
         plan.lacks_token = tokens.fit(key_of(state.bootstrap), true) == Fit::Lost;
         Ok(plan)
     }
 
-    /// The plan that puts nothing back.
-    pub fn without_changes(state: Incoming<'_>) -> Files {
+    /// The plan that puts back only the service's settings, so that a closed store stays closed.
+    pub fn without_files(service: &Service, state: Incoming<'_>) -> Files {
+        let own = Installation::read().map(|k3s| k3s.tokens(&[])).unwrap_or_default();
+        let is_new_board = !service.tuning.is_present() || own.file != Tokens::of_carried(state.carried).carried;
         let key = key_of(state.bootstrap);
         let fits = Tokens::of_carried(state.carried).fit(key, true) == Fit::Recoverable;
         Files {
             k3s_files: state.carried.iter().filter(|file| fits && is_of_k3s(file.path())).cloned().collect(),
-            lacks_token: Installation::read().is_ok_and(|k3s| k3s.tokens(&[]).fit(key, true) == Fit::Lost),
+            lacks_token: own.fit(key, true) == Fit::Lost,
+            tuning: Record::find(state.carried).filter(|_| is_new_board).and_then(|record| inherit(record.tuning, service)),
             ..Files::default()
         }
     }

@@ -99,7 +99,7 @@ fn plan_files(plan: &Plan, request: &Request, service: &Service) -> Result<Files
     let is_same_node = plan.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
     let state = Incoming { carried: &backup.attachments, bootstrap: bootstrap.as_ref(), is_same_node };
-    let files = if request.no_files { Files::without_changes(state) } else { Files::plan(service, state)? };
+    let files = if request.no_files { Files::without_files(service, state) } else { Files::plan(service, state)? };
     files.report();
     Ok(files)
 }

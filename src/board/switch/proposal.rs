@@ -163,7 +163,9 @@ impl Proposal {
             return Err(refused("this board is a member of a Bramble cluster, which always uses mutual TLS"));
         }
         let conflict = tls_conflict(board);
-        if let Some(conflict) = conflict.as_ref().filter(|_| wishes.tls.is_some_and(|tls| tls != present.tls)) {
+        if let Some(conflict) =
+            conflict.as_ref().filter(|_| wishes.tls.is_some_and(|tls| tls != present.tls || tls && board.facts.is_open))
+        {
             // Settings that have no effect can always be removed.
             if wishes.tls == Some(true) || board.facts.obstacle.is_some() {
                 return Err(refused(&format!("the TLS settings cannot be changed, because {conflict}")));
@@ -188,7 +190,8 @@ impl Proposal {
 
     fn describe_tuning(&mut self, board: &Board) {
         let present = &board.service.tuning;
-        if self.tuning.tls {
+        // A listener of the owner's overrides the one with TLS.
+        if self.tuning.tls && !(present.tls && board.facts.is_open) {
             self.details.push(
                 "Only root can use the store, by mutual TLS (--tls). If other programs here use it without a certificate, add --no-tls.".into(),
             );

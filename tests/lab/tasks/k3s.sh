@@ -75,7 +75,8 @@ task_k3s_close() {
     on pi1 'sudo bramble k3s switch --yes --no-tls --no-low-wear; bramble endpoint health; sudo bramble k3s status'
     said 'syncs +every write$'
     rehearsed pi1 'sudo bramble k3s switch --yes --tls --low-wear'
-    on pi1 'sudo rm /etc/bramble-k3s/client.key; sudo bramble k3s switch --yes'
+    fails pi1 'sudo rm /etc/bramble-k3s/client.key; sudo bramble k3s status' 'run: sudo bramble k3s switch'
+    on pi1 'sudo bramble k3s switch --yes'
     reboot_board pi1
     check_data
     check_closed
@@ -139,6 +140,8 @@ replace_card() {
 # The first new card follows the manual. On the second, k3s is installed before the restore, and without its flag.
 task_k3s_new_card() {
     replace_card
+    on pi1 'sudo bramble restore /mnt/usb --no-files --dry-run'
+    said 'settings from .switch --tls'
     rehearsed pi1 'sudo bramble restore /mnt/usb --yes'
     follow pi1 'sudo bramble k3s switch'
     follow_installer
