@@ -155,8 +155,10 @@ fn expand_variables(command: &str, environment: &[(String, String)]) -> String {
 fn split_command(command: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in command.split_whitespace() {
-        // The value of a `--*-arg` flag may itself start with dashes.
-        let is_value_of = |flag: &str| !word.starts_with('-') || flag.ends_with("-arg") && !flag.contains('=');
+        // An argument for a component, and a token, may itself start with a dash.
+        let is_value_of = |flag: &str| {
+            !word.starts_with('-') || ["-arg", "-token", "-t"].iter().any(|end| flag.ends_with(end)) && !flag.contains('=')
+        };
         match words.last_mut().filter(|last| last.starts_with('-') && is_value_of(last)) {
             Some(flag) => *flag += &format!("{}{word}", if flag.contains('=') { ' ' } else { '=' }),
             None => words.push(word.to_owned()),
@@ -276,6 +278,7 @@ mod tests {
         for text in ["datastore-endpoint: {url: x}", "d+: [[x]]", "token: 1.5", "datastore-endpoint=http://x", "- a"] {
             assert!(read(text, "", "").is_err_and(|exit| exit.text.contains("line 1")), "{text}");
         }
+        assert_eq!(read("", "", "--token -abc").unwrap().get("token").unwrap().value, "-abc");
         assert!(read("node-label: {a: b}", "# empty", "").is_ok());
     }
 

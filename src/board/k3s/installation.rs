@@ -2,6 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
 
 use super::config::Settings;
 use super::datastore::{self, Datastore};
@@ -18,6 +21,8 @@ use crate::terminal::Exit;
 pub const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 /// The directories, within the server's, that k3s extracts from the store. It exits if they differ from that, and are newer.
 pub const EXTRACTED_DIRS: [&str; 2] = ["tls", "cred"];
+/// A k3s that is not ready after this long counts as failing. Its unit has no limit.
+const MAX_START_TIME: Duration = Duration::from_secs(600);
 
 /// What k3s is on this board.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +76,8 @@ impl Installation {
         let own = address(&service.local_target().url);
         let boards = service.boards.iter().flat_map(|(roster, _)| &roster.boards).collect::<Vec<_>>();
         let is_bramble = |url: &str| {
-            url.starts_with("http") && own.is_some() && address(url.trim_end_matches('/')) == own
+            service.config.listen_client_urls.iter().any(|listener| listener.url == url)
+                || url.starts_with("http") && own.is_some() && address(url.trim_end_matches('/')) == own
                 || !boards.is_empty() && names_a_board(url, &boards)
         };
         let lacks_data_dir = self.settings.get("data-dir").is_some() && !parent(&self.settings.server_dir()).exists();
@@ -151,10 +157,18 @@ fn activity(unit: &Unit) -> Activity {
     match unit.state {
         State::Running => Activity::Running,
         State::Restarting | State::Failed => Activity::Failing,
-        State::Starting if !matches!(unit.property("NRestarts"), "" | "0") => Activity::Failing,
+        State::Starting if !matches!(unit.property("NRestarts"), "" | "0") || age(unit) > Some(MAX_START_TIME) => {
+            Activity::Failing
+        }
         State::Stopped if matches!(unit.property("Job"), "" | "0") => Activity::Stopped,
         State::Stopped | State::Starting | State::Stopping => Activity::Starting,
     }
+}
+
+/// The time since the unit's process has started.
+fn age(unit: &Unit) -> Option<Duration> {
+    let started = unit.property("ExecMainStartTimestampMonotonic").parse().ok().filter(|_| unit.property("MainPID") != "0")?;
+    Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?.checked_sub(Duration::from_micros(started))
 }
 
 fn role_without_unit(settings: &Settings) -> Role {

@@ -43,7 +43,8 @@ pub enum State {
 impl State {
     /// Decides the state.
     pub fn of(facts: &Facts) -> State {
-        let has_started = facts.tokens.has_cas && facts.tokens.file.is_some() && facts.role != Role::Server(Activity::Starting);
+        let is_founding = facts.is_serving && facts.role == Role::Server(Activity::Starting);
+        let has_started = facts.tokens.has_cas && facts.tokens.file.is_some() && !is_founding;
         // Once k3s has been pointed at the copy, that may have writes which the original lacks.
         let is_copy = facts.store.kind == StoreKind::Copy && !facts.has_lost_drop_in;
         // k3s has lost its endpoint since its start, so its database is the old one.
@@ -122,7 +123,7 @@ fn summary(state: State, facts: &Facts) -> String {
         (Role::Absent, State::Switched) => "is not installed, and will use this store".into(),
         (Role::Absent | Role::Kubeadm, _) => "is not installed".into(),
         (_, State::New) => "has no data yet".into(),
-        (_, State::DataMissing) => "has lost sight of its data".into(),
+        (_, State::DataMissing) => "cannot find its data".into(),
         (_, State::LockedOut) => "does not fit this store".into(),
         (_, State::Disconnected) => "is not connected to this store".into(),
         (_, State::Switched) => "uses this store".into(),
@@ -142,7 +143,7 @@ fn next_step(state: State, facts: &Facts) -> Option<K3sFinding> {
             let message = "The k3s agent exits on the server's settings in config.yaml.d/bramble.yaml: remove them.";
             finding(K3sTopic::Datastore, message, LEAVE)
         }
-        State::Agent | State::External if is_expected(facts) => {
+        State::Agent | State::External if is_expected(facts) && facts.store.api_servers == 0 => {
             let message = format!(
                 "k3s {} now, so nothing uses the cluster in this store: if that is intended, turn Bramble off.",
                 summary(state, facts)
@@ -204,8 +205,7 @@ fn activity(facts: &Facts) -> Option<K3sFinding> {
         Role::Absent if is_expected(facts) => Some(not_installed()),
         Role::Server(Activity::Stopped) => Some(finding(K3sTopic::Advice, "k3s is stopped.", RESTART)),
         Role::Server(Activity::Failing) => {
-            let message =
-                format!("k3s has exited, and is not ready again. If it calls files newer than the datastore, run `{CONTINUE}`.");
+            let message = format!("k3s does not become ready. If it calls files newer than the datastore, run `{CONTINUE}`.");
             Some(finding(K3sTopic::Failing, message, "sudo journalctl -u k3s -n 50"))
         }
         _ => None,

@@ -12,8 +12,8 @@ use crate::terminal::Exit;
 /// The start of the status text of a server that systemd counts as running, although it still waits. The phase follows.
 pub const STARTING_STATUS: &str = "still starting: ";
 /// The properties that a [`Unit`] has.
-const PROPERTIES: &str =
-    "LoadState,SubState,ExecStart,Environment,EnvironmentFiles,StatusText,Result,ExecMainStatus,NRestarts,Job,MainPID";
+const PROPERTIES: &str = "LoadState,SubState,ExecStart,Environment,EnvironmentFiles,StatusText,Result,ExecMainStatus,NRestarts,\
+    Job,MainPID,ExecMainStartTimestampMonotonic";
 
 /// The service at one moment.
 pub struct Unit {
