@@ -10,6 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::backup::{Attachment, Attachments, Requests};
+use crate::board::k3s::datastore::place_tombstone;
 use crate::board::k3s::facts::Facts;
 use crate::board::k3s::installation::{Installation, TOKEN as K3S_TOKEN};
 use crate::board::k3s::record::{self, Record};
@@ -137,6 +138,7 @@ pub fn follow_change() -> Result<(), Exit> {
     // systemd does not watch while this runs, so the last step is always a comparison.
     loop {
         let is_unsettled = is_k3s_unsettled() && start.elapsed() < K3S_TIMEOUT;
+        protect_new_server();
         let report = report::publish();
         let has_changed = refresh(&dirs)?;
         if is_due && !has_changed {
@@ -148,6 +150,19 @@ pub fn follow_change() -> Result<(), Exit> {
             return Ok(());
         }
         is_due = has_changed;
+    }
+}
+
+/// Completes a switch that has preceded k3s's installation.
+fn protect_new_server() {
+    let (Ok(k3s), Ok(service)) = (Installation::read(), Service::inspect()) else { return };
+    let database = k3s.sqlite_path();
+    let is_switched = |facts: Facts| facts.runs_on_store() && facts.has_server_settings && facts.unfinished.is_none();
+    if database.symlink_metadata().is_err()
+        && is_switched(Facts::ask(&k3s, &service))
+        && let Err(fault) = place_tombstone(&database)
+    {
+        println_escaped!("Warning: {fault}");
     }
 }
 

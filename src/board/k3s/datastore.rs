@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::config::{ENDPOINT, Origin, Settings};
+use crate::backup::Attachment;
 use crate::data_dir::DataDir;
+use crate::error::Fault;
 
 /// The endpoint that selects SQLite at its default path, also with `cluster-init`.
 pub const SQLITE_ENDPOINT: &str = "sqlite://";
@@ -13,7 +15,7 @@ const UNSUPPORTED_SETTINGS: [&str; 4] = ["server", "disable-etcd", "disable-apis
 
 /// The text that takes the place of a converted database. SQLite rejects it, so a k3s that has lost its endpoint exits. It would
 /// otherwise serve old data or none, and the kubelets would stop the pods that this lacks.
-pub const TOMBSTONE: &str = "This file is not a database, on purpose: k3s's data has moved to Bramble.\n\
+const TOMBSTONE: &str = "This file is not a database, on purpose: k3s's data has moved to Bramble.\n\
     To point k3s at it again, run: sudo bramble k3s switch\nTo return to SQLite, then run: sudo bramble k3s leave\n";
 
 /// The place of k3s's data.
@@ -72,6 +74,11 @@ impl Datastore {
 pub fn is_tombstone(path: &Path) -> bool {
     path.metadata().is_ok_and(|file| file.len() == TOMBSTONE.len() as u64)
         && fs::read(path).is_ok_and(|text| text == TOMBSTONE.as_bytes())
+}
+
+/// Creates a [`TOMBSTONE`] at `path`. It never replaces another file.
+pub fn place_tombstone(path: &Path) -> Result<(), Fault> {
+    Attachment::new(Path::new("/state.db"), 0o600, TOMBSTONE.into())?.write_to(path)
 }
 
 /// A token alone may come from a restore, and CAs alone from an owner who supplies them.

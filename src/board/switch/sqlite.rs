@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use crate::backup::Backup;
 use crate::board::folder;
-use crate::board::k3s::datastore::{TOMBSTONE, is_tombstone};
+use crate::board::k3s::datastore::{is_tombstone, place_tombstone};
 use crate::board::k3s::installation::has_open;
 use crate::board::service::Unit;
 use crate::board::store::move_files_aside;
@@ -63,14 +63,11 @@ pub fn replace(database: &Path, store: &Backup) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Moves `database` aside, and leaves a [`TOMBSTONE`] in its place. k3s must not be set to use it.
+/// Moves `database` aside, and leaves a tombstone in its place. k3s must not be set to use it.
 pub fn retire(database: &Path) -> Result<(), Exit> {
     let database = &resolve(database);
     move_aside(database)?;
-    if !parent(database).exists() {
-        folder::create_dir(parent(database), 0o700)?;
-    }
-    folder::write(database, TOMBSTONE)
+    Ok(place_tombstone(database)?)
 }
 
 /// The name of a process outside the control group of `k3s` that has `database` open, such as a replicator.

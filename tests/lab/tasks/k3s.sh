@@ -98,6 +98,7 @@ task_k3s_reinstall() {
     on pi1 'sudo bramble k3s switch --yes'
     page_reports switched
     follow_installer
+    until_true "the new k3s cannot start on SQLite" as_root pi1 grep -q 'not a database' $K3S_DATABASE
     has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
     check_closed
     on pi1 "sudo k3s uninstall; $INSTALL_K3S"
