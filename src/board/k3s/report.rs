@@ -93,7 +93,12 @@ pub fn publish() -> Option<K3sReport> {
         file.as_file().set_permissions(Permissions::from_mode(0o644))?;
         Ok(file.persist(path).map(drop)?)
     };
-    if report.is_none() || report != K3sReport::read() && report.as_ref().is_some_and(|report| write(report).is_err()) {
+    let is_published = match &report {
+        Some(_) if report == K3sReport::read() => true,
+        Some(report) => write(report).is_ok(),
+        None => false,
+    };
+    if !is_published {
         // The file may not exist, or this user may not be root.
         _ = fs::remove_file(path);
     }

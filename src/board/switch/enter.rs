@@ -21,7 +21,7 @@ use crate::board::k3s::record::Record;
 use crate::board::k3s::{elections, report};
 use crate::board::restore::keep_aside;
 use crate::board::service::k3s;
-use crate::board::store::{self, Aside, Store};
+use crate::board::store::{self, Aside, Store, Summary};
 use crate::data_dir::DataDir;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
 use crate::pb::etcdserverpb::RangeRequest;
@@ -60,7 +60,7 @@ pub fn run(board: &mut Board, request: &Request) -> Result<(), Exit> {
 }
 
 fn ask(board: &Board) -> Result<Choice, Exit> {
-    let (keys, revision) = board.store.as_ref().map_or((0, 0), |store| (store.keys, store.revision));
+    let Summary { keys, revision, .. } = board.store.clone().unwrap_or_default();
     println_lossy!(
         "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
     );
@@ -109,7 +109,7 @@ fn carry_out(board: &mut Board, proposal: &Proposal, timeout: Duration) -> Resul
     };
     Err(Exit::error(format!(
         "{text}. {}",
-        outcome.unwrap_or_else(|Exit { text, .. }| format!("The way back has failed: {text}"))
+        outcome.unwrap_or_else(|Exit { text, .. }| format!("The rollback has failed: {text}"))
     )))
 }
 

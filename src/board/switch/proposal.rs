@@ -90,7 +90,7 @@ impl Proposal {
             Switch::Adjust if board.journal.is_some() => {
                 "k3s is already set to use Bramble. Only the end of an interrupted command remains.".into()
             }
-            Switch::Adjust | Switch::Ask => "k3s is already set to use Bramble. Plan: restart both with these settings.".into(),
+            Switch::Adjust | Switch::Ask => "k3s is already set to use Bramble. Plan: restart it with these settings.".into(),
             Switch::Select if board.facts.store.bootstrap_key.is_none() && board.facts.datastore == Datastore::None => {
                 format!("k3s has no data yet. Plan: point it at Bramble, in {drop_in}.")
             }
