@@ -212,7 +212,7 @@ BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)
 MEASURED = $(filter-out list page charts,$(or $(NAME),throughput))
 bench: toolchain oracle $(if $(filter flash-kube wear,$(NAME)),oracle-kube) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
 ifneq ($(MEASURED),)
-	tests/oracle/build.sh benchmark $(if $(filter kubernetes card backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card wear migrate,$(NAME)),kine)
+	tests/oracle/build.sh benchmark $(if $(filter kubernetes card backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card migrate,$(NAME)),kine)
 	$(if $(AT),,cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
 endif
 	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \

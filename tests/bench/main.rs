@@ -56,7 +56,7 @@ const BENCHMARKS: &[Benchmark] = &[
     (card::NAME, card::run, "Kubernetes' updates on a disk as slow as an SD card, beside kine; needs root (LOADS, ROUNDS)"),
     (restart::NAME, restart::run, "Restart time and heap with a million keys (ROUNDS, TOTAL)"),
     (one_member::NAME, one_member::run, "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)"),
-    (wear::NAME, wear::run, "Flash wear under an idle Kubernetes, beside kine; needs root (LOADS, ROUNDS, MINUTES, NODES)"),
+    (wear::NAME, wear::run, "Flash wear under an idle Kubernetes; needs root (LOADS, ROUNDS, MINUTES, NODES)"),
     ("page", page::run, "Rewrite the tables and the chart of docs/performance.md from the stored results"),
     ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
     ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),

@@ -95,7 +95,6 @@ pub fn play(server: &Server, nodes: usize, length: Duration) {
         let (mut compactions, mut seen) = (0, 0_i64);
         scope.spawn(move || {
             every(COMPACTION, 1.5, &mut || {
-                // kine recognises this transaction, because it uses the same key internally.
                 let guard = cmp(COMPACTION_LOCK, CompareResult::Equal, TargetUnion::Version(compactions));
                 let claim = put(COMPACTION_LOCK, seen.to_string());
                 let response = client.call(&txn(vec![guard], vec![claim.op()], vec![key(COMPACTION_LOCK).op()]));

@@ -1,4 +1,4 @@
-//! Measures the steady-state flash wear of each store under an idle Kubernetes: a real control plane, or a simulated one ([`idle`]).
+//! Measures the steady-state flash wear of Bramble and etcd under an idle Kubernetes: a real control plane, or a simulated one ([`idle`]).
 //!
 //! Each server has its own ext4 file system on its own loop device, which counts bytes, flushes, and
 //! the flash pages that are written between two flushes. The load is light, so all cases and all
@@ -75,8 +75,6 @@ const WITH_RELAXED: Setup = bramble("relaxed", ", relaxed", &RELAXED);
 const WITH_PACKED: Setup = bramble("packed", ", `--wal-page-size=0`", &["--wal-page-size=0"]);
 const WITH_PAGES: Setup = bramble("paged", ", `--wal-page-size=16384`", &[PAGED]);
 const ETCD: Setup = defaults(Store::Etcd);
-const KINE: Setup = defaults(Store::Kine);
-const KINE_FULL: Setup = defaults(Store::KineFull);
 
 pub const NOATIME: &str = "noatime";
 const LAZYTIME: &str = "noatime,lazytime";
@@ -87,8 +85,8 @@ pub type Cases = &'static [(&'static str, &'static [Setup])];
 pub const REAL_CASES: Cases = &[(NOATIME, &[real(Store::Bramble), real(Store::Etcd)]), (LAZYTIME, &[real(Store::Bramble)])];
 
 pub const SIMULATED_CASES: Cases = &[
-    (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PACKED, WITH_PAGES, ETCD, KINE, KINE_FULL]),
-    (LAZYTIME, &[DURABLE, WITH_RELAXED, ETCD, KINE, KINE_FULL]),
+    (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PACKED, WITH_PAGES, ETCD]),
+    (LAZYTIME, &[DURABLE, WITH_RELAXED, ETCD]),
     ("noatime,commit=60", &[DURABLE, WITH_RELAXED]),
 ];
 
