@@ -7,9 +7,10 @@ use std::process::{Child, Command, Stdio};
 use rcgen::{ExtendedKeyUsagePurpose as Usage, KeyPair};
 use tempfile::TempDir;
 
+use super::api::Api;
 use super::kubectl::Kubectl;
 use crate::support::cluster::members::Cluster;
-use crate::support::server::free_port;
+use crate::support::server::{Target, free_port};
 use crate::support::wait::until;
 use crate::support::{Certs, Server, oracle};
 
@@ -23,6 +24,14 @@ pub struct Store<'s> {
     urls: Vec<String>,
     /// `None` if the store does not use TLS.
     certs: Option<&'s Certs>,
+}
+
+impl Store<'_> {
+    /// A store at any URL, such as that of a Unix socket.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
+    pub fn without_tls(url: String) -> Self {
+        Store { urls: vec![url], certs: None }
+    }
 }
 
 impl<'s> From<&'s Server> for Store<'s> {
@@ -104,13 +113,15 @@ impl ControlPlane {
             self.run(self.files.controller(name));
         }
         for name in CONTROLLERS {
-            until(&format!("{name} to lead"), || {
-                self.assert_running();
-                self.kubectl.try_json(&["get", "lease", name, "-n", "kube-system"])?["spec"]["holderIdentity"]
-                    .as_str()
-                    .map(|_| ())
-            });
+            self.wait_for_leader(name);
         }
+    }
+
+    fn wait_for_leader(&mut self, lease: &str) {
+        until(&format!("{lease} to lead"), || {
+            self.assert_running();
+            self.kubectl.try_json(&["get", "lease", lease, "-n", "kube-system"])?["spec"]["holderIdentity"].as_str().map(|_| ())
+        });
     }
 
     fn run(&mut self, (name, command): (&'static str, Command)) {
@@ -147,6 +158,40 @@ impl ControlPlane {
     /// The name and the log of each component.
     pub fn logs(&self) -> Vec<(&'static str, String)> {
         self.components.iter().map(|component| (component.name, component.log())).collect()
+    }
+}
+
+#[allow(dead_code, reason = "used only by the benchmarks")]
+impl ControlPlane {
+    /// Starts the controller manager and the scheduler without leader election, and does not wait for them.
+    pub fn start_controllers_without_election(&mut self) {
+        for name in CONTROLLERS {
+            let (name, mut command) = self.files.controller(name);
+            command.arg("--leader-elect=false");
+            self.run((name, command));
+        }
+    }
+
+    /// Starts another scheduler, whose only job is to stand in for the leader election of some other program. Waits until it
+    /// holds the Lease `lease`. `flags` set the election's timings.
+    pub fn start_election(&mut self, lease: &'static str, flags: &[String]) {
+        let mut command = Command::new(oracle("kube-scheduler"));
+        // The scheduler's own user may update only its usual Lease.
+        command.arg(self.files.flag("kubeconfig", self.kubectl.config()));
+        command.args(["--secure-port=0", &format!("--leader-elect-resource-name={lease}")]).args(flags);
+        self.run((lease, command));
+        self.wait_for_leader(lease);
+    }
+
+    /// The names of the components that have exited.
+    pub fn exited(&mut self) -> Vec<&'static str> {
+        self.components.iter_mut().filter_map(|component| component.child.try_wait().unwrap().map(|_| component.name)).collect()
+    }
+
+    /// A REST client with administrator rights.
+    pub fn api(&self) -> Api {
+        let tls = self.files.certs.client_config_as(rustls::ALL_VERSIONS, Some("admin"), &[]);
+        Api(Target { addr: ([127, 0, 0, 1], self.files.port).into(), tls: Some(tls) })
     }
 }
 

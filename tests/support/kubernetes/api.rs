@@ -1,0 +1,42 @@
+//! A REST client of the apiserver, for requests that are too frequent to start kubectl for each.
+
+use std::io::{Read, Write};
+
+use serde_json::Value;
+
+use crate::support::http::connect;
+use crate::support::server::Target;
+
+/// A client that opens a connection for each request. An `Err` holds the whole response, or the I/O error.
+#[derive(Clone)]
+pub struct Api(pub(super) Target);
+
+impl Api {
+    /// Reads an object or a list.
+    pub fn get(&self, path: &str) -> Result<Value, String> {
+        self.request("GET", path, "application/json", "")
+    }
+
+    /// Creates an object in the collection at `path`, and returns it.
+    pub fn create(&self, path: &str, object: &Value) -> Result<Value, String> {
+        self.request("POST", path, "application/json", &object.to_string())
+    }
+
+    /// Applies a JSON merge patch (RFC 7386), and returns the object.
+    pub fn patch(&self, path: &str, patch: &Value) -> Result<Value, String> {
+        self.request("PATCH", path, "application/merge-patch+json", &patch.to_string())
+    }
+
+    fn request(&self, method: &str, path: &str, content_type: &str, body: &str) -> Result<Value, String> {
+        // A response to HTTP/1.0 has no chunks, and ends with the connection.
+        let head = format!("{method} {path} HTTP/1.0\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\r\n", body.len());
+        let mut socket = connect(&self.0);
+        socket.write_all((head + body).as_bytes()).map_err(|error| error.to_string())?;
+        let mut response = String::new();
+        socket.read_to_string(&mut response).map_err(|error| error.to_string())?;
+        match response.split_once("\r\n\r\n") {
+            Some((head, body)) if head.starts_with("HTTP/1.0 2") => serde_json::from_str(body).map_err(|error| error.to_string()),
+            _ => Err(response),
+        }
+    }
+}
