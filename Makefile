@@ -210,18 +210,18 @@ soak-mutants: toolchain
 BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)
 BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)/bramble))
 MEASURED = $(filter-out list page charts,$(or $(NAME),throughput))
-bench: toolchain oracle $(if $(filter flash-kube wear,$(NAME)),oracle-kube) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
+bench: toolchain oracle $(if $(filter flash-kube wear k3s-switch,$(NAME)),oracle-kube) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
 ifneq ($(MEASURED),)
-	tests/oracle/build.sh benchmark $(if $(filter kubernetes card backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card migrate,$(NAME)),kine)
+	tests/oracle/build.sh benchmark $(if $(filter kubernetes card backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card k3s-switch migrate,$(NAME)),kine)
 	$(if $(AT),,cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
 endif
 	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \
 		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
-MAIN_PARTS := kubernetes card restart one-member wear
+MAIN_PARTS := kubernetes card restart one-member wear k3s-switch
 MORE_PARTS := cold-start cluster failover slow-disk slow-link background flash repair backup backup-log auth gateway migrate growth
 PARTS ?= $(MAIN_PARTS)
-performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes card restart one-member wear", or all
+performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes card restart one-member wear k3s-switch", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"
 
 # The fuzzer resumes from CORPUS and writes failing inputs to FOUND. SANITIZE=1 adds AddressSanitizer, also to LMDB. Leak

@@ -27,6 +27,7 @@ struct Measured {
     restart: Samples,
     one_member: Samples,
     wear: Samples,
+    k3s_switch: Samples,
 }
 
 /// Each method returns the median of a figure, or `None` if it was not measured.
@@ -60,6 +61,7 @@ pub fn run() -> Missed {
         restart: Samples::stored(restart::NAME),
         one_member: Samples::stored(one_member::NAME),
         wear: Samples::stored(wear::NAME),
+        k3s_switch: Samples::stored(wear::switch::NAME),
     };
     for file in FILES {
         let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
@@ -98,6 +100,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "restart" => tables::restart(measured),
         "real-wear" => tables::real_wear(measured),
         "wear" => tables::wear(measured),
+        "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),
         "growth" => tables::growth(),
         _ => reports::table(name),
     }

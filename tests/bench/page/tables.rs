@@ -5,6 +5,7 @@ use crate::card::{self, Profile, Scenario};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
 use crate::table::{PROCESS, show};
+use crate::wear::switch::{self, Setup};
 use crate::{kubernetes, one_member, restart, wear};
 
 const BOTH: [Store; 2] = [Store::Bramble, Store::Etcd];
@@ -170,6 +171,30 @@ pub fn wear(measured: &Measured) -> Option<String> {
             "All servers ran at once and were measured for {minutes} minutes, with `vm.dirty_expire_centisecs={expiry}`.\n"
         ),
     )
+}
+
+/// A k3s server before and after a switch, with one column per setup.
+pub fn k3s_switch(samples: &Samples) -> Option<String> {
+    let row = |title: &str, name, format: fn(f64) -> String| -> Option<Vec<String>> {
+        let cells = Setup::ALL.map(|setup| switch::figure(samples, setup, name).map(format));
+        std::iter::once(Some(title.to_owned())).chain(cells).collect()
+    };
+    let yes_or_no = |figure| if figure == 0.0 { "no" } else { "yes" }.to_owned();
+    let rows = [
+        row("Any local user can read Secrets", "exposes_secrets", yes_or_no)?,
+        row("Leader elections", "elections", |count| count.to_string())?,
+        row("Survives a 60 s pause of the store", "survives_pause", yes_or_no)?,
+        row("Largest object, KiB", "largest_object_kib", show)?,
+        row("Idle: Kubernetes' writes a minute", "revisions_per_minute", show)?,
+        row("Idle: flushes a minute", "flushes_per_minute", show)?,
+        row("Idle: GB a day", "gb_per_day", show)?,
+        row("Idle: GB a day in whole 16 KiB pages", "page_gb_per_day", show)?,
+    ];
+    let header: Vec<&str> = std::iter::once("").chain(Setup::ALL.map(Setup::title)).collect();
+    let text = with_provenance(&markdown(&header, 1, &rows), switch::NAME, samples)?;
+    let minutes = switch::figure(samples, Setup::Before, "minutes")?;
+    let version = samples.machine.get("kubernetes")?;
+    Some(format!("{text}All columns ran at once with {version}, and their wear was measured for {minutes} minutes.\n"))
 }
 
 pub fn growth() -> Option<String> {

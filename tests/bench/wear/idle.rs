@@ -22,7 +22,7 @@ const MASTER_LEASE_TTL: i64 = 15;
 const COMPACTION: f64 = 300.0;
 const COMPACTION_LOCK: &str = "compact_rev_key";
 /// The number of older revisions at the start. kine never compacts the last 1000.
-const HISTORY: usize = 1000;
+pub const HISTORY: usize = 1000;
 
 /// Stores the objects of a fresh cluster with `nodes` nodes, and a history of lease renewals.
 pub fn fill(server: &Server, nodes: usize) {

@@ -9,6 +9,9 @@
 //! interval of an idle Bramble's checkpoints. A backup is measured likewise, and counted twice a day.
 
 pub mod idle;
+mod periodic;
+pub mod switch;
+mod writeback;
 
 use std::time::{Duration, Instant};
 
@@ -25,6 +28,7 @@ use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
 use crate::support::measure::{Figures, env_number, wanted};
 use crate::support::process::Memory;
+use crate::support::server::Builder;
 
 /// The benchmark's name.
 pub const NAME: &str = "wear";
@@ -105,30 +109,36 @@ pub fn run() -> Missed {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
     let mut samples = Samples::create(NAME);
-    let mut instances = Vec::new();
+    let mut cases = Vec::new();
     for (mount, setups) in SIMULATED_CASES.iter().chain(REAL_CASES) {
         for setup in setups.iter().filter(|setup| wanted(&setup.load(mount))) {
-            instances.extend((0..rounds()).map(|round| (setup, mount, round, Instance::start(setup, mount, nodes))));
+            cases.extend((0..rounds()).map(|round| (setup, mount, round, Case::start(setup, mount, nodes))));
         }
     }
-    println!("measuring {} servers for {:.0?}", instances.len(), LEAD_IN.min(length) + length);
+    println!("measuring {} servers for {:.0?}", cases.len(), LEAD_IN.min(length) + length);
     std::thread::scope(|scope| {
-        let spawn = |(setup, mount, round, instance): (&'static Setup, &'static &str, usize, Instance)| {
+        let spawn = |(setup, mount, round, case): (&'static Setup, &'static &str, usize, Case)| {
             scope.spawn(move || {
-                let figures = instance.measure(nodes, length);
+                let figures = case.measure(nodes, length);
                 Sample { load: setup.load(mount), by: Generator::Light, server: setup.store, round, figures }
             })
         };
-        let threads: Vec<_> = instances.into_iter().map(spawn).collect();
+        let threads: Vec<_> = cases.into_iter().map(spawn).collect();
         threads.into_iter().for_each(|thread| samples.add(thread.join().expect("the load has failed")));
     });
     samples.save(NAME);
     Missed::new()
 }
 
+/// A running setup. Without a control plane, its load is simulated. The fields are in drop order.
+struct Case {
+    control_plane: Option<ControlPlane>,
+    instance: Instance,
+}
+
 /// A server on its own device. The fields are in drop order.
 struct Instance {
-    control_plane: Option<ControlPlane>,
+    store: Store,
     has_backups: bool,
     server: Server,
     device: SlowVolume,
@@ -142,16 +152,25 @@ struct Counters {
     pages: u64,
 }
 
-impl Instance {
+/// The part of a run during which the device's writes are counted.
+struct Window {
+    start: Counters,
+    end: Counters,
+    /// The intended duration.
+    length: Duration,
+    took: Duration,
+    /// The server's memory at the end.
+    memory: Memory,
+}
+
+impl Case {
     /// Starts a server that has the objects of a fresh cluster and their recent history on disk.
-    fn start(setup: &Setup, mount: &str, nodes: usize) -> Instance {
+    fn start(setup: &Setup, mount: &str, nodes: usize) -> Case {
         let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
         let mut builder = setup.store.for_kubernetes().data_dir(device.volume.path().join("data"));
         let has_backups = setup.flags == PACKAGE_FLAGS;
         if has_backups {
-            let backups = device.volume.path().join("backups");
-            std::fs::create_dir(&backups).unwrap();
-            builder = builder.flag(format!("--backup-default-dir={}", backups.display()));
+            builder = with_backups(builder, &device);
         }
         let mut server = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start();
         let control_plane = setup.is_real.then(|| ControlPlane::start(&server));
@@ -171,9 +190,33 @@ impl Instance {
             back_up(&server);
         }
         device.volume.settle();
-        Instance { control_plane, has_backups, server, device }
+        Case { control_plane, instance: Instance { store: setup.store, has_backups, server, device } }
     }
 
+    fn measure(mut self, nodes: usize, length: Duration) -> Figures {
+        let lead_in = LEAD_IN.min(length);
+        let window = std::thread::scope(|scope| {
+            if self.control_plane.is_none() {
+                scope.spawn(|| idle::play(&self.instance.server, nodes, lead_in + length));
+            }
+            std::thread::sleep(lead_in);
+            self.instance.count(length)
+        });
+        if let Some(mut control_plane) = self.control_plane.take() {
+            control_plane.assert_running();
+        }
+        self.instance.finish(&window)
+    }
+}
+
+/// Gives Bramble a default backup directory on `device`, as the package does.
+fn with_backups(builder: Builder, device: &SlowVolume) -> Builder {
+    let backups = device.volume.path().join("backups");
+    std::fs::create_dir(&backups).unwrap();
+    builder.flag(format!("--backup-default-dir={}", backups.display()))
+}
+
+impl Instance {
     fn counters(&self) -> Counters {
         let written = self.device.volume.written();
         Counters { bytes: written.bytes, flushes: written.flushes, pages: self.device.flushed_pages() }
@@ -184,28 +227,25 @@ impl Instance {
         self.counters()
     }
 
-    fn measure(mut self, nodes: usize, length: Duration) -> Figures {
-        let lead_in = LEAD_IN.min(length);
-        let (start, end, took) = std::thread::scope(|scope| {
-            if self.control_plane.is_none() {
-                scope.spawn(|| idle::play(&self.server, nodes, lead_in + length));
-            }
-            std::thread::sleep(lead_in);
-            let (start, started) = (self.counters(), Instant::now());
-            std::thread::sleep(length);
-            (start, self.counters(), started.elapsed())
-        });
-        let memory = Memory::of(&self.server);
-        if let Some(mut control_plane) = self.control_plane.take() {
-            control_plane.assert_running();
-        }
+    /// Counts the device's writes for `length`.
+    fn count(&self, length: Duration) -> Window {
+        let start = self.counters();
+        let started = Instant::now();
+        std::thread::sleep(length);
+        Window { start, end: self.counters(), length, took: started.elapsed(), memory: Memory::of(&self.server) }
+    }
+
+    /// Measures a backup and a clean shutdown, and extrapolates them and `window` to a day. The load must have ended.
+    fn finish(mut self, window: &Window) -> Figures {
+        let Window { start, end, length, took, memory } = *window;
         let before_backup = self.synced_counters();
         if self.has_backups {
             back_up(&self.server);
         }
         let running = self.synced_counters();
         self.server.terminate();
-        let stopped = self.synced_counters();
+        // kine checkpoints SQLite's WAL after every compaction, so the window includes all its deferred writes.
+        let stopped = if self.store == Store::Kine { running } else { self.synced_counters() };
 
         let daily = |of: fn(Counters) -> u64| {
             let backups = BACKUPS_PER_DAY * (of(running) - of(before_backup)) as f64;

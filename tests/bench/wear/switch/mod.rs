@@ -1,0 +1,153 @@
+//! Compares a single k3s server before and after `bramble k3s switch`.
+//!
+//! Neither k3s nor the command runs. Each [`Setup`] gives their settings to a real store and a real control plane with one Node.
+//! It is started twice, because the [`probes`] leave large objects behind and may end the control plane.
+
+mod node;
+mod probes;
+mod setup;
+
+use std::time::Duration;
+
+use bramble::pb::etcdserverpb::DefragmentRequest;
+use serde_json::json;
+
+use self::node::Node;
+pub use self::setup::Setup;
+use super::idle::HISTORY;
+use super::{Instance, writeback};
+use crate::Missed;
+use crate::backup_log::back_up;
+use crate::flash::minutes;
+use crate::samples::{Generator, Sample, Samples};
+use crate::store::Store;
+use crate::support::kubernetes::api::Api;
+use crate::support::kubernetes::control_plane::ControlPlane;
+use crate::support::kubernetes::kubectl::{name, revision};
+use crate::support::measure::{Figures, wanted};
+use crate::support::wait::{DEADLINE, until_within};
+
+/// The benchmark's name.
+pub const NAME: &str = "k3s-switch";
+
+/// The time until the apiserver's first compaction, which removes far more revisions than later ones.
+const LEAD_IN: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// The largest share of SQLite's figure that `--low-wear` may reach.
+const WEAR_TARGETS: [(&str, f64); 2] = [("flushes_per_minute", 0.25), ("gb_per_day", 0.1)];
+
+/// Runs the `k3s-switch` benchmark.
+pub fn run() -> Missed {
+    let length = minutes();
+    let setups: Vec<Setup> = Setup::ALL.into_iter().filter(|setup| wanted(setup.load())).collect();
+    let mut samples = Samples::create(NAME);
+
+    println!("probing {} control planes", setups.len());
+    let probed = in_parallel(setups.iter().map(|setup| Board::start(*setup)).collect(), probes::run);
+
+    let boards = setups.iter().map(|setup| Board::start_with_history(*setup)).collect();
+    println!("measuring their wear for {:.0?}", LEAD_IN.min(length) + length);
+    let worn = in_parallel(boards, |board| board.measure_wear(length));
+
+    for ((setup, mut figures), wear) in setups.into_iter().zip(probed).zip(worn) {
+        figures.extend(wear);
+        samples.add(Sample { load: setup.load().to_owned(), by: Generator::Light, server: setup.store(), round: 0, figures });
+    }
+    samples.save(NAME);
+    missed_targets(&samples).unwrap_or_default()
+}
+
+/// A figure of a setup, or `None` if it was not measured.
+pub fn figure(samples: &Samples, setup: Setup, name: &str) -> Option<f64> {
+    samples.median(setup.load(), Generator::Light, setup.store(), name)
+}
+
+/// Compares `--tls --low-wear` with SQLite. Returns `None` unless both were measured.
+fn missed_targets(samples: &Samples) -> Option<Missed> {
+    let before = |name| figure(samples, Setup::Before, name);
+    let after = |name| figure(samples, Setup::LowWear, name);
+    let mut missed = Missed::new();
+    for (name, target) in WEAR_TARGETS {
+        let share = after(name)? / before(name)?;
+        if share > target {
+            missed.push(format!("{name} is {share:.3} of SQLite's, and should be at most {target}"));
+        }
+    }
+    for name in ["exposes_secrets", "survives_pause", "largest_object_kib"] {
+        if after(name)? != before(name)? {
+            missed.push(format!("{name} changes from {} to {}", before(name)?, after(name)?));
+        }
+    }
+    Some(missed)
+}
+
+fn in_parallel(boards: Vec<Board>, measure: impl Fn(Board) -> Figures + Sync) -> Vec<Figures> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = boards.into_iter().map(|board| scope.spawn(|| measure(board))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a measurement has failed")).collect()
+    })
+}
+
+/// A running setup. The fields are in drop order.
+struct Board {
+    setup: Setup,
+    node: Node,
+    plane: ControlPlane,
+    instance: Instance,
+}
+
+impl Board {
+    fn start(setup: Setup) -> Board {
+        let instance = setup.start_store();
+        let plane = setup.start_control_plane(&instance.server);
+        let node = Node::register(&plane.api());
+        wait_for_controller_manager(&plane.api());
+        Board { setup, node, plane, instance }
+    }
+
+    /// Starts a board that has made enough writes for kine to compact, and for Bramble to reuse its WAL segments.
+    fn start_with_history(setup: Setup) -> Board {
+        let board = Board::start(setup);
+        let api = board.plane.api();
+        api.create(CONFIG_MAPS, &json!({"metadata": {"name": "history"}})).unwrap();
+        for n in 0..HISTORY {
+            // The padding gives the ConfigMap about the size of a Lease.
+            api.patch(&format!("{CONFIG_MAPS}/history"), &json!({"data": {"n": format!("{n:0250}")}})).unwrap();
+        }
+        if setup.store() == Store::Bramble {
+            // This writes a checkpoint.
+            board.instance.server.client().call(&DefragmentRequest {});
+            back_up(&board.instance.server);
+        }
+        board.instance.device.volume.settle();
+        board
+    }
+
+    fn measure_wear(mut self, length: Duration) -> Figures {
+        let api = self.plane.api();
+        let current_revision = || revision(&api.get(CONFIG_MAPS).unwrap());
+        let writeback = writeback::start(&self.instance.device.volume);
+        std::thread::sleep(LEAD_IN.min(length));
+        let first_revision = current_revision();
+        let window = self.instance.count(length);
+        let revisions = current_revision() - first_revision;
+        self.plane.assert_running();
+        self.node.assert_ready();
+        drop((writeback, self.node, self.plane));
+
+        let mut figures = self.instance.finish(&window);
+        figures.insert("revisions_per_minute".to_owned(), 60.0 * revisions as f64 / window.took.as_secs_f64());
+        figures
+    }
+}
+
+/// Waits until the controller manager has given a new namespace its service account.
+fn wait_for_controller_manager(api: &Api) {
+    let namespace = until_within("the apiserver to create a namespace", DEADLINE, POLL_INTERVAL, || {
+        api.create("/api/v1/namespaces", &json!({"metadata": {"generateName": "probe-"}})).ok()
+    });
+    let account = format!("/api/v1/namespaces/{}/serviceaccounts/default", name(&namespace));
+    until_within("the controller manager to create a service account", DEADLINE, POLL_INTERVAL, || api.get(&account).ok());
+}

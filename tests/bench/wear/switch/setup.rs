@@ -1,0 +1,134 @@
+//! The settings of the store and of the control plane, before and after a switch.
+
+use std::path::PathBuf;
+
+use crate::store::Store;
+use crate::support::kubernetes::control_plane::{self, ControlPlane};
+use crate::support::measure::slow_volume::SlowVolume;
+use crate::support::server::Builder;
+use crate::support::wait::until;
+use crate::support::{Security, Server};
+use crate::wear::{Instance, LAZYTIME, NOATIME, with_backups};
+
+const LOW_WEAR_ENV: &str = include_str!("../../../../src/board/service/low_wear.env");
+const ELECTION_ENV: &str = include_str!("../../../../src/board/k3s/election.env");
+/// The defaults of k3s's own election, from `pkg/leader` of rancher/wrangler.
+const DEFAULT_ELECTION_ENV: &str =
+    "CATTLE_ELECTION_LEASE_DURATION=45s\nCATTLE_ELECTION_RENEW_DEADLINE=30s\nCATTLE_ELECTION_RETRY_PERIOD=2s";
+
+/// The limit that a switch sets, so that every object that kine accepted still fits.
+const MAX_REQUEST_BYTES: &str = "--max-request-bytes=2101248";
+
+/// The configuration of a single k3s server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Setup {
+    /// k3s's default: kine on SQLite.
+    Before,
+    /// After `switch --tls --low-wear`.
+    LowWear,
+    /// After `switch --yes`.
+    Durable,
+    /// After the switch of release 0.4.0, which set only k3s's endpoint.
+    EndpointOnly,
+}
+
+impl Setup {
+    /// All setups, in the order of the table's columns.
+    pub const ALL: [Setup; 4] = [Setup::Before, Setup::LowWear, Setup::Durable, Setup::EndpointOnly];
+
+    /// The name of the load in the samples.
+    pub fn load(self) -> &'static str {
+        match self {
+            Setup::Before => "before",
+            Setup::LowWear => "low-wear",
+            Setup::Durable => "durable",
+            Setup::EndpointOnly => "endpoint-only",
+        }
+    }
+
+    /// The heading of the setup's column.
+    pub fn title(self) -> &'static str {
+        match self {
+            Setup::Before => "Before: SQLite",
+            Setup::LowWear => "`switch --tls --low-wear`",
+            Setup::Durable => "`switch --yes`",
+            Setup::EndpointOnly => "Switched by 0.4.0",
+        }
+    }
+
+    /// The store that k3s uses.
+    pub fn store(self) -> Store {
+        if self == Setup::Before { Store::Kine } else { Store::Bramble }
+    }
+
+    /// Starts the store on a new device.
+    pub(super) fn start_store(self) -> Instance {
+        let mount = if self == Setup::LowWear { LAZYTIME } else { NOATIME };
+        let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
+        let builder = Server::builder().binary(self.store().binary()).data_dir(device.volume.path().join("data"));
+        let packaged = |builder: Builder| with_backups(builder.packaged(), &device);
+        let server = match self {
+            Setup::Before => start_kine(builder),
+            Setup::LowWear => {
+                let relaxed = variables(LOW_WEAR_ENV).fold(packaged(builder), |builder, (name, value)| builder.env(name, value));
+                relaxed.security(Security::Mutual).flag(MAX_REQUEST_BYTES).start()
+            }
+            Setup::Durable => packaged(builder).flag(MAX_REQUEST_BYTES).start(),
+            Setup::EndpointOnly => packaged(builder).start(),
+        };
+        Instance { store: self.store(), has_backups: self != Setup::Before, server, device }
+    }
+
+    /// The URL of the store that [`Setup::start_store`] started.
+    pub(super) fn url(self, server: &Server) -> String {
+        if self == Setup::Before { format!("unix://{}", kine_socket(server).display()) } else { server.url() }
+    }
+
+    /// Starts the apiserver, the controller manager and the scheduler, and stand-ins for k3s's other elections.
+    pub(super) fn start_control_plane(self, server: &Server) -> ControlPlane {
+        let store = if self == Setup::Before { control_plane::Store::without_tls(self.url(server)) } else { server.into() };
+        let mut plane = ControlPlane::start_apiserver_only(&store, &[]);
+        match self {
+            Setup::Before => plane.start_controllers_without_election(),
+            Setup::LowWear | Setup::Durable => {
+                plane.start_controllers_without_election();
+                plane.start_election("k3s", &election_flags(ELECTION_ENV));
+            }
+            Setup::EndpointOnly => {
+                plane.start_controllers();
+                plane.start_election("k3s", &election_flags(DEFAULT_ELECTION_ENV));
+                plane.start_election("k3s-cloud-controller-manager", &[]);
+            }
+        }
+        plane
+    }
+}
+
+/// Starts kine as k3s's `DefaultEndpointConfig` does: on a Unix socket without TLS, and compacted by the apiserver.
+fn start_kine(builder: Builder) -> Server {
+    let mut server = builder.kine("NORMAL").prepare();
+    server.add_flag(format!("--listen-address={}", Setup::Before.url(&server)));
+    for flag in ["--server-cert-file=", "--server-key-file=", "--trusted-ca-file=", "--compact-interval=0s"] {
+        server.add_flag(flag);
+    }
+    server.spawn();
+    until("kine's socket", || kine_socket(&server).exists().then_some(()));
+    server
+}
+
+fn kine_socket(server: &Server) -> PathBuf {
+    server.data_dir().join("kine.sock")
+}
+
+/// Translates the variables of k3s's own election into the flags of a Kubernetes component.
+fn election_flags(env_file: &str) -> Vec<String> {
+    let flag = |(name, value): (&str, &str)| {
+        let setting = name.strip_prefix("CATTLE_ELECTION_").expect("a variable of k3s's election");
+        format!("--leader-elect-{}={value}", setting.to_lowercase().replace('_', "-"))
+    };
+    variables(env_file).map(flag).collect()
+}
+
+fn variables(env_file: &str) -> impl Iterator<Item = (&str, &str)> {
+    env_file.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
+}
