@@ -1,18 +1,19 @@
-//! Gives k3s the endpoints and certificates of the installed folder. A k3s with another datastore is left alone: it would
+//! Gives k3s the service's new endpoints and certificates. A k3s with another datastore is left alone: it would
 //! lose sight of its data.
 //!
-//! The same change turns the leader elections on. A server cannot reach the cluster before it, so none shares the store without them.
+//! In a cluster, the same change turns the leader elections on, so no server shares the store without them.
 
 use std::path::Path;
 
 use super::config::{ENDPOINT, Origin};
 use super::datastore::Datastore;
 use super::drop_in::UNIT_FILE;
+use super::facts::Facts;
 use super::installation::{Activity, Installation, Role, names_a_board};
 use super::{elections, report};
 use crate::board::folder::{self, NOTICE};
 use crate::board::pki::roster::Board;
-use crate::board::service::k3s;
+use crate::board::service::{Service, k3s};
 use crate::terminal::Exit;
 
 /// Exists from before a change of the drop-in until k3s's restart, so that an interrupted run is completed. So does a reboot.
@@ -68,6 +69,22 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
     }
     report::publish();
     folder::remove_unsynced(RESTART_MARKER).map(drop)
+}
+
+/// Gives the loopback certificates to a k3s that has used the store without them. It takes effect at k3s's next start.
+pub fn follow_loopback_tls() -> Result<(), Exit> {
+    let service = Service::inspect()?;
+    let k3s = Installation::read()?;
+    let facts = Facts::ask(&k3s, &service);
+    let is_shut_out = service.has_loopback_tls() && facts.datastore == Datastore::Bramble && facts.is_misconnected;
+    if is_shut_out
+        && matches!(facts.role, Role::Server(_) | Role::Absent)
+        && let Some(texts) = k3s.drop_in.with_service(&service, &k3s.settings, facts.stops_elections)?
+    {
+        println_escaped!("Writing k3s's datastore settings to {}.", k3s.drop_in.path.display());
+        k3s.drop_in.write(&texts)?;
+    }
+    Ok(())
 }
 
 /// `has_other_plans` says that the settings would lead a new server to a datastore of the owner's choice.

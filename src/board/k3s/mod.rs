@@ -10,7 +10,7 @@
 //! report.rs        shows that state
 //! drop_in.rs       the files in which Bramble selects a datastore
 //! elections.rs     the leader election settings of a sole server
-//! follow.rs        gives k3s the endpoints and certificates of an installed folder
+//! follow.rs        gives k3s the service's new endpoints and certificates
 //! record.rs        the version and flags that backups carry
 //! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
 //! ```
@@ -28,4 +28,4 @@ pub mod report;
 pub mod state;
 pub mod token;
 
-pub use follow::follow;
+pub use follow::{follow, follow_loopback_tls};

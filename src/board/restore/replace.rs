@@ -22,6 +22,7 @@ use crate::backup::{
 };
 use crate::board::backup::{Resumption, refresh_or_warn};
 use crate::board::k3s::facts::carried_files;
+use crate::board::k3s::follow_loopback_tls;
 use crate::board::k3s::record::Record;
 use crate::board::k3s::report::print_step_after_replacement;
 use crate::board::service::Service;
@@ -84,6 +85,8 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
         return Err(Exit::error("starting the service has mounted a disk over the restored store. Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
+    // The next step that is printed below covers a failure.
+    _ = follow_loopback_tls();
     resumption.apply(service);
     service.print_rejoin_step();
     print_step_after_replacement(record.as_ref());
