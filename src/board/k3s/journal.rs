@@ -21,10 +21,10 @@ pub enum Command {
 
 impl Command {
     /// The command line.
-    pub fn line(self) -> &'static str {
+    pub const fn line(self) -> &'static str {
         match self {
-            Command::Switch => super::state::SWITCH,
-            Command::Leave => super::state::LEAVE,
+            Command::Switch => "sudo bramble k3s switch",
+            Command::Leave => "sudo bramble k3s leave",
         }
     }
 }

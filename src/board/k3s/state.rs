@@ -3,14 +3,15 @@
 use super::datastore::Datastore;
 use super::facts::{Facts, StoreKind};
 use super::installation::{Activity, Role};
+use super::journal::Command;
 use super::token::Fit;
 use crate::server::{K3sFinding, K3sReport, K3sTopic};
 
 /// The commands that a finding can name.
-pub const SWITCH: &str = "sudo bramble k3s switch";
+pub const SWITCH: &str = Command::Switch.line();
 pub const CONTINUE: &str = "sudo bramble k3s switch --continue";
 pub const FRESH: &str = "sudo bramble k3s switch --fresh";
-pub const LEAVE: &str = "sudo bramble k3s leave";
+pub const LEAVE: &str = Command::Leave.line();
 pub const RESTORE: &str = "sudo bramble restore";
 pub const RESTART: &str = "sudo systemctl restart k3s";
 /// It prints the installer's line, which may hold secrets.
