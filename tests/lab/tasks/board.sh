@@ -110,7 +110,8 @@ task_token() {
         sudo k3s etcdctl put /bootstrap/$(printf rotated | sha256sum | cut -c1-12) $ca
         sudo bramble backup"
     reports pi1 backup-token
-    on pi1 "sudo sed -i 's/[^:]*\$/rotated/' $K3S_TOKEN; sudo systemctl restart k3s"
+    on pi1 "sudo sed -i 's/[^:]*\$/rotated/' $K3S_TOKEN
+        sudo find /etc/rancher/k3s -name config.yaml -exec sed -i '/^token:/s/[^:]*\$/rotated/' {} +; sudo systemctl restart k3s"
     cp "$box/pi1$K3S_TOKEN" "$box/state/token"
     check_healthy
 }
