@@ -108,16 +108,11 @@ impl Store {
             // The compactions in between have removed rows without recording them.
             cache.deferred.clear();
         }
-        let is_too_large = self.size()?.in_use > MAX_HASHED_BYTES;
-        if !is_too_large && !self.state().is_empty_at(revision) {
+        if self.size()?.in_use <= MAX_HASHED_BYTES {
             return self.defer_hash(compaction, cache);
         }
         self.complete_hashes(cache)?;
-        let hash = if is_too_large {
-            cache.requested.iter().find(|hash| (hash.compact_revision, hash.revision) == (previous, revision)).copied()
-        } else {
-            self.hash_rows(self.state(), previous, revision, |state, _| state.unhashed.contains(&compaction))?.ok()
-        };
+        let hash = cache.requested.iter().find(|hash| (hash.compact_revision, hash.revision) == (previous, revision)).copied();
         cache.compactions.extend(hash);
         Ok(())
     }

@@ -13,7 +13,6 @@
 //! At the revision of a recent compaction, clients get the hash from [`super::hash_cache`] instead.
 
 use std::ops::RangeInclusive;
-use std::sync::RwLockReadGuard;
 
 use super::Revision;
 use super::hash_cache::{Checksum, HashKv};
@@ -44,28 +43,14 @@ impl Store {
             return Ok(Err(Error::FutureRevision));
         }
         let upto = if revision == 0 { current } else { revision };
-        // A later compaction prunes index entries that the hash depends on.
-        self.hash_rows(state, compacted, upto, |state, seen_at| state.compacted <= seen_at)
-    }
-
-    /// Hashes the history up to `upto` as it is under the compacted revision `compacted`. Before each
-    /// step, `is_indexed` is asked whether the index still shows the keys as of a revision; if not, the
-    /// result is `Compacted`.
-    pub(super) fn hash_rows(
-        &self,
-        state: RwLockReadGuard<'_, State>,
-        compacted: i64,
-        upto: i64,
-        is_indexed: impl Fn(&State, i64) -> bool,
-    ) -> StoreResult<HashKv> {
-        let (current, snapshots_installed) = (state.current, state.snapshots_installed);
+        let snapshots_installed = state.snapshots_installed;
         // The pin keeps later compactions from removing rows that the hash includes.
         let _pin = self.pin(compacted);
         let seen_at = if state.is_empty_at(upto) { compacted } else { upto };
         drop(state);
         let mut checksum = Checksum::of_bucket_name();
-        // An installed snapshot may never have had the rows.
-        let is_valid = |state: &State| state.snapshots_installed == snapshots_installed && is_indexed(state, seen_at);
+        // An installed snapshot may never have had the rows, and a later compaction prunes their index entries.
+        let is_valid = |state: &State| state.snapshots_installed == snapshots_installed && state.compacted <= seen_at;
         // etcd accepts a negative revision and hashes no rows for it.
         let scanned = self.scan_rows(0..=upto, is_valid, |state, revision, row| {
             // The result must not depend on how far this member has got with removing compacted rows.
