@@ -255,6 +255,17 @@ impl Store {
         if ranges.is_empty() || is_within_key_limit(&self.state(), &ranges) { Ok(()) } else { Err(Error::TooManyOps) }
     }
 
+    /// The total size of the current rows of `keys`, in bytes. May wait for the disk.
+    pub(crate) fn row_bytes(&self, keys: &[&[u8]]) -> Result<usize, Fault> {
+        let mut bytes = 0_usize;
+        for key in keys {
+            if let Ok(mut found) = self.range(&RangeRequest { key: key.to_vec().into(), ..RangeRequest::default() })? {
+                found.rows.lengths(|length| bytes = bytes.saturating_add(length))?;
+            }
+        }
+        Ok(bytes)
+    }
+
     /// Executes a transaction whose branches contain only ranges, without going through the Raft
     /// log. As with a range, stored rows are read after the lock is released.
     ///

@@ -16,7 +16,7 @@ use super::storage::Storage;
 use crate::backend::Size;
 use crate::error::{Error, Fault};
 use crate::host::{self, Clock, Host};
-use crate::memory::BudgetKind;
+use crate::memory::{Budget, BudgetKind, Reservation};
 use crate::mvcc::Store;
 
 /// Free space reserved on the checkpoint's disk, besides a tombstone for every key. Deleting and compacting need space before they
@@ -67,6 +67,8 @@ pub(super) struct Admission {
     alarm_proposal: Throttle,
     /// The bytes admitted from the reserve since the last compaction.
     cleanup_bytes: AtomicU64,
+    /// The stored values that the proposals in flight will write again.
+    copies: Arc<Budget>,
     disk: DiskState,
     memory: MemoryState,
 }
@@ -119,6 +121,7 @@ impl Admission {
     pub fn new(limits: Limits, host: Host, storage: Arc<Storage>, store: Arc<Store>, size: Size) -> Admission {
         Admission {
             max_recent_bytes: BudgetKind::RecentRows.bytes(limits.memory_bytes) as u64,
+            copies: Budget::new(BudgetKind::RecentRows.bytes(limits.memory_bytes).max(limits.request_bytes.saturating_mul(2))),
             limits,
             host,
             storage,
@@ -193,6 +196,18 @@ impl Admission {
             return Err(Error::NoSpace);
         }
         self.check_checkpoint(cost, is_leader)
+    }
+
+    /// Reserves memory for a command that writes `bytes` of stored values again.
+    ///
+    /// # Errors
+    /// `RequestTooLarge` if they can never fit, `TooManyRequests` if they do not fit now.
+    pub fn reserve_copies(&self, bytes: usize) -> Result<Reservation, Error> {
+        if bytes > self.copies.limit() {
+            return Err(Error::RequestTooLarge);
+        }
+        let mut reservation = self.copies.charge(0);
+        if reservation.grow(bytes) { Ok(reservation) } else { Err(Error::TooManyRequests) }
     }
 
     /// Whether this member, as the leader, rejects writes for lack of disk space or memory. It never waits for the disk.

@@ -20,6 +20,7 @@ use crate::data_dir::DataDir;
 use crate::error::{Error, Fault, Remedy};
 use crate::host::Host;
 use crate::lease::Lessor;
+use crate::memory::Reservation;
 use crate::mvcc::watch::WatchHub;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use crate::raft::{Index, LogId, MemberId};
@@ -107,6 +108,18 @@ impl Shared {
             return self.admission.charge_cleanup(cleanup, cost, self.is_leader()).map(|()| meets_alarm);
         }
         admitted.map(|()| false)
+    }
+
+    /// Admits the values that `command` copies with `ignore_value`. Keep the result until it is applied.
+    pub fn admit_copies(&self, command: &Command) -> Result<Option<Reservation>, Error> {
+        let keys = command.copied_keys();
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let bytes = self.state.store.row_bytes(&keys).map_err(|fault| self.on_read_fault(fault)).map_err(|_| Error::Stopped)?;
+        let reservation = self.admission.reserve_copies(bytes)?;
+        self.admission.check_resources(bytes as u64, || self.is_leader())?;
+        Ok(Some(reservation))
     }
 
     /// The last report of every other member.

@@ -158,6 +158,7 @@ impl Handle {
             Box::pin(self.deny_anonymous()).await?;
         }
         request.bypasses_alarm = self.shared.admit_command(&request.command)?;
+        let _copies = self.shared.admit_copies(&request.command)?;
         let id = self.shared.request_ids.next();
         let data = request.encode(id);
         if data.len() > self.shared.admission.max_request_bytes() {

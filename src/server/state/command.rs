@@ -84,6 +84,27 @@ impl Command {
             Command::Auth(_) => return None,
         })
     }
+
+    /// The keys whose stored values the command may write again, because of `ignore_value`.
+    pub(crate) fn copied_keys(&self) -> Vec<&[u8]> {
+        let mut keys = Vec::new();
+        match self {
+            Command::Put(put) if put.ignore_value => keys.push(&*put.key),
+            Command::Txn(txn) => add_copied_keys(txn, &mut keys),
+            _ => {}
+        }
+        keys
+    }
+}
+
+fn add_copied_keys<'t>(txn: &'t TxnRequest, keys: &mut Vec<&'t [u8]>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(request_op::Request::RequestPut(put)) if put.ignore_value => keys.push(&put.key),
+            Some(request_op::Request::RequestTxn(nested)) => add_copied_keys(nested, keys),
+            _ => {}
+        }
+    }
 }
 
 /// etcd's quota cost of a lease, in bytes.
