@@ -95,7 +95,7 @@ pub struct Effects {
     pub seq: PersistSeq,
     /// Messages that may be sent once all persists up to `seq` are durable.
     pub send_then: Vec<Message>,
-    /// Entries to apply, in index order. They are committed, and durable on this member.
+    /// Entries to apply, in index order. They are committed, and by default durable on this member.
     pub commit: Vec<Entry>,
     /// Reads that are linearizable once their index is applied.
     pub reads: Vec<ReadState>,
@@ -208,6 +208,8 @@ pub(super) struct Leader {
     /// The oldest outstanding persist at the last quorum check. If it is still the oldest at the
     /// next check, the disk has stalled.
     pub(super) slow_persist: Option<PersistSeq>,
+    /// The last index at that check.
+    pub(super) checked: Index,
 }
 
 impl Core {
@@ -326,6 +328,22 @@ impl Core {
     /// must be the configuration at `index`.
     pub fn restore_applied(&mut self, index: Index) {
         self.log.restore_applied(index);
+    }
+
+    /// Lets committed entries be applied before they are durable here, while less than `max_bytes` of entries are unsynced. The caller
+    /// must not persist the state machine ahead of the WAL.
+    pub(crate) fn apply_ahead(&mut self, max_bytes: usize) {
+        self.log.set_max_lead_bytes(max_bytes);
+    }
+
+    /// Whether more than half of that limit is in use.
+    pub(crate) fn is_lead_half_used(&self) -> bool {
+        self.log.is_lead_half_used()
+    }
+
+    /// The oldest persist that is not durable yet.
+    pub(crate) fn oldest_outstanding(&self) -> Option<PersistSeq> {
+        self.log.oldest_outstanding()
     }
 
     /// Discards entries up to and including `up_to`, which must be applied and covered by a
@@ -463,7 +481,7 @@ impl Core {
             return None;
         }
         let entries = self.log.take_unsubmitted();
-        let seq = self.log.begin_persist(now.commit);
+        let seq = self.log.begin_persist(&entries, now.commit);
         if term_or_vote_changed {
             self.hard_state_seq = seq;
         }

@@ -66,7 +66,7 @@ impl Core {
     }
 
     /// CheckQuorum, run once per election timeout (thesis §6.2). The leader steps down if no
-    /// majority has responded, or if its disk made no progress and another voter could lead. An
+    /// majority has responded, or if its stalled disk holds entries up and another voter could lead. An
     /// unfinished leadership transfer is aborted (thesis §3.10).
     fn check_quorum(&mut self) {
         let id = self.config.id;
@@ -78,8 +78,10 @@ impl Core {
             progress.active = false;
         }
         let oldest = self.log.oldest_outstanding();
-        let stalled = oldest.is_some() && oldest == leader.slow_persist;
+        let serves_ahead = self.log.applied() > self.log.durable() && self.log.applied() >= leader.checked;
+        let stalled = oldest.is_some() && oldest == leader.slow_persist && !serves_ahead;
         leader.slow_persist = oldest;
+        leader.checked = self.log.last().index;
         if !reachable || (stalled && self.conf.voters.len() > 1) {
             self.become_follower(self.term, None);
         }
@@ -394,6 +396,7 @@ impl Core {
             ticks_since_heartbeat: 0,
             transferee: None,
             slow_persist: None,
+            checked: noop,
         };
         self.set_role(Role::Leader(Box::new(leader)));
         self.timer.reset();

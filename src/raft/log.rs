@@ -1,8 +1,7 @@
 //! The in-memory Raft log, with its submitted, durable, committed and applied positions.
 //!
-//! Invariants: `base <= applied <= emitted <= min(committed, durable)`, `durable <= submitted <= last`
-//! and `committed <= last`. The exception is that `durable` is 0 from [`Log::restore`] until the
-//! snapshot is persisted.
+//! Invariants: `base <= applied <= emitted <= committed <= last`, `emitted <= submitted` and `durable <= submitted <= last`.
+//! `emitted` passes `durable` only under the conditions of [`Log::apply_limit`], or from [`Log::restore`] until the snapshot is persisted.
 
 use std::collections::VecDeque;
 
@@ -31,9 +30,24 @@ pub(super) struct Log {
     applied: Index,
     submitted_seq: PersistSeq,
     durable_seq: PersistSeq,
-    /// Persists that are not durable yet, each with the last index and the commit index that it
-    /// makes durable.
-    outstanding: VecDeque<(PersistSeq, Index, Index)>,
+    outstanding: VecDeque<Persist>,
+    /// The sum of their bytes.
+    unsynced_bytes: usize,
+    /// While no more bytes than this are unsynced, entries may be applied before they are durable.
+    max_lead_bytes: usize,
+    /// The persist that carries the last truncation or snapshot.
+    rewrite_seq: PersistSeq,
+}
+
+/// A persist that is not durable yet.
+#[derive(Debug)]
+struct Persist {
+    seq: PersistSeq,
+    /// The last index and the commit index that it makes durable.
+    last: Index,
+    commit: Index,
+    /// The sum of its entries' [`footprint`]s.
+    bytes: usize,
 }
 
 impl Log {
@@ -60,6 +74,9 @@ impl Log {
             submitted_seq: PersistSeq(0),
             durable_seq: PersistSeq(0),
             outstanding: VecDeque::new(),
+            unsynced_bytes: 0,
+            max_lead_bytes: 0,
+            rewrite_seq: PersistSeq(0),
         })
     }
 
@@ -116,7 +133,7 @@ impl Log {
 
     /// The oldest persist that is not durable yet.
     pub(super) fn oldest_outstanding(&self) -> Option<PersistSeq> {
-        self.outstanding.front().map(|&(seq, ..)| seq)
+        self.outstanding.front().map(|persist| persist.seq)
     }
 
     /// The term of the entry at `index`, or `None` if that is below the base or beyond the end.
@@ -216,9 +233,10 @@ impl Log {
         self.bytes -= cut.map(|entry| footprint(&entry)).sum::<usize>();
         self.submitted = self.submitted.min(keep);
         self.durable = self.durable.min(keep);
-        for (_, index, _) in &mut self.outstanding {
-            *index = (*index).min(keep);
+        for persist in &mut self.outstanding {
+            persist.last = persist.last.min(keep);
         }
+        self.rewrite_seq = PersistSeq(self.submitted_seq.0 + 1);
     }
 
     /// Replaces the whole log with a snapshot that ends at `last`. Nothing counts as durable until
@@ -230,7 +248,8 @@ impl Log {
         (self.submitted, self.committed, self.emitted, self.applied) = (last.index, last.index, last.index, last.index);
         self.durable = Index(0);
         self.volatile_conf_commits.clear();
-        self.outstanding.iter_mut().for_each(|(_, index, _)| *index = Index(0));
+        self.outstanding.iter_mut().for_each(|persist| persist.last = Index(0));
+        self.rewrite_seq = PersistSeq(self.submitted_seq.0 + 1);
     }
 
     /// Advances the commit index to `index`, capped at the last entry. Returns whether it advanced.
@@ -257,10 +276,12 @@ impl Log {
         entries
     }
 
-    /// Registers a persist that covers all submitted entries and the commit index `commit`.
-    pub(super) fn begin_persist(&mut self, commit: Index) -> PersistSeq {
+    /// Registers a persist that covers all submitted entries, of which `entries` are new, and the commit index `commit`.
+    pub(super) fn begin_persist(&mut self, entries: &[Entry], commit: Index) -> PersistSeq {
         self.submitted_seq.0 += 1;
-        self.outstanding.push_back((self.submitted_seq, self.submitted, commit));
+        let bytes = entries.iter().map(footprint).sum();
+        self.unsynced_bytes += bytes;
+        self.outstanding.push_back(Persist { seq: self.submitted_seq, last: self.submitted, commit, bytes });
         self.submitted_seq
     }
 
@@ -269,26 +290,41 @@ impl Log {
         if seq > self.submitted_seq {
             return Err(Fault::new(format!("raft: persist {} was reported but only {} were made", seq.0, self.submitted_seq.0)));
         }
-        while let Some(&(first, index, commit)) = self.outstanding.front()
-            && first <= seq
-        {
-            self.durable = self.durable.max(index);
-            self.durable_seq = first;
-            self.outstanding.pop_front();
+        while let Some(Persist { seq, last, commit, bytes }) = self.outstanding.pop_front_if(|persist| persist.seq <= seq) {
+            self.durable = self.durable.max(last);
+            self.durable_seq = seq;
+            self.unsynced_bytes -= bytes;
             while self.volatile_conf_commits.pop_front_if(|change| *change <= commit).is_some() {}
         }
         Ok(())
     }
 
+    pub(super) fn set_max_lead_bytes(&mut self, bytes: usize) {
+        self.max_lead_bytes = bytes;
+    }
+
+    pub(super) fn is_lead_half_used(&self) -> bool {
+        self.unsynced_bytes > self.max_lead_bytes / 2
+    }
+
+    /// The last index that may be applied.
+    ///
+    /// Safety: a committed entry is durable on a majority, so it outlives this member's copy. The state machine leads the WAL only
+    /// while the WAL is a prefix of this log. An index then suffices to tell whether the WAL covers a checkpoint.
+    fn apply_limit(&self) -> Index {
+        let may_lead = self.unsynced_bytes < self.max_lead_bytes && self.rewrite_seq <= self.durable_seq;
+        if may_lead { self.safe_commit() } else { self.safe_commit().min(self.durable) }
+    }
+
     pub(super) fn has_unemitted(&self) -> bool {
-        self.emitted < self.safe_commit().min(self.durable)
+        self.emitted < self.apply_limit()
     }
 
     /// Returns the next entries to apply: committed, in index order and each once (State Machine
-    /// Safety, paper §5.4.3). They are also durable here, so the state machine never runs ahead of
-    /// the WAL.
+    /// Safety, paper §5.4.3).
     pub(super) fn take_committed(&mut self) -> Vec<Entry> {
-        let to = self.safe_commit().min(self.durable);
+        let to = self.apply_limit();
+        assert!(to <= self.committed && to.max(self.durable) <= self.submitted, "the log's indexes are out of order at {to}");
         let entries = self.between(self.emitted, to).cloned().collect();
         self.emitted = self.emitted.max(to);
         entries

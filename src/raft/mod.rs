@@ -9,7 +9,7 @@
 //! # Invariants
 //!
 //! - applied <= returned in [`Effects::commit`] <= committed <= last index. An entry is returned
-//!   for applying only once it is durable on this member.
+//!   for applying only once it is durable on this member, unless `Core::apply_ahead` allows a lead.
 //! - A member casts one vote per term. No message reveals a term, a vote or an entry before it is
 //!   durable, except for a leader's own entries (thesis §10.2.1).
 //! - An entry of an older term commits only through an entry of the leader's own term (paper

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //!
-//! - A write is acknowledged only after its entry is durable (or written, under relaxed durability),
+//! - A write is acknowledged only after its entry is durable on a majority (or written, under relaxed durability),
 //!   committed and applied, and after its events have been published to the watch hub.
 //! - A checkpoint holds the complete state at one applied index and is never ahead of the durable WAL.
 //! - The WAL releases only entries that a durable checkpoint covers.

@@ -233,6 +233,7 @@ impl Checkpoints {
             return;
         }
         let now = self.shared.host.clock.now();
+        debug_assert!(applied.index <= self.synced, "the checkpoint at {applied} is ahead of the WAL, at {}", self.synced);
         self.running = false;
         self.written = applied;
         self.written_kept = Some(self.kept);

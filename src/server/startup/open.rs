@@ -153,6 +153,7 @@ pub(crate) fn open(
         Restored { hard_state: log.hard_state, conf, base: log.base, entries: log.entries },
     )?;
     core.restore_applied(stored.applied.index);
+    core.apply_ahead(2 * max_inflight_bytes(config));
     Ok(Opened {
         wal: log.wal,
         core,
@@ -235,10 +236,14 @@ fn raft_config(config: &Config, log: &RecoveredWal, host: &Host) -> raft::Config
         heartbeat_ticks: 1,
         seed: host.random.next_u64(),
         max_append_bytes: 1 << 20,
-        // A follower would drop what exceeds its inbox.
-        max_inflight_bytes: BudgetKind::PeerMessages.bytes(config.memory_limit).min(8 << 20),
+        max_inflight_bytes: max_inflight_bytes(config),
         max_uncommitted_bytes: BudgetKind::Uncommitted.bytes(config.memory_limit),
     }
+}
+
+/// A follower would drop what exceeds its inbox.
+fn max_inflight_bytes(config: &Config) -> usize {
+    BudgetKind::PeerMessages.bytes(config.memory_limit).min(8 << 20)
 }
 
 fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
