@@ -21,7 +21,7 @@ pub(super) struct RaftStatus {
     local_reads: AtomicBool,
     /// Monotonic time in milliseconds; see [`RaftStatus::is_fresh`].
     fresh_until: AtomicU64,
-    leader_loss: LeaderLoss,
+    leader_loss: Latch,
 }
 
 impl RaftStatus {
@@ -88,31 +88,32 @@ impl RaftStatus {
         self.fresh_until.fetch_max(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    pub fn leader_loss(&self) -> &LeaderLoss {
+    /// Set when the member has had no leader for too long.
+    pub fn leader_loss(&self) -> &Latch {
         &self.leader_loss
     }
 }
 
-/// Notifies waiters when the member has had no leader for too long. Costs nothing while it has one.
-pub(super) struct LeaderLoss {
-    /// Closing the channel is the notification. A new channel is created when a leader is found.
+/// Notifies waiters while a condition holds. Costs nothing otherwise.
+pub(super) struct Latch {
+    /// Closing the channel is the notification. A reset creates a new one.
     channel: Mutex<(Option<Sender<Infallible>>, Receiver<Infallible>)>,
 }
 
-impl Default for LeaderLoss {
-    fn default() -> LeaderLoss {
+impl Default for Latch {
+    fn default() -> Latch {
         let (sender, receiver) = channel::bounded(1);
-        LeaderLoss { channel: Mutex::new((Some(sender), receiver)) }
+        Latch { channel: Mutex::new((Some(sender), receiver)) }
     }
 }
 
-impl LeaderLoss {
-    /// Wakes all current waiters, and future ones until [`LeaderLoss::reset`].
+impl Latch {
+    /// Wakes all current waiters, and future ones until [`Latch::reset`].
     pub fn notify(&self) {
         self.lock().0 = None;
     }
 
-    /// Records that there is a leader again.
+    /// Records that the condition has ended.
     pub fn reset(&self) {
         let mut channel = self.lock();
         if channel.0.is_none() {
@@ -121,7 +122,7 @@ impl LeaderLoss {
         }
     }
 
-    /// A channel that is closed by [`LeaderLoss::notify`].
+    /// A channel that is closed by [`Latch::notify`].
     pub fn waiter(&self) -> Receiver<Infallible> {
         self.lock().1.clone()
     }

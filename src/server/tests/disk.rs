@@ -13,7 +13,7 @@ use crate::host::Disk;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, RequestOp, TxnRequest};
 use crate::server::handle::Handle;
-use crate::server::status::LeaderLoss;
+use crate::server::status::Latch;
 
 /// Writes the same hundred keys `times` times.
 fn overwrite(handle: &Handle, times: usize, value: &str) {
@@ -281,7 +281,7 @@ fn defragmentation_reclaims_all_compacted_rows() {
 
 #[test]
 fn leader_loss_is_signalled_only_while_leaderless() {
-    let loss = LeaderLoss::default();
+    let loss = Latch::default();
     let early = loss.waiter();
     assert!(!early.is_closed());
     loss.reset();
