@@ -106,6 +106,7 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
         let listener_services = ListenerServices { services, endpoints, besides: None };
         executors[0].spawn(connection_server.clone().accept(listener, listener_services)).detach();
     }
+    let _suspension = executor.spawn(suspend_while_absent(server.handle(), connection_server.clone()));
     let backup_log = backup::start_schedule(config, server.handle())?;
     super::ready::log(config);
     systemd::ready();
@@ -134,6 +135,16 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
         exit_with_signal(signal);
     }
     Ok(())
+}
+
+/// Turns clients away whenever the member is out of service.
+async fn suspend_while_absent(member: Handle, clients: Arc<ConnectionServer>) {
+    loop {
+        member.left_service().await;
+        clients.set_suspended(true);
+        member.returned_to_service().await;
+        clients.set_suspended(false);
+    }
 }
 
 /// Starts the server on another thread. A signal during startup terminates the process immediately,

@@ -336,7 +336,12 @@ impl Core {
         self.log.set_max_lead_bytes(max_bytes);
     }
 
-    /// Whether more than half of that limit is in use.
+    /// Whether the other members have committed entries that are not durable here.
+    pub(crate) fn is_outpaced(&self) -> bool {
+        self.log.committed() > self.log.durable()
+    }
+
+    /// Whether more than half of the limit of [`Core::apply_ahead`] is in use.
     pub(crate) fn is_lead_half_used(&self) -> bool {
         self.log.is_lead_half_used()
     }

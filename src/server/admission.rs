@@ -25,6 +25,10 @@ const RESERVED_BYTES: u64 = 16 << 20;
 /// Free space reserved on the WAL's disk. Segments are recycled, so this only has to cover one more
 /// segment and one oversized segment.
 const WAL_RESERVED_BYTES: u64 = 6 << 20;
+/// The unclaimed space from which a member may stand in for a full one.
+const HEADROOM_BYTES: u64 = 3 * RESERVED_BYTES;
+/// The bytes per health round that an exhausted member admits because the others have headroom.
+const PASS_THROUGH_BYTES: u64 = 4 << 20;
 /// A command above this size needs free space of its own, once in the WAL and once in the checkpoint.
 /// If it were admitted without, it would block every later entry.
 const LARGE_COMMAND_BYTES: u64 = 1 << 20;
@@ -69,6 +73,8 @@ pub(super) struct Admission {
     cleanup_bytes: AtomicU64,
     /// The stored values that the proposals in flight will write again.
     copies: Arc<Budget>,
+    /// The rest of [`PASS_THROUGH_BYTES`].
+    pass_through_bytes: AtomicU64,
     disk: DiskState,
     memory: MemoryState,
 }
@@ -131,6 +137,7 @@ impl Admission {
             recent_bytes: AtomicU64::new(0),
             alarm_proposal: Throttle::default(),
             cleanup_bytes: AtomicU64::new(0),
+            pass_through_bytes: AtomicU64::new(0),
             disk: DiskState { available_bytes: u64::MAX.into(), free_bytes: u64::MAX.into(), ..DiskState::default() },
             memory: MemoryState::default(),
         }
@@ -183,13 +190,32 @@ impl Admission {
     /// # Errors
     /// `NoSpace` if disk space or memory is exhausted, `TooManyRequests` if checkpoints are behind.
     pub fn check_resources(&self, cost: u64, is_leader: impl FnOnce() -> bool) -> Result<(), Error> {
+        match self.check_own_resources(cost, is_leader) {
+            Err(Error::NoSpace) if self.pass_through(cost) => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Charges a command that the other members will store. This bridges the time until clients and leadership have moved.
+    fn pass_through(&self, cost: u64) -> bool {
+        !self.disk.quorum_full.load(Ordering::Relaxed)
+            && !self.is_backlogged()
+            && self.pass_through_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost)).is_ok()
+    }
+
+    /// Records, once per health round, whether the other voters with headroom are a quorum.
+    pub fn set_spare_quorum(&self, exists: bool) {
+        self.pass_through_bytes.store(if exists { PASS_THROUGH_BYTES } else { 0 }, Ordering::Relaxed);
+    }
+
+    fn check_own_resources(&self, cost: u64, is_leader: impl FnOnce() -> bool) -> Result<(), Error> {
         if cost > LARGE_COMMAND_BYTES
             && self.host.disk.free_bytes(self.storage.wal_root()).is_ok_and(|free| free < 2 * cost + WAL_RESERVED_BYTES)
         {
             return Err(Error::NoSpace);
         }
         // The leader decides for the cluster, because it knows which members have space. A follower
-        // rejects only if its own WAL is full: it could not apply the entry, so it could never respond.
+        // rejects only if its own WAL is full: it might never apply the entry, and so never respond.
         let is_leader = is_leader();
         let cluster_is_full = is_leader && (self.disk.quorum_full.load(Ordering::Relaxed) || self.is_disk_full());
         if cluster_is_full || self.disk.wal_full.load(Ordering::Relaxed) || self.is_memory_low() {
@@ -212,7 +238,26 @@ impl Admission {
 
     /// Whether this member, as the leader, rejects writes for lack of disk space or memory. It never waits for the disk.
     pub fn was_exhausted(&self) -> bool {
-        self.was_disk_full() || self.disk.quorum_full.load(Ordering::Relaxed) || self.memory.is_low.load(Ordering::Relaxed)
+        self.was_short() || self.disk.quorum_full.load(Ordering::Relaxed)
+    }
+
+    /// Whether this member lacked disk space or memory at the last samples.
+    pub fn was_short(&self) -> bool {
+        self.was_disk_full() || self.was_memory_low()
+    }
+
+    fn was_memory_low(&self) -> bool {
+        self.memory.is_low.load(Ordering::Relaxed)
+    }
+
+    /// Whether this member had disk space and memory to spare at the last samples.
+    pub fn had_headroom(&self) -> bool {
+        !self.was_short() && self.unclaimed_disk_bytes() >= HEADROOM_BYTES
+    }
+
+    /// Whether a new sample of the memory could have another result than the last.
+    pub fn needs_memory_sample(&self) -> bool {
+        self.was_memory_low() || self.limits.memory_bytes.is_some_and(|limit| self.index_bytes() > limit / 2)
     }
 
     /// Checks that the next checkpoint can take `cost` more bytes.
@@ -353,7 +398,7 @@ impl Admission {
     /// Whether the process is over its memory limit because of the key index. If the index uses less
     /// than half of the limit, rejecting writes would not help: the rest belongs to a burst of client
     /// requests and is freed when the burst ends.
-    fn is_memory_low(&self) -> bool {
+    pub fn is_memory_low(&self) -> bool {
         let Some(limit) = self.limits.memory_bytes else { return false };
         if !self.memory.check.try_claim(&*self.host.clock) {
             return self.memory.is_low.load(Ordering::Relaxed);

@@ -70,6 +70,10 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Job::Defragment(responders) => return defragment(shared, responders),
         Job::AutoDefragment => auto_defragment(shared).map(|is_done| Some(Outcome::AutoDefragmented(is_done))),
         Job::TrimHeap => return host::trim_heap(),
+        Job::SampleMemory => {
+            shared.admission.is_memory_low();
+            Ok(None)
+        }
         Job::Scrub(kept) => Ok(Some(Outcome::Scrubbed(scrub(shared, kept, &mut |_| true)))),
         Job::Rewrite => Ok(Some(Outcome::Rewritten(rewrite(shared)))),
         Job::ReadChunk(snapshot, offset, responder) => {

@@ -20,6 +20,7 @@ pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Time
         timers.sleep(INTERVAL).await;
         let uptime = timers.now().saturating_sub(started);
         let (members, committed) = own.start_health_round();
+        own.update_availability();
         for member in members {
             // A question to a disconnected member would only add connection attempts.
             if !links.is_connected(member) {

@@ -137,6 +137,8 @@ pub(super) enum Job {
     ReadChunk(Arc<Mutex<ChunkedSnapshot>>, u64, Responder<Chunk>),
     /// Return free heap memory to the kernel, which takes too long for the event loop.
     TrimHeap,
+    /// Compare the memory use with its limit, which may trim the heap too.
+    SampleMemory,
     /// Verify the checkpoint, and the WAL after this entry. It runs beside the other jobs, because it takes minutes.
     Scrub(Index),
     /// Rewrite the checkpoint from the page cache, because the device's copy is corrupt.

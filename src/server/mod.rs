@@ -24,6 +24,7 @@
 //! | `repair_log` | The record of corruption, repairs and power cuts |
 //! | `kubernetes` | The few fields of Kubernetes's objects that the server reads |
 //! | `health` | Measurements for the health checks |
+//! | `availability` | Whether the member takes clients |
 //! | `credentials` | Token keys, and the threads that hash passwords |
 //! | `storage` | Checkpoint format, Raft snapshots, relaxed durability |
 //! | `message`, `admission`, `offline` | Event loop inputs; resource limits; tools for stopped members |
@@ -37,6 +38,7 @@
 //! | `stepped` | A member without threads, for the simulator |
 
 mod admission;
+mod availability;
 mod checkpointer;
 mod credentials;
 mod handle;
@@ -66,6 +68,7 @@ mod verdict;
 mod waiting;
 mod wal_progress;
 
+pub(crate) use availability::Absence;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
 pub(crate) use health::{

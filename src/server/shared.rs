@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 
 use super::admission::Admission;
+use super::availability::Availability;
 use super::credentials::Credentials;
 use super::health::{Contact, HealthState};
 use super::inbox::Inbox;
@@ -35,6 +36,7 @@ pub(super) struct Shared {
     pub raft: RaftStatus,
     pub lifecycle: Lifecycle,
     pub admission: Admission,
+    pub availability: Availability,
     pub request_ids: RequestIds,
     pub credentials: Credentials,
     pub repairs: RepairLog,
@@ -127,6 +129,12 @@ impl Shared {
         let conf = self.state.members().conf_state();
         let now = self.host.clock.now();
         conf.members().filter(|id| *id != self.member_id()).map(|id| (id, self.health.members.contact(id, now))).collect()
+    }
+
+    /// The last report of every other voter.
+    pub fn other_voters(&self) -> Vec<Contact> {
+        let conf = self.state.members().conf_state();
+        self.peer_contacts().into_iter().filter(|(id, _)| conf.is_voter(*id)).map(|(_, contact)| contact).collect()
     }
 
     fn is_leader(&self) -> bool {

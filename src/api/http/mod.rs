@@ -99,9 +99,10 @@ impl ServerView for Handle {
     }
 
     fn write_stall(&self) -> Option<String> {
-        match self.disk_stall() {
-            Some(pending) => Some(format!("the disk has completed no write for {}s", pending.as_secs())),
-            None => self.is_commit_stalled().then(|| "no write was committed within the request timeout".to_owned()),
+        match (self.disk_stall(), self.absence()) {
+            (Some(pending), _) => Some(format!("the disk has completed no write for {}s", pending.as_secs())),
+            (None, Some(absence)) => Some(format!("this member is out of service because it {}", absence.describe())),
+            (None, None) => self.is_commit_stalled().then(|| "no write was committed within the request timeout".to_owned()),
         }
     }
 

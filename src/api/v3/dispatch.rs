@@ -146,12 +146,12 @@ impl Api {
         requests: impl Inbound,
         responses: impl Outbound,
     ) -> impl Future<Output = Result<(), Status>> {
-        // Most streams have no end of their own, and would otherwise delay shutdown.
+        // Most streams have no end of their own, and would otherwise delay shutdown, or stay silent at a member that is behind.
         let stopping = async move {
             if method.mode() == Mode::Download {
                 future::pending::<()>().await;
             }
-            self.server.stopping().await;
+            future::or(self.server.stopping(), self.server.left_service()).await;
             Err(Error::Stopped.into())
         };
         let leader_lost = async move {

@@ -119,6 +119,9 @@ struct Connection<A, F> {
     pings: PingPolicy,
     calls: u64,
     draining: bool,
+    /// The connection has been open while the server was not suspended, so a load balancer may have chosen it.
+    was_offered: bool,
+    has_had_request: bool,
     /// The connection has shut down cleanly, with all output written.
     is_over: bool,
 }
@@ -170,6 +173,8 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
             pings,
             calls: 0,
             draining: false,
+            was_offered: false,
+            has_had_request: false,
             is_over: false,
         }
     }
@@ -193,8 +198,9 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         self.streams.start_turn(now, cx);
         self.socket.begin_turn();
         match self.registration.poll_phase(cx) {
-            Phase::Open => {}
-            Phase::Drain => self.drain(),
+            Phase::Open if !self.registration.is_suspended() => self.was_offered = true,
+            Phase::Open if !self.was_offered => {}
+            Phase::Open | Phase::Drain => self.drain(),
             Phase::Close => return Err(Closed),
         }
         // Read all input before running any call, and write all responses together. One write per
@@ -220,7 +226,9 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
             let _ = self.streams.finish_turn(&mut self.socket, cx);
             return Err(Closed);
         }
-        self.write(cx)?;
+        if self.was_offered || self.has_had_request || self.draining {
+            self.write(cx)?;
+        }
         let stalled = self.stall.poll(cx, &mut |is_full| self.streams.probe_stall(is_full, MIN_PROGRESS_BYTES));
         if stalled.is_ready() { Err(Closed) } else { Ok(()) }
     }
@@ -326,6 +334,7 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
     }
 
     fn start_request(&mut self, head: Arc<RequestHeaders>, body: RequestBody, writer: ResponseWriter) {
+        self.has_had_request = true;
         let content_type = head.get("content-type").unwrap_or_default();
         let is_grpc = is_grpc(content_type);
         let cost = CALL_OVERHEAD + header_bytes(&head) + if is_grpc { 0 } else { HTTP_OVERHEAD };

@@ -89,6 +89,12 @@ impl ConnectionServer {
         }
     }
 
+    /// While suspended, HTTP/2 connections are drained, and a new one gets no output before its first request. gRPC's load balancers
+    /// wait for the server's SETTINGS, and so use other endpoints. Browsers, scrapers and this crate's client do not wait.
+    pub(crate) fn set_suspended(&self, is_suspended: bool) {
+        self.registry.set_suspended(is_suspended);
+    }
+
     pub(super) fn register(&self) -> Registration {
         self.registry.register()
     }

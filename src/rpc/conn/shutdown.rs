@@ -20,6 +20,7 @@ pub enum Phase {
 #[derive(Default)]
 pub struct Registry {
     phase: AtomicU8,
+    is_suspended: AtomicBool,
     next_id: AtomicU64,
     connections: Mutex<Connections>,
 }
@@ -64,6 +65,12 @@ impl Registry {
         self.lock().wakers.values().flatten().for_each(Waker::wake_by_ref);
     }
 
+    /// Changes [`Registration::is_suspended`], and wakes all connections.
+    pub(super) fn set_suspended(&self, is_suspended: bool) {
+        self.is_suspended.store(is_suspended, Ordering::Release);
+        self.lock().wakers.values().flatten().for_each(Waker::wake_by_ref);
+    }
+
     /// Ready when no connection is open.
     pub fn poll_empty(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut connections = self.lock();
@@ -105,6 +112,11 @@ impl Registration {
         }
         // The waker is registered before this load, so no later phase change is missed.
         if self.evicted.load(Ordering::Acquire) { Phase::Close } else { self.registry.phase() }
+    }
+
+    /// Whether clients should use other servers. [`Registration::poll_phase`] wakes its task when this changes.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.registry.is_suspended.load(Ordering::Acquire)
     }
 
     /// Returns a callback that protects this connection from eviction.

@@ -11,6 +11,7 @@ use crate::mvcc::Usage;
 use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::raft::{Index, MemberId};
+use crate::server::availability::Absence;
 use crate::server::health::{
     Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport, Protection, Setup, SyncCounts,
     kept_files,
@@ -39,6 +40,8 @@ pub(crate) struct Health {
     pub own: u64,
     pub leader: Option<u64>,
     pub members: Vec<MemberHealth>,
+    /// Present while this member is out of service.
+    pub absence: Option<Absence>,
     pub alarms: Vec<AlarmMember>,
     pub figures: Figures,
     /// How long the measurement of `figures` has been blocked. They are then from an earlier call, or zero.
@@ -117,6 +120,7 @@ impl Handle {
             own: self.member_id().0,
             leader: self.leader().map(|leader| leader.0),
             members: self.members().into_iter().map(|member| self.member_health(member, &figures)).collect(),
+            absence: self.absence(),
             alarms: self.alarms(),
             figures,
             blocked_for,
@@ -240,6 +244,10 @@ impl Handle {
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
             asker_silence_ms: None,
             applies_cleanup: true,
+            is_unavailable: self.absence().is_some() || self.leader().is_none(),
+            has_headroom: self.shared.admission.had_headroom(),
+            used_bytes: self.used_bytes(),
+            mean_sync_us: self.shared.health.syncs.counts().mean_us(),
             protection: Some(Protection::own(&self.shared.health.setup)),
             defrag: self.shared.health.defrag.load(Ordering::Relaxed),
         }

@@ -4,6 +4,7 @@
 //! A method that takes no caller checks no permissions. Requests of clients use the `_as` variants.
 
 mod auth;
+mod availability;
 mod disk;
 mod health;
 mod integrity;

@@ -46,6 +46,18 @@ pub(crate) struct HealthAnswer {
     pub defrag: i32,
     #[prost(message, optional, tag = "109")]
     pub protection: Option<Protection>,
+    /// The responder has left service, or knows no leader.
+    #[prost(bool, tag = "110")]
+    pub is_unavailable: bool,
+    /// It has disk space and memory to spare.
+    #[prost(bool, tag = "111")]
+    pub has_headroom: bool,
+    /// The bytes that count towards its quota.
+    #[prost(uint64, tag = "112")]
+    pub used_bytes: u64,
+    /// The mean duration of its recent syncs; 0 if there were too few.
+    #[prost(uint64, tag = "113")]
+    pub mean_sync_us: u64,
 }
 
 /// How far a member is with an automatic defragmentation.
@@ -78,6 +90,12 @@ pub(crate) struct Contact {
     pub defrag: DefragPhase,
     /// `None` if it has not answered, or runs a release that does not tell.
     pub protection: Option<Protection>,
+    pub applied: u64,
+    pub is_unavailable: bool,
+    pub has_headroom: bool,
+    pub used_bytes: u64,
+    /// Zero if it is unknown.
+    pub mean_sync: Duration,
     /// Present while it waits at startup.
     pub waiting: Option<WaitReport>,
 }
@@ -89,6 +107,11 @@ impl Contact {
 
     pub fn is_reachable(&self) -> bool {
         self.silence < UNREACHABLE_AFTER && self.waiting.is_none()
+    }
+
+    /// Whether the member takes clients, and has a leader for them.
+    pub fn is_serving(&self) -> bool {
+        self.has_answered && self.is_reachable() && !self.is_unavailable
     }
 
     /// Whether the member can help to commit a write.
@@ -165,6 +188,11 @@ impl MemberTracker {
             applies_cleanup: answer.applies_cleanup,
             defrag: answer.defrag(),
             protection: answer.protection,
+            applied: answer.applied,
+            is_unavailable: answer.is_unavailable,
+            has_headroom: answer.has_headroom,
+            used_bytes: answer.used_bytes,
+            mean_sync: Duration::from_micros(answer.mean_sync_us),
             waiting: None,
             version: is_known.then_some(answer.version),
         };
@@ -238,11 +266,15 @@ mod tests {
                 revoked_count: 1,
                 revoked_keys: vec![7],
             }),
+            is_unavailable: true,
+            has_headroom: true,
+            used_bytes: 4,
+            mean_sync_us: 5,
         };
         assert_eq!(
             answer.encode_to_vec(),
             b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
-              \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0"
+              \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
     }

@@ -10,6 +10,8 @@ use crate::metrics;
 const SLOW_BOUND_SECS: f64 = 1.024;
 /// The number of samples kept. With one a minute, they cover nine to ten minutes.
 const SAMPLES: usize = 10;
+/// Fewest syncs whose mean says something about the disk.
+const MIN_SYNCS_FOR_MEAN: u64 = 100;
 
 /// The WAL syncs of a period.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,6 +30,11 @@ impl SyncCounts {
         let is_fast = |(bound, _): &&(String, u64)| bound.parse().is_ok_and(|bound: f64| bound <= SLOW_BOUND_SECS);
         let fast = values.buckets.iter().rfind(is_fast).map_or(0, |(_, count)| *count);
         SyncCounts { all: values.count(), slow: values.count() - fast, time: Duration::from_secs_f64(values.sum) }
+    }
+
+    /// The mean duration in microseconds; 0 if there are too few syncs.
+    pub fn mean_us(self) -> u64 {
+        if self.all < MIN_SYNCS_FOR_MEAN { 0 } else { u64::try_from(self.time.as_micros()).unwrap_or(u64::MAX) / self.all }
     }
 
     /// The syncs between two totals.

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use super::contacts::Contacts;
 use crate::raft::{Core, MemberId};
-use crate::server::io::PeerIo;
 
 /// How often this member checks its disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,6 +21,7 @@ const DISK_FULL_REPORT_TTL: Duration = Duration::from_secs(6);
 const TRANSFER_DELAY: Duration = Duration::from_secs(5);
 /// Interval between transfer attempts. It is long because a transfer blocks proposals.
 const TRANSFER_RETRY: Duration = Duration::from_secs(60);
+const URGENT_TRANSFER_RETRY: Duration = Duration::from_secs(20);
 /// Largest log lag of a leadership transfer target, in entries.
 const MAX_TRANSFER_LAG: u64 = 1000;
 
@@ -33,7 +33,7 @@ pub(super) struct DiskSpace {
     full_since: Option<Duration>,
     reported_at: Option<Duration>,
     checked_at: Option<Duration>,
-    next_transfer: Duration,
+    transferred_at: Option<Duration>,
 }
 
 impl DiskSpace {
@@ -68,24 +68,20 @@ impl DiskSpace {
         is_due
     }
 
-    /// The member to transfer leadership to, if this leader's disk is full and an attempt is due.
-    pub fn pick_successor(
-        &mut self,
-        now: Duration,
-        leader_age: Duration,
-        core: &Core,
-        contacts: &Contacts,
-        peers: &dyn PeerIo,
-    ) -> Option<MemberId> {
-        if now < self.next_transfer.max(self.full_since? + TRANSFER_DELAY) || leader_age < TRANSFER_DELAY {
-            return None;
-        }
+    /// Whether this leader should attempt a transfer now.
+    pub fn is_transfer_due(&self, now: Duration, leader_age: Duration, is_urgent: bool) -> bool {
+        let has_waited = |time| self.transferred_at.is_none_or(|at| now >= at + time);
+        let stays_full = self.full_since.is_some_and(|since| now >= since + TRANSFER_DELAY) && leader_age >= TRANSFER_DELAY;
+        is_urgent && has_waited(URGENT_TRANSFER_RETRY) || stays_full && has_waited(TRANSFER_RETRY)
+    }
+
+    /// The member to transfer leadership to, among those for which `is_fit` holds.
+    pub fn pick_successor(&mut self, now: Duration, core: &Core, contacts: &Contacts, is_fit: impl Fn(MemberId) -> bool) -> Option<MemberId> {
         let committed = core.committed().0;
-        let can_lead =
-            |member: MemberId| member != core.id() && self.can_commit(member, core, contacts) && peers.can_reach(member);
+        let can_lead = |member: MemberId| member != core.id() && self.can_commit(member, core, contacts) && is_fit(member);
         let others = core.matched().filter(|(member, matched)| matched.0 + MAX_TRANSFER_LAG >= committed && can_lead(*member));
         let (to, _) = others.max_by_key(|(_, matched)| *matched)?;
-        self.next_transfer = now + TRANSFER_RETRY;
+        self.transferred_at = Some(now);
         Some(to)
     }
 

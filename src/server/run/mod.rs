@@ -20,6 +20,7 @@ mod donor;
 mod effects;
 mod failover;
 mod forwarding;
+mod handover;
 mod heap_trim;
 mod history;
 mod leadership;
@@ -62,6 +63,7 @@ use disk_space::DiskSpace;
 use donor::Donor;
 use failover::Failover;
 use forwarding::{Forwarding, PeerRequest};
+use handover::Handover;
 use heap_trim::HeapTrim;
 use history::HistoryRecorder;
 use leadership::LeaderState;
@@ -109,6 +111,7 @@ pub(super) struct EventLoop {
     failover: Failover,
     presence: Presence,
     disk_space: DiskSpace,
+    handover: Handover,
     consistency: ConsistencyCheck,
 
     // Periodic work.
@@ -170,6 +173,7 @@ impl EventLoop {
             failover: Failover::new(&settings),
             presence: Presence::new(shared.clone(), &settings, now, ready),
             disk_space: DiskSpace::default(),
+            handover: Handover::default(),
             consistency: ConsistencyCheck::new(shared.clone(), &settings, now),
             ticker: Ticker::new(now),
             compactor,

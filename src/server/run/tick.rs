@@ -45,7 +45,8 @@ impl EventLoop {
             metrics::LATE_HEARTBEATS.inc();
         }
         self.core.step(Event::Tick)?;
-        self.time_out_requests(now);
+        let steps = self.handover.tick(now, &self.core, &self.shared);
+        self.time_out_requests(now, if steps.fails_requests { self.settings.tick } else { self.settings.request_timeout });
         self.reconfig.sample_connections(now, &self.core, &*self.io.peers);
         self.retry_membership_changes(now)?;
         self.leader.poll_transfer(now, &self.core);
@@ -55,7 +56,8 @@ impl EventLoop {
         self.history.tick(now, &self.io);
         self.outgoing.report_finished(now, &mut self.core)?;
         self.offer_snapshot()?;
-        self.check_disk_space(now)?;
+        self.check_resources(now);
+        self.hand_over(now, steps.transfers_leadership)?;
         let mut rescue = None;
         if self.settings.auto_disarm_nospace {
             rescue = self.rescue.tick(now, &self.shared, self.core.is_leader());
@@ -86,8 +88,7 @@ impl EventLoop {
         Ok(())
     }
 
-    fn time_out_requests(&mut self, now: Duration) {
-        let timeout = self.settings.request_timeout;
+    fn time_out_requests(&mut self, now: Duration, timeout: Duration) {
         let cause = self.leader.timeout_cause(&self.core, &self.contacts);
         self.proposals.time_out(now, timeout, &cause);
         self.forwarding.time_out(now, timeout, &cause);
@@ -108,11 +109,10 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Samples this member's disk. If it is full, a follower reports that to the leader, and a leader
-    /// transfers leadership.
-    fn check_disk_space(&mut self, now: Duration) -> Result<(), Fault> {
+    /// Samples this member's disk and memory. A follower reports a full disk to the leader.
+    fn check_resources(&mut self, now: Duration) {
         if !self.disk_space.start_check(now) {
-            return Ok(());
+            return;
         }
         let has_peers = self.core.conf().members().any(|member| member != self.core.id());
         if self.disk_space.set_full(has_peers && self.shared.admission.is_disk_full(), now) {
@@ -120,16 +120,28 @@ impl EventLoop {
         }
         let is_leader = self.core.is_leader() && has_peers;
         self.shared.admission.set_quorum_full(is_leader && self.disk_space.blocks_quorum(&self.core, &self.contacts));
-        if !is_leader {
-            if self.disk_space.claim_report(now) {
-                let report = encode_request(&PeerQuestion { lacks_room: true, ..PeerQuestion::default() });
-                self.forwarding.queue_request(self.now(), report, oneshot::channel().0);
-            }
+        if !is_leader && self.disk_space.claim_report(now) {
+            let report = encode_request(&PeerQuestion { lacks_room: true, ..PeerQuestion::default() });
+            self.forwarding.queue_request(self.now(), report, oneshot::channel().0);
+        }
+        // A member without clients admits nothing, which would take the sample.
+        if has_peers && self.shared.admission.needs_memory_sample() {
+            self.io.checkpointer.submit(Job::SampleMemory);
+        }
+    }
+
+    /// Transfers leadership if that `is_urgent`, or the disk has been full for a while.
+    fn hand_over(&mut self, now: Duration, is_urgent: bool) -> Result<(), Fault> {
+        if !self.core.is_leader() || !self.disk_space.is_transfer_due(now, self.leader.leader_age(), is_urgent) {
             return Ok(());
         }
-        let target = self.disk_space.pick_successor(now, self.leader.leader_age(), &self.core, &self.contacts, &*self.io.peers);
-        let Some(to) = target else { return Ok(()) };
-        log::warn!(to:% = to; "the disk is full: transferring leadership to a member with free space");
+        let is_fit = |member| self.io.peers.can_reach(member) && !self.shared.health.members.contact(member, now).is_unavailable;
+        let Some(to) = self.disk_space.pick_successor(now, &self.core, &self.contacts, is_fit) else { return Ok(()) };
+        if self.shared.admission.was_disk_full() {
+            log::warn!(to:% = to; "the disk is full: transferring leadership to a member with free space");
+        } else {
+            log::warn!(to:% = to; "this member cannot keep up: transferring leadership");
+        }
         self.transfer_leadership(Some(to), oneshot::channel().0)
     }
 

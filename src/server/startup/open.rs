@@ -146,6 +146,7 @@ pub(crate) fn open(
         health: health_state(config, extra, host, &repairs, log.power_cut),
         repairs,
         wal_progress: Default::default(),
+        availability: Default::default(),
         request_ids: RequestIds::new(host.random.next_u64()),
     });
     let mut core = Core::new(

@@ -1,0 +1,36 @@
+//! The event loop's part in leaving service: a leader that cannot keep up gives up its role, and waiting clients are released.
+
+use std::time::Duration;
+
+use crate::raft::{Core, PersistSeq};
+use crate::server::availability::Absence;
+use crate::server::shared::Shared;
+
+/// The WAL is stuck once it has completed nothing for this long. Cards often pause for less.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Handover {
+    /// The oldest outstanding persist, and when it was first seen.
+    oldest: Option<(PersistSeq, Duration)>,
+}
+
+/// What the event loop should do now.
+pub(super) struct Steps {
+    pub transfers_leadership: bool,
+    /// Requests wait in vain, and their clients could retry elsewhere.
+    pub fails_requests: bool,
+}
+
+impl Handover {
+    pub fn tick(&mut self, now: Duration, core: &Core, shared: &Shared) -> Steps {
+        self.oldest = core.oldest_outstanding().map(|seq| self.oldest.filter(|(seen, _)| *seen == seq).unwrap_or((seq, now)));
+        let is_stuck = self.oldest.is_some_and(|(_, since)| now >= since + STUCK_AFTER);
+        let is_lead_ending = core.is_outpaced() && (core.is_lead_half_used() || shared.admission.is_nearly_backlogged());
+        let absence = shared.availability.absence();
+        Steps {
+            transfers_leadership: core.is_leader() && core.conf().voters.len() > 2 && (absence.is_some() || is_stuck && is_lead_ending),
+            fails_requests: is_stuck && absence == Some(Absence::Behind),
+        }
+    }
+}
