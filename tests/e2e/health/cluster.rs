@@ -86,7 +86,7 @@ fn system_hung_and_full_disks_are_seen_by_all() {
         return;
     }
     cluster.call_with_retry(0, &put("key", "value"));
-    expect(cluster.server(2), "sync-pending", "critical", "so writes fail");
+    expect(cluster.server(2), "sync-pending", "critical", "so writes depend on the other members");
     let finding = expect(cluster.server(1), "member-failing", "warning", "hangs, and no other member may fail");
     assert!(run_remedy(cluster.server(2), &finding).contains("health    failing\ncritical  The disk has completed no write"));
     cluster.heal();

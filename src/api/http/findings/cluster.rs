@@ -9,6 +9,9 @@ use crate::server::{Health, MemberHealth, WaitState};
 
 /// A member lags once it has been missing a committed entry for this long.
 const MAX_LAG: Duration = Duration::from_secs(5);
+/// A disk is slow if its syncs take this many times as long as any other member's, and at least [`MIN_SLOW_SYNC`].
+const SLOW_FACTOR: u32 = 5;
+const MIN_SLOW_SYNC: Duration = Duration::from_millis(20);
 
 /// `cluster recover` is never printed: it gives up writes that only the missing members hold.
 pub fn leader(health: &Health) -> Vec<Finding> {
@@ -28,6 +31,42 @@ pub fn leader(health: &Health) -> Vec<Finding> {
         "Writes fail because there is no leader, which is normal for a few seconds during an election.".to_owned()
     };
     vec![Finding::new("no-leader", Critical, message).run(log_command(health))]
+}
+
+/// A leader keeps its role while the others respond, even if they can store nothing.
+pub fn quorum(health: &Health) -> Vec<Finding> {
+    let failing = health.voters().filter(|voter| voter.id != health.own && voter.contact.is_reachable() && !voter.contact.is_working());
+    let names: Vec<String> = failing.map(MemberHealth::label).collect();
+    if health.leader.is_none() || names.is_empty() || 2 * health.working_voters() > health.voters().count() {
+        return Vec::new();
+    }
+    let message = format!("Writes fail because no majority has a working disk with free space: see the status on {}.", names.join(" and "));
+    vec![Finding::new("quorum-failing", Critical, message).run(client_command(health, "status"))]
+}
+
+pub fn absence(health: &Health) -> Vec<Finding> {
+    let Some(absence) = health.absence else { return Vec::new() };
+    let message = format!("This member {}, so it leaves its clients to the others until it has recovered.", absence.describe());
+    vec![Finding::new("out-of-service", Warning, message)]
+}
+
+/// It is only a note, because a slow third board is a sound choice.
+pub fn slow_member(health: &Health) -> Vec<Finding> {
+    let is_measured = |member: &&MemberHealth| member.contact.is_reachable() && !member.contact.mean_sync.is_zero();
+    let mut members: Vec<_> = health.members.iter().filter(is_measured).collect();
+    members.sort_by_key(|member| member.contact.mean_sync);
+    let [.., next, slowest] = members[..] else { return Vec::new() };
+    if slowest.contact.mean_sync < MIN_SLOW_SYNC.max(next.contact.mean_sync * SLOW_FACTOR) {
+        return Vec::new();
+    }
+    let message = format!(
+        "The disk of member {} takes {} ms per sync, and the others at most {:.1} ms: unless it has always been slow, replace it \
+         before it fails.",
+        slowest.label(),
+        slowest.contact.mean_sync.as_millis(),
+        next.contact.mean_sync.as_secs_f64() * 1000.0
+    );
+    vec![Finding::new("member-slow", Note, message)]
 }
 
 pub fn members(health: &Health) -> Vec<Finding> {
@@ -116,6 +155,7 @@ pub fn size(health: &Health) -> Vec<Finding> {
 /// A clause about the failures that the cluster can still survive.
 fn margin(health: &Health) -> String {
     match health.failure_tolerance() {
+        0 if 2 * health.working_voters() <= health.voters().count() => String::new(),
         0 => ", and no other member may fail".to_owned(),
         count => format!(", and {count} more may fail"),
     }

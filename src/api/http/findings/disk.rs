@@ -25,6 +25,8 @@ pub fn pending_sync(health: &Health) -> Vec<Finding> {
     let advice = "look for errors of the card or its power supply";
     let pending = (health.sync_pending >= LONG_PENDING).then(|| {
         let (severity, effect) = if health.is_disk_stalled { (Critical, "fail") } else { (Warning, "wait") };
+        let others = health.voters().filter(|voter| voter.id != health.own && voter.contact.is_working()).count();
+        let effect = if 2 * others > health.voters().count() { "depend on the other members" } else { effect };
         let message = format!("The disk has completed no write for {}, so writes {effect}: {advice}.", span(health.sync_pending));
         Finding::new("sync-pending", severity, message)
     });
