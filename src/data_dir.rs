@@ -40,6 +40,8 @@ pub(crate) enum Marker {
     Unverified,
     /// `--restore-if-empty` is writing the checkpoint and the WAL of a member that had none.
     Filling,
+    /// The member has deleted its checkpoint to make room for a peer's, so its absence is no corruption.
+    Discarded,
     /// The member has stopped for this reason.
     Verdict(Verdict),
 }
@@ -135,6 +137,7 @@ impl DataDir {
             Marker::Restored => self.root.join(RESTORED),
             Marker::Recover => self.member.join("recover"),
             Marker::Filling => self.member.join("filling"),
+            Marker::Discarded => self.member.join("discarded"),
             Marker::Unverified => self.snap.join("unverified"),
             Marker::Verdict(verdict) => self.member.join(format!("verdict.{}", verdict.name())),
         }

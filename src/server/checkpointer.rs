@@ -12,8 +12,10 @@ use super::message::{Input, Job, Outcome, Responder, respond};
 use super::scrub::{scrub, throttle};
 use super::shared::Shared;
 use super::storage::checkpoint::CheckpointBatch;
+use super::storage::damaged::DamagedFiles;
 use crate::backend::{Backend, WriteError};
-use crate::error::{Error, Fault, is_no_space};
+use crate::data_dir::Marker;
+use crate::error::{Error, Fault, Remedy, is_no_space};
 use crate::host;
 use crate::metrics;
 use crate::mvcc;
@@ -79,6 +81,8 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Job::ReadChunk(snapshot, offset, responder) => {
             return respond(responder, snapshot.lock().expect("a panic aborts the process").read(offset));
         }
+        Job::DiscardDamaged => return discard_damaged(shared),
+        Job::DiscardCheckpoint => discard_checkpoint(shared).map(|()| None),
         Job::SaveRepairLog => return shared.repairs.save_or_warn(),
     };
     match outcome {
@@ -86,6 +90,24 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Ok(None) => {}
         Err(fault) => shared.inbox.push(Input::Fail(fault)),
     }
+}
+
+fn discard_damaged(shared: &Shared) {
+    if let Err(fault) = DamagedFiles::of(&shared.host, shared.storage.dirs()).discard_for_space() {
+        log::warn!(error:% = fault; "cannot delete the damaged files");
+    }
+}
+
+/// The WAL, which holds Raft's promises, stays. A failure changes nothing, and the member keeps running.
+fn discard_checkpoint(shared: &Shared) -> Result<(), Fault> {
+    let dirs = shared.storage.dirs();
+    let remove = |()| std::fs::remove_file(&dirs.db).map_err(|error| Fault::io("remove", &dirs.db, &error));
+    if let Err(fault) = dirs.set(Marker::Discarded).and_then(remove) {
+        log::warn!(error:% = fault; "cannot delete the checkpoint to make room");
+        return dirs.clear(Marker::Discarded).map(drop);
+    }
+    let cause = "this member's outdated checkpoint filled its disk, and was deleted to make room for a smaller one from a peer";
+    Err(Fault::new(cause).with_remedy(Remedy::Restart))
 }
 
 fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Option<Outcome>, Fault> {

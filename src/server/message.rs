@@ -143,6 +143,10 @@ pub(super) enum Job {
     Scrub(Index),
     /// Rewrite the checkpoint from the page cache, because the device's copy is corrupt.
     Rewrite,
+    /// Delete the files that an earlier repair has kept.
+    DiscardDamaged,
+    /// Delete the checkpoint and end the process, so that the next start fetches a peer's state.
+    DiscardCheckpoint,
     /// Write the repair log if it has changed.
     SaveRepairLog,
 }

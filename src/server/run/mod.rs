@@ -29,6 +29,7 @@ mod persisting;
 mod presence;
 mod proposals;
 mod reads;
+mod reclaim;
 mod reconfig;
 mod rescue;
 mod scrubs;
@@ -72,6 +73,7 @@ use persisting::Persisting;
 use presence::Presence;
 use proposals::{Proposals, rejection};
 use reads::Reads;
+use reclaim::Reclaim;
 use reconfig::Reconfig;
 use rescue::Rescue;
 use scrubs::Scrubs;
@@ -122,6 +124,7 @@ pub(super) struct EventLoop {
     stalls: Stalls,
     disarm: Disarm,
     rescue: Rescue,
+    reclaim: Reclaim,
     auto_defrag: AutoDefrag,
     history: HistoryRecorder,
 }
@@ -181,6 +184,7 @@ impl EventLoop {
             stalls: Stalls::default(),
             disarm: Disarm::default(),
             rescue: Rescue::default(),
+            reclaim: Reclaim::default(),
             auto_defrag: AutoDefrag::new(was_defragmenting, now, core.last().index.0),
             scrubs: Scrubs::new(shared.clone(), &settings, core.base().index, now),
             history: HistoryRecorder::new(shared.clone(), now),

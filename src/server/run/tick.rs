@@ -124,6 +124,9 @@ impl EventLoop {
             let report = encode_request(&PeerQuestion { lacks_room: true, ..PeerQuestion::default() });
             self.forwarding.queue_request(self.now(), report, oneshot::channel().0);
         }
+        if let Some(job) = self.reclaim.poll(now, &self.shared, &self.settings) {
+            self.io.checkpointer.submit(job);
+        }
         // A member without clients admits nothing, which would take the sample.
         if has_peers && self.shared.admission.needs_memory_sample() {
             self.io.checkpointer.submit(Job::SampleMemory);

@@ -87,7 +87,7 @@ impl Startup<'_> {
             is_replacement_requested: record.stage() == Some(Stage::Requested),
             may_repair: self.on_corruption == OnCorruption::Repair,
             has_peers: self.cluster.io.is_some() && !self.peer_urls().is_empty(),
-            has_tried_rebuild: defect.is_some_and(|defect| self.failed_rebuild(defect).is_some()),
+            has_tried_rebuild: self.dirs.has(Marker::Discarded) || defect.is_some_and(|defect| self.failed_rebuild(defect).is_some()),
             has_anchor: self.anchor.is_some(),
             wants_restore: self.restore_if_empty && !self.config.join_existing && record.stage().is_none(),
         }
@@ -95,7 +95,7 @@ impl Startup<'_> {
 
     /// The reason why the member cannot start. Corruption is recorded as an incident.
     fn record_cause(&self, facts: Facts, defect: Option<Fault>) -> Fault {
-        if let Some(defect) = defect.as_ref().filter(|defect| defect.is_corruption()) {
+        if let Some(defect) = defect.as_ref().filter(|defect| defect.is_corruption() && !self.dirs.has(Marker::Discarded)) {
             self.repairs.record().on_detected(defect.cause(), self.host.clock.unix_time());
             self.repairs.save_or_warn();
         }
@@ -171,6 +171,7 @@ impl Startup<'_> {
         }
         self.dirs.clear(Marker::Restored)?;
         self.dirs.clear(Marker::Recover)?;
+        self.dirs.clear(Marker::Discarded)?;
         self.record_start(is_replacement, first.joined_as())?;
         let needs_scrub = !is_replacement && self.close_incidents(repair, was_erased, log.repaired.as_deref());
         let guard = guard.map(|guard| guard.replaying_to(log.hard_state.commit));

@@ -11,7 +11,7 @@ use super::plan::Files;
 use super::recovery::{boot_marker, is_sole_voter};
 use crate::backend::{self, Backend};
 use crate::config::OnCorruption;
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, Marker};
 use crate::error::{Fault, Remedy};
 use crate::host::Host;
 use crate::raft::Index;
@@ -94,6 +94,9 @@ impl<'a> Startup<'a> {
     fn read_wal(&self, stored: &Stored, was_blank: bool) -> Result<Unopened<'a>, Fault> {
         let dir = wal_dir(&self.dirs.wal, stored.log);
         let snap = self.dirs.snap.display();
+        if stored.identity.is_none() && self.dirs.has(Marker::Discarded) {
+            return Err(Fault::corrupt("this member has deleted its checkpoint to make room for a smaller one from a peer"));
+        }
         // A member that has crashed while installing its first snapshot has two WALs as well, but has never had a checkpoint.
         let has_lost_checkpoint = stored.identity.is_none()
             && (was_blank || Backend::has_had_commit(&self.dirs.db) || self.repairs.record().unrepaired().is_some());

@@ -83,7 +83,7 @@ impl<'a> DamagedFiles<'a> {
         if !self.kept.root.exists() {
             return Ok(());
         }
-        log::warn!(path:% = self.kept.root.display(); "deleting the damaged files: the repair needs their disk space");
+        log::warn!(path:% = self.kept.root.display(); "deleting the damaged files: their disk space is needed");
         self.discard()
     }
 

@@ -163,6 +163,11 @@ impl Storage {
         self.wal_number.store(number, Ordering::Release);
     }
 
+    /// Whether a snapshot is being received or installed.
+    pub fn is_receiving(&self) -> bool {
+        self.receiving.load(Ordering::Relaxed)
+    }
+
     /// Fails if another snapshot is in progress or this one is known not to fit.
     fn start_receiving(self: &Arc<Self>) -> Result<ReceivePermit, Fault> {
         if self.receiving.swap(true, Ordering::Acquire) {

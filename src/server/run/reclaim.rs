@@ -1,0 +1,99 @@
+//! Frees the disk of a member that has left service, at the cost of files that the other members make unnecessary.
+//!
+//! An earlier repair's files go first. The checkpoint goes only if it is itself what keeps the cluster's present data from fitting.
+
+use std::time::Duration;
+
+use super::settings::Settings;
+use crate::config::OnCorruption;
+use crate::server::availability::Absence;
+use crate::server::message::Job;
+use crate::server::shared::Shared;
+
+/// How long the member must have been stuck. Deleting the damaged files, or a Raft snapshot, may help meanwhile.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// The space that a new checkpoint needs beside itself, for its WAL and the reserve.
+const MARGIN_BYTES: u64 = 32 << 20;
+/// The shortest time since the last repair from the peers, in seconds. It keeps the member below the limit on such repairs.
+const MIN_INTERVAL_SECS: u64 = 24 * 3600;
+
+#[derive(Default)]
+pub(super) struct Reclaim {
+    has_discarded_damaged: bool,
+    /// The applied index at which only a new checkpoint could help, and since when.
+    stuck: Option<(u64, Duration)>,
+}
+
+/// In bytes.
+#[derive(Clone, Copy, Debug)]
+struct Sizes {
+    free: u64,
+    /// This member's checkpoint file.
+    own: u64,
+    /// The largest store among the peers.
+    live: u64,
+}
+
+impl Sizes {
+    fn needed(self) -> u64 {
+        self.live + self.live / 4 + MARGIN_BYTES
+    }
+
+    fn is_short(self) -> bool {
+        self.free < self.needed()
+    }
+
+    /// Whether the peers' store fits in place of the checkpoint, and is smaller, so that the exchange cannot repeat itself.
+    fn favour_exchange(self) -> bool {
+        self.is_short() && self.free + self.own >= self.needed() && self.own >= self.live + MARGIN_BYTES / 2
+    }
+}
+
+impl Reclaim {
+    /// The job that is due, if any.
+    pub fn poll(&mut self, now: Duration, shared: &Shared, settings: &Settings) -> Option<Job> {
+        let Some(absence) = shared.availability.absence().filter(|_| shared.availability.peers().have_spare_quorum) else {
+            *self = Reclaim::default();
+            return None;
+        };
+        let admission = &shared.admission;
+        let peers = shared.other_voters();
+        let sizes = Sizes {
+            free: admission.free_disk_bytes(),
+            own: admission.used_bytes().saturating_sub(admission.recent_bytes()) + admission.free_page_bytes(),
+            live: peers.iter().map(|peer| peer.used_bytes).max()?,
+        };
+        if !self.has_discarded_damaged && (admission.was_disk_full() || sizes.is_short()) {
+            self.has_discarded_damaged = true;
+            return Some(Job::DiscardDamaged);
+        }
+        let today = shared.host.clock.unix_time().as_secs();
+        let may_exchange = settings.auto_defrag
+            && settings.checks.on_corruption == OnCorruption::Repair
+            && peers.iter().all(|peer| peer.is_serving() && peer.can_send_state)
+            && shared.repairs.record().replaced_at.iter().all(|at| at.abs_diff(today) > MIN_INTERVAL_SECS);
+        // Without checkpoints, applying entries is no progress.
+        let position = match admission.is_checkpoint_full() {
+            true => Some(0),
+            false => (absence == Absence::Behind && shared.wal_progress.pending_for().is_zero()).then(|| shared.raft.applied().0),
+        };
+        let position = position.filter(|_| may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving());
+        self.stuck = position.map(|position| self.stuck.filter(|(seen, _)| *seen == position).unwrap_or((position, now)));
+        self.stuck.take_if(|(_, since)| now >= *since + PATIENCE).map(|_| Job::DiscardCheckpoint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoint_is_exchanged_only_if_that_makes_the_data_fit() {
+        for (free, own, live, expected) in
+            [(0, 70, 7, true), (50, 300, 100, true), (0, 30, 7, false), (0, 70, 60, false), (100, 100, 100, false), (50, 70, 7, false)]
+        {
+            let sizes = Sizes { free: free << 20, own: own << 20, live: live << 20 };
+            assert_eq!(sizes.favour_exchange(), expected, "{sizes:?}");
+        }
+    }
+}
