@@ -29,6 +29,9 @@ const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// The log may cause this many backups in a row, and then one per period. A destination that loses files must not get a stream of them.
 const EARLY_BURST: u32 = 5;
 const EARLY_PERIOD: Duration = Duration::from_secs(300);
+/// How long after startup the first backup waits for a peer's report, and for the catch-up that this shows to be needed.
+const PEER_REPORT_WAIT: Duration = Duration::from_secs(3);
+const CATCH_UP_WAIT: Duration = Duration::from_secs(600);
 
 /// Starts scheduled backups if `config` enables them. If they have a log, returns the handle that flushes it.
 pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, Fault> {
@@ -38,6 +41,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
     let job = BackupJob::new(config, settings, server.clone(), watchdog.clone(), link.clone())?;
     let destination = Destination::of(settings).to_string();
     log::info!(dir:% = destination, interval:? = settings.interval, retention = settings.retention; "backups are scheduled");
+    let member = server.clone();
     BACKUPS.enable(settings.interval, settings.log_interval, destination, move || server.revision());
     if let Some(interval) = settings.log_interval {
         let sender = job.log_sender(config);
@@ -52,7 +56,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
         requests: Requests::new(&config.dirs().member),
         is_requested: false,
     };
-    thread::Builder::new().name("backup".into()).spawn(move || schedule.run(job)).map_err(no_thread)?;
+    thread::Builder::new().name("backup".into()).spawn(move || schedule.run(job, &member)).map_err(no_thread)?;
     Ok(settings.log_interval.map(|_| link))
 }
 
@@ -70,8 +74,9 @@ struct Schedule {
 }
 
 impl Schedule {
-    fn run(mut self, mut job: BackupJob) {
+    fn run(mut self, mut job: BackupJob, member: &Handle) {
         self.requests.abandon();
+        self.await_catch_up(member);
         let mut delay = Duration::ZERO;
         let mut retry = FIRST_RETRY;
         let mut is_resumed = false;
@@ -86,6 +91,16 @@ impl Schedule {
                     (retry, retry.saturating_mul(2))
                 }
             };
+        }
+    }
+
+    /// Waits while the member lacks the cluster's data, unless a command asks. The leader's snapshot would fail a backup.
+    fn await_catch_up(&mut self, member: &Handle) {
+        let started = Instant::now();
+        let is_awaited = |waited| member.is_behind().map_or(waited < PEER_REPORT_WAIT, |is_behind| is_behind && waited < CATCH_UP_WAIT);
+        while !self.is_requested && is_awaited(started.elapsed()) {
+            thread::sleep(POLL_INTERVAL);
+            self.is_requested = self.requests.accept();
         }
     }
 

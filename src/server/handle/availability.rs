@@ -14,6 +14,12 @@ impl Handle {
         self.shared.availability.absence()
     }
 
+    /// Whether a serving peer had applied more at its last report. `None` if there are peers, but none is known to serve.
+    pub(crate) fn is_behind(&self) -> Option<bool> {
+        let reported = self.shared.availability.peers().applied;
+        reported.map(|applied| self.shared.raft.applied().0 < applied).or(self.shared.is_single_member().then_some(false))
+    }
+
     /// Resolves once this member is out of service.
     pub(crate) async fn left_service(&self) {
         // Closing the channel is the signal.
