@@ -71,6 +71,8 @@ pub struct Facts {
     pub has_lost_drop_in: bool,
     /// Whether k3s and the service disagree about TLS.
     pub is_misconnected: bool,
+    /// Whether k3s knows only one member of a cluster.
+    pub lacks_second_endpoint: bool,
     /// Whether the running k3s has its SQLite database open, whatever its settings say now.
     pub serves_sqlite: bool,
     /// Whether Bramble's drop-in turns the leader elections off.
@@ -157,6 +159,7 @@ impl Facts {
             has_server_settings: drop_in.has_server_settings(),
             has_lost_drop_in: !drop_in.texts.unit.is_empty() && !drop_in.has_server_settings(),
             is_misconnected: listeners.iter().all(|url| url.tls != uses_tls) || uses_tls && lacks_certificate,
+            lacks_second_endpoint: service.config.initial_cluster.len() > 1 && !value(ENDPOINT).contains(','),
             serves_sqlite: k3s.serves_sqlite(),
             stops_elections: drop_in.stops_elections(),
             owner_stops_elections: elections::are_off_by_hand(settings, &drop_in.origin()),
@@ -254,6 +257,7 @@ impl Facts {
             has_record: false,
             has_lost_drop_in: false,
             is_misconnected: false,
+            lacks_second_endpoint: false,
             serves_sqlite: false,
             stops_elections: false,
             owner_stops_elections: false,

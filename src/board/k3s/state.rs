@@ -96,7 +96,7 @@ pub fn assess(facts: &Facts) -> K3sReport {
             vec![finding(K3sTopic::Unfinished, message, command.line())]
         }
         None if state == State::Switched => {
-            [second_server(facts), activity(facts), improvement(facts)].into_iter().flatten().collect()
+            [second_server(facts), activity(facts), single_endpoint(facts), improvement(facts)].into_iter().flatten().collect()
         }
         None => next_step(state, facts).into_iter().collect(),
     };
@@ -211,6 +211,12 @@ fn activity(facts: &Facts) -> Option<K3sFinding> {
         }
         _ => None,
     }
+}
+
+fn single_endpoint(facts: &Facts) -> Option<K3sFinding> {
+    let message = "k3s knows only one member, and fails while that one is out of service: list all members in datastore-endpoint, and \
+                   restart k3s.";
+    facts.lacks_second_endpoint.then(|| finding(K3sTopic::Advice, message, RESTART))
 }
 
 fn not_installed() -> K3sFinding {
