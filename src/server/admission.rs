@@ -25,7 +25,10 @@ const RESERVED_BYTES: u64 = 16 << 20;
 /// Free space reserved on the WAL's disk. Segments are recycled, so this only has to cover one more
 /// segment and one oversized segment.
 const WAL_RESERVED_BYTES: u64 = 6 << 20;
-/// The unclaimed space from which a member may stand in for a full one.
+/// The free space that the WAL's disk needs for entries to be applied ahead of it. A full WAL is freed by a checkpoint, which would
+/// wait for the WAL if it were ahead.
+const LEAD_FREE_BYTES: u64 = 32 << 20;
+/// The unclaimed space from which a member may stand in for a full one. It stops at two thirds of that.
 const HEADROOM_BYTES: u64 = 3 * RESERVED_BYTES;
 /// The bytes per health round that an exhausted member admits because the others have headroom.
 const PASS_THROUGH_BYTES: u64 = 4 << 20;
@@ -86,6 +89,9 @@ struct DiskState {
     available_bytes: AtomicU64,
     /// The part of it that is outside the checkpoint file.
     free_bytes: AtomicU64,
+    /// The WAL's disk has less than [`LEAD_FREE_BYTES`].
+    is_wal_tight: AtomicBool,
+    had_headroom: AtomicBool,
     /// The checkpoint space that deleting every key would take.
     tombstone_bytes: AtomicU64,
     /// Whether the last sample was below the reserve. Used to log only transitions.
@@ -252,7 +258,12 @@ impl Admission {
 
     /// Whether this member had disk space and memory to spare at the last samples.
     pub fn had_headroom(&self) -> bool {
-        !self.was_short() && self.unclaimed_disk_bytes() >= HEADROOM_BYTES
+        !self.was_short() && self.disk.had_headroom.load(Ordering::Relaxed)
+    }
+
+    /// Whether the WAL had space for a lead at the last sample.
+    pub fn had_space_for_lead(&self) -> bool {
+        !self.disk.is_wal_tight.load(Ordering::Relaxed) && !self.disk.wal_full.load(Ordering::Relaxed)
     }
 
     /// Whether a new sample of the memory could have another result than the last.
@@ -389,10 +400,14 @@ impl Admission {
         let free = |dir: &Path| self.host.disk.free_bytes(dir).unwrap_or(u64::MAX);
         let free_bytes = free(self.storage.data_dir());
         let free_pages = self.store.size().map_or(0, |size| size.file - size.in_use);
+        let wal_free_bytes = free(self.storage.wal_root());
+        self.disk.is_wal_tight.store(wal_free_bytes < LEAD_FREE_BYTES, Ordering::Relaxed);
         let wal_has_space =
-            free(self.storage.wal_root()) >= WAL_RESERVED_BYTES || free_pages >= RESERVED_BYTES && self.storage.can_recycle_wal();
+            wal_free_bytes >= WAL_RESERVED_BYTES || free_pages >= RESERVED_BYTES && self.storage.can_recycle_wal();
         self.disk.free_bytes.store(free_bytes, Ordering::Relaxed);
         self.disk.available_bytes.store(if wal_has_space { free_bytes.saturating_add(free_pages) } else { 0 }, Ordering::Relaxed);
+        let headroom = if self.disk.had_headroom.load(Ordering::Relaxed) { HEADROOM_BYTES / 3 * 2 } else { HEADROOM_BYTES };
+        self.disk.had_headroom.store(self.unclaimed_disk_bytes() >= headroom, Ordering::Relaxed);
     }
 
     /// Whether the process is over its memory limit because of the key index. If the index uses less

@@ -425,6 +425,7 @@ impl EventLoop {
             wal::Report::Written(wal_seq) => self.on_persisted(wal_seq),
             wal::Report::Stalled => {
                 self.shared.admission.set_wal_full(true);
+                self.core.apply_ahead(0);
                 log::error!("the disk is full: writes wait until space is freed (delete files or grow the volume)");
                 // A checkpoint may release segments, and reusing those needs no free space.
                 self.reclaim_wal();

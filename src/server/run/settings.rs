@@ -12,6 +12,8 @@ pub(crate) struct Settings {
     /// How long a proposal may take before its client gets a timeout, with the outcome unknown.
     pub request_timeout: Duration,
     pub thresholds: Thresholds,
+    /// Committed entries are applied ahead of the WAL while fewer bytes than this are unsynced.
+    pub lead_bytes: usize,
     /// Applying one batch of entries for longer than this logs a warning.
     pub warning_apply: Duration,
     pub election_timeout: Duration,

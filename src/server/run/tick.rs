@@ -118,6 +118,7 @@ impl EventLoop {
         if self.disk_space.set_full(has_peers && self.shared.admission.is_disk_full(), now) {
             self.reclaim_wal();
         }
+        self.core.apply_ahead(if has_peers && self.shared.admission.had_space_for_lead() { self.settings.lead_bytes } else { 0 });
         let is_leader = self.core.is_leader() && has_peers;
         self.shared.admission.set_quorum_full(is_leader && self.disk_space.blocks_quorum(&self.core, &self.contacts));
         if !is_leader && self.disk_space.claim_report(now) {

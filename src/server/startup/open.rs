@@ -154,7 +154,6 @@ pub(crate) fn open(
         Restored { hard_state: log.hard_state, conf, base: log.base, entries: log.entries },
     )?;
     core.restore_applied(stored.applied.index);
-    core.apply_ahead(2 * max_inflight_bytes(config));
     Ok(Opened {
         wal: log.wal,
         core,
@@ -258,6 +257,7 @@ fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
             entries: config.snapshot_count.max(1).saturating_mul(ENTRIES_PER_SNAPSHOT_COUNT),
             interval: tuning.checkpoint_interval,
         },
+        lead_bytes: 2 * max_inflight_bytes(config),
         warning_apply: config.warning_apply_duration,
         election_timeout: config.election_timeout,
         fast_failover: config.fast_failover,
