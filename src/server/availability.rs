@@ -10,6 +10,8 @@ use super::status::Latch;
 /// The good rounds after which a member returns. They double with each relapse.
 const MIN_PROBATION_ROUNDS: u32 = 2;
 const MAX_PROBATION_ROUNDS: u32 = 32;
+/// The rounds without cover by the peers after which a member returns. An election takes less.
+const UNCOVERED_ROUNDS: u32 = 3;
 /// Leaving again within this many rounds is a relapse.
 const RELAPSE_ROUNDS: u32 = 120;
 
@@ -73,6 +75,8 @@ struct State {
     /// Consecutive good rounds while absent; otherwise the rounds since the return.
     rounds: u32,
     probation: u32,
+    /// Consecutive rounds in which the peers have not covered the absence.
+    uncovered: u32,
 }
 
 impl State {
@@ -80,7 +84,7 @@ impl State {
         let trails = |peers: Peers| peers.applied.is_some_and(|applied| facts.applied < applied);
         let causes = [(Absence::Behind, trails(self.peers)), (Absence::Exhausted, facts.is_exhausted)];
         let cause = causes.into_iter().find(|(cause, holds)| *holds && facts.peers.cover(*cause)).map(|(cause, _)| cause);
-        let same = State { peers: facts.peers, rounds: self.rounds.saturating_add(1), ..self };
+        let same = State { peers: facts.peers, rounds: self.rounds.saturating_add(1), uncovered: 0, ..self };
         match (self.absence, cause) {
             (None, None) => same,
             (None, Some(_)) => {
@@ -88,7 +92,10 @@ impl State {
                 State { absence: cause, rounds: 0, probation: doubled.clamp(MIN_PROBATION_ROUNDS, MAX_PROBATION_ROUNDS), ..same }
             }
             (Some(_), Some(_)) => State { absence: cause, rounds: 0, ..same },
-            (Some(absence), None) if !facts.peers.cover(absence) => State { absence: None, rounds: 0, ..same },
+            (Some(absence), None) if !facts.peers.cover(absence) => {
+                let uncovered = self.uncovered + 1;
+                State { absence: self.absence.filter(|_| uncovered < UNCOVERED_ROUNDS), rounds: 0, uncovered, ..same }
+            }
             (Some(_), None) if trails(facts.peers) || facts.is_sync_overdue => State { rounds: 0, ..same },
             (Some(_), None) if same.rounds >= self.probation => State { absence: None, rounds: 0, ..same },
             (Some(_), None) => same,
@@ -163,8 +170,8 @@ mod tests {
             (".sss...", "..BBB.."),
             (".ff...", ".EEE.."),
             (".FFSSS.", "......."),
-            (".ffFF", ".EE.."),
-            (".sssSS", "..BB.."),
+            (".fFfFFFF", ".EEEEE.."),
+            (".sssSSSS", "..BBBB.."),
             (".ssooo...", "..BBBBB.."),
             ("f..f....f..f..", "EE.EEEE.EEEEEE"),
         ] {

@@ -68,7 +68,6 @@ mod verdict;
 mod waiting;
 mod wal_progress;
 
-pub(crate) use availability::Absence;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
 pub(crate) use health::{

@@ -46,7 +46,9 @@ impl Handle {
             let absence = self.absence();
             // The log may be on a stalled disk.
             smol::unblock(move || match absence {
-                Some(absence) => log::warn!("leaving service: this member {}, so clients must use the others", absence.describe()),
+                Some(absence) => {
+                    log::warn!("leaving service: this member {}, so clients must use the others", absence.describe())
+                }
                 None => log::info!("returning to service"),
             })
             .detach();

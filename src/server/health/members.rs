@@ -15,6 +15,8 @@ use crate::server::waiting::WaitReport;
 pub(crate) const HEALTH_QUESTION: &[u8] = &[0xa0, 0x06, 0x01];
 /// A member is unreachable after this long without an answer.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
+/// How long an answer shows that its sender serves. It outlasts one round of questions, but not two.
+const FRESH_FOR: Duration = Duration::from_millis(1800);
 /// How long a waiting member's report stays valid. Between two reports, it may run into two timeouts of the transport.
 const WAIT_REPORT_TTL: Duration = Duration::from_secs(15);
 
@@ -111,7 +113,7 @@ impl Contact {
 
     /// Whether the member takes clients, and has a leader for them.
     pub fn is_serving(&self) -> bool {
-        self.has_answered && self.is_reachable() && !self.is_unavailable
+        self.has_answered && self.silence < FRESH_FOR && self.waiting.is_none() && !self.is_unavailable
     }
 
     /// Whether the member can help to commit a write.

@@ -76,7 +76,13 @@ impl DiskSpace {
     }
 
     /// The member to transfer leadership to, among those for which `is_fit` holds.
-    pub fn pick_successor(&mut self, now: Duration, core: &Core, contacts: &Contacts, is_fit: impl Fn(MemberId) -> bool) -> Option<MemberId> {
+    pub fn pick_successor(
+        &mut self,
+        now: Duration,
+        core: &Core,
+        contacts: &Contacts,
+        is_fit: impl Fn(MemberId) -> bool,
+    ) -> Option<MemberId> {
         let committed = core.committed().0;
         let can_lead = |member: MemberId| member != core.id() && self.can_commit(member, core, contacts) && is_fit(member);
         let others = core.matched().filter(|(member, matched)| matched.0 + MAX_TRANSFER_LAG >= committed && can_lead(*member));

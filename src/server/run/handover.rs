@@ -26,10 +26,15 @@ impl Handover {
     pub fn tick(&mut self, now: Duration, core: &Core, shared: &Shared) -> Steps {
         self.oldest = core.oldest_outstanding().map(|seq| self.oldest.filter(|(seen, _)| *seen == seq).unwrap_or((seq, now)));
         let is_stuck = self.oldest.is_some_and(|(_, since)| now >= since + STUCK_AFTER);
-        let is_lead_ending = core.is_outpaced() && (core.is_lead_half_used() || shared.admission.is_nearly_backlogged());
+        // A membership change is not applied ahead.
+        let is_held_up = core.applied() < core.committed();
+        let is_lead_ending =
+            core.is_outpaced() && (is_held_up || core.is_lead_half_used() || shared.admission.is_nearly_backlogged());
         let absence = shared.availability.absence();
         Steps {
-            transfers_leadership: core.is_leader() && core.conf().voters.len() > 2 && (absence.is_some() || is_stuck && is_lead_ending),
+            transfers_leadership: core.is_leader()
+                && core.conf().voters.len() > 2
+                && (absence.is_some() || is_stuck && is_lead_ending),
             fails_requests: is_stuck && absence == Some(Absence::Behind),
         }
     }

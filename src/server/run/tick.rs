@@ -129,7 +129,7 @@ impl EventLoop {
             self.io.checkpointer.submit(job);
         }
         // A member without clients admits nothing, which would take the sample.
-        if has_peers && self.shared.admission.needs_memory_sample() {
+        if has_peers && self.shared.wal_progress.stall().is_none() && self.shared.admission.needs_memory_sample() {
             self.io.checkpointer.submit(Job::SampleMemory);
         }
     }
@@ -139,7 +139,10 @@ impl EventLoop {
         if !self.core.is_leader() || !self.disk_space.is_transfer_due(now, self.leader.leader_age(), is_urgent) {
             return Ok(());
         }
-        let is_fit = |member| self.io.peers.can_reach(member) && !self.shared.health.members.contact(member, now).is_unavailable;
+        let is_fit = |member| {
+            let contact = self.shared.health.members.contact(member, now);
+            self.io.peers.can_reach(member) && !contact.is_unavailable && !contact.is_disk_stalled
+        };
         let Some(to) = self.disk_space.pick_successor(now, &self.core, &self.contacts, is_fit) else { return Ok(()) };
         if self.shared.admission.was_disk_full() {
             log::warn!(to:% = to; "the disk is full: transferring leadership to a member with free space");
