@@ -82,7 +82,8 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
             return respond(responder, snapshot.lock().expect("a panic aborts the process").read(offset));
         }
         Job::DiscardDamaged => return discard_damaged(shared),
-        Job::DiscardCheckpoint => discard_checkpoint(shared).map(|()| None),
+        Job::DiscardCheckpoint(expiry) if shared.host.clock.now() > expiry => Ok(None),
+        Job::DiscardCheckpoint(_) => discard_checkpoint(shared).map(|()| None),
         Job::SaveRepairLog => return shared.repairs.save_or_warn(),
     };
     match outcome {
@@ -101,6 +102,9 @@ fn discard_damaged(shared: &Shared) {
 /// The WAL, which holds Raft's promises, stays. A failure changes nothing, and the member keeps running.
 fn discard_checkpoint(shared: &Shared) -> Result<(), Fault> {
     let dirs = shared.storage.dirs();
+    if dirs.is_wal_separate() && shared.storage.check_space_for_wal().is_err() {
+        return Ok(());
+    }
     let remove = |()| std::fs::remove_file(&dirs.db).map_err(|error| Fault::io("remove", &dirs.db, &error));
     if let Err(fault) = dirs.set(Marker::Discarded).and_then(remove) {
         log::warn!(error:% = fault; "cannot delete the checkpoint to make room");

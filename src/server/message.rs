@@ -145,8 +145,8 @@ pub(super) enum Job {
     Rewrite,
     /// Delete the files that an earlier repair has kept.
     DiscardDamaged,
-    /// Delete the checkpoint and end the process, so that the next start fetches a peer's state.
-    DiscardCheckpoint,
+    /// Delete the checkpoint and end the process, so that the next start fetches a peer's state. The decision expires at this time.
+    DiscardCheckpoint(Duration),
     /// Write the repair log if it has changed.
     SaveRepairLog,
 }

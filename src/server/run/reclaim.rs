@@ -8,14 +8,17 @@ use super::settings::Settings;
 use crate::config::OnCorruption;
 use crate::server::availability::Absence;
 use crate::server::message::Job;
+use crate::server::repair_log::is_recent;
 use crate::server::shared::Shared;
 
 /// How long the member must have been stuck. Deleting the damaged files, or a Raft snapshot, may help meanwhile.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// The job may wait behind others, while a peer fails or space is freed.
+const DECISION_TTL: Duration = Duration::from_millis(500);
 /// The space that a new checkpoint needs beside itself, for its WAL and the reserve.
 const MARGIN_BYTES: u64 = 32 << 20;
-/// The shortest time since the last repair from the peers, in seconds. It keeps the member below the limit on such repairs.
-const MIN_INTERVAL_SECS: u64 = 24 * 3600;
+/// Most recent repairs from the peers after which a member risks another. Startup refuses the fourth.
+const MAX_RECENT_REPAIRS: usize = 1;
 
 #[derive(Default)]
 pub(super) struct Reclaim {
@@ -67,11 +70,11 @@ impl Reclaim {
             self.has_discarded_damaged = true;
             return Some(Job::DiscardDamaged);
         }
-        let today = shared.host.clock.unix_time().as_secs();
+        let today = shared.host.clock.unix_time();
         let may_exchange = settings.auto_defrag
             && settings.checks.on_corruption == OnCorruption::Repair
             && peers.iter().all(|peer| peer.is_serving() && peer.can_send_state)
-            && shared.repairs.record().replaced_at.iter().all(|at| at.abs_diff(today) > MIN_INTERVAL_SECS);
+            && shared.repairs.record().replaced_at.iter().filter(|at| is_recent(**at, today)).count() <= MAX_RECENT_REPAIRS;
         // Without checkpoints, applying entries is no progress.
         let position = match admission.is_checkpoint_full() {
             true => Some(0),
@@ -79,7 +82,7 @@ impl Reclaim {
         };
         let position = position.filter(|_| may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving());
         self.stuck = position.map(|position| self.stuck.filter(|(seen, _)| *seen == position).unwrap_or((position, now)));
-        self.stuck.take_if(|(_, since)| now >= *since + PATIENCE).map(|_| Job::DiscardCheckpoint)
+        self.stuck.take_if(|(_, since)| now >= *since + PATIENCE).map(|_| Job::DiscardCheckpoint(now + DECISION_TTL))
     }
 }
 
@@ -89,9 +92,14 @@ mod tests {
 
     #[test]
     fn checkpoint_is_exchanged_only_if_that_makes_the_data_fit() {
-        for (free, own, live, expected) in
-            [(0, 70, 7, true), (50, 300, 100, true), (0, 30, 7, false), (0, 70, 60, false), (100, 100, 100, false), (50, 70, 7, false)]
-        {
+        for (free, own, live, expected) in [
+            (0, 70, 7, true),
+            (50, 300, 100, true),
+            (0, 30, 7, false),
+            (0, 70, 60, false),
+            (100, 100, 100, false),
+            (50, 70, 7, false),
+        ] {
             let sizes = Sizes { free: free << 20, own: own << 20, live: live << 20 };
             assert_eq!(sizes.favour_exchange(), expected, "{sizes:?}");
         }

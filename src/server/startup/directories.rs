@@ -38,7 +38,7 @@ impl DataDir {
     }
 
     /// Whether the WAL is in a place that can be unmounted without the rest: by `--wal-dir`, a link or a mount point.
-    pub(super) fn is_wal_separate(&self) -> bool {
+    pub(crate) fn is_wal_separate(&self) -> bool {
         let device = |dir: &Path| fs::metadata(dir).map(|dir| dir.dev()).ok();
         let is_mounted = device(&self.wal).zip(device(&self.member)).is_some_and(|(wal, member)| wal != member);
         !self.has_default_wal() || self.wal.is_symlink() || is_mounted

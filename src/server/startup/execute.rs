@@ -87,7 +87,8 @@ impl Startup<'_> {
             is_replacement_requested: record.stage() == Some(Stage::Requested),
             may_repair: self.on_corruption == OnCorruption::Repair,
             has_peers: self.cluster.io.is_some() && !self.peer_urls().is_empty(),
-            has_tried_rebuild: self.dirs.has(Marker::Discarded) || defect.is_some_and(|defect| self.failed_rebuild(defect).is_some()),
+            has_tried_rebuild: self.dirs.has(Marker::Discarded)
+                || defect.is_some_and(|defect| self.failed_rebuild(defect).is_some()),
             has_anchor: self.anchor.is_some(),
             wants_restore: self.restore_if_empty && !self.config.join_existing && record.stage().is_none(),
         }

@@ -18,6 +18,7 @@ use prost::Message;
 use super::own_log::{Fit, OwnLog};
 use super::recovery::append_fault;
 use super::wait::{MAX_REPAIRS, MAX_REPAIRS_FOR_QUORUM, Obstacle, Survey, Waiter};
+use crate::data_dir::Marker;
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
 use crate::raft::{HardState, LogId, MemberId, Term};
 use crate::server::repair_protocol::{Chunk, ChunkRequest, LogReport, RepairRequest, RepairResponse};
@@ -87,10 +88,10 @@ impl Fetcher<'_> {
             self.forgotten = Some(self.bound_promises(&survey)?);
         }
         let Some((donor, report)) = self.choose_donor(&survey)? else { return Ok(Fetched::NeedsReplacement) };
+        // A replacement gains the space of the old checkpoint, if there is one.
+        let may_replace = has_quorum && !self.is_outdated && !waiter.start.dirs.has(Marker::Discarded);
         match self.transfer(donor, Term(report.term)) {
-            Err(Obstacle::Fault(fault)) if fault.is_no_space() && has_quorum && !self.is_outdated => {
-                Ok(Fetched::NeedsReplacement)
-            }
+            Err(Obstacle::Fault(fault)) if fault.is_no_space() && may_replace => Ok(Fetched::NeedsReplacement),
             Err(Obstacle::Fault(fault)) if fault.is_no_space() => {
                 Err(Obstacle::Unavailable(format!("Its disk is full: {fault}")))
             }
