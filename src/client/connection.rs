@@ -29,6 +29,8 @@ use crate::pb::etcdserverpb::AuthenticateRequest;
 
 /// The minimum PING interval. Servers disconnect clients that ping more often.
 const MIN_KEEPALIVE_TIME: Duration = Duration::from_secs(10);
+/// A member that is out of service sends nothing before the first request.
+const SILENCE_BEFORE_PROMPT: Duration = Duration::from_millis(500);
 /// The time limit for connecting to a host's addresses when the dial timeout is zero.
 const DEFAULT_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The size of the read buffer, in bytes.
@@ -142,7 +144,15 @@ impl Connection {
     /// Waits for the server's first bytes. The kernel also accepts connections for a process that hangs.
     pub(super) async fn established(&mut self) -> Result<(), Failure> {
         while !self.has_received {
-            self.drive().await?;
+            match timeout_after(Some(SILENCE_BEFORE_PROMPT), self.drive()).await {
+                Some(driven) => driven?,
+                // Any response will do.
+                None => self
+                    .get("/version", "*/*")
+                    .await
+                    .map(drop)
+                    .or_else(|failure| self.has_received.then_some(()).ok_or(failure))?,
+            }
         }
         Ok(())
     }
