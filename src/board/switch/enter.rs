@@ -218,6 +218,11 @@ fn start(board: &Board, record: Option<&Record>, timeout: Duration) -> Result<()
         }
         (true, _) => report::print_installer_step(record, service),
     }
+    if service.boards.is_none() && service.config.initial_cluster.len() > 1 {
+        println_lossy!(
+            "Warning: k3s gets only this member's endpoint. List all members in datastore-endpoint, so that it can fail over."
+        );
+    }
     if !board.facts.is_installed() {
         return Ok(());
     }
