@@ -407,3 +407,41 @@ fn check_sequence(base: LogId, entries: &[Entry]) -> Result<(), Fault> {
         .expect("a non-contiguous sequence has a break");
     Err(Fault::new(format!("raft: the log goes from {before} to {after}: entries are missing or out of order in the WAL")))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds an entry as a follower does, and starts to persist it.
+    fn receive(log: &mut Log, index: u64, term: u64, bytes: usize) -> PersistSeq {
+        let id = LogId { term: Term(term), index: Index(index) };
+        log.merge(vec![Entry { id, kind: EntryKind::Normal, data: vec![0; bytes].into() }]);
+        let entries = log.take_unsubmitted();
+        log.begin_persist(&entries, log.committed())
+    }
+
+    fn commit(log: &mut Log, index: u64) -> usize {
+        log.commit_to(Index(index));
+        log.take_committed().len()
+    }
+
+    #[test]
+    fn lead_ends_at_its_limit_and_at_an_unsynced_truncation() {
+        let mut log = Log::new(LogId::default(), Vec::new(), Index(0)).unwrap();
+        log.set_max_lead_bytes(1000);
+        let first = receive(&mut log, 1, 1, 600);
+        assert_eq!(commit(&mut log, 1), 1);
+        receive(&mut log, 2, 1, 600);
+        assert_eq!(commit(&mut log, 2), 0);
+        log.persisted(first).unwrap();
+        assert_eq!(commit(&mut log, 2), 1);
+
+        let stale = receive(&mut log, 3, 1, 0);
+        let replacement = receive(&mut log, 3, 2, 0);
+        receive(&mut log, 4, 2, 0);
+        log.persisted(stale).unwrap();
+        assert_eq!(commit(&mut log, 4), 0);
+        log.persisted(replacement).unwrap();
+        assert_eq!(commit(&mut log, 4), 2);
+    }
+}

@@ -181,7 +181,10 @@ pub const REQUIRED: &[&str] = &[
 
 /// Situations that a thousand runs of whole servers must reach: each fault, and each outcome of a
 /// request.
-pub const REQUIRED_OF_SERVERS: [&str; 81] = [
+pub const REQUIRED_OF_SERVERS: [&str; 84] = [
+    "power fails everywhere",
+    "a leader's disk stalls",
+    "two disks stall",
     "a leader is corrupted",
     "a member is corrupted during its repair",
     "a running member's row is corrupted",

@@ -262,3 +262,34 @@ fn renewals_wait_for_neither_a_stalled_disk_nor_a_silent_leader() {
     world.pause(leader, 60 * SECOND);
     assert!(world.call(follower, Operation::Renew { id: 7 }) < 800 * MILLI);
 }
+
+/// The history's checks fail the run if a write is lost or a read is stale.
+#[test]
+fn member_with_a_stalled_disk_serves_and_a_power_cut_loses_nothing() {
+    for stalled in 1..=3 {
+        let mut world = World::calm(1, 3, &[Timing::Default]);
+        let term = world.highest_term();
+        world.stall(stalled, true);
+        for _ in 0..120 {
+            assert!(world.put(stalled) < 100 * MILLI, "member {stalled}");
+            world.pass(200 * MILLI);
+        }
+        assert_eq!(world.highest_term(), term);
+        (1..=3).for_each(|id| world.end(id, true));
+        world.heal_all();
+        world.wait_until(30 * SECOND, |world| !world.leaders().is_empty());
+        world.put(stalled);
+    }
+}
+
+#[test]
+fn no_write_is_acknowledged_while_two_of_three_disks_stall() {
+    for healthy in 1..=3 {
+        let mut world = World::calm(1, 3, &[Timing::Default]);
+        (1..=3).for_each(|id| world.stall(id, id != healthy));
+        let before = world.facts.history.current();
+        world.request(0, healthy, Operation::Put { key: "k1".into(), lease: 0 }).unwrap();
+        world.pass(3 * SECOND);
+        assert!(world.waiting[0].is_some() && world.facts.history.current() == before);
+    }
+}

@@ -63,7 +63,7 @@ impl World {
         let machines: Vec<u64> = self.machines.keys().copied().collect();
         let id = self.rng.pick(&machines).expect("there are machines");
         let faulty_period = (self.now / (7 * ELECTION)).is_multiple_of(2);
-        let kind = self.rng.below(17);
+        let kind = self.rng.below(20);
         if !faulty_period || self.plan.kinds >> kind & 1 == 0 {
             self.heal(id);
             return Ok(());
@@ -157,6 +157,19 @@ impl World {
                 assert!(refusal.contains("Mount its disk") || refusal.contains("the power has failed"), "{refusal}");
                 self.machine(id).swap_disk(disk);
                 "a WAL disk is not mounted"
+            }
+            17 => {
+                self.running().into_iter().for_each(|id| self.end(id, true));
+                machines.iter().for_each(|id| self.after(duration / 8, SimEvent::Start(*id)));
+                "power fails everywhere"
+            }
+            18 => {
+                self.leaders().into_iter().for_each(|id| self.machine(id).stalled = true);
+                "a leader's disk stalls"
+            }
+            19 => {
+                [id, other].into_iter().for_each(|id| self.machine(id).stalled = true);
+                "two disks stall"
             }
             14 | 15 => {
                 self.leaders().into_iter().for_each(|id| self.cut_off(id));
