@@ -50,6 +50,19 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         ],
     ),
     (
+        "bad-card",
+        BOTH,
+        &[
+            ("A follower's card stalls for 13 s: longest pause of its clients, ms", &["stalled follower"]),
+            ("The same for the leader", &["stalled leader"]),
+            ("Other files fill a follower's card: until its watches end, s", &["full follower: until"]),
+            ("The same for the leader", &["full leader: until"]),
+            ("Puts that fail at another member during that hand-over", &["full leader: failed"]),
+            ("A follower's card is ten times slower: factor on the put latency, at the worst member", &["slow follower"]),
+            ("The same for the leader", &["slow leader"]),
+        ],
+    ),
+    (
         "slow-disk",
         BOTH,
         &[(
