@@ -97,7 +97,8 @@ impl Schedule {
     /// Waits while the member lacks the cluster's data, unless a command asks. The leader's snapshot would fail a backup.
     fn await_catch_up(&mut self, member: &Handle) {
         let started = Instant::now();
-        let is_awaited = |waited| member.is_behind().map_or(waited < PEER_REPORT_WAIT, |is_behind| is_behind && waited < CATCH_UP_WAIT);
+        let is_awaited =
+            |waited| member.is_behind().map_or(waited < PEER_REPORT_WAIT, |is_behind| is_behind && waited < CATCH_UP_WAIT);
         while !self.is_requested && is_awaited(started.elapsed()) {
             thread::sleep(POLL_INTERVAL);
             self.is_requested = self.requests.accept();

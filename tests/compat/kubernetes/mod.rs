@@ -5,6 +5,7 @@
 //! store (`KUBE_WATCHCACHE_CONSISTENCY_CHECKER`) or if it cannot decode an event
 //! (`KUBE_PANIC_WATCH_DECODE_ERROR`).
 
+mod bad_card;
 mod checks;
 mod idle;
 mod members;

@@ -2,7 +2,8 @@
 
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, HashRequest, LeaseRevokeRequest, StatusRequest,
+    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, HashKvRequest, HashRequest, LeaseRevokeRequest,
+    StatusRequest,
 };
 
 use crate::support::requests::{IntoOp, Revision, compact, delete, everything, grant, key, put, then, txn};
@@ -174,4 +175,16 @@ fn store_hash_changes_on_write() {
     assert_eq!(first.revision(), 2);
     client.call(&put("a", "2"));
     assert_ne!(client.call(&HashRequest {}).hash, first.hash);
+}
+
+#[test]
+fn hash_at_a_compaction_that_deleted_the_last_key_is_that_of_etcd() {
+    let server = Server::start();
+    let client = server.client();
+    client.call(&put("a", "1"));
+    client.call(&CompactionRequest { revision: 2, physical: true });
+    client.call(&delete("a"));
+    client.call(&CompactionRequest { revision: 3, physical: true });
+    client.call(&put("b", "1"));
+    assert_eq!(client.call(&HashKvRequest { revision: 3 }).hash, 3_681_333_679);
 }

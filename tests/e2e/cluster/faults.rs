@@ -43,6 +43,8 @@ pub enum InjectedFault {
     SlowLinks,
     /// Freezes the member's volume for 1 to 4 seconds, which can outlast an election. Needs root.
     DiskStall(Role),
+    /// A disk stalls, and all members are killed while that member is ahead of its WAL.
+    KillAllDuringStall(Role),
     /// Fills the member's volume. Needs root.
     DiskFull(Role),
     /// Moves the member's wall clock years ahead, or decades back towards 1970. Needs libfaketime.
@@ -135,6 +137,14 @@ impl InjectedFault {
                 }
             }
             InjectedFault::TransferLeadership => cluster.move_leader(select_member(cluster, Role::Follower)),
+            InjectedFault::KillAllDuringStall(role) => {
+                let member = select_member(cluster, role);
+                if !cluster.stall_disk(member, Duration::from_secs(2)) {
+                    return Err(Unsupported { member });
+                }
+                std::thread::sleep(Duration::from_secs(1));
+                cluster.kill_all();
+            }
             InjectedFault::KillAll => cluster.kill_all(),
             InjectedFault::Replace(role, is_learner) => replace(cluster, select_member(cluster, role), is_learner),
         }

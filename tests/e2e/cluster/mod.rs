@@ -29,7 +29,8 @@ use crate::support::random::Random;
 use crate::support::requests::{key, put};
 use crate::support::{skipped, under_test};
 use faults::InjectedFault::{
-    self, ClockJump, DiskFull, DiskStall, DropInbound, DropOutbound, Isolate, Kill, KillAll, Pause, Replace, Restart,
+    self, ClockJump, DiskFull, DiskStall, DropInbound, DropOutbound, Isolate, Kill, KillAll, KillAllDuringStall, Pause, Replace,
+    Restart,
 };
 use faults::Role::{Follower, Leader};
 use load::{Workload, under_load};
@@ -102,7 +103,15 @@ fn linearizable_under_member_replacement() {
 #[test]
 fn system_linearizable_under_disk_faults_and_clock_jumps() {
     let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), fake_clock: true, ..Address::free() });
-    let faults = [DiskFull(Leader), DiskStall(Leader), ClockJump(Leader), DiskFull(Follower), ClockJump(Follower)];
+    let faults = [
+        DiskFull(Leader),
+        DiskStall(Leader),
+        ClockJump(Leader),
+        DiskFull(Follower),
+        ClockJump(Follower),
+        KillAllDuringStall(Leader),
+        KillAllDuringStall(Follower),
+    ];
     check_faults_on("surroundings", Cluster::at(&addresses, under_test(), &[]), &faults);
 }
 

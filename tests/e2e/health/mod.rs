@@ -1,5 +1,6 @@
 //! Each health check: a real condition causes its finding, and the printed remedy clears it.
 
+mod absence;
 mod backups;
 mod boards;
 mod clients;

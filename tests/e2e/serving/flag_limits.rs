@@ -70,3 +70,19 @@ fn assert_rejected_or_works(flag: &str) {
     server.restart();
     assert_eq!(server.client().call(&everything()).kvs.len(), accepted);
 }
+
+#[test]
+fn values_that_a_transaction_copies_count_towards_the_memory_limit() {
+    use bramble::pb::etcdserverpb::PutRequest;
+
+    use crate::support::requests::{IntoOp, put, then};
+
+    let server = Server::builder().flag("--memory-limit=64M").start();
+    let client = server.client();
+    for n in 0..5 {
+        client.call(&put(n.to_string(), vec![0; 1_000_000]));
+    }
+    let copy = |count| then((0..count).map(|n: u32| PutRequest { ignore_value: true, ..put(n.to_string(), "") }.op()).collect());
+    assert_eq!(client.fail(&then(vec![copy(5).op()])).message, "etcdserver: request is too large");
+    assert_eq!(client.call(&copy(3)).header.unwrap().revision, 7);
+}

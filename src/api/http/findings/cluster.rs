@@ -35,12 +35,14 @@ pub fn leader(health: &Health) -> Vec<Finding> {
 
 /// A leader keeps its role while the others respond, even if they can store nothing.
 pub fn quorum(health: &Health) -> Vec<Finding> {
-    let failing = health.voters().filter(|voter| voter.id != health.own && voter.contact.is_reachable() && !voter.contact.is_working());
+    let failing =
+        health.voters().filter(|voter| voter.id != health.own && voter.contact.is_reachable() && !voter.contact.is_working());
     let names: Vec<String> = failing.map(MemberHealth::label).collect();
     if health.leader.is_none() || names.is_empty() || 2 * health.working_voters() > health.voters().count() {
         return Vec::new();
     }
-    let message = format!("Writes fail because no majority has a working disk with free space: see the status on {}.", names.join(" and "));
+    let message =
+        format!("Writes fail because no majority has a working disk with free space: see the status on {}.", names.join(" and "));
     vec![Finding::new("quorum-failing", Critical, message).run(client_command(health, "status"))]
 }
 

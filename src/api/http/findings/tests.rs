@@ -160,3 +160,16 @@ fn manual_lists_every_id() {
         assert!(manual.contains(&format!("`{id}`")), "{id}");
     }
 }
+
+#[test]
+fn card_is_named_only_if_it_is_slow_and_far_slower_than_all_others() {
+    for (times_ms, is_named) in
+        [([10, 100, 12], true), ([10, 40, 12], false), ([1, 10, 1], false), ([90, 100, 5], false), ([0, 100, 0], false)]
+    {
+        let mut health = cluster(&["a", "b", "c"], &[]);
+        for (member, ms) in health.members.iter_mut().zip(times_ms) {
+            member.contact.mean_sync = Duration::from_millis(ms);
+        }
+        assert_eq!(find(&health, "member-slow").map(|finding| finding.message.contains("member b")), is_named.then_some(true));
+    }
+}

@@ -1,9 +1,12 @@
-//! A full store in a cluster that still has a member of an earlier release.
+//! A full store, or a bad card, in a cluster that still has a member of an earlier release.
 
 use super::{RELEASE_0_3, RELEASE_0_4, released};
+use crate::e2e::cluster::faults::InjectedFault::{DiskFull, DiskStall, KillAllDuringStall, TransferLeadership};
+use crate::e2e::cluster::faults::Role::{Follower, Leader};
+use crate::e2e::cluster::{DISK_BYTES, check_faults_on};
 use crate::e2e::serving::cleanup::{COMPACTION_KEY, is_admitted, update};
 use crate::e2e::serving::nospace::{AUTO_DISARM, QUOTA, exceed_quota};
-use crate::support::cluster::members::{Cluster, until_slowly};
+use crate::support::cluster::members::{Address, Cluster, until_slowly};
 use crate::support::requests::{delete_range, put};
 use crate::support::under_test;
 
@@ -44,4 +47,19 @@ fn full_store_recovers_without_new_entries_beside_3f2e32f() {
 #[ignore = "builds the released binary: make test-upgrade"]
 fn full_store_admits_cleanup_beside_b71f30b1() {
     assert_full_store_recovers(RELEASE_0_4, true);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_under_disk_faults_beside_b71f30b1() {
+    let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), ..Address::free() });
+    let mut cluster = Cluster::at(&addresses, under_test(), &[]);
+    cluster.terminate(0);
+    cluster.set_binary(0, released(RELEASE_0_4));
+    cluster.spawn(0);
+    cluster.wait_ready();
+    cluster.move_leader(0);
+    let faults =
+        [DiskStall(Follower), DiskFull(Follower), TransferLeadership, KillAllDuringStall(Leader), KillAllDuringStall(Follower)];
+    check_faults_on("mixed-cards", cluster, &faults);
 }
