@@ -80,6 +80,7 @@ task_k3s_close() {
     reboot_board pi1
     check_data
     check_closed
+    on pi1 "$(grep '^sudo etcdctl' "$here/../../docs/k3s.md"); systemctl is-active bramble-files.timer"
 }
 
 # Configuration management deletes the drop-in. k3s must serve neither old data nor none.
