@@ -6,6 +6,7 @@ use std::thread;
 use super::*;
 use crate::host::sim::SimRandom;
 use crate::mvcc::deferred_hash::MAX_REMOVED_ROWS;
+use crate::mvcc::hash_cache::Checksum;
 
 /// The expected hashes come from etcd 3.7.3 given the same requests, and restarted before hashing
 /// at the compacted revision.
@@ -159,6 +160,17 @@ fn hash_overtaken_by_compaction_fails() {
     }
 }
 
+/// The hash that a compaction at `revision` keeps. If no key exists then, it has no compacted row, unlike an ordinary hash.
+fn compaction_hash(store: &Store, revision: i64) -> HashKv {
+    let hash = store.hash_kv(revision).unwrap().unwrap();
+    if !store.state().is_empty_at(revision) {
+        return hash;
+    }
+    let mut checksum = Checksum::of_bucket_name();
+    store.scan_rows(hash.compact_revision + 1..=revision, |_| true, |_, at, row| checksum.add_row(at, row)).unwrap().unwrap();
+    HashKv { hash: checksum.crc, ..hash }
+}
+
 #[test]
 fn cached_hash_survives_compaction_at_its_revision() {
     let dir = tempfile::tempdir().unwrap();
@@ -171,7 +183,7 @@ fn cached_hash_survives_compaction_at_its_revision() {
         if round % 3 == 0 {
             write_delete(&store, "a", "");
         }
-        expected.push(store.hash_kv(0).unwrap().unwrap());
+        expected.push(compaction_hash(&store, store.current()));
         store.batch().compact(store.current()).unwrap();
         // Some compactions follow each other before the index is pruned.
         if round % 4 == 3 {
@@ -208,7 +220,7 @@ fn deferred_hashes_equal_those_from_before_each_compaction() {
                 }
                 3..20 if compacted < store.current() => {
                     let revision = compacted + 1 + random.below(store.current().abs_diff(compacted)) as i64;
-                    expected.push(store.hash_kv(revision).unwrap().unwrap());
+                    expected.push(compaction_hash(&store, revision));
                     store.batch().compact(revision).unwrap();
                 }
                 20..28 => checkpoint_fully(&store, &backend),
