@@ -150,7 +150,11 @@ impl World {
                 machine.gone = machine.others(id).is_empty();
                 "a disk is lost"
             }
-            16 if self.plan.witness.is_some() && runs => {
+            // A member whose disk has stalled since its first start has left no trace beside its WAL, and has promised nothing.
+            16 if self.plan.witness.is_some()
+                && runs
+                && self.machines[&id].config.data_dir.join("member/repair.json").exists() =>
+            {
                 self.end(id, true);
                 let disk = self.machine(id).swap_disk(SimDisk::new(changes));
                 let refusal = self.boot(id, &[]).expect_err("the member has no WAL");
