@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::unchanged::Unchanged;
 use crate::raft::{Core, PersistSeq};
 use crate::server::availability::Absence;
 use crate::server::shared::Shared;
@@ -11,11 +12,11 @@ const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Handover {
-    /// The oldest outstanding persist, and when it was first seen.
-    oldest: Option<(PersistSeq, Duration)>,
+    /// The oldest outstanding persist.
+    oldest: Unchanged<PersistSeq>,
 }
 
-/// What the event loop should do now.
+/// The event loop's actions for this tick.
 pub(super) struct Steps {
     pub transfers_leadership: bool,
     /// Requests wait in vain, and their clients could retry elsewhere.
@@ -24,8 +25,7 @@ pub(super) struct Steps {
 
 impl Handover {
     pub fn tick(&mut self, now: Duration, core: &Core, shared: &Shared) -> Steps {
-        self.oldest = core.oldest_outstanding().map(|seq| self.oldest.filter(|(seen, _)| *seen == seq).unwrap_or((seq, now)));
-        let is_stuck = self.oldest.is_some_and(|(_, since)| now >= since + STUCK_AFTER);
+        let is_stuck = self.oldest.observe(core.oldest_outstanding(), now, STUCK_AFTER);
         // A membership change is not applied ahead.
         let is_held_up = core.applied() < core.committed();
         let is_lead_ending =

@@ -37,6 +37,7 @@ mod settings;
 mod snapshots;
 mod stalls;
 mod tick;
+mod unchanged;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::settings::Settings;
+use super::unchanged::Unchanged;
 use crate::config::OnCorruption;
 use crate::server::availability::Absence;
 use crate::server::message::Job;
@@ -23,8 +24,8 @@ const MAX_RECENT_REPAIRS: usize = 1;
 #[derive(Default)]
 pub(super) struct Reclaim {
     has_discarded_damaged: bool,
-    /// The applied index at which only a new checkpoint could help, and since when.
-    stuck: Option<(u64, Duration)>,
+    /// The applied index at which only a new checkpoint could help.
+    stuck: Unchanged<u64>,
 }
 
 /// In bytes.
@@ -81,8 +82,11 @@ impl Reclaim {
             false => (absence == Absence::Behind && shared.wal_progress.pending_for().is_zero()).then(|| shared.raft.applied().0),
         };
         let position = position.filter(|_| may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving());
-        self.stuck = position.map(|position| self.stuck.filter(|(seen, _)| *seen == position).unwrap_or((position, now)));
-        self.stuck.take_if(|(_, since)| now >= *since + PATIENCE).map(|_| Job::DiscardCheckpoint(now + DECISION_TTL))
+        if !self.stuck.observe(position, now, PATIENCE) {
+            return None;
+        }
+        self.stuck = Unchanged::default();
+        Some(Job::DiscardCheckpoint(now + DECISION_TTL))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::unchanged::Unchanged;
 use crate::raft::{Core, Index};
 use crate::server::wal_progress::WalProgress;
 
@@ -12,8 +13,8 @@ const MAX_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct Stalls {
-    /// The applied index while later entries wait, and when it was first seen.
-    waiting: Option<(Index, Duration)>,
+    /// The applied index while later entries wait.
+    waiting: Unchanged<Index>,
     warnings: Backoff,
     /// The age of the logged write at the last tick, until it ends.
     logged_hang: Option<Duration>,
@@ -24,9 +25,8 @@ pub(super) struct Stalls {
 impl Stalls {
     pub fn tick(&mut self, now: Duration, core: &Core, progress: &WalProgress, request_timeout: Duration) {
         let applied = core.applied();
-        let since = self.waiting.filter(|(index, _)| *index == applied).map_or(now, |(_, since)| since);
-        self.waiting = (core.last().index > applied && core.leader().is_some()).then_some((applied, since));
-        progress.set_commit_stalled(self.waiting.is_some() && now >= since + request_timeout);
+        let waiting = (core.last().index > applied && core.leader().is_some()).then_some(applied);
+        progress.set_commit_stalled(self.waiting.observe(waiting, now, request_timeout));
         self.log_hang(now, progress.pending_for());
     }
 
