@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::{Fault, Verdict};
@@ -80,6 +81,13 @@ impl DataDir {
     /// Whether the WAL is in its default place.
     pub fn has_default_wal(&self) -> bool {
         self.wal == DataDir::of_member(&self.member).wal
+    }
+
+    /// Whether the WAL is in a place that can be unmounted without the rest: by `--wal-dir`, a link or a mount point.
+    pub fn is_wal_separate(&self) -> bool {
+        let device = |dir: &Path| fs::metadata(dir).map(|dir| dir.dev()).ok();
+        let is_mounted = device(&self.wal).zip(device(&self.member)).is_some_and(|(wal, member)| wal != member);
+        !self.has_default_wal() || self.wal.is_symlink() || is_mounted
     }
 
     /// The file that a running server keeps locked.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Read;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -35,13 +35,6 @@ impl DataDir {
             }
         }
         Ok(())
-    }
-
-    /// Whether the WAL is in a place that can be unmounted without the rest: by `--wal-dir`, a link or a mount point.
-    pub(crate) fn is_wal_separate(&self) -> bool {
-        let device = |dir: &Path| fs::metadata(dir).map(|dir| dir.dev()).ok();
-        let is_mounted = device(&self.wal).zip(device(&self.member)).is_some_and(|(wal, member)| wal != member);
-        !self.has_default_wal() || self.wal.is_symlink() || is_mounted
     }
 
     /// The identity and initial members of an empty store. Fails if the directory is marked as
