@@ -43,7 +43,7 @@ pub(super) struct Facts {
     pub peers: Peers,
 }
 
-/// What the other voters have reported.
+/// A summary of the other voters' health reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Peers {
     /// The highest applied index among those that serve, if any does.

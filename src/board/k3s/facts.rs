@@ -34,7 +34,7 @@ pub enum StoreKind {
     Damaged,
 }
 
-/// What the store holds.
+/// The store's kind, bootstrap key and clients.
 #[derive(Clone, Debug)]
 pub struct StoreFacts {
     pub kind: StoreKind,

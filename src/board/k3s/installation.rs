@@ -24,7 +24,7 @@ pub const EXTRACTED_DIRS: [&str; 2] = ["tls", "cred"];
 /// A k3s that is not ready after this long counts as failing. Its unit has no limit.
 const MAX_START_TIME: Duration = Duration::from_secs(600);
 
-/// What k3s is on this board.
+/// k3s's role on this board.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It is not installed, although its files may exist.

@@ -5,7 +5,7 @@
 
 use crate::server::bootstrap_key;
 
-/// What a token says about its cluster. It does not hold the password.
+/// The cluster identifiers derived from a token, without its password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     /// The key of the bootstrap data that it decrypts.

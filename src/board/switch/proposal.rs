@@ -38,7 +38,7 @@ pub struct Proposal {
     pub files: Files,
     /// The consequences to which the owner must agree.
     pub risks: Vec<String>,
-    /// What is kept, changed or lost, one sentence each.
+    /// The effects on settings and data, one sentence each.
     details: Vec<String>,
 }
 

@@ -31,7 +31,7 @@ struct Cluster {
     writes: u64,
 }
 
-/// What k3s's uninstaller removes.
+/// The state that k3s's uninstaller removes.
 #[derive(Clone, Debug, Default)]
 struct K3s {
     role: Option<Role>,

@@ -1,4 +1,4 @@
-//! What a switch can change apart from wear: access to Secrets, elections, and the size limit.
+//! Probes a switch's effects other than wear: access to Secrets, elections, and the size limit.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
