@@ -214,7 +214,8 @@ impl Fault {
         self.kind() == FaultKind::NoSpace
     }
 
-    fn is_from_disk(&self) -> bool {
+    /// Whether the device or its file system has failed.
+    pub(crate) fn is_from_disk(&self) -> bool {
         self.errno().is_some_and(|code| DISK_ERRORS.contains(&code))
     }
 

@@ -6,7 +6,7 @@ use super::Progress;
 use super::input::Backup;
 use crate::error::Fault;
 use crate::server::StateView;
-use crate::server::offline::{Salvage, StoppedMember};
+use crate::server::offline::{Condition, Salvage, StoppedMember, Verified};
 
 /// A stopped member's state. No server can open the member while this value exists.
 pub struct MemberState {
@@ -26,17 +26,17 @@ impl MemberState {
     /// Reads `dir`, a data directory or a `member` directory. A salvage needs space in `scratch`.
     pub fn read(dir: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<MemberState, Fault> {
         let mut member = StoppedMember::open(dir, wal_dir, scratch)?;
-        let verified = member.verify();
-        let corruption = verified.as_ref().err().map(Fault::diagnosis);
-        let (stats, view, losses) = match verified {
-            Ok(verified) if verified.notes.is_empty() => (verified.stats, verified.view, Vec::new()),
-            Err(fault) if !fault.is_corruption() => return Err(fault),
-            other => {
-                // LMDB opens a file only once per process.
-                drop(other);
-                let Salvage { stats, view, losses, .. } = member.salvage(false)?;
-                (stats, view, losses)
+        let (Salvage { stats, view, losses, .. }, corruption) = match member.inspect()? {
+            Condition::Intact(Verified { stats, view, notes, .. }) if notes.is_empty() => {
+                (Salvage { stats, view, losses: Vec::new(), has_peers: false }, None)
             }
+            Condition::Intact(verified) => {
+                // Only a salvage names the losses, and LMDB opens a file only once per process.
+                drop(verified);
+                (member.salvage(false)?, None)
+            }
+            Condition::Corrupt { defect, salvage } => (salvage, Some(defect.diagnosis())),
+            Condition::Lost(fault) => return Err(Fault::new(fault.diagnosis())),
         };
         Ok(MemberState { revision: stats.current, keys: stats.keys, corruption, losses, view, _member: member })
     }

@@ -227,6 +227,7 @@ fn value_of(store: &Store) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::board::store::Usage;
 
     /// The decision for board `c`, whose member is stopped, while `a` and `b` run cluster 1 with `members`.
     fn decide(is_installed: bool, members: &[Member], store: Store) -> Result<Decision, Exit> {
@@ -260,7 +261,13 @@ mod tests {
     }
 
     fn used_store(cluster_id: u64, member_id: u64, members: &[Member]) -> Store {
-        Store::Intact(Summary { cluster_id, member_id, members: members.to_vec(), usage: Some("has keys"), ..Summary::default() })
+        Store::Intact(Summary {
+            cluster_id,
+            member_id,
+            members: members.to_vec(),
+            usage: Some(Usage::Keys),
+            ..Summary::default()
+        })
     }
 
     #[test]

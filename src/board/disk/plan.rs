@@ -95,6 +95,7 @@ fn is_continued_by(store: &Summary, other: &Store) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::board::store::Usage;
     use crate::pb::etcdserverpb::Member;
 
     const KINDS: [&str; 7] = ["missing", "unused", "used", "other", "member", "later member", "damaged"];
@@ -102,7 +103,7 @@ mod tests {
     fn store(kind: &str) -> Store {
         let intact = |keys: usize, members: u64| {
             let members = (0..members).map(|id| Member { id, ..Member::default() }).collect();
-            let usage = (keys > 0).then_some("holds keys");
+            let usage = (keys > 0).then_some(Usage::Keys);
             Store::Intact(Summary { keys, last_index: keys as u64, members, usage, ..Summary::default() })
         };
         match kind {

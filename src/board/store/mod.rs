@@ -3,6 +3,7 @@
 mod aside;
 mod copy;
 
+use std::fmt;
 use std::path::Path;
 
 use crate::backup::{Contents, scratch_dir};
@@ -11,7 +12,7 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::Member;
 use crate::server::Bootstrap;
-use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped};
+use crate::server::offline::{Condition, Salvage, StoppedMember, Verified, check_stopped};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 
@@ -20,8 +21,6 @@ pub use copy::copy_tree;
 
 /// How often a running member is copied before its corruption is believed.
 const COPY_ATTEMPTS: usize = 3;
-/// The usage of a store in which nothing is left.
-const ONLY_REVISIONS: &str = "has had writes, or a power cut";
 
 /// The state of a data directory.
 #[derive(Clone)]
@@ -49,32 +48,62 @@ pub struct Summary {
     pub members: Vec<Member>,
     /// The ids of the removed members.
     pub removed: Vec<u64>,
-    /// The first evidence that the store has been used, as a phrase. `None` if there is none.
-    pub usage: Option<&'static str>,
+    /// `None` if the store has never been used.
+    pub usage: Option<Usage>,
     /// Present if the store holds a k3s cluster.
     pub bootstrap: Option<Bootstrap>,
 }
 
+/// The first evidence that a store has been used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Usage {
+    Members,
+    Keys,
+    Leases,
+    Auth,
+    /// Deleted keys leave their revisions behind. So does a power cut, which may have destroyed writes.
+    OnlyRevisions,
+}
+
+impl fmt::Display for Usage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Usage::Members => "has had other members",
+            Usage::Keys => "holds keys",
+            Usage::Leases => "holds leases",
+            Usage::Auth => "has had users or roles",
+            Usage::OnlyRevisions => "has had writes, or a power cut",
+        })
+    }
+}
+
 impl Store {
-    /// Reads the service's store, whether its member runs or not.
+    /// Reads the service's store, whether its member runs or not. Fails if the store is unavailable, and so may be intact.
     pub fn inspect(config: &Config) -> Result<Store, Exit> {
-        let mut store = Store::Missing;
+        let mut read = Ok(Store::Missing);
+        // A copy may be torn, and a service that keeps failing holds its lock only now and then.
         for _ in 0..COPY_ATTEMPTS {
-            store = match Store::lock(&config.data_dir, config.wal_dir.as_deref()) {
+            read = match Store::lock(&config.data_dir, config.wal_dir.as_deref()) {
                 Ok((store, _lock)) => return Ok(store),
                 Err(_) if check_stopped(&config.data_dir).is_err() => {
                     let copy = copy::of_running(config, &scratch_dir(&config.data_dir))?;
-                    Store::lock(copy.path(), None)
-                        .map_or_else(|fault| Store::Unreadable(fault.diagnosis()), |(store, _lock)| store)
+                    Store::lock(copy.path(), None).map(|(store, _lock)| store)
                 }
-                // A service that keeps failing holds its lock only now and then.
-                Err(fault) => Store::Unreadable(fault.diagnosis()),
+                Err(fault) if fault.is_from_disk() => Ok(Store::Unreadable(fault.diagnosis())),
+                Err(fault) => Err(fault),
             };
-            if store.intact().is_some() {
+            if matches!(read, Ok(Store::Intact(_))) {
                 break;
             }
         }
-        Ok(store)
+        read.map_err(|fault| {
+            Exit::error(format!(
+                "cannot inspect the store, which may be intact: {}. Remove the cause. To give the store up instead, stop the service \
+                 and move {} out of its directory",
+                fault.cause(),
+                config.dirs().member.display()
+            ))
+        })
     }
 
     /// Reads a stopped member. No server can open it while the second value exists, so no write can follow the inspection.
@@ -85,7 +114,7 @@ impl Store {
         }
         let mut member = StoppedMember::open(data_dir, wal_dir, &scratch_dir(data_dir))?;
         let store = with_elapsed("Reading the store", || Store::read(&mut member));
-        Ok((store.unwrap_or_else(|fault| Store::Unreadable(fault.diagnosis())), Some(member)))
+        Ok((store?, Some(member)))
     }
 
     /// Reads a `member` directory under another name, which no server opens.
@@ -102,13 +131,15 @@ impl Store {
     }
 
     fn read(member: &mut StoppedMember) -> Result<Store, Fault> {
-        let cause = match member.verify() {
-            Ok(verified) => return Ok(Store::Intact(Summary::of(&verified))),
-            Err(fault) if fault.is_corruption() => fault.diagnosis(),
-            Err(fault) => return Err(fault),
-        };
-        let Salvage { stats, losses, .. } = member.salvage(false)?;
-        Ok(Store::Corrupt { contents: Contents { revision: stats.current, keys: stats.keys }, cause, losses })
+        Ok(match member.inspect()? {
+            Condition::Intact(verified) => Store::Intact(Summary::of(&verified)),
+            Condition::Corrupt { defect, salvage: Salvage { stats, losses, .. } } => Store::Corrupt {
+                contents: Contents { revision: stats.current, keys: stats.keys },
+                cause: defect.diagnosis(),
+                losses,
+            },
+            Condition::Lost(fault) => Store::Unreadable(fault.diagnosis()),
+        })
     }
 }
 
@@ -135,7 +166,7 @@ impl Summary {
 
     /// Whether the store has more to lose than its revision.
     pub fn has_contents(&self) -> bool {
-        self.usage.is_some_and(|usage| usage != ONLY_REVISIONS)
+        self.usage.is_some_and(|usage| usage != Usage::OnlyRevisions)
     }
 
     /// Whether the store lists its own member and no other.
@@ -144,15 +175,14 @@ impl Summary {
     }
 }
 
-fn usage(Verified { stats, view, .. }: &Verified) -> Option<&'static str> {
+fn usage(Verified { stats, view, .. }: &Verified) -> Option<Usage> {
     let members = &view.tables.membership;
     let evidence = [
-        (members.list().len() != 1 || members.removed().next().is_some(), "has had other members"),
-        (stats.keys > 0, "holds keys"),
-        (!view.leases.is_empty(), "holds leases"),
-        (view.tables.auth.is_used(), "has had users or roles"),
-        // Deleted keys leave their revisions behind. So does a power cut, which may have destroyed writes.
-        (stats.current > 1, ONLY_REVISIONS),
+        (members.list().len() != 1 || members.removed().next().is_some(), Usage::Members),
+        (stats.keys > 0, Usage::Keys),
+        (!view.leases.is_empty(), Usage::Leases),
+        (view.tables.auth.is_used(), Usage::Auth),
+        (stats.current > 1, Usage::OnlyRevisions),
     ];
-    evidence.into_iter().find_map(|(is_found, phrase)| is_found.then_some(phrase))
+    evidence.into_iter().find_map(|(is_found, usage)| is_found.then_some(usage))
 }

@@ -8,6 +8,7 @@ use crate::board::cluster::rejoin::{self, Fate};
 use crate::board::members::membership::{ClusterView, Others, Step, admission_step};
 use crate::board::members::probe::{Probe, Target};
 use crate::board::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
+use crate::board::store::Usage;
 use crate::board::store::{Store, Summary};
 use crate::pb::etcdserverpb::Member;
 
@@ -129,7 +130,7 @@ impl Boards {
 
     fn summary(&self, at: usize) -> Summary {
         let Cluster { members, has_data } = self.cluster(at).clone();
-        let usage = (has_data || members.len() > 1).then_some("holds keys");
+        let usage = (has_data || members.len() > 1).then_some(Usage::Keys);
         let Host { cluster, member, .. } = self.hosts[at];
         Summary { cluster_id: cluster as u64, member_id: member, keys: has_data.into(), members, usage, ..Summary::default() }
     }

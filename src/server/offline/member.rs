@@ -71,7 +71,7 @@ impl StoppedMember {
         let dirs = DataDir::find(data_dir).with_wal(wal_dir);
         if let Err(error) = fs::read_dir(&dirs.member) {
             check_stopped(data_dir)?;
-            return Err(Fault::new(format!("{data_dir:?} is not a readable data directory: member: {error}")));
+            return Err(Fault::os(format!("{data_dir:?} is not a readable data directory: member: {error}"), &error));
         }
         check_member_stopped(&dirs, data_dir)?;
         wal_dir.map_or(Ok(()), check_wal_dir_stopped)?;

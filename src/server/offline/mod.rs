@@ -1,6 +1,7 @@
 //! Works on data directories while no server is running: creates them, verifies, defragments, repairs and salvages them.
 
 mod builder;
+mod condition;
 mod defrag;
 mod member;
 mod member_builder;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use crate::lease;
 
 pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
+pub(crate) use condition::Condition;
 pub(crate) use defrag::defragment;
 pub(crate) use member::{StoppedMember, Verified, read_checkpoint};
 pub(crate) use member_builder::{MemberBuilder, StagedMember};

@@ -88,6 +88,15 @@ struct Search<'m> {
 impl StoppedMember {
     /// Returns the newest consistent state or, with `allow_gaps`, a newer one that lacks the unreadable rows.
     pub fn salvage(&mut self, allow_gaps: bool) -> Result<Salvage, Fault> {
+        let (cause, remedy) = match allow_gaps {
+            true => ("nothing can be salvaged: neither the checkpoint nor the start of the WAL is readable", "Restore a backup"),
+            false => ("no consistent state can be salvaged", "Restore a backup, or add --allow-gaps to keep every readable key"),
+        };
+        self.newest_state(allow_gaps)?.ok_or_else(|| Fault::new(cause).with_remedy(Remedy::Text(remedy.into())))
+    }
+
+    /// Like [`StoppedMember::salvage`], but returns `None` if no state is left.
+    pub(super) fn newest_state(&mut self, allow_gaps: bool) -> Result<Option<Salvage>, Fault> {
         let file = unless_corrupt(DamagedFile::open(&self.db))?.flatten();
         let reached = file.as_ref().map(Reached::by).unwrap_or_default();
         let mut search = Search { member: self, reached, allow_gaps, best: None };
@@ -96,20 +105,10 @@ impl StoppedMember {
             search.consider_commit(&commit)?;
         }
         search.consider(|search| search.member.scratch_checkpoint(0)?.into_backend().and_then(|base| search.intact(base)))?;
-        let Some(Candidate { replay, mut losses, keys, .. }) = search.best else {
-            let (cause, remedy) = match allow_gaps {
-                true => {
-                    ("nothing can be salvaged: neither the checkpoint nor the start of the WAL is readable", "Restore a backup")
-                }
-                false => {
-                    ("no consistent state can be salvaged", "Restore a backup, or add --allow-gaps to keep every readable key")
-                }
-            };
-            return Err(Fault::new(cause).with_remedy(Remedy::Text(remedy.into())));
-        };
+        let Some(Candidate { replay, mut losses, keys, .. }) = search.best else { return Ok(None) };
         losses.extend(keys.describe());
         let has_peers = replay.state.members().voters().count() > 1;
-        Ok(Salvage { stats: replay.state.store.stats(), view: replay.view(), losses, has_peers })
+        Ok(Some(Salvage { stats: replay.state.store.stats(), view: replay.view(), losses, has_peers }))
     }
 }
 

@@ -109,6 +109,9 @@ fn system_restore_takes_the_newest_good_state() {
 
     board.ok("systemctl stop bramble; cd /var/lib/bramble/member; shred --exact -n1 snap/db* wal/*.wal");
     board.ok("truncate -s -20 saved/*-rev3.db.gz");
+    board
+        .run("mkdir full; mount -t tmpfs -o size=4k none full; TMPDIR=full bramble restore saved --yes")
+        .failure(1, "cannot inspect the store");
     board.prints("bramble restore saved --yes", &["Present store: unreadable", "Skipping the damaged backup"]);
     assert_eq!(board.keys(), "a");
 }
