@@ -1,26 +1,27 @@
 //! One attempt at a scheduled backup: find this store's backups, write and verify a new one if it is needed, and prune.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 
 use super::changes::{Base, Chain, Link, LogSender, Summary, remove_log};
 use super::destination::Destination;
-use super::directory::{self, Placement, Reserve};
-use super::encoder::{Compression, Encoding};
+use super::encoder::Encoding;
 use super::encryption::{Recipient, check_recipients};
 use super::export::Export;
 use super::ledger::{Ledger, Written};
-use super::names::{BackupFile, is_far_behind, next_sequence};
+use super::names::BackupFile;
+use super::retention;
 use super::stream::{SnapshotStream, trusted_view};
+use super::succession::NextState;
+use super::survey::{Survey, Surveyor};
 use super::transfer::{Transfer, digest_text};
 use super::watchdog::Watchdog;
-use super::{includes, retention};
 use crate::config::{Backups, Config};
 use crate::error::Fault;
-use crate::host;
+use crate::host::{self, OsRandom, Random as _};
 use crate::metrics::BACKUPS;
+use crate::mvcc::StoreSnapshot;
 use crate::server::{Anchor, Handle, bootstrap_key};
 
 /// The result of a successful attempt.
@@ -36,33 +37,18 @@ pub struct BackupJob {
     settings: Backups,
     member: String,
     transfer: Transfer,
-    recipients: Vec<Recipient>,
+    surveyor: Surveyor,
     ledger: Ledger,
-    carried_files: PathBuf,
     server: Handle,
     link: Link,
-    /// The data directory, and any separate WAL directory.
-    store_dirs: Vec<PathBuf>,
-    /// The member gets its data from a cluster, so it may start far behind its old backups.
-    is_joining: bool,
+    /// The start of the last backup that was not early, or of this process.
+    scheduled_at: Instant,
     /// Whether the last attempt on the empty store succeeded, so that the next need not probe the destination.
     is_probed: bool,
     /// Whether the destination has accepted a large test file.
     is_multipart_probed: bool,
     /// Whether the last attempt ran out of space while it was writing.
     has_outgrown_estimate: bool,
-    /// The warnings of the last survey.
-    warnings: Vec<String>,
-}
-
-/// The existing backups and the settings for the next one, read at the start of an attempt.
-struct Survey {
-    /// The backups with this member's name, oldest first.
-    all: Vec<BackupFile>,
-    /// Those of them that this store wrote.
-    own: Vec<BackupFile>,
-    encoding: Encoding,
-    reserve: Reserve,
 }
 
 impl BackupJob {
@@ -70,6 +56,7 @@ impl BackupJob {
     pub fn new(config: &Config, settings: &Backups, server: Handle, watchdog: Watchdog, link: Link) -> Result<BackupJob, Fault> {
         let recipients = settings.recipients.iter().map(|text| text.parse()).collect::<Result<Vec<Recipient>, _>>();
         let recipients = recipients.and_then(|recipients| check_recipients(&recipients).map(|()| recipients));
+        let recipients = recipients.map_err(|why| Fault::new(format!("invalid --backup-recipient: {why}")))?;
         let mut destination = Destination::of(settings);
         if let Destination::Bucket(bucket) = &mut destination {
             bucket.idle_timeout = watchdog.timeout;
@@ -78,31 +65,34 @@ impl BackupJob {
             settings: settings.clone(),
             member: config.name.clone(),
             transfer: Transfer { destination, watchdog },
-            recipients: recipients.map_err(|why| Fault::new(format!("invalid --backup-recipient: {why}")))?,
+            surveyor: Surveyor::new(config, settings, recipients, server.clone()),
             ledger: Ledger::load(&config.dirs().member),
-            carried_files: config.dirs().carried_files(),
             server,
             link,
-            store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
-            is_joining: config.join_existing,
+            scheduled_at: Instant::now(),
             is_probed: false,
             is_multipart_probed: false,
             has_outgrown_estimate: false,
-            warnings: Vec::new(),
         })
     }
 
     /// The writer of the log that continues these backups.
     pub fn log_sender(&self, config: &Config) -> LogSender {
         let ledger = Ledger::load_for_log(&config.dirs().member);
-        LogSender::new(self.transfer.destination.clone(), self.recipients.clone(), self.server.clone(), self.link.clone(), ledger)
+        LogSender::new(
+            self.transfer.destination.clone(),
+            self.surveyor.recipients.clone(),
+            self.server.clone(),
+            self.link.clone(),
+            ledger,
+        )
     }
 
     /// Returns the age of this store's newest backup, or `None` if the clock is behind it. The age is [`Duration::MAX`] if the
     /// destination has none with the current recipients and files.
     pub fn resume(&mut self) -> Result<Option<Duration>, Fault> {
         let survey = self.survey()?;
-        let Some(newest) = survey.own.last() else { return Ok(Some(Duration::MAX)) };
+        let Some(newest) = survey.newest() else { return Ok(Some(Duration::MAX)) };
         let time = self.transfer.destination.local_path(&newest.name).map_or(newest.time, |path| host::modified_time(&path).ok());
         let age = time.and_then(|time| host::system_time().duration_since(time).ok());
         BACKUPS.succeeded(newest.revision, age);
@@ -147,10 +137,10 @@ impl BackupJob {
             let store_bytes = self.server.used_bytes();
             self.make_room(&mut survey, store_bytes)?;
             let backup = self.write_backup(&survey, store_bytes)?;
-            survey.own.push(backup);
+            survey.chains.own.push(backup);
             "is saved and verified"
         };
-        let newest = survey.own.last().expect("a backup was found or written");
+        let newest = survey.newest().expect("a backup was found or written");
         BACKUPS.succeeded(newest.revision, Some(Duration::ZERO));
         self.offer_base(&survey, !is_current);
         publish_tokens(&survey.encoding);
@@ -158,7 +148,7 @@ impl BackupJob {
             // A piece that arrived after the removal of its chain would stay for ever.
             self.transfer.watchdog.suspended(|| self.link.wait_for_switch(self.transfer.watchdog.timeout));
         }
-        for expired in retention::expired(&survey.own, self.settings.retention, self.settings.periods) {
+        for expired in retention::expired(&survey.chains.own, self.settings.retention, self.settings.periods) {
             self.remove(expired)?;
         }
         Ok(self.report(format!("{} {outcome}", self.transfer.destination.locate(&newest.name)), false))
@@ -166,59 +156,24 @@ impl BackupJob {
 
     fn report(&self, outcome: String, is_empty: bool) -> Report {
         Report {
-            summary: self.warnings.iter().fold(outcome, |summary, warning| format!("{summary}. Warning: {warning}")),
+            summary: self.surveyor.warnings.iter().fold(outcome, |summary, warning| format!("{summary}. Warning: {warning}")),
             is_empty,
         }
     }
 
-    /// Lists the destination, reads the included files, and publishes what the operator should know about them.
     fn survey(&mut self) -> Result<Survey, Fault> {
-        let reserve = self.prepare_directory()?;
-        let mut all = self.transfer.destination.backups()?;
-        all.retain(|backup| backup.is_of(&self.member));
-        let revision = self.server.revision();
-        let own = self.ledger.claim(&all, if self.link.take_gone_back() { 0 } else { revision });
-        let (attachments, mut warnings) = includes::read(&self.carried_files, &self.settings.includes);
-        let ahead = all.iter().max_by_key(|backup| backup.revision).filter(|backup| is_far_behind(revision, backup.revision));
-        warnings.extend(ahead.filter(|_| !self.is_joining || revision > 1).map(|backup| {
-            format!(
-                "the store is far behind its backup {}, which is kept. If the store has lost its data, run `bramble restore`; \
-                 otherwise move that history's backups away",
-                self.transfer.destination.locate(&backup.name)
-            )
-        }));
-        for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
-            log::warn!(warning:% = warning, revision; "the backups need attention");
-        }
-        BACKUPS.set_warnings(warnings.clone());
-        self.warnings = warnings;
-        let is_single_member = self.server.members().len() == 1;
-        let encoding =
-            Encoding { compression: Compression::Gzip, recipients: self.recipients.clone(), attachments, is_single_member };
-        Ok(Survey { all, own, encoding, reserve })
-    }
-
-    /// Cleans a destination directory up, and compares its place with the store's.
-    fn prepare_directory(&self) -> Result<Reserve, Fault> {
-        let Destination::Directory(dir) = &self.transfer.destination else { return Ok(Reserve::default()) };
-        directory::remove_partial_files(dir, &self.member)?;
-        let Some(placement) = Placement::of(dir) else { return Ok(Reserve::default()) };
-        let store: Vec<Placement> = self.store_dirs.iter().filter_map(|dir| Placement::of(dir)).collect();
-        BACKUPS.set_shares_device(store.iter().any(|store| store.shares_device(&placement)));
-        BACKUPS.set_is_on_system_device(Placement::of("/".as_ref()).is_some_and(|system| system.shares_device(&placement)));
-        let is_shared = store.iter().any(|store| store.shares_file_system(&placement));
-        Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::default() })
+        self.surveyor.survey(&self.transfer, &mut self.ledger, &self.link)
     }
 
     /// The record of the newest backup, if that has the current recipients and files.
     fn last_written(&self, survey: &Survey) -> Option<&Written> {
-        let newest = survey.own.last()?;
+        let newest = survey.newest()?;
         self.ledger.last.as_ref().filter(|last| last.name == newest.name && last.encoding == fingerprint(&survey.encoding))
     }
 
     /// Whether the newest backup is intact and equals the state. Leases and compactions change the state but not the revision.
     fn is_current(&self, survey: &Survey) -> Result<bool, Fault> {
-        let has_revision = survey.own.last().is_some_and(|newest| newest.revision == self.server.revision());
+        let has_revision = survey.newest().is_some_and(|newest| newest.revision == self.server.revision());
         let Some(last) = self.last_written(survey).filter(|_| has_revision) else { return Ok(false) };
         let view = self.transfer.watchdog.suspended(|| trusted_view(&self.server))?;
         let anchor = self.server.begin_anchor(&view);
@@ -249,7 +204,7 @@ impl BackupJob {
 
     /// Lets the log continue the newest backup, if that has the current recipients and files.
     fn offer_base(&self, survey: &Survey, is_fresh: bool) {
-        if let (Some(file), Some(Written { snapshot, mark: Some(mark), .. })) = (survey.own.last(), self.last_written(survey)) {
+        if let (Some(file), Some(Written { snapshot, mark: Some(mark), .. })) = (survey.newest(), self.last_written(survey)) {
             let reserve = survey.reserve.clone();
             self.link.set_base(Base { file: file.clone(), digest: snapshot.clone(), mark: *mark, reserve, is_fresh });
         }
@@ -263,11 +218,12 @@ impl BackupJob {
         Ok(())
     }
 
-    /// Deletes the oldest backups if the next one fits only then. The newest stays, and must first prove intact.
+    /// Deletes older backups if the next one fits only then. The newest stays, and must first prove intact.
     ///
     /// Fails if the next one would not fit, because the attempt would only wear the card.
     fn make_room(&mut self, survey: &mut Survey, store_bytes: u64) -> Result<(), Fault> {
-        let Some((newest, older)) = survey.own.split_last() else { return survey.reserve.check(0) };
+        let Some(newest) = survey.newest() else { return survey.reserve.check(0) };
+        let older: Vec<BackupFile> = retention::by_expendability(&survey.chains.own).into_iter().cloned().collect();
         let record = self.ledger.last.as_ref().filter(|last| last.name == newest.name);
         let expected = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
         // An estimate that was too low would otherwise be repeated for ever.
@@ -277,23 +233,33 @@ impl BackupJob {
             && survey.reserve.shortfall(expected) < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>()
             && record.is_some_and(|record| self.transfer.check(&record.name, &record.file).is_ok())
         {
-            while survey.own.len() > 1 && survey.reserve.shortfall(wanted) > 0 {
-                let oldest = survey.own.remove(0);
-                log::warn!(path:% = self.transfer.destination.locate(&oldest.name); "deleting an old backup to make room for a new one");
-                self.remove(&oldest)?;
+            for old in older.iter().take_while(|_| survey.reserve.shortfall(wanted) > 0) {
+                log::warn!(path:% = self.transfer.destination.locate(&old.name); "deleting an old backup to make room for a new one");
+                self.remove(old)?;
+                survey.chains.own.retain(|chain| chain.full != *old);
             }
         }
         survey.reserve.check(expected)
     }
 
     /// Writes, verifies and commits a backup.
-    fn write_backup(&mut self, survey: &Survey, store_bytes: u64) -> Result<BackupFile, Fault> {
-        let previous = survey.own.last();
+    fn write_backup(&mut self, survey: &Survey, store_bytes: u64) -> Result<Chain, Fault> {
+        let started = Instant::now();
         let mut view = self.transfer.watchdog.suspended(|| trusted_view(&self.server))?;
         let revision = view.keyspace.revision();
         let anchor = self.server.begin_anchor(&view);
-        let sequence = next_sequence(previous, &survey.all);
-        let backup = BackupFile::new(&self.member, sequence, host::system_time(), revision, !self.recipients.is_empty());
+        let state = NextState {
+            revision,
+            is_empty: is_empty(&mut view.keyspace).map_err(|fault| self.server.on_read_fault(fault))?,
+            has_peers: !survey.encoding.is_single_member,
+            now: host::system_time(),
+            interval: self.settings.interval,
+            waited: started - self.scheduled_at,
+            random: OsRandom::new().next_u64(),
+        };
+        let (sequence, lineage) = survey.chains.next(&self.ledger, &state);
+        let mut backup = BackupFile::new(&self.member, sequence, state.now, revision, !survey.encoding.recipients.is_empty());
+        let encoding = Encoding { lineage: Some(lineage.clone()), ..survey.encoding.clone() };
         let summary = self.settings.log_interval.map(|_| Summary::of(&mut view, revision)).transpose();
         let summary = summary.map_err(|fault| self.server.on_read_fault(fault))?;
         let mut stream = SnapshotStream::with_stall_timeout(view, self.transfer.destination.stall_timeout())?;
@@ -303,7 +269,8 @@ impl BackupJob {
             Ok(chunk.map_err(|fault| self.server.on_read_fault(fault))?.map(|chunk| chunk.bytes))
         };
         let mut record_upload = |id: &str| self.ledger.begin_upload(&backup.name, id);
-        let encoded = self.transfer.encode(&backup.name, &survey.encoding, &mut next_chunk, &mut record_upload)?;
+        let encoded = self.transfer.encode(&backup.name, &encoding, &mut next_chunk, &mut record_upload)?;
+        backup.bytes = encoded.bytes;
         let written = Written {
             name: backup.name.clone(),
             file: encoded.file_digest.clone(),
@@ -311,18 +278,35 @@ impl BackupJob {
             encoding: fingerprint(&survey.encoding),
             store_bytes: Some(store_bytes),
             mark: summary.map(|summary| summary.mark(&encoded.snapshot_digest)),
+            bytes: Some(encoded.bytes),
+            destination: Some(self.transfer.destination.to_string()),
         };
-        self.ledger.add(written, &survey.own);
+        self.ledger.add(
+            written,
+            lineage.clone(),
+            &Vec::from_iter(survey.chains.own.iter().map(|chain| chain.full.name.as_str())),
+        );
         self.ledger.save();
         self.transfer.commit(&backup.name, encoded)?;
         self.set_anchor(anchor);
         self.ledger.end_upload(&backup.name);
         log::info!(path:% = self.transfer.destination.locate(&backup.name), revision; "saved a backup");
-        if previous.is_none() && !survey.all.is_empty() {
-            log::info!(count = survey.all.len(); "the backups of this member's earlier histories are kept until you remove them");
+        if survey.newest().is_none() && !survey.chains.others.is_empty() {
+            log::info!(count = survey.chains.others.len(); "the backups of this member's earlier histories are kept until you remove them");
         }
-        Ok(backup)
+        if lineage.is_scheduled {
+            self.scheduled_at = started;
+        }
+        Ok(Chain { lineage: Some(lineage), ..Chain::of(backup) })
     }
+}
+
+/// Whether `keyspace` has no row.
+fn is_empty(keyspace: &mut StoreSnapshot) -> Result<bool, Fault> {
+    let mut has_row = false;
+    keyspace.page(1, |_, _| has_row = true)?;
+    keyspace.seek(0);
+    Ok(!has_row)
 }
 
 /// Tells the health checks which of k3s's tokens the newest backup carries.

@@ -90,6 +90,11 @@ impl Destination {
         }
     }
 
+    /// Whether each operation is a request over the network.
+    pub(super) fn is_remote(&self) -> bool {
+        matches!(self, Destination::Bucket(_))
+    }
+
     /// The path or URL of the file called `name`, for messages.
     pub fn locate(&self, name: &str) -> String {
         self.local_path(name).map_or_else(|| format!("{self}/{name}"), |path| path.display().to_string())

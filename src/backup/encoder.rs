@@ -10,6 +10,7 @@ use zip::write::SimpleFileOptions;
 use super::attachments::Attachments;
 use super::encryption::{Recipient, encrypt};
 use super::gzip;
+use super::lineage::Lineage;
 
 /// The name of the only entry of a zip archive.
 const ZIP_ENTRY: &str = "snapshot.db";
@@ -44,6 +45,8 @@ pub struct Encoding {
     pub attachments: Attachments,
     /// Marks a gzip file as one that `--restore-if-empty` may use.
     pub is_single_member: bool,
+    /// Present in a scheduled backup.
+    pub lineage: Option<Lineage>,
 }
 
 /// Takes a snapshot with its SHA-256, and writes the backup file to `W`. The file is incomplete until [`Encoder::finish`].
@@ -63,12 +66,14 @@ enum Encrypter<W> {
 impl<W: Write> Encoder<W> {
     /// Starts the file.
     pub fn new(output: W, encoding: &Encoding) -> io::Result<Encoder<W>> {
-        let Encoding { compression, recipients, attachments, is_single_member } = encoding;
+        let Encoding { compression, recipients, attachments, is_single_member, lineage } = encoding;
         assert!(attachments.is_empty() || *compression == Compression::Gzip, "only gzip carries attachments");
         let output = if recipients.is_empty() { Encrypter::None(output) } else { Encrypter::Age(encrypt(output, recipients)?) };
         Ok(Encoder(match compression {
             Compression::None => Compressor::None(output),
-            Compression::Gzip => Compressor::Gzip(Box::new(gzip::compress(output, attachments, *is_single_member)?)),
+            Compression::Gzip => {
+                Compressor::Gzip(Box::new(gzip::compress(output, attachments, *is_single_member, lineage.as_ref())?))
+            }
             Compression::Zip => {
                 let mut archive = ZipWriter::new_stream(output);
                 let options = SimpleFileOptions::default().compression_level(Some(1)).large_file(true).unix_permissions(0o600);

@@ -82,7 +82,7 @@ fn write_buckets(
     // Membership is omitted: a restore bootstraps a new cluster, and etcd 3.4 would keep the old
     // members beside the new ones. The cluster and storage versions are omitted too, because an
     // older etcd refuses to start on a newer one.
-    let StateView { applied: _, keyspace, leases, tables: Tables { alarms, auth, membership: _ } } = view;
+    let StateView { applied: _, skips: _, keyspace, leases, tables: Tables { alarms, auth, membership: _ } } = view;
 
     let mut alarms: Vec<Vec<u8>> = alarms.list().iter().map(Message::encode_to_vec).collect();
     alarms.sort_unstable();

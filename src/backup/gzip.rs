@@ -1,4 +1,4 @@
-//! A gzip file (RFC 1952) whose headers carry a backup's attachments.
+//! A gzip file (RFC 1952) whose headers carry a backup's attachments and lineage.
 //!
 //! Every gzip reader skips a header's extra field, so it sees only the snapshot. One field holds less than 64 KiB; members with
 //! an empty body supply more. They precede the snapshot, so a file cannot lose them by truncation and still look complete.
@@ -12,26 +12,46 @@ use flate2::{Compression, GzBuilder};
 
 use super::attachments::{Attachments, MAX_ENCODED_BYTES};
 use super::checksum::{self, Checksum};
+use super::lineage::Lineage;
 use crate::error::Fault;
 
 /// The id of the subfield that holds a part of the encoded attachments.
-const SUBFIELD_ID: [u8; 2] = *b"Br";
+const ATTACHMENTS: [u8; 2] = *b"Br";
+/// The id of the first header's subfield that holds the lineage.
+const LINEAGE: [u8; 2] = *b"Bl";
 /// Bytes of encoded attachments per header.
 const PART_BYTES: usize = 60 << 10;
 /// The headers' comment in a scheduled backup of a member without peers.
 const SINGLE_MEMBER: &[u8] = b"single member";
 
-/// Writes `attachments`, and returns the writer of the snapshot.
-pub fn compress<W: Write>(mut output: W, attachments: &Attachments, is_single_member: bool) -> io::Result<GzEncoder<W>> {
-    let header = || if is_single_member { GzBuilder::new().comment(SINGLE_MEMBER) } else { GzBuilder::new() };
-    let header_with = |part: &[u8]| header().extra([&SUBFIELD_ID[..], &(part.len() as u16).to_le_bytes(), part].concat());
+/// Writes the headers, and returns the writer of the snapshot.
+pub fn compress<W: Write>(
+    mut output: W,
+    attachments: &Attachments,
+    is_single_member: bool,
+    mut lineage: Option<&Lineage>,
+) -> io::Result<GzEncoder<W>> {
+    let subfield = |id: [u8; 2], data: &[u8]| [&id[..], &(data.len() as u16).to_le_bytes(), data].concat();
+    let mut header = |part: Option<&[u8]>| {
+        let header = if is_single_member { GzBuilder::new().comment(SINGLE_MEMBER) } else { GzBuilder::new() };
+        let mut extra = part.map(|part| subfield(ATTACHMENTS, part)).unwrap_or_default();
+        if let Some(lineage) = lineage.take() {
+            extra.extend(subfield(LINEAGE, &lineage.encode()));
+        }
+        if extra.is_empty() { header } else { header.extra(extra) }
+    };
     let encoded = attachments.encode();
     let mut parts = encoded.chunks(PART_BYTES);
     let last = parts.next_back();
     for part in parts {
-        output = header_with(part).write(output, Compression::fast()).finish()?;
+        output = header(Some(part)).write(output, Compression::fast()).finish()?;
     }
-    Ok(last.map_or_else(header, header_with).write(output, Compression::fast()))
+    Ok(header(last).write(output, Compression::fast()))
+}
+
+/// The lineage in the first header, if that is intact and has one.
+pub fn lineage(backup: &mut dyn Read) -> Option<Lineage> {
+    Lineage::decode(find_subfield(GzDecoder::new(BufReader::new(backup)).header()?.extra()?, LINEAGE)?)
 }
 
 /// Whether the first header says that a member without peers wrote the backup.
@@ -61,7 +81,7 @@ impl<R: BufRead> GzipReader<R> {
     }
 
     fn next_member(&mut self, finished: GzDecoder<R>) -> io::Result<()> {
-        let part = finished.header().and_then(|header| find_subfield(header.extra()?));
+        let part = finished.header().and_then(|header| find_subfield(header.extra()?, ATTACHMENTS));
         // Beyond the limit, the omitted parts make the checksum fail.
         if let Some(part) = part.filter(|part| self.encoded.len() + part.len() <= MAX_ENCODED_BYTES) {
             self.encoded.extend_from_slice(part);
@@ -89,12 +109,12 @@ impl<R: BufRead> Read for GzipReader<R> {
 }
 
 /// Other programs, such as bgzip, write subfields too.
-fn find_subfield(mut extra: &[u8]) -> Option<&[u8]> {
+fn find_subfield(mut extra: &[u8], wanted: [u8; 2]) -> Option<&[u8]> {
     loop {
-        let id = extra.split_off(..SUBFIELD_ID.len())?;
+        let id = extra.split_off(..wanted.len())?;
         let length = usize::from(extra.try_get_u16_le().ok()?);
         let data = extra.split_off(..length)?;
-        if id == SUBFIELD_ID {
+        if id == wanted {
             return Some(data);
         }
     }

@@ -4,12 +4,10 @@
 //! of the value, which keeps their memory use independent of the size of the values.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::encryption::Identities;
 use super::input::Backup;
 use super::schema::{self, corrupt};
 use super::{Progress, import};
@@ -22,13 +20,11 @@ use crate::server::{Bootstrap, lease_renewal};
 /// A snapshot that is open for reading.
 pub struct Keyspace {
     database: Database,
-    path: PathBuf,
+    name: String,
     /// The store's revision when the snapshot was taken.
     pub revision: i64,
     /// The oldest revision that can be read; -1 if the store was never compacted.
     pub compacted: i64,
-    /// See [`Backup::warnings`].
-    pub warnings: Vec<String>,
 }
 
 /// The position of a row in the file.
@@ -97,13 +93,11 @@ pub fn check_rows(database: &Database, progress: Progress<'_>, visit: &mut dyn F
 }
 
 impl Keyspace {
-    /// Opens any source that a restore accepts, and checks its rows, and its checksum if it has one.
-    pub fn open(path: &Path, identities: &Identities, progress: Progress<'_>) -> Result<Keyspace, Fault> {
-        Backup::inspect(path, identities, progress, |Backup { database, warnings, .. }| {
-            let revision = check_rows(&database, progress, &mut |_| {})?;
-            let compacted = schema::compacted(&database)?;
-            Ok(Keyspace { database, path: path.to_owned(), revision, compacted, warnings })
-        })
+    /// Checks the rows of `backup`. `name` stands for it in errors.
+    pub fn of(Backup { database, .. }: Backup, name: String, progress: Progress<'_>) -> Result<Keyspace, Fault> {
+        let revision = check_rows(&database, progress, &mut |_| {})?;
+        let compacted = schema::compacted(&database)?;
+        Ok(Keyspace { database, name, revision, compacted })
     }
 
     /// Visits the rows of the keys in `start..end`, in revision order, until `visit` returns false. As in a watch event, a
@@ -119,14 +113,14 @@ impl Keyspace {
             // Only an error ends a scan early.
             if is_stopped { Err(Fault::new("stopped")) } else { Ok(()) }
         });
-        if is_stopped { Ok(()) } else { result.map_err(|fault| unreadable(&self.path, &fault)) }
+        if is_stopped { Ok(()) } else { result.map_err(|fault| unreadable(&self.name, &fault)) }
     }
 
     /// Reads a put that [`scan`](Keyspace::scan) has visited.
     pub fn read(&self, location: Location) -> Result<KeyValue, Fault> {
         let bytes =
-            self.database.value_at(location.offset, location.length as usize).map_err(|fault| unreadable(&self.path, &fault))?;
-        let changed = || unreadable(&self.path, &Fault::new("the file changed while it was being read"));
+            self.database.value_at(location.offset, location.length as usize).map_err(|fault| unreadable(&self.name, &fault))?;
+        let changed = || unreadable(&self.name, &Fault::new("the file changed while it was being read"));
         RowFields::parse(&bytes).map(|row| key_value(&row)).ok_or_else(changed)
     }
 }
@@ -143,6 +137,6 @@ fn key_value(row: &RowFields<'_>) -> KeyValue {
     }
 }
 
-fn unreadable(path: &Path, fault: &Fault) -> Fault {
-    Fault::new(format!("cannot read snapshot {path:?}: {fault}"))
+fn unreadable(name: &str, fault: &Fault) -> Fault {
+    Fault::new(format!("cannot read snapshot \"{name}\": {fault}"))
 }

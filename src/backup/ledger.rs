@@ -1,17 +1,20 @@
 //! `member/backups.json`: the list of the backups that this store wrote, which are the only ones that it may remove.
 //!
-//! Nothing else tells a store from its predecessor: a reinstalled board has the same name and ids, and a restored store has
-//! the same keys. Both lack this file, because it goes wherever `member` goes. Without it, old backups are merely kept.
+//! It also has the store's own copy of their lineage, because the member may be unable to decrypt them. The file goes wherever
+//! `member` goes. Without it, old backups are merely kept.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
+use super::lineage::{Lineage, Origin};
 use super::names::BackupFile;
 use crate::error::Fault;
 use crate::pending_file::PendingFile;
+use crate::server::{MAX_SKIPS, Skip};
 
 const FILE: &str = "backups.json";
 /// The same format, for the thread of the backup log. It is written only for a piece of several parts.
@@ -21,7 +24,7 @@ const VERSION: u32 = 1;
 const MAX_ABSENT: usize = 256;
 
 /// The record of a store's own backups.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     #[serde(skip)]
     path: PathBuf,
@@ -32,10 +35,19 @@ pub struct Ledger {
     pub last: Option<Written>,
     /// A multipart upload that may be neither complete nor aborted.
     upload: Option<OpenUpload>,
+    /// The origin of the next history that this store begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<Origin>,
+    /// By file name. Releases before 0.5 recorded none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    lineages: BTreeMap<String, Lineage>,
+    /// The skips since the last backup. The destination may be absent until after the next restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skips: Vec<Skip>,
 }
 
 /// The SHA-256 digests of a backup, in base64. They stand in for its contents, which the member may be unable to decrypt.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     pub name: String,
     /// Of the stored bytes.
@@ -50,6 +62,11 @@ pub struct Written {
     /// Present if a log may continue the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
+    /// The size of the file. Releases before 0.5 recorded neither this nor the next field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub destination: Option<String>,
 }
 
 /// Identifies a multipart upload.
@@ -84,9 +101,49 @@ impl Ledger {
         Ledger { path, version: VERSION, ..ledger }
     }
 
-    /// Makes the store in `member_dir` the owner of `backups`, whose history it continues.
-    pub fn inherit<'a>(member_dir: &Path, backups: impl Iterator<Item = &'a BackupFile>) {
-        Ledger { names: backups.map(|backup| backup.name.clone()).collect(), ..Ledger::load(member_dir) }.save();
+    /// Makes the store the owner of the backup `name`, whose history it continues.
+    pub fn inherit(&mut self, name: &str, lineage: Option<Lineage>) {
+        self.names.push(name.to_owned());
+        self.lineages.extend(lineage.map(|lineage| (name.to_owned(), lineage)));
+    }
+
+    /// How the store came by its state.
+    pub fn origin(&self) -> Origin {
+        self.origin.clone().unwrap_or(if self.last.is_some() { Origin::Unrecorded } else { Origin::Fresh })
+    }
+
+    pub fn set_origin(&mut self, origin: Origin) {
+        self.origin = Some(origin);
+    }
+
+    /// The lineage of one of this store's backups.
+    pub fn lineage(&self, backup: &BackupFile) -> Option<&Lineage> {
+        self.lineages.get(&backup.name)
+    }
+
+    /// The backup that was written last, to any destination.
+    pub fn last_file(&self) -> Option<BackupFile> {
+        BackupFile::parse(self.names.last()?, 0)
+    }
+
+    /// Records those of `skips` that follow the last backup.
+    pub fn note_skips(&mut self, skips: &[Skip]) {
+        let Some(last) = self.last_file() else { return };
+        for skip in skips {
+            if skip.to > last.revision && self.skips.len() < MAX_SKIPS && !self.skips.contains(skip) {
+                self.skips.push(*skip);
+            }
+        }
+    }
+
+    /// Applies `change`, and stores the ledger if it differs.
+    pub fn update<T>(&mut self, change: impl FnOnce(&mut Ledger) -> T) -> T {
+        let before = self.clone();
+        let result = change(self);
+        if *self != before {
+            self.save();
+        }
+        result
     }
 
     /// Stores the ledger. A failure is only logged: a full or failing data disk is when a backup matters most.
@@ -128,37 +185,25 @@ impl Ledger {
         self.names.contains(&backup.name)
     }
 
-    /// Returns this store's backups among `all`, which are its member's, oldest first.
-    ///
-    /// If the store has gone back in time, as with an old image of its card, they belong to a history that it has left, and it
-    /// gives them up. Either their history continues with backups that it does not know, or its `revision` is below theirs.
-    pub fn claim(&mut self, all: &[BackupFile], revision: i64) -> Vec<BackupFile> {
-        let own: Vec<BackupFile> = all.iter().filter(|backup| self.has(backup)).cloned().collect();
-        let Some(newest) = own.last() else { return own };
-        let is_continued = all.iter().any(|other| other.history() == newest.history() && other.sequence > newest.sequence);
-        if is_continued || revision < newest.revision {
-            own.iter().for_each(|backup| self.forget(&backup.name));
-            self.save();
-            return Vec::new();
-        }
-        own
-    }
-
-    /// Adds a backup. `present` are the others of this store in the destination.
-    pub fn add(&mut self, written: Written, present: &[BackupFile]) {
+    /// Adds a backup. `present` are the names of this store's others in the destination.
+    pub fn add(&mut self, written: Written, lineage: Lineage, present: &[&str]) {
+        self.origin = Some(self.origin());
         let mut excess = self.names.len().saturating_sub(present.len() + MAX_ABSENT);
         self.names.retain(|name| {
-            let is_dropped = excess > 0 && !present.iter().any(|backup| backup.name == *name);
+            let is_dropped = excess > 0 && !present.contains(&name.as_str());
             excess -= usize::from(is_dropped);
             !is_dropped
         });
-        self.names.push(written.name.clone());
+        self.lineages.retain(|name, _| self.names.contains(name));
+        self.skips.clear();
+        self.inherit(&written.name, Some(lineage));
         self.last = Some(written);
     }
 
     /// Gives up the backup called `name`.
     pub fn forget(&mut self, name: &str) {
         self.names.retain(|own| own != name);
+        self.lineages.remove(name);
     }
 }
 
@@ -181,57 +226,44 @@ mod tests {
         BackupFile::new("pi", sequence, UNIX_EPOCH, 50, false)
     }
 
-    fn written(backup: &BackupFile) -> Written {
-        Written {
-            name: backup.name.clone(),
-            file: "f".into(),
-            snapshot: "s".into(),
-            encoding: "e".into(),
-            store_bytes: None,
-            mark: None,
-        }
-    }
-
-    fn ledger_of(backups: &[BackupFile]) -> Ledger {
-        Ledger { names: backups.iter().map(|backup| backup.name.clone()).collect(), ..Ledger::default() }
-    }
+    const RELEASE_0_3: &str = concat!(
+        r#"{"version":1,"names":["pi-000001-19700101T000000Z-rev50.db.gz"],"#,
+        r#""last":{"name":"pi-000001-19700101T000000Z-rev50.db.gz","file":"f","snapshot":"s","encoding":"e"},"#,
+        r#""upload":{"name":"n","id":"i"}}"#
+    );
+    const WITH_LINEAGE: &str = concat!(
+        r#"{"version":1,"names":["pi-000001-19700101T000000Z-rev50.db.gz"],"last":{"name":"n","file":"f","snapshot":"s","#,
+        r#""encoding":"e","bytes":9,"destination":"/mnt"},"upload":null,"origin":{"reverted":{"revision":7,"left":"n"}},"#,
+        r#""lineages":{"pi-000001-19700101T000000Z-rev50.db.gz":{"version":1,"store":7,"origin":"fresh","began":0,"earlier":{},"#,
+        r#""continues":50,"follows":0,"is_scheduled":true,"is_empty":false}},"skips":[{"from":60,"to":70,"is_deliberate":false}]}"#
+    );
 
     #[test]
     fn version_1_is_read_and_written_and_others_claim_nothing() {
-        let fixture = concat!(
-            r#"{"version":1,"names":["pi-000001-19700101T000000Z-rev50.db.gz"],"#,
-            r#""last":{"name":"pi-000001-19700101T000000Z-rev50.db.gz","file":"f","snapshot":"s","encoding":"e"},"#,
-            r#""upload":{"name":"n","id":"i"}}"#
-        );
         let dir = tempfile::tempdir().unwrap();
-        let mut ledger = Ledger::load(dir.path());
-        ledger.add(written(&backup(1)), &[]);
-        ledger.upload = Some(OpenUpload { name: "n".into(), id: "i".into() });
-        ledger.save();
-        assert_eq!(std::fs::read_to_string(dir.path().join(FILE)).unwrap(), fixture);
-        assert_eq!(Ledger::load(dir.path()), ledger);
-        for unusable in [&fixture.replace(":1,", ":2,"), &fixture[..70], ""] {
-            std::fs::write(dir.path().join(FILE), unusable).unwrap();
-            assert!(!Ledger::load(dir.path()).has(&backup(1)));
+        let load = |text: &str| {
+            std::fs::write(dir.path().join(FILE), text).unwrap();
+            Ledger::load(dir.path())
+        };
+        assert_eq!(load(RELEASE_0_3).origin(), Origin::Unrecorded);
+        for fixture in [RELEASE_0_3, WITH_LINEAGE] {
+            assert!(load(fixture).has(&backup(1)));
+            load(fixture).save();
+            assert_eq!(std::fs::read_to_string(dir.path().join(FILE)).unwrap(), fixture);
+            for unusable in [&fixture.replace(":1,", ":2,"), &fixture[..70], ""] {
+                assert!(!load(unusable).has(&backup(1)));
+            }
         }
-    }
-
-    #[test]
-    fn store_that_went_back_gives_its_backups_up() {
-        let all = [backup(1), backup(2), backup(10_001)];
-        assert_eq!(ledger_of(&all[..2]).claim(&all, 50), all[..2], "another store with the same name does no harm");
-        assert_eq!(ledger_of(&all[..1]).claim(&all, 99), []);
-        let mut ledger = ledger_of(&all[..2]);
-        assert_eq!(ledger.claim(&all, 49), []);
-        assert_eq!(ledger.claim(&all, 99), [], "catching up does not make them its own again");
     }
 
     #[test]
     fn only_absent_names_are_dropped() {
-        let present = [backup(1)];
-        let mut ledger = ledger_of(&present);
-        (2..1000).for_each(|sequence| ledger.add(written(&backup(sequence)), &present));
-        assert_eq!(ledger.names.len(), MAX_ABSENT + 2);
-        assert!(ledger.has(&backup(1)) && !ledger.has(&backup(2)) && ledger.has(&backup(999)));
+        let mut ledger: Ledger = serde_json::from_str(WITH_LINEAGE).unwrap();
+        let lineage = ledger.lineage(&backup(1)).unwrap().clone();
+        for sequence in 2..300 {
+            ledger.add(Written { name: backup(sequence).name, ..Written::default() }, lineage.clone(), &[&backup(1).name]);
+        }
+        assert_eq!([ledger.names.len(), ledger.lineages.len()], [MAX_ABSENT + 2; 2]);
+        assert!(ledger.has(&backup(1)) && !ledger.has(&backup(2)) && ledger.has(&backup(299)));
     }
 }

@@ -14,8 +14,10 @@
 //! | [`keyspace`] | Read a snapshot's keys and their history without restoring it |
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
 //! | [`schedule`], [`request`], [`watchdog`] | Decide when to take a scheduled backup; take one on request; detect a hang |
-//! | [`attempt`], [`transfer`], [`includes`] | Take one; write it and read it back; read the files that it carries |
+//! | [`attempt`], [`survey`], [`transfer`], [`includes`] | Take one; list the existing ones; write it and read it back; read the files that it carries |
 //! | [`names`], [`ledger`], [`retention`] | Name the backups; record which are this store's; choose those to remove |
+//! | [`lineage`], [`succession`] | The record of what a backup continues; decide whether the store still continues its backups |
+//! | [`source`], [`timeline`] | Resolve a reader's argument; choose a state among scheduled backups |
 //! | [`changes`] | The log of changes after each of them, and its replay |
 //! | [`destination`], [`directory`], [`s3`] | Where they are stored: a directory or a bucket |
 //!
@@ -39,6 +41,7 @@ mod includes;
 mod input;
 mod keyspace;
 mod ledger;
+mod lineage;
 mod member_state;
 mod names;
 mod open_error;
@@ -49,18 +52,22 @@ mod roll_forward;
 mod s3;
 mod schedule;
 pub(crate) mod schema;
+mod source;
 mod staging;
 mod startup;
 mod status;
 mod stream;
+mod succession;
+mod survey;
 mod target;
 mod throttle;
+mod timeline;
 mod transfer;
 mod unpack;
 mod watchdog;
 
 pub(crate) use attachments::{Attachment, Attachments};
-pub(crate) use changes::{At, Chain, Selection, log_name, requests_per_month};
+pub(crate) use changes::{Chain, Replayed, Stop, log_name, requests_per_month};
 pub(crate) use checksum::Verifier;
 pub(crate) use destination::{Destination, SUBDIRECTORY};
 pub(crate) use directory::Placement;
@@ -74,20 +81,23 @@ pub(crate) use includes::read as read_includes;
 pub(crate) use input::{Backup, BackupOrSqlite, HashCheck, OpenError, ReadOptions, open_unpacked};
 pub(crate) use keyspace::{Contents, Keyspace, Location, check_rows};
 pub(crate) use ledger::Ledger;
+pub(crate) use lineage::Origin;
 pub(crate) use member_state::MemberState;
-pub(crate) use names::{BackupFile, RESTORE_GAP, format_time, is_far_behind, next_sequence};
+pub(crate) use names::{BackupFile, format_time, next_sequence};
 pub(crate) use request::{Requests, request_backup};
 pub(crate) use restore::new_cluster;
+pub(crate) use restore::restore_opened;
 pub use restore::{RestoreOptions, Restored, restore, restore_scheduled};
-pub(crate) use restore::{restore_opened, restore_with};
 pub(crate) use roll_forward::salvage_with_backup;
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
+pub(crate) use source::Source;
 pub(crate) use staging::{Staging, chown_tree};
 pub(crate) use startup::OwnBackups;
 pub use status::SnapshotStatus;
 pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
 pub(crate) use target::{STANDARD_STREAM, SnapshotWriter, Target};
+pub(crate) use timeline::{Answer, Asker, At, Choice, Opened, Selection, Timeline, follows_restore, is_nearly_empty};
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
 
 pub(crate) use crate::mvcc::HashKv;

@@ -15,8 +15,8 @@ const MAX_NAME_CHARS: usize = 100;
 const HISTORY_BLOCK: u64 = 10_000;
 /// A store that lacks more revisions of a backup than this is not just a follower that is catching up.
 const FAR_BEHIND: i64 = 1000;
-/// The least gap in revisions that indicates a restore. It is below the margin, because a recovered member may have lagged.
-pub const RESTORE_GAP: i64 = crate::server::RESTORE_MARGIN as i64 / 10 * 9;
+/// A date that is further ahead of the clock, in seconds, is wrong. A nearer one may show that the clock is behind.
+pub const MAX_CLOCK_LAG_SECS: u64 = 30 * 24 * 3600;
 
 /// A finished backup, as its name and size describe it. The backups of one member sort oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +65,11 @@ impl BackupFile {
         self.sequence / HISTORY_BLOCK + 1
     }
 
+    /// Whether the backup began its history.
+    pub fn is_first(&self) -> bool {
+        self.sequence % HISTORY_BLOCK == 1
+    }
+
     /// Whether a member with this `--name` wrote the backup.
     pub fn is_of(&self, member: &str) -> bool {
         self.member == portable(member)
@@ -95,6 +100,11 @@ fn is_portable(c: char) -> bool {
 /// A time in RFC 3339, without a fraction.
 pub fn format_time(time: SystemTime) -> String {
     crate::logging::timestamp(time, 0)
+}
+
+/// A time in seconds since 1970; 0 if it is unknown.
+pub fn unix_secs(time: impl Into<Option<SystemTime>>) -> u64 {
+    time.into().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |time| time.as_secs())
 }
 
 /// Names a state in a message.

@@ -3,12 +3,15 @@
 use std::path::Path;
 
 use super::Progress;
-use super::changes::{At, Selection};
 use super::destination::Destination;
 use super::encryption::Identities;
 use super::import::{Imported, import};
 use super::input::{Backup, HashCheck, OpenError, ReadOptions};
+use super::ledger::Ledger;
+use super::lineage::Origin;
+use super::source::Source;
 use super::staging::Staging;
+use super::timeline::{Asker, At, Selection};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -46,19 +49,8 @@ pub struct Restored {
 /// # Errors
 /// If the snapshot is unusable, a directory holds data, or the disk fails. Existing data is never changed.
 pub fn restore(snapshot: &Path, config: &Config, options: RestoreOptions, progress: Progress<'_>) -> Result<Restored, Fault> {
-    restore_with(snapshot, &Identities::default(), config, options, progress)
-}
-
-/// Like [`restore`], for a snapshot that may be encrypted.
-pub fn restore_with(
-    snapshot: &Path,
-    identities: &Identities,
-    config: &Config,
-    options: RestoreOptions,
-    progress: Progress<'_>,
-) -> Result<Restored, Fault> {
     let open = |options: ReadOptions<'_>| Backup::open(snapshot, options, progress).map_err(OpenError::into_fault);
-    restore_opened(&format!("{snapshot:?}"), &open, identities, config, options, progress)
+    restore_opened(&format!("{snapshot:?}"), &open, &Identities::default(), config, options, progress)
 }
 
 /// Like [`restore`], for the scheduled backups of one member in `dir`. It replays their log up to `revision`, or to its end.
@@ -73,11 +65,12 @@ pub fn restore_scheduled(
     progress: Progress<'_>,
 ) -> Result<Restored, Fault> {
     let selection = Selection { at: revision.map(At::Revision), ..Selection::default() };
-    let open = |options: ReadOptions<'_>| Ok(selection.open(&Destination::Directory(dir.to_owned()), options, progress)?.0);
+    let source = Source::Scheduled(Destination::Directory(dir.to_owned()));
+    let open = |options: ReadOptions<'_>| Ok(source.open(&selection, &Asker::default(), options, progress)?.0);
     restore_opened(&format!("{dir:?}"), &open, &Identities::default(), config, options, progress)
 }
 
-/// Like [`restore_with`], for the backup that `open` returns. `source` names it in errors.
+/// Like [`restore`], for the backup that `open` returns. `source` names it in errors.
 pub fn restore_opened(
     source: &str,
     open: &dyn Fn(ReadOptions<'_>) -> Result<Backup, Fault>,
@@ -121,7 +114,7 @@ impl Backup {
         Some(format!("the backup also carries {files}, which `bramble snapshot files` extracts"))
     }
 
-    /// Writes the checkpoint and the WAL of `dirs`.
+    /// Writes the checkpoint, the WAL and the ledger of `dirs`.
     pub(super) fn build(
         &self,
         dirs: &DataDir,
@@ -131,6 +124,7 @@ impl Backup {
     ) -> Result<Restored, Fault> {
         let mut checkpoint = CheckpointBuilder::create(&dirs.db, self.database.size())?;
         let Imported { mut state, warnings } = import(&self.database, members, &mut checkpoint, progress)?;
+        let from = state.revision;
         if bump_revision > 0 {
             // Half of the range stays free for the writes to come.
             let bumped = state.revision.checked_add_unsigned(bump_revision).filter(|sum| *sum <= Revision::MAIN_MAX / 2);
@@ -139,6 +133,9 @@ impl Backup {
             state.compacted = state.revision;
         }
         let stats = checkpoint.install(state, identity, &dirs.wal)?;
+        let mut ledger = Ledger::load(&dirs.member);
+        ledger.set_origin(Origin::Restored { from, to: stats.current });
+        ledger.save();
         Ok(Restored { identity, revision: stats.current, keys: stats.keys, warnings: [self.warnings.clone(), warnings].concat() })
     }
 }

@@ -1,12 +1,14 @@
 //! Chooses the backups to remove.
 //!
-//! The current time plays no part, and only periods that have a backup count. So neither downtime nor a clock that jumps
-//! expires anything: a wrong date costs each rule the one place that its period takes.
+//! Scheduled backups are at least an interval apart, and only they push each other out. So early backups, as after power cuts,
+//! never shorten the span. The current time plays no part, and only periods that have a backup count. So neither downtime nor a
+//! clock that jumps expires anything: a wrong date costs each rule the one place that its period takes.
 
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
-use super::names::BackupFile;
+use super::changes::Chain;
+use super::names::{BackupFile, unix_secs};
 use crate::config::KeptPeriods;
 use crate::host::MIN_VALID_UNIX_TIME;
 
@@ -15,13 +17,14 @@ const DAY: u64 = 24 * HOUR;
 /// Weeks start on Monday, and 1970-01-01 was a Thursday.
 const WEEK_OFFSET: u64 = 3 * DAY;
 
-/// Returns those of `backups`, which are sorted oldest first, that are neither among the last `count` nor the last of a kept period.
-pub fn expired(backups: &[BackupFile], count: usize, periods: KeptPeriods) -> Vec<&BackupFile> {
+/// Returns those of `chains`, which are sorted oldest first, that neither `count` nor a kept period keeps.
+pub fn expired(chains: &[Chain], count: usize, periods: KeptPeriods) -> Vec<&BackupFile> {
+    let counted = counted(chains, count);
     let mut rules = [(HOUR, periods.hours), (DAY, periods.days), (7 * DAY, periods.weeks)]
         .map(|(length, limit)| (length, limit, BTreeSet::new()));
     let mut expired = Vec::new();
-    for (newer, backup) in backups.iter().rev().enumerate() {
-        let mut is_kept = newer < count;
+    for backup in chains.iter().rev().map(|chain| &chain.full) {
+        let mut is_kept = counted.iter().any(|chain| chain.full == *backup);
         let time = backup.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         if let Some(time) = time.filter(|time| *time >= MIN_VALID_UNIX_TIME) {
             for (length, limit, seen) in &mut rules {
@@ -34,6 +37,38 @@ pub fn expired(backups: &[BackupFile], count: usize, periods: KeptPeriods) -> Ve
     }
     expired.reverse();
     expired
+}
+
+/// The chains that `count` keeps: that many scheduled ones, and one fewer of the early ones since the first of those.
+fn counted(chains: &[Chain], count: usize) -> Vec<&Chain> {
+    if count == 1 {
+        return Vec::from_iter(chains.last());
+    }
+    let oldest = (0..chains.len()).rev().filter(|at| chains[*at].is_scheduled()).nth(count - 1);
+    let mut kept: Vec<&Chain> = chains[oldest.unwrap_or(0)..].iter().collect();
+    while kept.iter().filter(|chain| !chain.is_scheduled()).count() >= count
+        && let Some(at) = least_missed(&kept).filter(|at| !kept[*at].is_scheduled())
+    {
+        kept.remove(at);
+    }
+    kept
+}
+
+/// All of `chains` but the newest, in the order in which they make room: the early ones, the other middle ones, and the oldest.
+pub fn by_expendability(chains: &[Chain]) -> Vec<&BackupFile> {
+    let mut kept: Vec<&Chain> = chains.iter().collect();
+    let mut order = Vec::new();
+    while kept.len() > 1 {
+        order.push(&kept.remove(least_missed(&kept).unwrap_or(0)).full);
+    }
+    order
+}
+
+/// The index of the middle chain whose removal loses least: an early one, with the shortest log, and the nearest neighbours.
+fn least_missed(chains: &[&Chain]) -> Option<usize> {
+    let time = |at: usize| unix_secs(chains[at].full.time);
+    (1..chains.len().saturating_sub(1))
+        .min_by_key(|&at| (chains[at].is_scheduled(), chains[at].last_number(), time(at + 1).abs_diff(time(at - 1))))
 }
 
 #[cfg(test)]
@@ -49,11 +84,19 @@ mod tests {
     fn simulate(times: impl IntoIterator<Item = u64>, count: usize, periods: KeptPeriods) -> Vec<String> {
         let mut backups = Vec::new();
         for (sequence, time) in (1..).zip(times) {
-            backups.push(BackupFile::new("pi", sequence, UNIX_EPOCH + Duration::from_secs(time), 2, false));
+            backups.push(Chain::of(BackupFile::new("pi", sequence, UNIX_EPOCH + Duration::from_secs(time), 2, false)));
             let expired: Vec<_> = expired(&backups, count, periods).into_iter().cloned().collect();
-            backups.retain(|backup| !expired.contains(backup));
+            backups.retain(|backup| !expired.contains(&backup.full));
         }
-        backups.iter().map(|backup| backup.name[10..21].to_owned()).collect()
+        backups.iter().map(|backup| backup.full.name[10..21].to_owned()).collect()
+    }
+
+    #[test]
+    fn middle_makes_room_before_the_oldest() {
+        let chain =
+            |hour| Chain::of(BackupFile::new("pi", hour, UNIX_EPOCH + Duration::from_secs(MONDAY + hour * HOUR), 2, false));
+        let chains = [0, 12, 24, 25, 26].map(chain);
+        assert_eq!(Vec::from_iter(by_expendability(&chains).iter().map(|backup| backup.sequence)), [25, 24, 12, 0]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::Progress;
-use super::changes::{Chain, open_full};
+use super::changes::{Chain, Stop, open_full};
 use super::checksum::Checksum;
 use super::destination::Destination;
 use super::import::import_member;
@@ -56,7 +56,7 @@ pub fn roll_forward(
         Ok(plan) => (plan, backup),
         Err(gap) => {
             // The log bridges the gap, unless the membership, which it lacks, has changed since the anchor.
-            let end = chain.replay(destination, backup, None, options, progress)?;
+            let end = chain.replay(destination, backup, Stop::End, options, progress)?;
             let start = end.applied.filter(|_| end.membership == Some(anchor.membership().digest())).ok_or(gap)?;
             (RollForward::check(dirs, anchor, start)?, end.backup)
         }

@@ -32,6 +32,8 @@ pub struct Encoded {
     pub file_digest: String,
     /// Of the snapshot's database.
     pub snapshot_digest: String,
+    /// The size of the file.
+    pub bytes: u64,
 }
 
 impl Transfer {
@@ -45,15 +47,15 @@ impl Transfer {
         on_upload: &mut dyn FnMut(&str),
     ) -> Result<Encoded, Fault> {
         let unwritable = |error| self.unwritable(name, &error);
-        let output = Hashing::new(ObservedFile { file: self.destination.create(name)?, on_upload });
+        let output = Hashing::new(ObservedFile { file: self.destination.create(name)?, bytes: 0, on_upload });
         let mut encoder = Encoder::new(output, encoding).map_err(unwritable)?;
         let mut last_chunk = Bytes::new();
         while let Some(chunk) = next_chunk()? {
             encoder.write_all(&chunk).map_err(unwritable)?;
             last_chunk = chunk;
         }
-        let (ObservedFile { file, .. }, file_digest) = encoder.finish().map_err(unwritable)?.finish();
-        Ok(Encoded { file, file_digest, snapshot_digest: digest_text(&last_chunk) })
+        let (ObservedFile { file, bytes, .. }, file_digest) = encoder.finish().map_err(unwritable)?.finish();
+        Ok(Encoded { file, file_digest, snapshot_digest: digest_text(&last_chunk), bytes })
     }
 
     /// Verifies the file and gives it its `name`.
@@ -147,9 +149,10 @@ impl<W: Write> Write for Hashing<W> {
     }
 }
 
-/// Reports the write that begins a multipart upload.
+/// Counts the bytes, and reports the write that begins a multipart upload.
 struct ObservedFile<'a> {
     file: NewFile,
+    bytes: u64,
     on_upload: &'a mut dyn FnMut(&str),
 }
 
@@ -157,6 +160,7 @@ impl Write for ObservedFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let had_id = self.file.upload_id().is_some();
         let count = self.file.write(bytes)?;
+        self.bytes += count as u64;
         if let Some(id) = self.file.upload_id().filter(|_| !had_id) {
             (self.on_upload)(id);
         }

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 pub use connection::{CallId, Connection, REQUIRE_LEADER};
+pub(crate) use endpoint::Address;
 pub use endpoint::Endpoint;
 pub use methods::{Method, RANGE_STREAM, Unary};
 use prost::Message;

@@ -32,12 +32,12 @@ const SNAPSHOT: Command = group(
         command("save", "FILE", "Save a snapshot of a running or stopped member", snapshot::SAVE, snapshot::save),
         command(
             "status",
-            "FILE",
+            "FILE|DIR|URL",
             "Check a snapshot and show its hash, revision, key count and size",
             snapshot::STATUS,
             snapshot::status,
         ),
-        command("list", "DIR|URL", "List the scheduled backups in a directory or S3 bucket", &[], super::snapshot_list::list),
+        command("list", "[DIR|URL]", "List the scheduled backups in a directory or S3 bucket", &[], super::snapshot_list::list),
         command(
             "restore",
             "FILE|DIR|URL",
@@ -45,10 +45,10 @@ const SNAPSHOT: Command = group(
             snapshot::RESTORE,
             snapshot::restore,
         ),
-        command("files", "FILE", "List or extract the files that a backup carries", snapshot::FILES, snapshot::files),
+        command("files", "FILE|DIR|URL", "List or extract the files that a backup carries", snapshot::FILES, snapshot::files),
         command(
             "export",
-            "FILE",
+            "FILE|DIR|URL",
             "Print a snapshot's current state as SQL for k3s's SQLite file",
             snapshot::EXPORT,
             snapshot::export,

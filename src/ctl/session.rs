@@ -7,10 +7,13 @@ use super::flags::{CommandLine, Flag, flag, require_utf8, switch};
 use super::format::Printable;
 use super::output::{Format, Output};
 use super::{discovery, password};
+use crate::client::Address;
 use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::config::{Tls, TlsVersion};
+use crate::net::local::is_local;
+use crate::net::reach::resolve;
 
 /// etcdctl's default request size limit, in bytes.
 const DEFAULT_MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
@@ -155,6 +158,23 @@ pub fn show(response: &dyn Printable, format: Format, out: &mut Output) -> Resul
 /// Whether the user has said where to connect.
 pub(crate) fn names_endpoints(line: &CommandLine) -> bool {
     line.is_given("endpoints") || !line.text("discovery-srv").is_empty()
+}
+
+/// Fails if the endpoints are all on other machines, because the command would act on this board instead.
+pub(crate) fn check_is_local(line: &CommandLine) -> Result<(), Exit> {
+    let is_here = |text: &String| match Endpoint::parse(text).address {
+        Address::Unix(_) => true,
+        Address::Tcp(host) => {
+            smol::block_on(resolve(&host)).is_ok_and(|found| found.iter().any(|address| is_local(address.ip())))
+        }
+    };
+    if !line.is_given("endpoints") || line.list("endpoints").iter().any(is_here) {
+        return Ok(());
+    }
+    Err(Exit::bad_args(
+        "this command works on this board's own service, but --endpoints or ETCDCTL_ENDPOINTS names another machine. Run it there, or \
+         omit the endpoints. `bramble snapshot save FILE` backs up a remote member",
+    ))
 }
 
 fn options(line: &CommandLine) -> Result<Options, Exit> {

@@ -7,17 +7,17 @@ use super::flags::CommandLine;
 use super::format::{Listing, Printable};
 use super::output::{Format, Output, Table};
 use super::session::show;
-use crate::backup::{BackupFile, Chain, Destination, format_time};
+use crate::backup::{BackupFile, Chain, Destination, Stop, format_time};
 use crate::escape;
 use crate::go::format_bytes;
 
 /// `snapshot list DIR|URL`
 pub fn list(line: &CommandLine) -> Result<(), Exit> {
-    let [place] = &line.args[..] else {
+    if line.args.len() > 1 {
         return Err(Exit::bad_args("snapshot list expects one argument: a directory or an s3:// URL"));
-    };
+    }
     let format = Format::requested(line)?;
-    let destination = super::snapshot::destination(place)?;
+    let destination = super::snapshot::destination(line.args.first().map(String::as_str), line)?;
     let backups = destination.chains()?;
     let gap = |chain: &Chain| {
         Some(format!(
@@ -65,7 +65,7 @@ struct JsonLog {
 
 impl JsonLog {
     fn of(chain: &Chain) -> JsonLog {
-        let end = chain.end(None);
+        let end = chain.end(Stop::End);
         JsonLog {
             time: time(&end),
             revision: end.revision,

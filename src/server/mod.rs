@@ -85,6 +85,7 @@ pub use state::alarm::Alarms;
 pub use state::apply::Response;
 pub(crate) use state::membership::Membership;
 pub use state::membership::{Change, Member, cluster_id, member_id};
+pub(crate) use state::skip::{MAX_SKIPS, Skip};
 pub(crate) use state::tables::Tables;
 pub(crate) use storage::anchor::Anchor;
 pub(crate) use storage::restore_revision::{DatedRevision, RESTORE_MARGIN, record_restore};

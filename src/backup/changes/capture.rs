@@ -26,7 +26,7 @@ pub struct Summary {
 impl Summary {
     /// Summarises `view`, with the first row of `revision`.
     pub fn of(view: &mut StateView, revision: i64) -> Result<Summary, Fault> {
-        let StateView { applied: _, keyspace, leases, tables: Tables { alarms, auth, membership } } = view;
+        let StateView { applied: _, skips: _, keyspace, leases, tables: Tables { alarms, auth, membership } } = view;
         leases.sort_unstable_by_key(|lease| lease.id.0);
         let tables = Header {
             compacted: keyspace.compacted(),

@@ -5,13 +5,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::at::At;
 use crate::backup::Progress;
 use crate::backup::destination::Destination;
 use crate::backup::directory;
 use crate::backup::input::{Backup, OpenError, ReadOptions};
 use crate::backup::ledger::Mark;
-use crate::backup::names::{BackupFile, compact_time, describe_state, parse_time};
+use crate::backup::lineage::Lineage;
+use crate::backup::names::{BackupFile, compact_time, parse_time};
 use crate::error::Fault;
 use crate::pending_file::PARTIAL_SUFFIX;
 
@@ -37,7 +37,7 @@ impl Piece {
         format!("{number:06}-{time}-rev{revision}-{:08x}{:08x}.gz{suffix}", mark.row, mark.tables)
     }
 
-    fn parse(name: &str, bytes: u64) -> Option<Piece> {
+    pub(in crate::backup) fn parse(name: &str, bytes: u64) -> Option<Piece> {
         let fields: Vec<&str> = plain_name(name).strip_suffix(".gz")?.split('-').collect();
         let [number, time, revision, mark] = fields[..] else { return None };
         let mark = u64::from_str_radix(mark, 16).ok()?;
@@ -62,39 +62,76 @@ pub fn plain_name(name: &str) -> &str {
 pub struct Chain {
     pub full: BackupFile,
     /// By number. Numbers may be missing or repeated.
-    pub(super) pieces: Vec<Piece>,
+    pub(in crate::backup) pieces: Vec<Piece>,
+    /// `None` if the full backup has none, or if it has not been read.
+    pub lineage: Option<Lineage>,
+}
+
+/// The state of a full backup, or that at the end of a piece.
+#[derive(Clone, Copy)]
+pub struct SavedState {
+    /// 0 for the full backup.
+    pub piece: u32,
+    pub revision: i64,
+    pub time: Option<SystemTime>,
+}
+
+/// Where a replay ends.
+#[derive(Clone, Copy, Debug)]
+pub enum Stop {
+    End,
+    Revision(i64),
+    /// After the piece with this number.
+    Piece(u32),
 }
 
 impl Chain {
+    /// A chain whose log is not listed.
+    pub fn of(full: BackupFile) -> Chain {
+        Chain { full, pieces: Vec::new(), lineage: None }
+    }
+
     /// Lists the log of `full`.
     pub fn list(destination: &Destination, full: &BackupFile) -> Result<Chain, Fault> {
         let mut pieces = log_of(destination, full).list_if_present(Piece::parse)?;
         // If a delayed upload has arrived beside its repetition, the repetition sorts first: the log continues from it.
         pieces.sort_by(|a, b| a.number.cmp(&b.number).then(plain_name(&b.name).cmp(plain_name(&a.name))));
-        Ok(Chain { full: full.clone(), pieces })
+        Ok(Chain { pieces, ..Chain::of(full.clone()) })
     }
 
-    /// The pieces that a replay up to `at` needs, and the number of a missing one that ends them.
-    pub(super) fn plan(&self, at: Option<At>) -> (Vec<&Piece>, Option<u32>) {
+    /// The pieces that a replay up to `stop` needs, and the number of a missing one that ends them.
+    pub(super) fn plan(&self, stop: Stop) -> (Vec<&Piece>, Option<u32>) {
         let mut needed: Vec<&Piece> = Vec::new();
         for (number, copies) in (1..).zip(self.pieces.chunk_by(|a, b| a.number == b.number)) {
             let piece = &copies[0];
             let reached = needed.last().map_or(self.full.revision, |last| last.revision);
-            match at {
-                Some(At::Revision(revision)) if reached >= revision => break,
+            match stop {
+                Stop::Revision(revision) if reached >= revision => break,
+                Stop::Piece(last) if number > last => break,
                 _ if piece.number != number => return (needed, Some(number)),
-                Some(At::Time(time)) if piece.time > time => break,
                 _ => needed.push(piece),
             }
         }
         (needed, None)
     }
 
-    /// The full backup, with the revision and time that a replay up to `at` reaches if every piece is intact.
-    pub fn end(&self, at: Option<At>) -> BackupFile {
-        let Some(last) = self.plan(at).0.pop() else { return self.full.clone() };
-        let revision = if let Some(At::Revision(limit)) = at { last.revision.min(limit) } else { last.revision };
+    /// The full backup, with the revision and time that a replay up to `stop` reaches if every piece is intact.
+    pub fn end(&self, stop: Stop) -> BackupFile {
+        let Some(last) = self.plan(stop).0.pop() else { return self.full.clone() };
+        let revision = if let Stop::Revision(limit) = stop { last.revision.min(limit) } else { last.revision };
         BackupFile { revision, time: Some(last.time), ..self.full.clone() }
+    }
+
+    /// The listed states, in the order in which they were saved.
+    pub fn states(&self) -> impl Iterator<Item = SavedState> {
+        let pieces =
+            self.pieces.iter().map(|piece| SavedState { piece: piece.number, revision: piece.revision, time: Some(piece.time) });
+        std::iter::once(SavedState { piece: 0, revision: self.full.revision, time: self.full.time }).chain(pieces)
+    }
+
+    /// Whether the chain takes one of the places of `--backup-retention`, as all did before release 0.5.
+    pub fn is_scheduled(&self) -> bool {
+        self.lineage.as_ref().is_none_or(|lineage| lineage.is_scheduled)
     }
 
     /// The highest revision that the store is known to have had, even beyond a missing piece.
@@ -104,7 +141,12 @@ impl Chain {
 
     /// The number of the first piece that is missing although later ones exist.
     pub fn missing_piece(&self) -> Option<u32> {
-        self.plan(None).1
+        self.plan(Stop::End).1
+    }
+
+    /// The number of the last listed piece, or 0.
+    pub fn last_number(&self) -> u32 {
+        self.pieces.last().map_or(0, |piece| piece.number)
     }
 
     pub fn piece_count(&self) -> usize {
@@ -121,6 +163,15 @@ impl Destination {
     /// Lists the chains of all members, by member and then oldest first.
     pub fn chains(&self) -> Result<Vec<Chain>, Fault> {
         self.backups()?.iter().map(|full| Chain::list(self, full)).collect()
+    }
+
+    /// Opens the backup called `name`.
+    pub fn open_backup(&self, name: &str, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+        match self.local_path(name) {
+            // An unreadable sector makes a file unusable, whereas a broken download may pass.
+            Some(path) => Backup::open(&path, options, progress),
+            None => Backup::from_reader(&mut self.open(name).map_err(OpenError::Unavailable)?, options, progress),
+        }
     }
 }
 
@@ -163,23 +214,6 @@ pub fn open_full(
     options: ReadOptions<'_>,
     progress: Progress<'_>,
 ) -> Result<Backup, OpenError> {
-    let opened = match destination.local_path(&file.name) {
-        // An unreadable sector makes a file unusable, whereas a broken download may pass.
-        Some(path) => Backup::open(&path, options, progress),
-        None => Backup::from_reader(&mut destination.open(&file.name).map_err(OpenError::Unavailable)?, options, progress),
-    };
+    let opened = destination.open_backup(&file.name, options, progress);
     opened.map_err(|error| error.about(&destination.locate(&file.name)))
-}
-
-impl At {
-    /// Keeps the chains that begin at or before this moment. Fails if there are chains, and none does.
-    pub fn candidates(self, mut chains: Vec<Chain>) -> Result<Vec<Chain>, Fault> {
-        let Some(first) = chains.iter().map(|chain| &chain.full).min_by_key(|full| full.revision) else { return Ok(chains) };
-        let earliest = describe_state(first.revision, first.time);
-        chains.retain(|chain| self.follows(&chain.full));
-        if chains.is_empty() {
-            return Err(Fault::new(format!("no backup reaches back to {self}: the earliest state is {earliest}")));
-        }
-        Ok(chains)
-    }
 }

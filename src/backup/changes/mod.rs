@@ -5,25 +5,23 @@
 //! | [`mod@format`], [`chain`] | The contents of a piece; the names of pieces, and their listing |
 //! | [`capture`] | Turn the difference between two states into a piece |
 //! | [`sender`], [`link`] | Send a piece per interval; coordinate that with the full backups |
-//! | [`at`], [`select`] | The moment to restore; the chain to restore it from |
 //! | [`replay`], [`rows`] | Apply a log to its full backup |
 //!
 //! A piece is read from a view of the store, as a full backup is. So requests do no work for the log, nothing is queued for an
 //! absent destination, and only committed changes are sent, under any leader.
 
-mod at;
 mod capture;
 mod chain;
 mod format;
 mod link;
 mod replay;
 mod rows;
-mod select;
 mod sender;
 
-pub use at::At;
 pub use capture::Summary;
-pub use chain::{Chain, log_name, open_full, remove_log};
+#[cfg(test)]
+pub use chain::Piece;
+pub use chain::{Chain, SavedState, Stop, log_name, open_full, remove_log};
 pub use link::{Base, Link};
-pub use select::Selection;
+pub use replay::Replayed;
 pub use sender::{LogSender, requests_per_month};

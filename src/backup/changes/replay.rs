@@ -7,8 +7,7 @@ use std::time::SystemTime;
 
 use flate2::read::MultiGzDecoder;
 
-use super::at::At;
-use super::chain::{Chain, Piece, log_of, plain_name};
+use super::chain::{Chain, Piece, Stop, log_of, plain_name};
 use super::format::{Header, PieceReader};
 use super::rows::Rows;
 use crate::auth::AuthState;
@@ -54,20 +53,20 @@ pub struct Replayed {
 }
 
 impl Chain {
-    /// Applies the log to `full`, which is this chain's full backup, up to `at`. It writes only unnamed scratch files.
+    /// Applies the log to `full`, which is this chain's full backup, up to `stop`. It writes only unnamed scratch files.
     ///
     /// A piece that is missing, damaged or foreign ends the replay. One that cannot be fetched or decrypted fails it.
     pub fn replay(
         &self,
         destination: &Destination,
         full: Backup,
-        at: Option<At>,
+        stop: Stop,
         options: ReadOptions<'_>,
         progress: Progress<'_>,
     ) -> Result<Replayed, OpenError> {
         let log = log_of(destination, &self.full);
-        let (pieces, missing) = self.plan(at);
-        let limit = if let Some(At::Revision(revision)) = at { Some(revision) } else { None };
+        let (pieces, missing) = self.plan(stop);
+        let limit = if let Stop::Revision(revision) = stop { Some(revision) } else { None };
         let mut cause = missing.map(|number| format!("piece {number} is missing from {log}"));
         let mut end = Replayed {
             backup: full,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 
 use super::capture::{Summary, write_piece};
-use super::chain::{Chain, Piece, log_name, log_of, plain_name, remove_partial_pieces};
+use super::chain::{Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces};
 use super::format::Header;
 use super::link::{Base, Link};
 use crate::backup::destination::Destination;
@@ -73,7 +73,7 @@ impl Tail {
         Tail {
             number: last.map_or(0, |piece| piece.number),
             name: last.map(|piece| piece.name.clone()).unwrap_or_default(),
-            revision: chain.end(None).revision,
+            revision: chain.end(Stop::End).revision,
             mark: last.map_or(base.mark, |piece| piece.mark),
             summary: None,
             bytes: chain.log_bytes().saturating_mul(ASSUMED_RATIO),
@@ -187,7 +187,7 @@ impl LogSender {
         let chain = Chain::list(&self.destination, &base.file)?;
         let tail = Tail::of(&chain, base);
         BACKUPS.log_ends_at(tail.revision);
-        if chain.plan(None).0.len() != chain.pieces.len() {
+        if chain.plan(Stop::End).0.len() != chain.pieces.len() {
             return Err(Unsent::Gap("a piece is missing or repeated"));
         }
         Ok(tail)
@@ -223,6 +223,9 @@ impl LogSender {
         let summary = Summary::of(&mut view, tail.revision).map_err(|fault| self.server.on_read_fault(fault))?;
         let is_comparable = summary.has_row() || view.keyspace.revision() == tail.revision;
         if !is_comparable || summary.mark(&base.digest).row != tail.mark.row {
+            if summary.has_row() {
+                self.link.set_gone_back();
+            }
             BACKUPS.log_ends_at(base.file.revision);
             return Err(Unsent::Gap("the store lacks the last write in the log"));
         }

@@ -38,7 +38,7 @@ pub fn save_stopped(dir: &Path) -> Result<(), Exit> {
     let sequence = next_sequence(earlier.last().filter(|backup| Ledger::load(&dirs.member).has(backup)), &earlier);
     let path = dir.join(BackupFile::new(&config.name, sequence, system_time(), store.stats.current, !recipients.is_empty()).name);
     let is_single_member = store.view.tables.membership.list().len() == 1;
-    let encoding = Encoding { compression: Compression::Gzip, recipients, attachments, is_single_member };
+    let encoding = Encoding { compression: Compression::Gzip, recipients, attachments, is_single_member, lineage: None };
     let writer = SnapshotWriter::new(Target::open(&path)?, &path, &encoding)?;
     with_progress(|progress| save(store.view, writer, progress))?;
     Ok(())

@@ -118,6 +118,11 @@ pub fn installed_destination(service: &Service) -> Option<Destination> {
     service.config.backups.as_ref().map(Destination::of)
 }
 
+/// The destination that readers use by default. Backups may have been turned off after the last one.
+pub fn readable_destination(service: &Service) -> Destination {
+    installed_destination(service).unwrap_or_else(|| Destination::Directory(DEFAULT_DIR.into()))
+}
+
 /// The variables for a URL on the command line: the caller's, and the service's if the caller has no keys.
 pub fn environment(service: &Service) -> Vec<(String, String)> {
     let as_text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::backup::{At, Destination};
+use crate::backup::{At, Destination, Selection};
 use crate::escape::{shell_argument, shell_word};
 use crate::terminal::Consent;
 
@@ -26,6 +26,11 @@ impl Request {
     /// The moment to restore, unless that is the newest.
     pub(super) fn moment(&self) -> Option<At> {
         self.at.as_ref().map(|(at, _)| *at)
+    }
+
+    /// The query for the timeline.
+    pub(super) fn to_selection(&self) -> Selection {
+        Selection { member: self.member.clone(), history: self.history, at: self.moment() }
     }
 
     /// The command line, for any working directory. It asks for confirmation.

@@ -1,196 +1,183 @@
-//! Opens the newest good backup of each history in a destination, and asks the operator if several could be meant.
+//! Opens the state that the timeline chooses, and asks the operator if several could be meant.
 
 use std::collections::BTreeSet;
 
 use super::arguments::Request;
-use super::choice::{self, Author, Head};
+use super::choice::{Incumbent, Newer};
+use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
-use crate::backup::{At, BackupFile, Chain, Contents, Destination, Ledger};
+use crate::backup::{Answer, Asker, BackupFile, Choice, Ledger, Origin, Timeline};
 use crate::config::Config;
-use crate::error::Fault;
 use crate::terminal::{Exit, choose, label};
 
-/// The most backups that a report names beside the chosen one.
+/// The most histories that a report names beside the chosen one.
 const MAX_ALTERNATIVES: usize = 3;
 
-/// The backups in one destination.
+/// The backups in one destination, and the board that restores them.
 #[derive(Clone, Copy)]
 pub struct Histories<'a> {
-    pub destination: &'a Destination,
-    pub chains: &'a [Chain],
-    /// Each chain's full backup, with the revision and the time that its replay should reach.
-    pub listed: &'a [BackupFile],
-    /// Whether a salvage of the present store lacks data.
-    pub has_losses: bool,
+    pub timeline: &'a Timeline,
+    pub present: &'a Present,
+    pub ledger: &'a Ledger,
     pub config: &'a Config,
     pub reader: &'a Reader,
 }
 
 /// The result of a search.
-#[derive(Default)]
-pub struct Found<'a> {
-    /// `None` if the present store is the state to use, or there is none.
-    pub backup: Option<(&'a BackupFile, Checked)>,
-    /// The backups of this board, or of the chosen member.
-    pub related: Vec<&'a BackupFile>,
-    /// The highest revision of a backup that was skipped.
-    pub highest_damaged: i64,
-    /// The lines of the report about the other histories.
-    pub alternatives: Vec<String>,
+pub enum Found {
+    Backup(BackupFile, Box<Checked>),
+    /// The present store, or its salvage, is the state to use.
+    Store,
+    /// No backup is usable.
+    Nothing,
 }
 
-impl<'a> Histories<'a> {
-    /// Chooses among the backups that `request` allows and the present `store`.
-    pub fn search(self, request: &Request, store: Option<Contents>) -> Result<Found<'a>, Exit> {
-        let Some(related) = self.related(request) else { return self.search(&self.ask_for_member(request)?, None) };
-        let mut found = Found { related, ..Found::default() };
-        let mut heads = Vec::from_iter(store.map(|contents| Head { file: None, contents, time: None, author: Author::Present }));
-        let mut backups = Vec::from_iter(store.map(|_| None));
-        let selected = self.select(&found.related, request)?;
-        for file in &selected {
-            if !choice::is_worth_opening(file, &heads) {
-                continue;
-            }
-            match self.open(file, request)? {
-                Ok(checked) => {
-                    let head =
-                        Head { file: Some(file), contents: checked.contents, time: checked.time, author: self.author(file) };
-                    let earlier = heads.iter().position(|other| other.is_in_history_of(file));
-                    if earlier.is_none_or(|index| heads[index].contents.revision < head.contents.revision) {
-                        if let Some(index) = earlier {
-                            heads.remove(index);
-                            backups.remove(index);
-                        }
-                        heads.push(head);
-                        backups.push(Some((*file, checked)));
-                    }
-                }
-                Err(fault) => {
-                    found.highest_damaged = file.revision.max(found.highest_damaged);
-                    println_escaped!("Skipping the damaged backup {}: {}", self.destination.locate(&file.name), fault.cause());
-                }
-            }
-        }
-        found.backup = pick(&heads, self.has_losses, request)?.and_then(|index| backups.swap_remove(index));
-        found.alternatives = self.alternatives(&selected, &found, &heads, request);
-        Ok(found)
-    }
-
-    /// The backups of the requested member or, by default, of this board's cluster. `None` if the operator must name a member.
-    fn related(self, request: &Request) -> Option<Vec<&'a BackupFile>> {
-        let Some(name) = &request.member else { return choice::relevant(self.listed, |file| is_own(file, self.config)) };
-        let files = choice::by_revision(self.listed.iter().filter(|file| file.member == *name || file.is_of(name)).collect());
-        (!files.is_empty() || self.listed.is_empty()).then_some(files)
-    }
-
-    fn open(self, end: &BackupFile, request: &Request) -> Result<Result<Checked, Fault>, Exit> {
-        let chain = self.chains.iter().find(|chain| chain.full.name == end.name).expect("each end is that of a chain");
-        self.reader.replay(self.destination, chain, request.moment())
-    }
-
-    /// Keeps those of `files` that have the requested history and moment.
-    fn select(self, files: &[&'a BackupFile], request: &Request) -> Result<Vec<&'a BackupFile>, Exit> {
-        let mut files = files.to_vec();
-        files.retain(|file| request.history.is_none_or(|history| file.history() == history));
-        let Some(at) = request.moment() else { return Ok(files) };
-        let chains = self.chains.iter().filter(|chain| files.iter().any(|file| file.name == chain.full.name));
-        let begun = at.candidates(chains.cloned().collect())?;
-        files.retain(|file| begun.iter().any(|chain| chain.full.name == file.name));
-        // A history that has the very revision is meant, however few keys it has.
-        let exact: Vec<&BackupFile> = files.iter().copied().filter(|file| at == At::Revision(file.revision)).collect();
-        files.retain(|file| exact.is_empty() || exact.iter().any(|exact| history(exact) == history(file)));
-        Ok(files)
-    }
-
-    fn author(self, file: &BackupFile) -> Author {
-        if Ledger::load(&self.config.dirs().member).has(file) {
-            Author::Present
-        } else if is_own(file, self.config) && !file.is_of(&self.config.name) {
-            Author::Peer
-        } else {
-            Author::Unknown
-        }
-    }
-
-    /// Lists the histories of all members, and returns the request for the one that the operator chooses.
-    fn ask_for_member(self, request: &Request) -> Result<Request, Exit> {
-        let files = newest_of_each(
-            &self.select(&choice::by_revision(self.listed.iter().collect()), &Request { history: None, ..request.clone() })?,
-        );
-        println_lossy!("Several histories could be meant:");
-        for (index, file) in files.iter().enumerate() {
-            // Another board's backups may be encrypted to another key.
-            let checked = self.open(file, request).ok().and_then(Result::ok);
-            let contents = checked.map_or("unreadable".into(), |checked| describe(checked.contents));
-            print_option(index, file, &format!("{contents}, {}", age(file.time)), request);
-        }
-        let members = Vec::from_iter(BTreeSet::from_iter(files.iter().map(|file| file.member.as_str()))).join(", ");
-        let index = ask(files.len(), request, &format!("{} has the backups of {members}", self.destination))?;
-        Ok(selecting(files[index], request))
-    }
-
-    fn alternatives(self, files: &[&BackupFile], found: &Found<'_>, heads: &[Head<'_>], request: &Request) -> Vec<String> {
-        let chosen = found.backup.as_ref().map(|(file, _)| history(file));
-        let others = newest_of_each(files).into_iter().filter(|file| chosen != Some(history(file)));
-        let lines = others.take(MAX_ALTERNATIVES).flat_map(|file| {
-            let head = heads.iter().find(|head| head.is_in_history_of(file));
-            let state = head.map_or_else(|| age(file.time), summary);
-            let command = selecting(file, request).command();
-            [format!("Not chosen: {}, {state}", self.destination.locate(&file.name)), format!("  To restore it: {command}")]
+impl Histories<'_> {
+    /// Chooses among the backups that `request` allows and, unless it names a history or a moment, the present store.
+    pub fn search(self, request: &Request) -> Result<Found, Exit> {
+        let store = self.present.contents().filter(|_| request.history.is_none() && request.at.is_none()).map(|contents| {
+            Incumbent { contents, has_losses: self.present.has_losses(), origin: self.ledger.origin(), skips: &self.ledger.skips }
         });
-        lines.collect()
+        let is_replaced = |option: &Choice<'_>| {
+            !self.is_continued(option)
+                && store.as_ref().is_some_and(|store| store.has_replaced(option.history.highest_revision()))
+        };
+        match self.timeline.choose(&request.to_selection(), &self.asker()) {
+            Answer::Chosen(choice) if is_replaced(&choice) => Ok(Found::Store),
+            Answer::Chosen(choice) => self.compare(choice, store.as_ref(), request),
+            Answer::Ambiguous(options) if options.iter().all(is_replaced) => Ok(Found::Store),
+            Answer::Ambiguous(options) => self.ask(options, store.as_ref(), request),
+            Answer::None(_) if self.timeline.chains.is_empty() => Ok(self.without_backup(store.as_ref())),
+            Answer::None(why) => {
+                Err(Exit::error(format!("cannot restore from {}: {why}. Nothing was changed", self.timeline.destination)))
+            }
+        }
     }
+
+    /// The lines of the report about the newest histories other than that of `chosen`.
+    pub fn alternatives(self, chosen: Option<&BackupFile>, request: &Request) -> Vec<String> {
+        let mut seen = BTreeSet::from_iter(chosen.map(|file| (&file.member, file.history())));
+        let mut lines = Vec::new();
+        for file in
+            self.timeline.chains.iter().rev().map(|chain| &chain.full).filter(|file| is_related(file, chosen, self.config))
+        {
+            let request = selecting(file, request);
+            if seen.insert((&file.member, file.history()))
+                && let Answer::Chosen(choice) = self.timeline.choose(&request.to_selection(), &Asker::default())
+            {
+                let end = choice.end();
+                let location = self.timeline.destination.locate(&end.name);
+                lines.push(format!("Not chosen: {location}, revision {}, {}{}", end.revision, age(end.time), choice.origin()));
+                lines.push(format!("  To restore it: {}", request.command()));
+            }
+        }
+        lines.truncate(2 * MAX_ALTERNATIVES);
+        lines
+    }
+
+    /// The board's knowledge. A store that has gone back must not be preferred to the history that it has left.
+    pub fn asker(self) -> Asker {
+        let needs_repair =
+            !matches!(self.present, Present::Intact(_)) && !matches!(self.ledger.origin(), Origin::Reverted { .. });
+        let own = self.timeline.chains.iter().map(|chain| &chain.full).rfind(|file| self.ledger.has(file));
+        Asker { damaged: own.filter(|_| needs_repair).cloned(), ..Asker::of(self.config) }
+    }
+
+    /// Whether the present store wrote the last backup of the history.
+    fn is_continued(self, choice: &Choice<'_>) -> bool {
+        choice.history.0.last().is_some_and(|chain| self.ledger.has(&chain.full))
+    }
+
+    fn compare(self, choice: Choice<'_>, store: Option<&Incumbent<'_>>, request: &Request) -> Result<Found, Exit> {
+        let end = choice.end();
+        let is_peer = is_own(&end, self.config) && !end.is_of(&self.config.name);
+        // An old image of the card knows the history, but not its later backups.
+        let is_stale = !self.is_continued(&choice) && choice.history.0.iter().any(|chain| self.ledger.has(&chain.full));
+        let opened = self.reader.replay(self.timeline, &choice)?;
+        let newer = match (store, &opened) {
+            (None, _) => Newer::Backup,
+            (Some(_), None) => Newer::Store,
+            (Some(store), Some((_, backup))) if self.is_continued(&choice) || is_peer && store.contents.keys > 0 => {
+                store.compare_own(backup.contents.revision)
+            }
+            (Some(store), Some((_, backup))) => match store.compare_foreign(backup.contents) {
+                Newer::Store if is_stale => Newer::Unknown,
+                newer => newer,
+            },
+        };
+        match newer {
+            Newer::Backup => Ok(found(opened)),
+            // The newer backup is damaged.
+            Newer::Store if store.is_some_and(|store| store.contents.revision < end.revision) => Ok(self.without_backup(store)),
+            Newer::Store => Ok(Found::Store),
+            Newer::Unknown => self.ask(vec![choice], store, request),
+        }
+    }
+
+    /// A salvage is better than nothing, whereas an intact store is what the operator wants replaced.
+    fn without_backup(self, store: Option<&Incumbent<'_>>) -> Found {
+        if store.is_some() && !matches!(self.present, Present::Intact(_)) { Found::Store } else { Found::Nothing }
+    }
+
+    /// Lists the present store and the histories, and returns the one that the operator chooses.
+    fn ask(self, mut options: Vec<Choice<'_>>, store: Option<&Incumbent<'_>>, request: &Request) -> Result<Found, Exit> {
+        let store = store.filter(|store| store.contents.keys > 0);
+        println_lossy!("Several histories could be meant:");
+        if let Some(store) = store {
+            options.retain(|option| !self.is_continued(option) || store.compare_own(option.end().revision) != Newer::Store);
+            let origin = store.origin.describe().map(|origin| format!("; it {origin}")).unwrap_or_default();
+            println_lossy!("  {}) The present store: {}{origin}", label(0), describe(store.contents));
+        }
+        let first = usize::from(store.is_some());
+        let mut members = BTreeSet::new();
+        for (index, option) in (first..).zip(&options) {
+            let end = option.end();
+            // Another board's backups may be encrypted to another key.
+            let state = match self.reader.replay(self.timeline, option) {
+                Ok(Some((_, checked))) => describe(checked.contents),
+                Err(_) if end.is_encrypted => "unreadable without its --identity".to_owned(),
+                _ => "unreadable".to_owned(),
+            };
+            println_escaped!(
+                "  {}) History {} of {}: {state}, {}{}",
+                label(index),
+                end.history(),
+                end.member,
+                age(end.time),
+                option.origin()
+            );
+            println_escaped!("     {}", selecting(&end, request).command());
+            members.insert(end.member);
+        }
+        if !request.consent.can_ask() {
+            let problem = match members.len() {
+                ..=1 => "several histories could be meant".to_owned(),
+                _ => format!("{} has the backups of {}", self.timeline.destination, Vec::from_iter(members).join(", ")),
+            };
+            return Err(Exit::error(format!("{problem}. Nothing was changed. Run one of the commands above")));
+        }
+        match choose(first + options.len())?.checked_sub(first) {
+            Some(index) => self.reader.replay(self.timeline, &options[index]).map(found),
+            None => Ok(Found::Store),
+        }
+    }
+}
+
+/// Whether `file` is of this board's cluster, or of the member whose backup is `chosen`.
+pub fn is_related(file: &BackupFile, chosen: Option<&BackupFile>, config: &Config) -> bool {
+    is_own(file, config) || chosen.is_some_and(|chosen| chosen.member == file.member)
 }
 
 /// Whether a member of this board's cluster wrote `file`.
-pub fn is_own(file: &BackupFile, config: &Config) -> bool {
-    config.initial_cluster.iter().map(|(name, _)| name).chain([&config.name]).any(|name| file.is_of(name))
+fn is_own(file: &BackupFile, config: &Config) -> bool {
+    Asker::of(config).members.iter().any(|name| file.is_of(name))
 }
 
-/// The index of the head to restore. A script gets the newest state unless that is contested.
-fn pick(heads: &[Head<'_>], has_losses: bool, request: &Request) -> Result<Option<usize>, Exit> {
-    let Some(choice) = choice::choose(heads, has_losses) else { return Ok(None) };
-    if choice.rivals.is_empty() || !choice.is_contested && !request.consent.can_ask() {
-        return Ok(Some(choice.best));
-    }
-    let options = [vec![choice.best], choice.rivals].concat();
-    println_lossy!("Several histories could be meant:");
-    for (index, head) in options.iter().map(|index| &heads[*index]).enumerate() {
-        match head.file {
-            Some(file) => print_option(index, file, &summary(head), request),
-            None => println_lossy!("  {}) The present store: {}", label(index), describe(head.contents)),
-        }
-    }
-    Ok(Some(options[ask(options.len(), request, "several histories could be meant")?]))
-}
-
-fn ask(count: usize, request: &Request, problem: &str) -> Result<usize, Exit> {
-    match request.consent.can_ask() {
-        true => choose(count),
-        false => Err(Exit::error(format!("{problem}. Nothing was changed. Run one of the commands above"))),
-    }
-}
-
-fn print_option(index: usize, file: &BackupFile, state: &str, request: &Request) {
-    println_escaped!("  {}) History {} of {}: {state}", label(index), file.history(), file.member);
-    println_escaped!("     {}", selecting(file, request).command());
-}
-
-fn summary(head: &Head<'_>) -> String {
-    format!("{}, {}", describe(head.contents), age(head.time))
+fn found(opened: Option<(BackupFile, Checked)>) -> Found {
+    opened.map_or(Found::Nothing, |(file, checked)| Found::Backup(file, Box::new(checked)))
 }
 
 fn selecting(file: &BackupFile, request: &Request) -> Request {
     Request { member: Some(file.member.clone()), history: Some(file.history()), ..request.clone() }
-}
-
-/// The first of `files` in each history.
-fn newest_of_each<'f>(files: &[&'f BackupFile]) -> Vec<&'f BackupFile> {
-    let mut histories = BTreeSet::new();
-    files.iter().copied().filter(|file| histories.insert(history(file))).collect()
-}
-
-fn history(file: &BackupFile) -> (&str, u64) {
-    (&file.member, file.history())
 }

@@ -13,8 +13,7 @@ use std::fs;
 use std::path::Path;
 
 use super::arguments::Request;
-use super::source::Source;
-use crate::backup::{BackupFile, DatedRevision};
+use crate::backup::{BackupFile, DatedRevision, Source};
 use crate::board::folder;
 use crate::pending_file::sync_dir;
 use crate::terminal::Exit;

@@ -4,8 +4,8 @@
 //! arguments.rs  the arguments, and the command lines that repeat them
 //! source.rs     what the argument names, and opening its backups
 //! present.rs    the state of a store, running or stopped
-//! choice.rs     which backups belong to this board, and which state is the newest
-//! histories.rs  opens the competing histories, and asks which is meant
+//! choice.rs     whether the present store or the chosen backup is newer
+//! histories.rs  opens the chosen backup, or asks which history is meant
 //! plan.rs       what will be restored, and the report of it
 //! text.rs       describes a state
 //! files.rs      the Kubernetes files that a backup carries
@@ -30,14 +30,14 @@ mod text;
 
 use super::backup::Resumption;
 use super::service::Service;
-use crate::backup::{BackupFile, Destination, Identities, Staging, scratch_dir};
+use crate::backup::{BackupFile, Identities, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Consent, Exit, confirm};
 use journal::Journal;
 use plan::Plan;
 use present::Present;
 use revision::Traces;
-use source::{Checked, Reader, Source};
+use source::{Checked, Reader};
 
 pub use arguments::Request;
 pub use files::{Files, Incoming, keep_aside};
@@ -49,11 +49,12 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
     let service = &opened;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
-    let source = Source::resolve(request.source.as_deref(), service)?;
+    let source = source::resolve(request.source.as_deref(), service)?;
+    source.check(&request.to_selection()).map_err(Exit::bad_args)?;
     let journal = Journal::read();
     // If the store were read first, a running member's own log could seem newer than it.
-    let chains = source.destination().map_or(Ok(Vec::new()), Destination::chains);
-    let mut present = Present::inspect(&service.config, reader)?;
+    let timeline = source.destination().map(|destination| Timeline::list(destination, None, &reader.identities)).transpose();
+    let (mut present, ledger) = Present::inspect(&service.config, reader)?;
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
     }
@@ -70,7 +71,7 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
         Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {}.", refusal.text),
         checked => checked?,
     }
-    let Some(plan) = Plan::make(&source, chains, &present, request, service, reader)? else {
+    let Some(plan) = Plan::make(&source, timeline, &present, &ledger, request, service, reader)? else {
         super::k3s::report::print_problem();
         return Ok(());
     };

@@ -4,12 +4,13 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::arguments::Request;
-use super::histories::{Found, Histories, is_own};
+use super::histories::{Found, Histories, is_related};
 use super::present::Present;
-use super::source::{Checked, Reader, Source};
+use super::source::{Checked, Reader};
 use super::text::{age, describe};
 use crate::backup::{
-    At, Attachments, BackupFile, Chain, Contents, DatedRevision, Destination, MemberState, REVISION_LIMIT_32_BIT,
+    Answer, Asker, At, Attachments, BackupFile, Chain, Contents, DatedRevision, Destination, Ledger, MemberState,
+    REVISION_LIMIT_32_BIT, Selection, Source, Stop, Timeline,
 };
 use crate::board::service::Service;
 use crate::data_dir::DataDir;
@@ -18,7 +19,6 @@ use crate::escape::shell_word;
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
 
-const AT_NEEDS_CHAIN: &str = "--at needs scheduled backups: name their directory or bucket";
 /// The age in the example of `--at`.
 const EXAMPLE_AGE: &str = "10m";
 
@@ -42,27 +42,28 @@ impl Plan {
     /// Chooses and checks the state. Returns `None`, after saying so, if the present store is intact and the newest state.
     pub fn make(
         source: &Source,
-        chains: Result<Vec<Chain>, Fault>,
+        timeline: Result<Option<Timeline>, Fault>,
         present: &Present,
+        ledger: &Ledger,
         request: &Request,
         service: &Service,
         reader: &Reader,
     ) -> Result<Option<Plan>, Exit> {
         match source {
-            Source::Newest(destination) => {
-                let chains = chains.map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
-                Plan::newest(destination, &chains, present, request, service, reader)
+            Source::Scheduled(_) => {
+                let timeline = timeline.map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
+                let timeline = &timeline.expect("a destination has a timeline");
+                Plan::newest(Histories { timeline, present, ledger, config: &service.config, reader }, request, service)
             }
-            _ if request.member.is_some() || request.history.is_some() => {
-                Err(Exit::bad_args("--member and --history need a directory or bucket of backups to choose from"))
-            }
-            // The neighbours only add information, so a destination that cannot be listed is no obstacle.
             Source::File(destination, name) => {
-                Plan::file(destination, &chains.unwrap_or_default(), name, request.moment(), present, service, reader).map(Some)
+                // Without `--at`, the neighbours only add information, so a destination that cannot be listed is no obstacle.
+                let timeline = if request.at.is_some() { timeline? } else { timeline.unwrap_or_default() };
+                let timeline = timeline.unwrap_or_else(|| Timeline { destination: destination.clone(), chains: Vec::new() });
+                Plan::file(&timeline, name, request.moment(), present, service, reader).map(Some)
             }
-            _ if request.at.is_some() => Err(Exit::bad_args(AT_NEEDS_CHAIN)),
+            Source::Store(dir) if *dir == service.config.data_dir => Plan::present_store(present, service),
             Source::Store(dir) => Plan::other_store(dir, reader).map(Some),
-            Source::Salvage(_) => Plan::present_store(present, service),
+            Source::Stream(path) => Err(Exit::error(format!("the name of {path:?} is not UTF-8: rename the file"))),
         }
     }
 
@@ -75,69 +76,62 @@ impl Plan {
         }
     }
 
-    fn newest(
-        destination: &Destination,
-        chains: &[Chain],
-        present: &Present,
-        request: &Request,
-        service: &Service,
-        reader: &Reader,
-    ) -> Result<Option<Plan>, Exit> {
-        let listed: Vec<BackupFile> = chains.iter().map(|chain| chain.end(request.moment())).collect();
-        let histories =
-            Histories { destination, chains, listed: &listed, has_losses: present.has_losses(), config: &service.config, reader };
-        let store = present.contents().filter(|_| request.history.is_none() && request.at.is_none());
-        let Found { backup, related, highest_damaged, alternatives } = histories.search(request, store)?;
-        let chains: Vec<Chain> =
-            chains.iter().filter(|chain| related.iter().any(|file| file.name == chain.full.name)).cloned().collect();
-        let is_intact = matches!(present, Present::Intact(_));
-        let plan = match (backup, store) {
-            (Some((file, checked)), _) => {
-                Some(Plan { file: Some(file.clone()), ..Plan::of_backup(checked, &destination.locate(&file.name)) })
+    fn newest(histories: Histories<'_>, request: &Request, service: &Service) -> Result<Option<Plan>, Exit> {
+        let Timeline { destination, chains } = histories.timeline;
+        let plan = match histories.search(request)? {
+            Found::Backup(file, checked) => {
+                let location = destination.locate(&file.name);
+                Some(Plan { file: Some(file), ..Plan::of_backup(*checked, &location, request.moment()) })
             }
-            (None, Some(store)) if !is_intact || !related.is_empty() && store.revision >= highest_damaged => {
-                Plan::present_store(present, service)?
-            }
-            (None, _) => return Err(no_backup(destination, present, request)),
+            Found::Store => Plan::present_store(histories.present, service)?,
+            Found::Nothing => return Err(no_backup(destination, histories.present, request)),
         };
         let Some(mut plan) = plan else {
-            alternatives.iter().for_each(|line| println_escaped!("{line}"));
-            suggest_going_back(chains, request);
+            for line in histories.alternatives(None, request) {
+                println_escaped!("{line}");
+            }
+            suggest_going_back(histories, request);
             return Ok(None);
         };
-        plan.listed = chains.iter().map(dated).collect();
-        plan.lines.extend(alternatives);
+        let chosen = plan.file.as_ref();
+        plan.listed = chains.iter().filter(|chain| is_related(&chain.full, chosen, &service.config)).map(dated).collect();
+        plan.lines.extend(histories.alternatives(chosen, request));
         Ok(Some(plan))
     }
 
     fn file(
-        destination: &Destination,
-        chains: &[Chain],
+        timeline: &Timeline,
         name: &str,
         at: Option<At>,
         present: &Present,
         service: &Service,
         reader: &Reader,
     ) -> Result<Plan, Exit> {
+        let Timeline { destination, chains } = timeline;
         let location = destination.locate(name);
         let chain = chains.iter().find(|chain| chain.full.name == name);
-        let checked = match (at, chain) {
-            (None, _) => reader.open(destination, name)?,
-            (Some(at), Some(chain)) => reader.replay(destination, &at.candidates(vec![chain.clone()])?[0], Some(at))?,
-            (Some(_), None) => return Err(Exit::bad_args(AT_NEEDS_CHAIN)),
+        let checked = match at {
+            None => reader.open(destination, name)?,
+            Some(_) => {
+                let timeline = timeline.only(name).ok_or_else(|| Exit::error(format!("{location} does not exist")))?;
+                let choice = timeline.choose_or_refuse(&Selection { at, ..Selection::default() }, &Asker::default())?;
+                reader
+                    .replay(&timeline, &choice)?
+                    .ok_or_else(|| Exit::error(format!("cannot restore {location}: it is damaged")))?
+                    .1
+            }
         };
-        let checked = checked.map_err(|fault| Exit::error(format!("cannot restore {location}: {}", fault.cause())))?;
         let revision = checked.contents.revision;
         let entry = chain.map(|chain| &chain.full);
         let modified = || crate::host::modified_time(&destination.local_path(name)?).ok();
         let time = checked.time.or(entry.and_then(|file| file.time)).or_else(modified);
-        let mut plan = Plan { file: entry.cloned(), ..Plan::of_backup(Checked { time, ..checked }, &location) };
+        let mut plan = Plan { file: entry.cloned(), ..Plan::of_backup(Checked { time, ..checked }, &location, at) };
         // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
-        let is_related =
-            |file: &BackupFile| is_own(file, &service.config) || entry.is_some_and(|entry| entry.member == file.member);
-        let counts = |chain: &&Chain| is_related(&chain.full) || chain.highest_revision() < REVISION_LIMIT_32_BIT / 2;
+        let counts = |chain: &&Chain| {
+            is_related(&chain.full, entry, &service.config) || chain.highest_revision() < REVISION_LIMIT_32_BIT / 2
+        };
         plan.listed = chains.iter().filter(counts).map(dated).collect();
-        if let Some(end) = chain.map(|chain| chain.end(None).revision).filter(|end| at.is_none() && *end > revision) {
+        if let Some(end) = chain.map(|chain| chain.end(Stop::End).revision).filter(|end| at.is_none() && *end > revision) {
             plan.lines.push(format!("Note: this backup's log has later writes. To restore them too, add --at {end}"));
         }
         if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
@@ -184,13 +178,14 @@ impl Plan {
         }))
     }
 
-    fn of_backup(checked: Checked, location: &str) -> Plan {
+    fn of_backup(checked: Checked, location: &str, at: Option<At>) -> Plan {
         let time = checked.time;
         let log = if checked.pieces > 0 { " and its log" } else { "" };
         let mut lines = vec![
             format!("Restoring: {location}{log}, {}, {}", describe(checked.contents), age(time)),
             "Lost: all writes since then".to_owned(),
         ];
+        lines.extend(at.and_then(|at| at.describe_miss(time)));
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
         let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
         Plan { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines }
@@ -198,13 +193,16 @@ impl Plan {
 }
 
 fn dated(chain: &Chain) -> DatedRevision {
-    DatedRevision::new(chain.highest_revision(), &[unix_time(chain.end(None).time)])
+    DatedRevision::new(chain.highest_revision(), &[unix_time(chain.end(Stop::End).time)])
 }
 
-/// Prints a command with `--at`, if `chains` reach back far enough for it.
-fn suggest_going_back(chains: Vec<Chain>, request: &Request) {
-    if EXAMPLE_AGE.parse().is_ok_and(|at: At| at.candidates(chains).is_ok()) {
-        println_escaped!("To undo a mistake, name a moment before it, as in: {} --at {EXAMPLE_AGE}", request.command());
+/// Prints the ways to undo a mistake. `--at` is among them if a log reaches back far enough for it.
+fn suggest_going_back(histories: Histories<'_>, request: &Request) {
+    println_lossy!("To bring deleted Kubernetes objects back, start with: sudo bramble registry deleted");
+    let selection = Selection { at: EXAMPLE_AGE.parse().ok(), ..request.to_selection() };
+    if matches!(histories.timeline.choose(&selection, &histories.asker()), Answer::Chosen(choice) if choice.replays[0].0.piece_count() > 0)
+    {
+        println_escaped!("To rewind the whole store, name a moment, as in: {} --at {EXAMPLE_AGE}", request.command());
     }
 }
 

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::journal;
-use super::source::{Reader, Source};
-use crate::backup::{Contents, OpenError, Salvage};
-use crate::board::store::Store;
+use super::source::Reader;
+use crate::backup::{Contents, Ledger, OpenError, Salvage, Source};
+use crate::board::store::{Store, Summary};
 use crate::config::Config;
 use crate::terminal::Exit;
 
@@ -31,17 +31,23 @@ pub enum Present {
 }
 
 impl Present {
-    /// Inspects the store.
-    pub fn inspect(config: &Config, reader: &Reader) -> Result<Present, Exit> {
-        Ok(match Store::inspect(config)? {
+    /// Inspects the store. Also returns its ledger, with the skips that the server has yet to record.
+    pub fn inspect(config: &Config, reader: &Reader) -> Result<(Present, Ledger), Exit> {
+        let store = Store::inspect(config)?;
+        let mut ledger = Ledger::load(&config.dirs().member);
+        if let Store::Intact(Summary { skips, .. }) | Store::Corrupt { skips, .. } = &store {
+            ledger.note_skips(skips);
+        }
+        let present = match store {
             Store::Missing if config.dirs().staging().exists() && Path::new(journal::SALVAGE).exists() => {
                 Present::Salvaged(reader.open_file(Path::new(journal::SALVAGE))?.contents)
             }
             Store::Missing => Present::Missing,
             Store::Unreadable(why) => Present::Unreadable(why),
-            Store::Corrupt { contents, cause, losses } => Present::Corrupt { contents, cause, losses },
+            Store::Corrupt { contents, cause, losses, .. } => Present::Corrupt { contents, cause, losses },
             Store::Intact(summary) => Present::Intact(summary.contents()),
-        })
+        };
+        Ok((present, ledger))
     }
 
     /// Improves on a salvage with losses, if the store's WAL continues its last backup in `source`.

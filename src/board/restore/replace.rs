@@ -16,9 +16,9 @@ use super::files::Files;
 use super::journal;
 use super::plan::Plan;
 use super::revision::Traces;
-use super::source::{Checked, Reader, Source};
+use super::source::{Checked, Reader};
 use crate::backup::{
-    DatedRevision, Encoding, OpenError, RestoreOptions, SnapshotWriter, StoppedMember, Target, record_restore, save,
+    DatedRevision, Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, StoppedMember, Target, record_restore, save,
 };
 use crate::board::backup::{Resumption, refresh_or_warn};
 use crate::board::k3s::facts::carried_files;

@@ -11,8 +11,8 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::Member;
-use crate::server::Bootstrap;
 use crate::server::offline::{Condition, Salvage, StoppedMember, Verified, check_stopped};
+use crate::server::{Bootstrap, Skip};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 
@@ -33,6 +33,7 @@ pub enum Store {
         contents: Contents,
         cause: String,
         losses: Vec<String>,
+        skips: Vec<Skip>,
     },
     Intact(Summary),
 }
@@ -52,6 +53,8 @@ pub struct Summary {
     pub usage: Option<Usage>,
     /// Present if the store holds a k3s cluster.
     pub bootstrap: Option<Bootstrap>,
+    /// The skips since the checkpoint, including one that the next start would make.
+    pub skips: Vec<Skip>,
 }
 
 /// The first evidence that a store has been used.
@@ -133,9 +136,10 @@ impl Store {
     fn read(member: &mut StoppedMember) -> Result<Store, Fault> {
         Ok(match member.inspect()? {
             Condition::Intact(verified) => Store::Intact(Summary::of(&verified)),
-            Condition::Corrupt { defect, salvage: Salvage { stats, losses, .. } } => Store::Corrupt {
+            Condition::Corrupt { defect, salvage: Salvage { stats, losses, view, .. } } => Store::Corrupt {
                 contents: Contents { revision: stats.current, keys: stats.keys },
                 cause: defect.diagnosis(),
+                skips: view.skips,
                 losses,
             },
             Condition::Lost(fault) => Store::Unreadable(fault.diagnosis()),
@@ -156,6 +160,7 @@ impl Summary {
             removed: members.removed().map(|id| id.0).collect(),
             usage: usage(verified),
             bootstrap: verified.bootstrap.clone(),
+            skips: verified.view.skips.clone(),
         }
     }
 

@@ -1,11 +1,11 @@
 //! The arguments of the `registry` commands. argh turns the doc comments into their help.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
 
 use super::{View, names};
+use crate::backup::{At, Destination, Selection};
 use crate::config::lossless;
 use crate::config::units::Interval;
 use crate::config::value::Value;
@@ -36,7 +36,7 @@ pub(super) enum Subcommand {
 /// One side of `registry diff`.
 pub(super) enum Point {
     Revision(i64),
-    Backup(PathBuf),
+    Backup(String),
 }
 
 /// The value of `--output`.
@@ -63,9 +63,18 @@ macro_rules! subcommands {
             /// reveal the contents of Secrets
             #[argh(switch)]
             show_secrets: bool,
-            /// read this backup of Bramble or etcd, or this stopped member's directory, instead of a server
-            #[argh(option, arg_name = "file")]
+            /// read this backup, directory or s3:// URL of backups, or stopped member, instead of a server
+            #[argh(option, arg_name = "file|dir|url")]
             backup: Option<String>,
+            /// read the backups at a revision, a time (14:30) or an age (10m); by default, those of this board
+            #[argh(option, arg_name = "moment")]
+            at: Option<At>,
+            /// use the backups of this member, if there are those of several
+            #[argh(option, arg_name = "name")]
+            member: Option<String>,
+            /// use this history of the member, as `snapshot list` numbers them
+            #[argh(option, arg_name = "number")]
+            history: Option<u64>,
             /// file with the age secret key of an encrypted backup; may be repeated
             #[argh(option, arg_name = "file")]
             identity: Vec<String>,
@@ -75,7 +84,8 @@ macro_rules! subcommands {
             /// The objects that the shared flags select.
             pub(super) fn view(&self) -> View {
                 let view = View::new(&self.etcd_prefix, &self.namespace, self.show_secrets, self.backup.as_deref());
-                View { identity_files: self.identity.clone(), ..view }
+                let selection = Selection { member: self.member.clone(), history: self.history, at: self.at };
+                View { identity_files: self.identity.clone(), selection, ..view }
             }
         }
     )*};
@@ -169,8 +179,10 @@ fn point(text: &str) -> Result<Point, String> {
     match (integer(text, 10, "ParseInt"), lossless::path(text)) {
         (Ok(revision), _) => Ok(Point::Revision(revision)),
         // Any other failure, such as a denied permission, is reported when the file is opened.
-        (Err(why), path) if matches!(path.try_exists(), Ok(false)) => Err(format!("{why}, and no file has this name")),
-        (Err(_), path) => Ok(Point::Backup(path)),
+        (Err(why), path) if !Destination::is_url(text) && matches!(path.try_exists(), Ok(false)) => {
+            Err(format!("{why}, and no file has this name"))
+        }
+        (Err(_), _) => Ok(Point::Backup(text.to_owned())),
     }
 }
 

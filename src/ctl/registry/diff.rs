@@ -9,10 +9,12 @@ use super::names::Name;
 use super::replay::Until;
 use super::source::{Keys, Source, check_not_future};
 use super::{Printer, View};
+use crate::backup::Selection;
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::format::LongListing;
 use crate::ctl::output::{Format, Output};
+use crate::ctl::snapshot::Named;
 use crate::go::format_bytes;
 
 /// The number of objects whose values are read at once. Each value can take a megabyte.
@@ -39,13 +41,14 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
 
 /// Opens one side of a comparison, and returns its revision (0: the latest).
 fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Source, i64), Exit> {
-    let (backup, revision) = match point {
-        Some(Point::Backup(path)) => (Some(&**path), 0),
+    Ok(match point {
+        Some(Point::Backup(place)) => {
+            (Source::of_backup(&Named::new(Some(place), Selection::default(), line)?, view.identities()?)?, 0)
+        }
         // To a range request, 0 would mean the latest revision. Revision 1 is the empty store.
-        Some(Point::Revision(revision)) => (view.backup.as_deref(), (*revision).max(1)),
-        None => (view.backup.as_deref(), 0),
-    };
-    Ok((view.open_source(backup, line)?, revision))
+        Some(Point::Revision(revision)) => (view.open_source(line)?, (*revision).max(1)),
+        None => (view.open_source(line)?, 0),
+    })
 }
 
 fn print_summary(changes: Changes<'_>, printer: &mut Printer) -> Result<(), Exit> {

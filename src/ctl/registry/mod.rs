@@ -32,7 +32,6 @@ mod source;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::flags::CommandLine;
@@ -40,9 +39,8 @@ use super::format::{Listing, LongListing, Printable};
 use super::native::Run;
 use super::output::{Format, Output, Table};
 use super::{Exit, session};
-use crate::backup::Identities;
-use crate::config::lossless;
-use crate::ctl::snapshot::read_identities;
+use crate::backup::{Identities, Selection};
+use crate::ctl::snapshot::{Named, read_identities};
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
@@ -70,8 +68,10 @@ struct View {
     path: String,
     namespace: String,
     show_secrets: bool,
-    /// The file to read instead of a server.
-    backup: Option<PathBuf>,
+    /// The file, directory or URL to read instead of a server.
+    backup: Option<String>,
+    /// Without `backup`, any selection refers to the backups of this board's service.
+    selection: Selection,
     /// The values of `--identity`.
     identity_files: Vec<String>,
     /// Their keys, once read. A pipe can be read only once, and `diff` opens two backups.
@@ -81,13 +81,14 @@ struct View {
 impl View {
     fn new(etcd_prefix: &str, namespace: &str, show_secrets: bool, backup: Option<&str>) -> View {
         let prefix = etcd_prefix.trim_end_matches('/').to_owned();
-        let (path, backup) = (format!("{prefix}/"), backup.map(lossless::path));
+        let path = format!("{prefix}/");
         View {
             prefix,
             path,
             namespace: namespace.to_owned(),
             show_secrets,
-            backup,
+            backup: backup.map(str::to_owned),
+            selection: Selection::default(),
             identity_files: Vec::new(),
             identities: OnceCell::new(),
         }
@@ -95,20 +96,31 @@ impl View {
 
     /// Opens the store, and narrows the view to `resource`.
     fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<Source, Exit> {
-        let mut source = self.open_source(self.backup.as_deref(), line)?;
+        let mut source = self.open_source(line)?;
         if let Some(resource) = resource {
             self.path = lookup::resource_path(&mut source, resource, &self.prefix)?;
         }
         Ok(source)
     }
 
-    /// Opens `backup`, or else the server that the global flags name.
-    fn open_source(&self, backup: Option<&Path>, line: &CommandLine) -> Result<Source, Exit> {
-        let identities = match self.identities.get() {
-            Some(identities) => identities,
-            None => read_identities(&self.identity_files).map(|read| self.identities.get_or_init(|| read))?,
-        };
-        Source::open(backup, identities, line)
+    /// Whether the flags name a saved state instead of a server.
+    fn is_saved(&self) -> bool {
+        self.backup.is_some() || self.selection != Selection::default()
+    }
+
+    /// Opens the saved state or the server that the flags name.
+    fn open_source(&self, line: &CommandLine) -> Result<Source, Exit> {
+        match self.is_saved() {
+            true => Source::of_backup(&Named::new(self.backup.as_deref(), self.selection.clone(), line)?, self.identities()?),
+            false => Source::of_server(line),
+        }
+    }
+
+    fn identities(&self) -> Result<&Identities, Exit> {
+        match self.identities.get() {
+            Some(identities) => Ok(identities),
+            None => read_identities(&self.identity_files).map(|read| self.identities.get_or_init(|| read)),
+        }
     }
 
     /// Parses a key. Returns `None` if it names no object in the selected namespace.

@@ -1,7 +1,5 @@
 //! Reads keys and their history from a server or from a backup file, with the same results.
 
-use std::path::Path;
-
 use bytes::Bytes;
 
 use super::replay::{Outcome, Until, follow};
@@ -10,11 +8,10 @@ use crate::backup::{Identities, Keyspace, Location};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::prefix::prefix_end;
-use crate::ctl::snapshot::print_warnings;
+use crate::ctl::snapshot::Named;
 use crate::ctl::spool::Sorter;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest};
 use crate::pb::mvccpb::KeyValue;
-use crate::terminal::progress::with_progress;
 
 /// The number of keys per range request.
 const BATCH: i64 = 500;
@@ -76,16 +73,14 @@ impl Write {
 pub type Visitor<'a> = &'a mut dyn FnMut(Write) -> Result<(), Exit>;
 
 impl Source {
-    /// Opens `backup`, or else the server that the global flags name.
-    pub fn open(backup: Option<&Path>, identities: &Identities, line: &CommandLine) -> Result<Source, Exit> {
-        Ok(match backup {
-            Some(path) => {
-                let keyspace = with_progress(|progress| Keyspace::open(path, identities, progress))?;
-                print_warnings(&keyspace.warnings);
-                Source::Backup(keyspace)
-            }
-            None => Source::Server(Box::new(Server::open(line)?)),
-        })
+    /// Opens a saved state.
+    pub fn of_backup(named: &Named, identities: &Identities) -> Result<Source, Exit> {
+        named.inspect(identities, |backup, progress| Keyspace::of(backup, named.source.to_string(), progress)).map(Source::Backup)
+    }
+
+    /// Connects to the server that the global flags name.
+    pub fn of_server(line: &CommandLine) -> Result<Source, Exit> {
+        Ok(Source::Server(Box::new(Server::open(line)?)))
     }
 
     /// The current revision. A server is asked for `key`, which the user must be allowed to read.

@@ -10,7 +10,7 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::output::{Format, Output};
 use super::session::show;
-use crate::backup::{Backup, Identities, RestoreOptions};
+use crate::backup::{Identities, RestoreOptions};
 use crate::config::server_config::server_config;
 use crate::config::value::Form;
 use crate::config::{Config, lossless};
@@ -19,21 +19,28 @@ use crate::migrate::KineExport;
 use crate::terminal::progress::with_progress;
 
 pub use save::{SAVE, encoding_for, save};
-pub use source::destination;
+use source::{AT, HISTORY, MEMBER};
+pub use source::{Named, destination};
 
 const WAL_DIR: Flag = flag("wal-dir", Form::Text, "", "the member's WAL directory, if it is outside the data directory");
 pub(super) const IDENTITY: Flag =
     flag("identity", Form::Text, "", "file with the age secret key of an encrypted backup; may be repeated");
 
 /// Flags of `snapshot status`.
-pub const STATUS: &[Flag] = &[IDENTITY];
+pub const STATUS: &[Flag] = &[IDENTITY, AT, MEMBER, HISTORY];
 
 /// Flags of `snapshot files`.
-pub const FILES: &[Flag] =
-    &[IDENTITY, flag("extract", Form::Text, "", "write the files below this directory; existing files are never replaced")];
+pub const FILES: &[Flag] = &[
+    IDENTITY,
+    AT,
+    MEMBER,
+    HISTORY,
+    flag("extract", Form::Text, "", "write the files below this directory; existing files are never replaced"),
+];
 
 /// Flags of `snapshot export`.
-pub const EXPORT: &[Flag] = &[IDENTITY, flag("format", Form::Text, "", "kine-sql: input for the sqlite3 program (required)")];
+pub const EXPORT: &[Flag] =
+    &[IDENTITY, AT, MEMBER, HISTORY, flag("format", Form::Text, "", "kine-sql: input for the sqlite3 program (required)")];
 
 /// Flags of `snapshot restore`.
 pub const RESTORE: &[Flag] = &[
@@ -47,32 +54,24 @@ pub const RESTORE: &[Flag] = &[
     switch("mark-compacted", "compact all history, so that watchers re-list; required with --bump-revision"),
     switch("skip-hash-check", "accept a missing or wrong SHA-256, as in a db file copied from a data directory"),
     IDENTITY,
-    flag(
-        "at",
-        Form::Text,
-        "",
-        "with scheduled backups: the revision, time or age (such as 10m) to restore instead of the newest",
-    ),
-    flag("member", Form::Text, "", "with scheduled backups of several members: whose to restore"),
-    flag("history", Form::Number, "0", "with scheduled backups of several stores: the history, as `snapshot list` numbers it"),
+    AT,
+    MEMBER,
+    HISTORY,
     flag("initial-memory-map-size", Form::Number, "0", "ignored; accepted for compatibility with etcdutl"),
 ];
 
-/// `snapshot status FILE`
+/// `snapshot status FILE|DIR|URL`
 pub fn status(line: &CommandLine) -> Result<(), Exit> {
-    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot status requires exactly one argument")) };
+    let named = Named::from_line("status", line)?;
     let format = Format::requested(line)?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
-    let (status, warnings) = with_progress(|progress| {
-        Backup::inspect(&lossless::path(path), &identities, progress, |backup| Ok((backup.status(progress)?, backup.warnings)))
-    })?;
-    print_warnings(&warnings);
+    let status = named.inspect(&identities, |backup, progress| backup.status(progress))?;
     show(&status, format, &mut Output::new(false))
 }
 
-/// `snapshot files FILE`
+/// `snapshot files FILE|DIR|URL`
 pub fn files(line: &CommandLine) -> Result<(), Exit> {
-    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot files requires exactly one argument")) };
+    let named = Named::from_line("files", line)?;
     if Format::requested(line)? != Format::Simple {
         return Err(Exit::bad_feature("snapshot files supports only --write-out=simple"));
     }
@@ -80,8 +79,7 @@ pub fn files(line: &CommandLine) -> Result<(), Exit> {
         return Err(Exit::bad_args("--extract must name a directory"));
     }
     let identities = read_identities(&line.texts(IDENTITY.name))?;
-    let backup = with_progress(|progress| Backup::inspect(&lossless::path(path), &identities, progress, Ok))?;
-    print_warnings(&backup.warnings);
+    let backup = named.inspect(&identities, |backup, _| Ok(backup))?;
     if backup.attachments.is_empty() {
         return Err(Exit::error("the backup carries no usable files. --include and --backup-include add them to new backups"));
     }
@@ -96,9 +94,9 @@ pub fn files(line: &CommandLine) -> Result<(), Exit> {
     Ok(())
 }
 
-/// `snapshot export --format=kine-sql FILE`
+/// `snapshot export --format=kine-sql FILE|DIR|URL`
 pub fn export(line: &CommandLine) -> Result<(), Exit> {
-    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot export requires exactly one argument")) };
+    let named = Named::from_line("export", line)?;
     if line.text("format") != "kine-sql" {
         return Err(Exit::bad_args("snapshot export requires --format=kine-sql"));
     }
@@ -106,7 +104,7 @@ pub fn export(line: &CommandLine) -> Result<(), Exit> {
         return Err(Exit::bad_feature("snapshot export supports only --write-out=simple"));
     }
     let identities = read_identities(&line.texts(IDENTITY.name))?;
-    let backup = with_progress(|progress| Backup::inspect(&lossless::path(path), &identities, progress, Ok))?;
+    let backup = named.inspect(&identities, |backup, _| Ok(backup))?;
     let export = with_progress(|progress| KineExport::new(&backup, progress))?;
     // Progress would garble the output on a terminal.
     export.write_sql(&mut BufWriter::new(io::stdout().lock()), &|_, _, _| {})?;
@@ -117,7 +115,7 @@ pub fn export(line: &CommandLine) -> Result<(), Exit> {
 
 /// `snapshot restore FILE|DIR|URL`. Like etcdutl, it reports on stderr only.
 pub fn restore(line: &CommandLine) -> Result<(), Exit> {
-    let [path] = &line.args[..] else { return Err(Exit::bad_args("snapshot restore requires exactly one argument")) };
+    let named = Named::from_line("restore", line)?;
     let bump_revision =
         u64::try_from(line.number("bump-revision")).map_err(|_| Exit::error("--bump-revision cannot be negative"))?;
     if (bump_revision > 0) != line.is_on("mark-compacted") {
@@ -126,7 +124,7 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     let options = RestoreOptions { skip_hash_check: line.is_on("skip-hash-check"), bump_revision };
     let config = member_config(line)?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
-    let restored = source::restore(path, line, &identities, &config, options)?;
+    let restored = named.restore(&identities, &config, options)?;
     print_warnings(&restored.warnings);
     eprintln_lossy!(
         "Restored {} keys at revision {} into {:?}, as {}",

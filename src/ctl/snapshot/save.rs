@@ -82,7 +82,7 @@ pub fn encoding_for(path: &Path, recipients: &[String], includes: &[String]) -> 
         return Err(Exit::bad_args("with --include, the file's name must end with .gz or .gz.age"));
     }
     let includes: Vec<PathBuf> = includes.iter().map(|text| lossless::path(text)).collect();
-    Ok(Encoding { compression, recipients, attachments: Attachments::collect(&includes)?, is_single_member: false })
+    Ok(Encoding { compression, recipients, attachments: Attachments::collect(&includes)?, ..Encoding::default() })
 }
 
 fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<Saved, Exit> {

@@ -1,68 +1,126 @@
-//! The argument of `snapshot restore`: a snapshot, a stopped member, or a directory or bucket with scheduled backups.
+//! The argument and the flags with which a command names a saved state.
+
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
 
 use super::print_warnings;
-use crate::backup::{self, At, Backup, Destination, Identities, OpenError, ReadOptions, RestoreOptions, Restored, Selection};
+use crate::backup::{
+    Asker, At, Backup, Destination, HashCheck, Identities, Progress, ReadOptions, RestoreOptions, Restored, Selection, Source,
+    restore_opened, scratch_dir,
+};
+use crate::board::backup::readable_destination;
+use crate::board::service::Service;
+use crate::config::value::Form;
 use crate::config::{Config, lossless};
 use crate::ctl::Exit;
-use crate::ctl::flags::CommandLine;
-use crate::data_dir::DataDir;
+use crate::ctl::flags::{CommandLine, Flag, flag};
+use crate::ctl::session::check_is_local;
+use crate::error::Fault;
 use crate::escape;
 use crate::terminal::progress::with_progress;
 
-/// Parses a directory or URL, with the `AWS_*` variables of this process.
-pub fn destination(place: &str) -> Result<Destination, Exit> {
+pub const AT: Flag =
+    flag("at", Form::Text, "", "with scheduled backups: the revision, time (14:30) or age (10m) instead of the newest");
+pub const MEMBER: Flag = flag("member", Form::Text, "", "with scheduled backups of several members: whose to use");
+pub const HISTORY: Flag =
+    flag("history", Form::Number, "0", "with scheduled backups of several stores: the history, as `snapshot list` numbers it");
+
+/// A saved state that has been named, but not read.
+pub struct Named {
+    pub source: Source,
+    pub selection: Selection,
+    pub asker: Asker,
+    /// The directory for temporary files.
+    scratch: PathBuf,
+}
+
+impl Named {
+    /// Resolves `place`, or else the backups of this board's service.
+    pub fn new(place: Option<&str>, selection: Selection, line: &CommandLine) -> Result<Named, Exit> {
+        let (source, asker) = match place {
+            Some(place) => (Source::resolve(place, &variables())?, Asker::default()),
+            None => service_backups(line).map(|(destination, asker)| (Source::Scheduled(destination), asker))?,
+        };
+        source.check(&selection).map_err(Exit::bad_args)?;
+        Ok(Named { source, selection, asker, scratch: scratch_dir(&lossless::path(place.unwrap_or_default())) })
+    }
+
+    /// Reads the argument and the flags of `snapshot COMMAND`.
+    pub(super) fn from_line(command: &str, line: &CommandLine) -> Result<Named, Exit> {
+        let given = |flag: Flag| line.is_given(flag.name).then(|| line.text(flag.name));
+        let at = given(AT).map(str::parse::<At>).transpose().map_err(|why| Exit::bad_args(format!("invalid --at: {why}")))?;
+        let history = given(HISTORY).map(|_| line.number(HISTORY.name).cast_unsigned());
+        let selection = Selection { member: given(MEMBER).map(str::to_owned), history, at };
+        let usage = format!("snapshot {command} requires exactly one argument");
+        match &line.args[..] {
+            [place] => Named::new(Some(place), selection, line),
+            // In a script for etcdutl, a missing argument is an unset variable, and a success would vouch for the wrong backup.
+            [] if selection != Selection::default() || std::io::stdin().is_terminal() => {
+                Named::new(None, selection, line).map_err(|exit| Exit::bad_args(format!("{usage}: {}", exit.text)))
+            }
+            _ => Err(Exit::bad_args(usage)),
+        }
+    }
+
+    /// How a command that changes nothing reads backups.
+    pub fn options<'a>(&'a self, identities: &'a Identities) -> ReadOptions<'a> {
+        ReadOptions { identities, scratch: &self.scratch, check: HashCheck::IfPresent }
+    }
+
+    /// Opens the state, and prints its warnings and how it was chosen.
+    fn open(&self, options: ReadOptions<'_>) -> Result<Backup, Fault> {
+        let (mut backup, lines) = with_progress(|progress| self.source.open(&self.selection, &self.asker, options, progress))?;
+        print_warnings(&std::mem::take(&mut backup.warnings));
+        for line in lines {
+            eprintln_lossy!("{}", escape::text(&line));
+        }
+        Ok(backup)
+    }
+
+    /// Creates the data directory of `config`.
+    pub(super) fn restore(&self, identities: &Identities, config: &Config, options: RestoreOptions) -> Result<Restored, Fault> {
+        let name = format!("\"{}\"", self.source);
+        if matches!(self.source, Source::Scheduled(_)) || self.selection.at.is_some() {
+            // The choice is printed before the store is written, which a line of progress would garble.
+            return restore_opened(&name, &|options| self.open(options), identities, config, options, &|_, _, _| {});
+        }
+        with_progress(|progress| {
+            let open = |options: ReadOptions<'_>| Ok(self.source.open(&self.selection, &self.asker, options, progress)?.0);
+            restore_opened(&name, &open, identities, config, options, progress)
+        })
+    }
+
+    /// Opens the state for a command that changes nothing, and runs `read`. An error of either step names the source.
+    pub fn inspect<T>(
+        &self,
+        identities: &Identities,
+        read: impl FnOnce(Backup, Progress<'_>) -> Result<T, Fault>,
+    ) -> Result<T, Exit> {
+        let result = self.open(self.options(identities)).and_then(|backup| with_progress(|progress| read(backup, progress)));
+        Ok(result.map_err(|fault| Fault::new(format!("cannot read snapshot \"{}\": {fault}", self.source)))?)
+    }
+}
+
+/// Parses a directory or URL. The default is the destination of this board's service.
+pub fn destination(place: Option<&str>, line: &CommandLine) -> Result<Destination, Exit> {
+    match place {
+        Some(place) => Ok(Destination::parse(place, &variables())?.or_nested()?),
+        None => Ok(service_backups(line)?.0),
+    }
+}
+
+fn service_backups(line: &CommandLine) -> Result<(Destination, Asker), Exit> {
+    check_is_local(line)?;
+    let unknown = |why: &str| Exit::bad_args(format!("cannot find this board's backups ({why}). Name their directory or URL"));
+    if !rustix::process::geteuid().is_root() {
+        return Err(unknown("that needs sudo"));
+    }
+    let service = Service::inspect().map_err(|exit| unknown(&exit.text))?;
+    Ok((readable_destination(&service), Asker::of(&service.config)))
+}
+
+/// The variables of this process, of which a URL needs `AWS_*`.
+fn variables() -> Vec<(String, String)> {
     let encode = |text: std::ffi::OsString| lossless::encode(text.as_encoded_bytes());
-    let env: Vec<_> = std::env::vars_os().map(|(name, value)| (encode(name), encode(value))).collect();
-    Ok(Destination::parse(place, &env)?.or_nested()?)
-}
-
-/// Restores from `place`.
-pub fn restore(
-    place: &str,
-    line: &CommandLine,
-    identities: &Identities,
-    config: &Config,
-    options: RestoreOptions,
-) -> Result<Restored, Exit> {
-    let selection = selection(line)?;
-    let destination = destination(place)?;
-    let source = destination.to_string();
-    if has_scheduled_backups(place, &destination) {
-        let open = |options: ReadOptions<'_>| {
-            let (mut backup, summary) = with_progress(|progress| selection.open(&destination, options, progress))?;
-            print_warnings(&std::mem::take(&mut backup.warnings));
-            eprintln_lossy!("{}", escape::text(&summary));
-            Ok(backup)
-        };
-        return Ok(backup::restore_opened(&source, &open, identities, config, options, &|_, _, _| {})?);
-    }
-    if let Some(flag) = ["at", "member", "history"].into_iter().find(|flag| line.is_given(flag)) {
-        return Err(Exit::bad_args(format!("--{flag} needs a directory or URL with scheduled backups, and {source} is none")));
-    }
-    Ok(with_progress(|progress| {
-        let Some((prefix, name)) = destination.split_file() else {
-            return backup::restore_with(&lossless::path(place), identities, config, options, progress);
-        };
-        let open = |options: ReadOptions<'_>| {
-            Backup::from_reader(&mut prefix.open(&name)?, options, progress).map_err(OpenError::into_fault)
-        };
-        backup::restore_opened(&source, &open, identities, config, options, progress)
-    })?)
-}
-
-fn selection(line: &CommandLine) -> Result<Selection, Exit> {
-    let given = |flag| line.is_given(flag).then(|| line.text(flag));
-    let at = given("at").map(str::parse::<At>).transpose().map_err(|why| Exit::bad_args(format!("invalid --at: {why}")))?;
-    let history = line.is_given("history").then(|| line.number("history").cast_unsigned());
-    Ok(Selection { member: given("member").map(str::to_owned), history, at })
-}
-
-/// A member's directory stands for that member, even if it also holds backups.
-fn has_scheduled_backups(place: &str, destination: &Destination) -> bool {
-    if Destination::is_url(place) {
-        return destination.split_file().is_none();
-    }
-    let path = lossless::path(place);
-    let is_member = DataDir::at(&path).member.is_dir() || DataDir::of_member(&path).snap.is_dir();
-    path.is_dir() && !is_member && !destination.backups().is_ok_and(|backups| backups.is_empty())
+    std::env::vars_os().map(|(name, value)| (encode(name), encode(value))).collect()
 }

@@ -4,6 +4,7 @@ use super::Handle;
 use crate::error::Fault;
 use crate::server::repair_log::{RECENT_DAYS, is_recent};
 use crate::server::state::StateView;
+use crate::server::state::skip::Skip;
 use crate::server::storage::anchor::Anchor;
 
 /// The corruption that a member has found.
@@ -40,6 +41,11 @@ impl Handle {
     /// Records the backup from which this member can repair itself. Blocks on the disk.
     pub(crate) fn set_anchor(&self, anchor: Option<&Anchor>) -> Result<(), Fault> {
         self.shared.storage.set_anchor(anchor)
+    }
+
+    /// The jumps in revisions that this process has applied.
+    pub(crate) fn skips(&self) -> Vec<Skip> {
+        self.shared.state.skips()
     }
 
     /// Summarises the repair log and the last comparison of hashes.

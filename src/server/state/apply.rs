@@ -13,6 +13,7 @@ use super::ReplicatedState;
 use super::command::Command;
 use super::membership::Member;
 use super::request::Request;
+use super::skip::Skip;
 use crate::auth::{AuthChange, AuthError, Caller};
 use crate::error::{Error, Fault};
 use crate::host::Clock;
@@ -229,7 +230,9 @@ impl ApplyBatch<'_> {
             // `change_auth` has applied it.
             Command::Auth(_) => Ok(Ok(self.done())),
             Command::SkipRevisions(request) => {
+                let from = self.batch.current();
                 self.batch.bump_revision(request.count, request.at_least);
+                self.state.record_skip(Skip { from, to: self.batch.current(), is_deliberate: request.at_least > 0 });
                 if request.compact {
                     self.prune |= self.batch.compact(self.batch.current()).is_ok();
                 }

@@ -9,6 +9,7 @@ pub(super) mod auth;
 pub(super) mod command;
 pub(super) mod membership;
 pub(super) mod request;
+pub(super) mod skip;
 pub(super) mod tables;
 
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -26,6 +27,7 @@ use auth::LiveAuth;
 use command::Command;
 use membership::Membership;
 use request::Request;
+use skip::{MAX_SKIPS, Skip};
 use tables::Tables;
 
 /// The live state. One thread applies entries to it; any thread reads it.
@@ -35,6 +37,8 @@ pub(crate) struct ReplicatedState {
     pub auth: LiveAuth,
     alarms: Mutex<Alarms>,
     members: Mutex<Membership>,
+    /// The skips that this process has applied. They are not part of a checkpoint.
+    skips: Mutex<Vec<Skip>>,
 }
 
 /// The state at one applied index. Index pruning is suspended while a view exists, so its lifetime must be bounded.
@@ -44,6 +48,8 @@ pub(crate) struct StateView {
     pub keyspace: StoreSnapshot,
     pub leases: Vec<LeaseRecord>,
     pub tables: Tables,
+    /// See [`ReplicatedState::skips`].
+    pub skips: Vec<Skip>,
 }
 
 /// A state that was read from a checkpoint file and is not shared yet.
@@ -92,6 +98,7 @@ impl ReplicatedState {
             auth: LiveAuth::new(auth),
             alarms: alarms.into(),
             members: membership.into(),
+            skips: Mutex::default(),
         }
     }
 
@@ -109,13 +116,24 @@ impl ReplicatedState {
     /// Takes a point-in-time view. Only the applying thread may call this, between two entries.
     pub fn view(&self, applied: LogId) -> StateView {
         let leases = self.lessor().records().collect();
-        StateView { applied, keyspace: self.store.snapshot(), leases, tables: self.tables() }
+        StateView { applied, keyspace: self.store.snapshot(), leases, tables: self.tables(), skips: self.skips() }
+    }
+
+    /// The skips since the checkpoint that was loaded, oldest first.
+    pub fn skips(&self) -> Vec<Skip> {
+        lock(&self.skips).clone()
+    }
+
+    fn record_skip(&self, skip: Skip) {
+        let mut skips = lock(&self.skips);
+        skips.push(skip);
+        skips.truncate(MAX_SKIPS);
     }
 
     /// Copies the small tables.
     pub fn tables(&self) -> Tables {
         // Exhaustive, so that a field added to the live state has to be added to `Tables` too.
-        let ReplicatedState { store: _, lessor: _, auth, alarms, members } = self;
+        let ReplicatedState { store: _, lessor: _, auth, alarms, members, skips: _ } = self;
         let alarms = lock(alarms).clone();
         let auth = auth.read().state.clone();
         Tables { alarms, auth, membership: lock(members).clone() }

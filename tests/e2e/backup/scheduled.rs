@@ -179,6 +179,7 @@ fn reinstalled_and_restored_stores_keep_the_earlier_backups() {
     let dir = TempDir::new().unwrap();
     let mut server = prepare(dir.path());
     start_on_request(&mut server);
+    request(&server).unwrap();
     (0..20).for_each(|_| _ = server.client().call(&put("a", "1")));
     take_backups(&server, 2);
     let lost = files(dir.path());
@@ -190,15 +191,16 @@ fn reinstalled_and_restored_stores_keep_the_earlier_backups() {
     until("the warning", || status(&server).contains("is far behind its backup").then_some(()));
     assert!(server.log().contains(text(&lost[1])) && status(&server).contains("none yet"));
     take_backups(&server, 3);
-    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 3), (2, 4)]);
+    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 4)]);
 
     server.kill();
     fs::remove_dir_all(server.data_dir()).unwrap();
     let snapshot = Snapshot::with_bytes(&fs::read(&lost[1]).unwrap());
     snapshot.restore_with(&under_test(), &server, &["--bump-revision=1000", "--mark-compacted"]).success();
     server.restart();
+    request(&server).unwrap();
     take_backups(&server, 3);
-    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 3), (2, 4), (3, 1025), (3, 1026)]);
+    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 4), (3, 1023), (3, 1026)]);
     assert!(!status(&server).contains("far behind"));
 }
 
@@ -217,8 +219,9 @@ fn old_image_of_the_card_keeps_the_later_backups() {
     fs::remove_dir_all(server.data_dir().join("member")).unwrap();
     run(Path::new("cp"), &["-a", text(&image.path().join("member")), text(server.data_dir())]).success();
     server.restart();
+    request(&server).unwrap();
     take_backups(&server, 3);
-    assert_eq!(listed(dir.path()), [(1, 2), (1, 3), (2, 4), (2, 5)]);
+    assert_eq!(listed(dir.path()), [(1, 2), (1, 3), (2, 2), (2, 5)]);
 }
 
 #[test]

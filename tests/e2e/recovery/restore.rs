@@ -117,13 +117,17 @@ fn system_restore_takes_the_newest_good_state() {
 }
 
 #[test]
-fn system_restore_prefers_the_lost_store_to_the_reinstalled_one() {
+fn system_restore_offers_the_lost_store_beside_the_reinstalled_one() {
     let Some(board) = Board::boot() else { return };
     board.ok("for key in a b c d e; do bramble put $key 1; done; bramble backup /mnt/usb");
     board.reinstall();
     board.ok("for n in $(seq 9); do bramble put fresh $n; done; bramble backup /mnt/usb");
     board.ok("cd /mnt/usb/bramble; for name in board-0000*.gz; do cp $name shop-${name#board-}; done");
-    board.prints("bramble restore --yes", &["5 keys at revision 6", "Not chosen: /mnt/usb/bramble/board-01"]);
+    for command in ["restore --yes", "snapshot restore /mnt/usb --member board", "registry ls --member board"] {
+        board.run(&format!("bramble {command}")).failure(1, "several histories could be meant");
+    }
+    board.prints("sleep 2; bramble restore --at 0s --dry-run", &["Restoring: /mnt/usb/bramble/board-01"]);
+    board.prints("bramble restore --history 1 --yes", &["5 keys at revision 6", "Not chosen: /mnt/usb/bramble/board-01"]);
     assert_eq!(board.keys(), "a b c d e");
 
     board.ok("echo ETCD_NAME=renamed >/etc/default/bramble");

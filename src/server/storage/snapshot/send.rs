@@ -38,7 +38,7 @@ enum Stage {
 
 impl SnapshotReader {
     pub(crate) fn new(view: StateView, tokens: &SnapshotTokens, on_fault: OnFault) -> SnapshotReader {
-        let StateView { applied: _, keyspace, leases, tables } = view;
+        let StateView { applied: _, skips: _, keyspace, leases, tables } = view;
         let mut page = if tables.auth.is_used() { MAGIC_WITH_AUTH } else { MAGIC }.to_vec();
         let mut put = |table: Table, key: &[u8], value: &[u8]| {
             match (table, key) {

@@ -135,11 +135,14 @@ fn at_undoes_a_deletion() {
         assert!(try_restore(place, &[at]).1.stderr.contains("invalid --at: expected a revision"), "{at}");
     }
     let full = entries(dir.path(), ".db.gz").remove(0);
-    assert!(try_restore(text(&full), &["--at=3"]).1.stderr.contains("--at needs a directory"));
+    assert_eq!(keys(&restore(text(&full), &["--at=3"]).0), "first namespace");
+    assert!(try_restore("other.db", &["--at=3"]).1.stderr.contains("--at needs scheduled backups"));
+    assert!(bramble(&["snapshot", "status", place, "--at=4", "-w", "json"]).success().contains(r#""revision":4,"totalKey":1"#));
+    assert!(restore(place, &["--at=2200-01-01T00:00:00Z"]).1.contains("is in the future"));
     for (name, flag) in
         [("m1-010001-20270115T080000Z-rev2.db.gz", "--history"), ("m2-000001-20270115T080000Z-rev2.db.gz", "--member")]
     {
-        fs::copy(&full, dir.path().join(name)).unwrap();
+        fs::write(dir.path().join(name), "").unwrap();
         try_restore(place, &[]).1.failure(1, flag);
     }
     fs::write(&entries(dir.path(), "-rev5.db.gz")[0], "rotten").unwrap();
@@ -227,7 +230,7 @@ fn system_log_catches_up_with_the_compactions_during_a_hang() {
 /// The store loses a write that the log has: at a power cut, or because an old image of its card is put back.
 #[test]
 fn store_that_went_back_does_not_continue_the_log() {
-    for (is_power_cut, lost_writes, history) in [(true, 1, 1), (false, 1, 1), (false, 3, 2)] {
+    for (is_power_cut, lost_writes) in [(true, 1), (false, 1), (false, 3)] {
         let dir = TempDir::new().unwrap();
         let mut server = start(dir.path(), &[]);
         let [member, image] = ["member", "member.image"].map(|name| server.data_dir().join(name));
@@ -241,14 +244,34 @@ fn store_that_went_back_does_not_continue_the_log() {
         if is_power_cut {
             change_boot_id(server.data_dir());
         }
-        server.add_flag("--backup-dir=");
+        server.add_flag(format!("--backup-dir={}/unmounted", text(dir.path())));
         server.restart();
         server.client().call(&put("instead", "1"));
+        wait_for_metric(&server, "failing 1");
         server.terminate();
         server.add_flag(format!("--backup-dir={}", text(dir.path())));
         server.restart();
         until("a new chain", || (entries(dir.path(), ".db.gz").len() == 2).then_some(()));
         put_and_wait(&server, "x");
-        assert_eq!(keys(&restore(text(dir.path()), &[&format!("--history={history}")]).0), "first instead x");
+        assert_eq!(keys(&restore(text(dir.path()), &["--history=2"]).0), "first instead x");
+        assert_eq!(keys(&restore(text(dir.path()), &["--history=1"]).0), "first lost");
+        assert!(http::get(&server, "/status").body.contains("bramble restore --history 1"));
+        try_restore(text(dir.path()), &[]).1.failure(1, "it went back to revision");
     }
+}
+
+#[test]
+fn power_cuts_do_not_shorten_the_span() {
+    let dir = TempDir::new().unwrap();
+    let mut server = start(dir.path(), &["--backup-retention=3"]);
+    server.client().call(&delete("first"));
+    for _ in 0..5 {
+        server.kill();
+        change_boot_id(server.data_dir());
+        server.restart();
+        put_and_wait(&server, "later");
+    }
+    until("the middle to be thinned out", || (entries(dir.path(), ".db.gz").len() == 3).then_some(()));
+    assert_eq!(keys(&restore(text(dir.path()), &["--at=2"]).0), "first");
+    assert_eq!(keys(&restore(text(dir.path()), &[]).0), "later");
 }

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::backup::names::{BackupFile, format_time};
+use crate::backup::names::format_time;
 use crate::config::units::Interval;
 use crate::config::value::Value;
-use crate::host::{self, MIN_VALID_UNIX_TIME};
+use crate::host;
+use crate::time_text::span_with_min_count;
 
 /// The moment whose state is restored. No later change is included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,15 +19,11 @@ pub enum At {
 }
 
 impl At {
-    /// Whether this moment is at or after the state of `full`.
-    pub(super) fn follows(self, full: &BackupFile) -> bool {
-        match self {
-            At::Revision(revision) => full.revision <= revision,
-            // The time in a full backup's name is rounded down.
-            At::Time(limit) => {
-                full.time.is_some_and(|time| time >= UNIX_EPOCH + MIN_VALID_UNIX_TIME && time + Duration::from_secs(1) <= limit)
-            }
-        }
+    /// A sentence with the time as it was understood, and its distance from the state that was `reached`.
+    pub fn describe_miss(self, reached: Option<SystemTime>) -> Option<String> {
+        let At::Time(time) = self else { return None };
+        let miss = span_with_min_count(time.duration_since(reached?).ok()?, 2);
+        Some(format!("Requested: {self}. The nearest saved state is {miss} earlier"))
     }
 
     fn parse(text: &str, now: SystemTime) -> Option<At> {

@@ -1,0 +1,144 @@
+//! Decides whether a store still continues its backups, and what its next one records. This module does no I/O.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use super::changes::Chain;
+use super::ledger::Ledger;
+use super::lineage::{Lineage, MAX_EARLIER, Origin, VERSION};
+use super::names::{BackupFile, MAX_CLOCK_LAG_SECS, next_sequence, unix_secs};
+
+/// The facts about a store that [`Succession::claim`] compares with its backups.
+pub struct Standing<'a> {
+    /// The store's revision when it last may have gone back in time.
+    pub revision: i64,
+    /// The log has found another write at its last revision.
+    pub has_diverged: bool,
+    /// For how long a write may stay unsynced, if the store has relaxed durability.
+    pub relaxed: Option<Duration>,
+    pub destination: &'a str,
+}
+
+/// The facts about the state that is about to be backed up.
+pub struct NextState {
+    pub revision: i64,
+    pub is_empty: bool,
+    pub has_peers: bool,
+    pub now: SystemTime,
+    /// `--backup-interval`
+    pub interval: Duration,
+    /// The monotonic time since the last scheduled backup, or since startup.
+    pub waited: Duration,
+    pub random: u64,
+}
+
+/// The chains with one member's name, oldest first.
+pub struct Succession {
+    /// Those that this store continues, with their lineage.
+    pub own: Vec<Chain>,
+    pub others: Vec<Chain>,
+}
+
+impl Succession {
+    /// Finds this store's chains among `all`. If the store lacks writes that they have, it gives them up in `ledger`. It then never
+    /// removes them, and begins a new history.
+    pub fn claim(ledger: &mut Ledger, all: Vec<Chain>, store: &Standing<'_>) -> Succession {
+        if let Some(origin) = reversion(ledger, &all, store) {
+            for chain in &all {
+                ledger.forget(&chain.full.name);
+            }
+            ledger.set_origin(origin);
+            ledger.last = None;
+        }
+        let (mut own, others): (Vec<Chain>, _) = all.into_iter().partition(|chain| ledger.has(&chain.full));
+        for chain in &mut own {
+            chain.lineage = ledger.lineage(&chain.full).cloned();
+        }
+        Succession { own, others }
+    }
+
+    /// The revision to which the store has gone back, and the chain with the later writes, while the destination has that.
+    pub fn abandoned(&self, ledger: &Ledger) -> Option<(i64, &Chain)> {
+        let recorded = self.own.last().and_then(|chain| chain.lineage.as_ref());
+        let Origin::Reverted { revision, left } = recorded.map_or_else(|| ledger.origin(), |lineage| lineage.origin.clone())
+        else {
+            return None;
+        };
+        Some((revision, self.others.iter().find(|chain| chain.full.name == left)?))
+    }
+
+    /// The sequence number and the lineage of the next backup.
+    pub fn next(&self, ledger: &Ledger, state: &NextState) -> (u64, Lineage) {
+        let previous = self.own.last();
+        let recorded = previous.and_then(|chain| chain.lineage.as_ref());
+        let last = self.others.last().into_iter().chain(previous).map(|chain| chain.full.clone()).max();
+        let sequence = next_sequence(previous.map(|chain| &chain.full), last.as_slice());
+        let now = unix_secs(state.now);
+        let preceding = if previous.is_some() { &self.own } else { &self.others };
+        let dates = preceding.iter().flat_map(Chain::states).map(|state| unix_secs(state.time));
+        let dates = dates.chain(recorded.map(|lineage| lineage.follows));
+        let follows = dates.filter(|date| *date <= now + MAX_CLOCK_LAG_SECS).max().unwrap_or(0);
+        let history = recorded.cloned().unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows)));
+        // A clock that is unset or behind must not use up the places, nor keep them from rotating.
+        let is_due = |last: &Chain| {
+            state.waited >= state.interval || now.saturating_sub(unix_secs(last.full.time)) >= state.interval.as_secs()
+        };
+        let is_scheduled = self.own.iter().rfind(|chain| chain.is_scheduled()).is_none_or(is_due);
+        let continues = ledger.skips.first().map_or(state.revision, |skip| skip.from);
+        (sequence, Lineage { continues, follows, is_scheduled, is_empty: state.is_empty, ..history })
+    }
+
+    fn begin_history(&self, ledger: &Ledger, state: &NextState, began: u64) -> Lineage {
+        let mut earlier = BTreeMap::new();
+        for chain in &self.others {
+            let highest = earlier.entry(chain.full.history()).or_default();
+            *highest = chain.highest_revision().max(*highest);
+        }
+        let earlier = earlier.into_iter().rev().take(MAX_EARLIER).collect();
+        let (origin, began) = match self.own.first() {
+            Some(oldest) => (Origin::Unrecorded, unix_secs(oldest.full.time)),
+            None if state.has_peers => (Origin::Replicated { revision: state.revision }, began),
+            None => (ledger.origin(), began),
+        };
+        Lineage {
+            version: VERSION,
+            store: state.random,
+            origin,
+            began,
+            earlier,
+            continues: 0,
+            follows: 0,
+            is_scheduled: true,
+            is_empty: false,
+        }
+    }
+}
+
+/// The store's new origin, if its history in the destination has writes that the store lacks.
+fn reversion(ledger: &Ledger, all: &[Chain], store: &Standing<'_>) -> Option<Origin> {
+    let present = all.iter().map(|chain| &chain.full).rfind(|full| ledger.has(full));
+    // The image of a card may be so old that all its backups have expired.
+    let last = ledger.last.as_ref().filter(|last| last.destination.as_deref() == Some(store.destination));
+    let known = present.cloned().or_else(|| BackupFile::parse(&last?.name, 0))?;
+    let is_later = |full: &BackupFile| {
+        full.history() == known.history() && full.sequence >= known.sequence && full.revision >= known.revision
+    };
+    let later: Vec<&Chain> = all.iter().filter(|chain| is_later(&chain.full)).collect();
+    let newest = *later.last()?;
+    let highest = newest.highest_revision();
+    let is_continued = newest.full.sequence > known.sequence;
+    let skip = ledger.skips.iter().find(|skip| skip.hides(highest) || is_continued && skip.to > known.revision);
+    // The owner has agreed that a power cut takes the last relaxed writes, some of which the log may have.
+    let is_expected = skip.zip(store.relaxed).is_some_and(|(skip, relaxed)| {
+        let lost: Vec<u64> =
+            newest.states().filter(|state| state.revision > skip.from).map(|state| unix_secs(state.time)).collect();
+        lost.iter().all(|time| time.abs_diff(lost[0]) <= relaxed.as_secs() + 1)
+    });
+    let is_behind =
+        is_continued || present.is_some() && (store.has_diverged || store.revision < highest || skip.is_some() && !is_expected);
+    let revision = skip.map_or(store.revision, |skip| skip.from);
+    is_behind.then(|| match ledger.skips.iter().rfind(|skip| skip.is_deliberate) {
+        Some(restore) => Origin::Restored { from: revision, to: restore.to },
+        None => Origin::Reverted { revision, left: newest.full.name.clone() },
+    })
+}

@@ -1,0 +1,176 @@
+//! Reads the existing backups and the settings for the next one, at the start of an attempt.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+
+use super::changes::{Chain, Link};
+use super::destination::Destination;
+use super::directory::{self, Placement, Reserve};
+use super::encoder::{Compression, Encoding};
+use super::encryption::Recipient;
+use super::includes;
+use super::ledger::Ledger;
+use super::names::{BackupFile, is_far_behind};
+use super::succession::{Standing, Succession};
+use super::transfer::Transfer;
+use crate::config::{Backups, Config};
+use crate::error::Fault;
+use crate::metrics::BACKUPS;
+use crate::server::Handle;
+
+/// The result of [`Surveyor::survey`].
+pub struct Survey {
+    /// Only the newest of the store's own has all its pieces. The others have at most their last.
+    pub chains: Succession,
+    pub encoding: Encoding,
+    pub reserve: Reserve,
+}
+
+impl Survey {
+    /// The store's newest full backup.
+    pub fn newest(&self) -> Option<&BackupFile> {
+        self.chains.own.last().map(|chain| &chain.full)
+    }
+}
+
+/// Compares a member with its destination.
+pub struct Surveyor {
+    settings: Backups,
+    member: String,
+    pub recipients: Vec<Recipient>,
+    /// The warnings of the last survey.
+    pub warnings: Vec<String>,
+    server: Handle,
+    carried_files: PathBuf,
+    /// The data directory, and any separate WAL directory.
+    store_dirs: Vec<PathBuf>,
+    /// The member gets its data from a cluster, so it may start far behind its old backups.
+    is_joining: bool,
+    relaxed: Option<Duration>,
+    /// A single member's revision at the first survey. Its writes may overtake a newer log before the destination appears.
+    first_revision: Option<i64>,
+    has_claimed: bool,
+}
+
+impl Surveyor {
+    pub fn new(config: &Config, settings: &Backups, recipients: Vec<Recipient>, server: Handle) -> Surveyor {
+        Surveyor {
+            settings: settings.clone(),
+            member: config.name.clone(),
+            recipients,
+            warnings: Vec::new(),
+            server,
+            carried_files: config.dirs().carried_files(),
+            store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
+            is_joining: config.join_existing,
+            relaxed: config.relaxed.as_ref().map(|relaxed| relaxed.interval),
+            first_revision: None,
+            has_claimed: false,
+        }
+    }
+
+    /// Lists the destination, reads the included files, and publishes what the operator should know about them.
+    pub fn survey(&mut self, transfer: &Transfer, ledger: &mut Ledger, link: &Link) -> Result<Survey, Fault> {
+        let destination = &transfer.destination;
+        let is_single_member = self.server.members().len() == 1;
+        if is_single_member && !self.has_claimed && self.first_revision.is_none() {
+            self.first_revision = transfer.watchdog.suspended(|| confirmed_revision(&self.server)).ok();
+        }
+        ledger.update(|ledger| ledger.note_skips(&self.server.skips()));
+        let reserve = self.prepare_directory(destination)?;
+        let all = self.list(transfer, ledger)?;
+        let mut revision = self.server.revision();
+        if all.iter().any(|chain| ledger.has(&chain.full) && chain.highest_revision() > revision) {
+            revision = transfer.watchdog.suspended(|| confirmed_revision(&self.server))?;
+        }
+        let standing = Standing {
+            revision: self.first_revision.take().unwrap_or(revision),
+            has_diverged: link.take_gone_back(),
+            relaxed: self.relaxed,
+            destination: &destination.to_string(),
+        };
+        self.has_claimed = true;
+        let chains = ledger.update(|ledger| Succession::claim(ledger, all, &standing));
+        let (attachments, mut warnings) = includes::read(&self.carried_files, &self.settings.includes);
+        let abandoned = chains
+            .abandoned(ledger)
+            .filter(|_| is_single_member)
+            .map(|(from, chain)| describe_reversion(from, chain, destination));
+        warnings.extend(abandoned.or_else(|| self.describe_lag(&chains, revision, destination)));
+        for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+            log::warn!(warning:% = warning, revision; "the backups need attention");
+        }
+        BACKUPS.set_warnings(warnings.clone());
+        self.warnings = warnings;
+        let recipients = self.recipients.clone();
+        let encoding = Encoding { compression: Compression::Gzip, recipients, attachments, is_single_member, lineage: None };
+        Ok(Survey { chains, encoding, reserve })
+    }
+
+    /// The member's chains. Listing a log can take thousands of operations, so it is left out where no decision needs it.
+    fn list(&self, transfer: &Transfer, ledger: &Ledger) -> Result<Vec<Chain>, Fault> {
+        let mut fulls = transfer.destination.backups()?;
+        fulls.retain(|backup| backup.is_of(&self.member));
+        let newest_own = fulls.iter().rposition(|full| ledger.has(full));
+        let mut chains = Vec::new();
+        for (at, full) in fulls.iter().enumerate() {
+            // Logs overlap, so either of a history's last two may reach furthest.
+            let may_end_history = fulls.get(at + 2).is_none_or(|later| later.history() != full.history());
+            let is_early = ledger.lineage(full).is_some_and(|lineage| !lineage.is_scheduled);
+            let mut chain = match (may_end_history || is_early).then(|| Chain::list(&transfer.destination, full)) {
+                Some(Ok(chain)) => chain,
+                Some(Err(fault)) if transfer.destination.is_remote() => return Err(fault),
+                // A log that cannot be listed cannot be restored either, and must not stop backups for good.
+                Some(Err(_)) | None => Chain::of(full.clone()),
+            };
+            if Some(at) != newest_own {
+                chain.pieces = Vec::from_iter(chain.pieces.pop());
+            }
+            chains.push(chain);
+            transfer.watchdog.note_progress();
+        }
+        Ok(chains)
+    }
+
+    fn describe_lag(&self, chains: &Succession, revision: i64, destination: &Destination) -> Option<String> {
+        let ahead = chains.others.iter().max_by_key(|chain| chain.highest_revision())?;
+        (is_far_behind(revision, ahead.highest_revision()) && (!self.is_joining || revision > 1)).then(|| {
+            format!(
+                "the store is far behind its backup {}, which is kept. If the store has lost its data, run `bramble restore`; \
+                 otherwise move that history's backups away",
+                destination.locate(&ahead.full.name)
+            )
+        })
+    }
+
+    /// Cleans a destination directory up, and compares its place with the store's.
+    fn prepare_directory(&self, destination: &Destination) -> Result<Reserve, Fault> {
+        let Destination::Directory(dir) = destination else { return Ok(Reserve::default()) };
+        directory::remove_partial_files(dir, &self.member)?;
+        let Some(placement) = Placement::of(dir) else { return Ok(Reserve::default()) };
+        let store: Vec<Placement> = self.store_dirs.iter().filter_map(|dir| Placement::of(dir)).collect();
+        BACKUPS.set_shares_device(store.iter().any(|store| store.shares_device(&placement)));
+        BACKUPS.set_is_on_system_device(Placement::of("/".as_ref()).is_some_and(|system| system.shares_device(&placement)));
+        let is_shared = store.iter().any(|store| store.shares_file_system(&placement));
+        Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::default() })
+    }
+}
+
+/// A restarted member applies the end of its WAL only once a leader has committed it again.
+fn confirmed_revision(server: &Handle) -> Result<i64, Fault> {
+    block_on(server.read_index()).map_err(|_| Fault::new("the member has yet to catch up with a leader"))?;
+    Ok(server.revision())
+}
+
+fn describe_reversion(revision: i64, left: &Chain, destination: &Destination) -> String {
+    format!(
+        "the store went back to revision {revision}, as after a lost write or with an old image of its card. It is behind its backup {}, \
+         which reaches revision {} and is kept. To return to that state, run `bramble restore --history {}`; otherwise move that \
+         history's backups away",
+        destination.locate(&left.full.name),
+        left.highest_revision(),
+        left.full.history()
+    )
+}

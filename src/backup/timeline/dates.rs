@@ -1,0 +1,65 @@
+//! Finds a time in a history whose clock may have jumped.
+//!
+//! Revisions give the true order of the states. A board without a clock boots with an old time, so a state that is dated before its
+//! predecessor may be much younger than it seems, and is never the answer for a time.
+
+use std::time::SystemTime;
+
+use super::guess::ROUNDING_SECS;
+use super::history::History;
+use crate::backup::changes::{Chain, SavedState, Stop};
+use crate::backup::names::{MAX_CLOCK_LAG_SECS, unix_secs};
+use crate::host::MIN_VALID_UNIX_TIME;
+
+/// Orders the states of a history: by revision, chain and piece. A log continues while the next full backup is written.
+type Position = (i64, u64, u32);
+
+/// A time's place in a history.
+#[derive(Default)]
+pub struct Located {
+    /// The last state that is known to precede the time.
+    last: Option<Position>,
+    /// The last state after that one whose date precedes the time, but is not trusted.
+    pub doubtful: Option<SavedState>,
+}
+
+impl Located {
+    /// Finds `time` in `history`. `now` is the reader's clock.
+    pub fn find(history: History<'_>, time: SystemTime, now: SystemTime) -> Located {
+        let horizon = unix_secs(time.max(now)) + MAX_CLOCK_LAG_SECS;
+        let mut states = Vec::from_iter(history.0.iter().flat_map(|chain| chain.states().map(move |state| (chain, state))));
+        states.sort_unstable_by_key(|(chain, state)| position(chain, state));
+        let mut located = Located::default();
+        let mut latest = MIN_VALID_UNIX_TIME.as_secs();
+        for (chain, state) in states {
+            let date = unix_secs(state.time);
+            let follows = chain.lineage.as_ref().map(|lineage| lineage.follows);
+            latest = follows.into_iter().chain([date]).filter(|date| *date <= horizon).fold(latest, u64::max);
+            // The time in a full backup's name is rounded down.
+            if date + u64::from(state.piece == 0) > unix_secs(time) {
+                continue;
+            }
+            if date + ROUNDING_SECS >= latest {
+                located = Located { last: Some(position(chain, &state)), doubtful: None };
+            } else if date >= MIN_VALID_UNIX_TIME.as_secs() && Some(state.revision) > located.last.map(|(revision, ..)| revision)
+            {
+                located.doubtful = Some(state);
+            }
+        }
+        located
+    }
+
+    /// Whether the history has a state from before the time.
+    pub fn is_reached(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// Where a replay of `chain` must end. `None` if the chain begins too late.
+    pub fn stop(&self, chain: &Chain) -> Option<Stop> {
+        chain.states().take_while(|state| Some(position(chain, state)) <= self.last).last().map(|state| Stop::Piece(state.piece))
+    }
+}
+
+fn position(chain: &Chain, state: &SavedState) -> Position {
+    (state.revision, chain.full.sequence, state.piece)
+}

@@ -1,0 +1,26 @@
+//! The scheduled backups in one destination, and the choice of a state among them. Every reader gets its answer here.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`at`] | The moment that the operator names |
+//! | [`history`] | The chains of one store, and whether another store has taken its place |
+//! | [`dates`] | Find a time in a history whose clock may have jumped |
+//! | [`guess`] | Stand in for a lineage that was not recorded |
+//! | [`choice`] | Answer a query: chosen, ambiguous or none |
+//! | [`read`] | List the destination, and open the chosen state |
+//!
+//! Only [`read`] does I/O.
+
+mod at;
+mod choice;
+mod dates;
+mod guess;
+mod history;
+mod read;
+#[cfg(test)]
+mod tests;
+
+pub use at::At;
+pub use choice::{Answer, Asker, Choice, Selection};
+pub use guess::{follows_restore, is_nearly_empty};
+pub use read::{Opened, Timeline};

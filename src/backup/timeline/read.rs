@@ -1,0 +1,150 @@
+//! Lists a destination with the lineage of its chains, and opens a chosen state.
+
+use std::io::{BufReader, Read};
+use std::time::{Duration, SystemTime};
+
+use super::at::At;
+use super::choice::{Answer, Asker, Choice, Selection, choose};
+use super::guess::ROUNDING_SECS;
+use crate::backup::changes::{Chain, Replayed, open_full};
+use crate::backup::destination::Destination;
+use crate::backup::encryption::{self, Identities};
+use crate::backup::input::{OpenError, ReadOptions, WatchedReader};
+use crate::backup::lineage::Lineage;
+use crate::backup::names::{BackupFile, describe_state};
+use crate::backup::unpack::read_head;
+use crate::backup::{Progress, gzip};
+use crate::error::Fault;
+use crate::host;
+use crate::time_text::span_with_min_count;
+
+/// A log with its usual interval reaches a moment to within this much, if the store has had any write.
+const USUAL_MISS: Duration = Duration::from_secs(180);
+
+/// The scheduled backups in a destination.
+pub struct Timeline {
+    pub destination: Destination,
+    /// By member, and then oldest first.
+    pub chains: Vec<Chain>,
+}
+
+/// The result of [`Timeline::open`].
+pub struct Opened<'t> {
+    /// The newest state that is intact, with all warnings in its backup.
+    pub state: Option<(&'t Chain, Replayed)>,
+    /// The defects of the full backups that were skipped.
+    pub damaged: Vec<Fault>,
+}
+
+impl Timeline {
+    /// Lists the chains of `member`, or of all members. The others' logs are not listed.
+    pub fn list(destination: &Destination, member: Option<&str>, identities: &Identities) -> Result<Timeline, Fault> {
+        let list = |full: BackupFile| match member {
+            Some(name) if full.member != name && !full.is_of(name) => Ok(Chain::of(full)),
+            _ => Ok(Chain { lineage: read_lineage(destination, &full, identities)?, ..Chain::list(destination, &full)? }),
+        };
+        let chains = destination.backups()?.into_iter().map(list).collect::<Result<_, Fault>>()?;
+        Ok(Timeline { destination: destination.clone(), chains })
+    }
+
+    /// The timeline that has only the chain of the full backup `name`, if that is a scheduled one.
+    pub fn only(&self, name: &str) -> Option<Timeline> {
+        let chain = self.chains.iter().find(|chain| chain.full.name == name)?;
+        Some(Timeline { destination: self.destination.clone(), chains: vec![chain.clone()] })
+    }
+
+    /// Answers by this machine's clock.
+    pub fn choose(&self, selection: &Selection, asker: &Asker) -> Answer<'_> {
+        choose(&self.chains, selection, asker, host::system_time())
+    }
+
+    /// Like [`Timeline::choose`], for a caller that cannot ask. The error lists the flags that settle a question.
+    pub fn choose_or_refuse(&self, selection: &Selection, asker: &Asker) -> Result<Choice<'_>, Fault> {
+        let options = match self.choose(selection, asker) {
+            Answer::Chosen(choice) => return Ok(choice),
+            Answer::None(why) => return Err(Fault::new(why)),
+            Answer::Ambiguous(options) => options,
+        };
+        let describe = |option: &Choice<'_>| {
+            let end = option.end();
+            format!(
+                "--member {} --history {} ({}{})",
+                end.member,
+                end.history(),
+                describe_state(end.revision, end.time),
+                option.origin()
+            )
+        };
+        let flags = Vec::from_iter(options.iter().map(describe)).join(", or ");
+        Err(Fault::new(format!("several histories could be meant. Choose one with {flags}")))
+    }
+
+    /// Replays `choice`, or as much of it as is intact. An error says nothing about the backups, so it is no reason to use older ones.
+    pub fn open<'t>(
+        &self,
+        choice: &Choice<'t>,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Opened<'t>, OpenError> {
+        let mut opened = Opened { state: None, damaged: Vec::new() };
+        let mut warnings = Vec::new();
+        // Chains overlap, so an older one may get past a damaged piece.
+        for &(chain, stop) in &choice.replays {
+            let reached = opened.state.as_ref().map_or(0, |(_, best)| best.revision);
+            if reached >= chain.end(stop).revision {
+                break;
+            }
+            let full = open_full(&self.destination, &chain.full, options, progress);
+            match full.and_then(|full| chain.replay(&self.destination, full, stop, options, progress)) {
+                Ok(replayed) if replayed.revision > reached => {
+                    let worse = opened.state.replace((chain, replayed));
+                    warnings.extend(worse.and_then(|(_, worse)| worse.shortfall));
+                }
+                Ok(_) => {}
+                Err(OpenError::Unusable(fault)) => opened.damaged.push(fault),
+                Err(error) => return Err(error),
+            }
+        }
+        if let Some((chain, state)) = &mut opened.state {
+            let highest = choice.history.highest_revision();
+            let revision = state.revision;
+            if highest > revision && (choice.at.is_none() || state.shortfall.is_some()) {
+                warnings.push(format!("the store had reached revision {highest}, and the changes after {revision} are left out"));
+            }
+            warnings.extend(choice.at.and_then(|at| unusual_miss(at, chain, state.time)));
+            state.backup.warnings.extend(warnings.into_iter().chain(choice.warnings.clone()));
+        }
+        Ok(opened)
+    }
+}
+
+/// A warning if a state of `chain` at `reached` is further from the moment than a log would be.
+fn unusual_miss(at: At, chain: &Chain, reached: Option<SystemTime>) -> Option<String> {
+    let At::Time(time) = at else { return None };
+    let miss = time.min(host::system_time()).duration_since(reached?).ok()?;
+    let (limit, cause) = match chain.piece_count() {
+        0 => (Duration::from_secs(ROUNDING_SECS), ", because that backup has no log"),
+        _ => (USUAL_MISS, ""),
+    };
+    let span = span_with_min_count(miss, 2);
+    (miss > limit)
+        .then(|| format!("the nearest saved state is {span} older than requested{cause}. Any writes in that time are left out"))
+}
+
+/// A backup that is damaged, unreadable or encrypted to another key has no lineage. A failed download is an error, because it may pass.
+fn read_lineage(destination: &Destination, full: &BackupFile, identities: &Identities) -> Result<Option<Lineage>, Fault> {
+    let read = || {
+        let mut file = WatchedReader { reader: &mut destination.open(&full.name)?, failure: None };
+        let head = read_head(&mut file).unwrap_or_default();
+        let mut source = head.as_slice().chain(&mut file as &mut dyn Read);
+        let lineage = match head.starts_with(encryption::MAGIC) {
+            true => {
+                identities.decrypt(&head, BufReader::new(source)).ok().and_then(|mut plaintext| gzip::lineage(&mut plaintext))
+            }
+            false => gzip::lineage(&mut source),
+        };
+        file.failure
+            .map_or(Ok(lineage), |fault| Err(Fault::new(format!("cannot read {}: {fault}", destination.locate(&full.name)))))
+    };
+    read().or_else(|fault| if destination.is_remote() { Err(fault) } else { Ok(None) })
+}
