@@ -22,7 +22,7 @@ pub struct Restore {
     /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the service's backups)
     #[argh(positional, arg_name = "file|dir|url")]
     source: Vec<String>,
-    /// restore the state at a revision, a time (2027-01-15T08:00:00Z) or an age (10m)
+    /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m)
     #[argh(option, arg_name = "revision|time|age")]
     at: Option<String>,
     /// file with an age secret key, for encrypted backups

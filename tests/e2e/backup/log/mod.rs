@@ -131,7 +131,7 @@ fn at_undoes_a_deletion() {
     for at in ["--at=1", "--at=1d"] {
         try_restore(place, &[at]).1.failure(1, "the earliest state is revision 2 of 2");
     }
-    for at in ["--at=", "--at=0", "--at=-5m", "--at=2027-01-15T08:00:00", "--at=9999w", "--at=1900-01-01T00:00:00Z"] {
+    for at in ["--at=", "--at=0", "--at=-5m", "--at=2027-01-32T08:00:00", "--at=9999w", "--at=1900-01-01T00:00:00Z"] {
         assert!(try_restore(place, &[at]).1.stderr.contains("invalid --at: expected a revision"), "{at}");
     }
     let full = entries(dir.path(), ".db.gz").remove(0);
