@@ -6,6 +6,7 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
+use super::session::check_is_local;
 use crate::board::backup::{self, Request};
 use crate::config::lossless;
 use crate::terminal::Consent;
@@ -54,7 +55,7 @@ impl Run for Backup {
         let request = Request { destination, recipient, no_encryption, off, consent: Consent { dry_run, yes } };
         let is_alone = !request.has_new_settings() && !off && !dry_run;
         match (refresh_files, save_stopped) {
-            (false, None) => request.run(),
+            (false, None) => check_is_local(line).and_then(|()| request.run()),
             (true, None) if is_alone => backup::follow_change(),
             (false, Some(dir)) if is_alone => backup::save_stopped(&lossless::path(&dir)),
             _ => Err(Exit::bad_args("--refresh-files and --save-stopped take no other arguments")),

@@ -6,6 +6,7 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
+use super::session::check_is_local;
 use super::snapshot::read_identities;
 use crate::board::restore::{self, Request};
 use crate::terminal::Consent;
@@ -53,6 +54,7 @@ impl Run for Restore {
         if Format::requested(line)? != Format::Simple {
             return Err(Exit::bad_feature("restore supports only --write-out=simple"));
         }
+        check_is_local(line)?;
         // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the default.
         let source = match &self.source[..] {
             [] => None,

@@ -27,6 +27,7 @@ use std::path::Path;
 
 use crate::backup::{Destination, Recipient, check_recipients};
 use crate::board::service::Service;
+use crate::config::lossless;
 use crate::terminal::{Consent, Exit};
 use change::{Change, back_up};
 
@@ -70,6 +71,9 @@ impl Request {
     fn check_arguments(&self) -> Result<(), Exit> {
         if self.destination.len() > 1 || self.destination.iter().any(String::is_empty) {
             return Err(Exit::bad_args("backup takes one DIR or URL"));
+        }
+        if let Some(text) = self.destination.first() {
+            plan::check_destination(text, lossless::path(text).is_dir()).map_err(Exit::bad_args)?;
         }
         if self.off && self.has_new_settings() {
             return Err(Exit::bad_args("--off takes no destination and no other flag"));

@@ -48,6 +48,25 @@ pub fn decide(facts: &Facts) -> Result<Plan, &'static str> {
     Ok(Plan { restarts: true, risks: unmounted.chain(facts.quorum_risk.clone()).collect() })
 }
 
+/// Refuses an argument that is more likely a subcommand or a file than a new destination.
+pub fn check_destination(text: &str, is_dir: bool) -> Result<(), String> {
+    let path = text.split('?').next().unwrap_or_default();
+    let advice = match text {
+        "list" | "ls" | "show" => "To list the backups: sudo bramble snapshot list",
+        "off" | "stop" | "disable" => "To turn backups off: sudo bramble backup --off",
+        "status" | "check" | "verify" => "To check the backups: bramble status",
+        "now" | "save" | "create" | "run" => "To take a backup now: sudo bramble backup",
+        "restore" => "To restore one: sudo bramble restore",
+        _ if is_dir => return Ok(()),
+        _ if [".db", ".gz", ".zip", ".age"].iter().any(|suffix| path.ends_with(suffix)) => {
+            "To save one file: bramble snapshot save FILE"
+        }
+        _ if text.contains('/') => return Ok(()),
+        _ => "To create a directory, give its path, such as /mnt/usb/NAME or ./NAME",
+    };
+    Err(format!("backup takes the new directory or URL for all later backups, and {path:?} does not look like one. {advice}"))
+}
+
 /// How often changes are sent to `destination`. A bucket charges for each request, and a log on the card would only wear it.
 pub fn log_interval(destination: &Destination) -> Option<Duration> {
     match destination {
@@ -100,6 +119,25 @@ mod tests {
             let quorum_risk = is_needed.then(String::new);
             let plan = decide(&Facts { is_in_force, has_leader, quorum_risk, unmounted: is_unmounted.then(PathBuf::new) });
             assert_eq!(plan.ok().map(|plan| (plan.restarts, plan.risks.len())), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn subcommands_and_files_are_no_destinations() {
+        for (text, is_dir) in [
+            ("list", false),
+            ("off", true),
+            ("lsit", false),
+            ("one.db", false),
+            ("/mnt/usb/a.db.gz", false),
+            ("s3://b/a.db?x=y", false),
+        ] {
+            assert!(check_destination(text, is_dir).is_err(), "{text}");
+        }
+        for (text, is_dir) in
+            [("usb", true), ("./list", false), ("/mnt/usb/new", false), ("/mnt/etcd.db", true), ("s3://b/home", false)]
+        {
+            assert_eq!(check_destination(text, is_dir), Ok(()), "{text}");
         }
     }
 

@@ -93,3 +93,17 @@ fn system_backup_and_disk_ask_before_they_pause_a_cluster() {
     board.ok("bramble backup; bramble backup /mnt/usb");
     assert_eq!(board.footprint(), before);
 }
+
+#[test]
+fn system_subcommands_and_remote_endpoints_change_nothing() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble backup --endpoints 127.0.0.1:2379");
+    let before = board.footprint();
+    board.run("cd /mnt/usb; bramble backup list").failure(128, "sudo bramble snapshot list");
+    board.run("cd /mnt/usb; bramble backup off").failure(128, "sudo bramble backup --off");
+    board.prints("bramble snapshot list", &["board-000001"]);
+    for command in ["backup", "restore --at 2 --yes", "registry ls --at 2"] {
+        board.run(&format!("bramble {command} --endpoints 192.0.2.1:2379")).failure(128, "names another machine");
+    }
+    assert_eq!(board.footprint(), before);
+}
