@@ -99,6 +99,18 @@ pub fn writable_path(dir: &Path, mounts: &Mounts) -> Result<Option<PathBuf>, Str
     }
 }
 
+/// The unit that delays the unmounting of `point` until the service has stopped. The escapes are those of systemd.unit(5).
+pub fn mount_holder(point: &Path) -> Option<String> {
+    let escape = |(at, byte): (usize, &u8)| match byte {
+        b'/' => "-".to_owned(),
+        b'.' if at > 0 => ".".to_owned(),
+        _ if byte.is_ascii_alphanumeric() || b":_".contains(byte) => char::from(*byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    let name: String = point.strip_prefix("/").ok()?.as_os_str().as_encoded_bytes().iter().enumerate().map(escape).collect();
+    (!name.is_empty()).then(|| format!("bramble-backup-mount@{name}.service"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,6 +151,15 @@ mod tests {
         {
             assert_eq!(check_destination(text, is_dir), Ok(()), "{text}");
         }
+    }
+
+    #[test]
+    fn mount_point_is_escaped_as_systemd_does() {
+        assert_eq!(
+            mount_holder("/mnt/my usb-1.é%".as_ref()).unwrap(),
+            r"bramble-backup-mount@mnt-my\x20usb\x2d1.\xc3\xa9\x25.service"
+        );
+        assert_eq!(mount_holder("/".as_ref()), None);
     }
 
     #[test]

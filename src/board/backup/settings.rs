@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use super::plan::{log_interval, writable_path};
+use super::plan::{log_interval, mount_holder, writable_path};
 use crate::backup::Destination;
 use crate::board::access::{check_value, unit_text};
 use crate::board::folder;
@@ -70,6 +70,11 @@ impl Settings {
             && let Some(path) = writable_path(dir, mounts).map_err(Exit::error)?
         {
             directives += &format!("ReadWritePaths=\"-{}\"\n", unit_text(&path));
+        }
+        if let Some(Destination::Directory(dir)) = destination.filter(|_| !interval.is_zero()) {
+            // While the disk is missing, this guess keeps the settings unchanged.
+            let point = mounts.holding(dir).map_or(parent(dir), |mount| &mount.point);
+            directives.extend(mount_holder(point).map(|unit| format!("[Unit]\nWants={unit}\n")));
         }
         Ok(Settings { variables, directives, ca })
     }

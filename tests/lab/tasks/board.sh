@@ -41,6 +41,12 @@ task_backups() {
     rehearsed pi1 'sudo bramble backup /mnt/usb'
     on pi1 'sudo bramble snapshot list /mnt/usb'
     said '\.db\.gz'
+    on pi1 'echo ETCD_BACKUP_LOG_INTERVAL=1h | sudo tee -a /etc/default/bramble; sudo systemctl restart bramble; sudo bramble backup
+        sudo sed -i /LOG_INTERVAL=1h/d /etc/default/bramble; sudo systemctl disable --quiet bramble'
+    create_objects last-piece 1
+    reboot_board pi1
+    on pi1 'sudo mount -a; sudo bramble registry get cm last-piece/item-1 --at 0s; sudo systemctl enable --quiet --now bramble'
+    check_data
     unplug pi1 usb
     reboot_board pi1
     check_data
