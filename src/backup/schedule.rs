@@ -26,7 +26,7 @@ pub const WORKER_THREAD: &str = "backup-io";
 const FIRST_RETRY: Duration = Duration::from_secs(60);
 /// Shortest time after which a blocked operation counts as hung.
 const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
-/// The log may cause this many backups in a row, and then one per period. A destination that loses files must not get a stream of them.
+/// This many early backups may be taken in a row, and then one per period. A destination that loses files must not get a stream of them.
 const EARLY_BURST: u32 = 5;
 const EARLY_PERIOD: Duration = Duration::from_secs(300);
 /// How long after startup the first backup waits for a peer's report, and for the catch-up that this shows to be needed.
@@ -52,6 +52,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
         watched_dir: settings.bucket.is_none().then(|| settings.dir.clone()),
         watchdog,
         link: link.clone(),
+        has_log: settings.log_interval.is_some(),
         early_refilled_at: Instant::now(),
         requests: Requests::new(&config.dirs().member),
         is_requested: false,
@@ -66,7 +67,8 @@ struct Schedule {
     watched_dir: Option<PathBuf>,
     watchdog: Watchdog,
     link: Link,
-    /// When the log may again cause a whole burst of backups.
+    has_log: bool,
+    /// When a whole burst of early backups is allowed again.
     early_refilled_at: Instant,
     requests: Requests,
     /// A command waits for an attempt that has not started yet.
@@ -81,7 +83,9 @@ impl Schedule {
         let mut retry = FIRST_RETRY;
         let mut is_resumed = false;
         loop {
-            self.wait(delay.min(self.interval));
+            // A log bridges any gap in the WAL, and a failing destination keeps its backoff.
+            let watches_anchor = !self.has_log && retry == FIRST_RETRY;
+            self.wait(delay.min(self.interval), &|| watches_anchor && member.is_anchor_expiring());
             let result = if is_resumed || self.is_requested { self.back_up(&mut job) } else { self.resume(&mut job) };
             is_resumed |= result.is_ok();
             (delay, retry) = match result {
@@ -127,23 +131,24 @@ impl Schedule {
         Ok(if result?.is_empty { FIRST_RETRY } else { self.interval })
     }
 
-    /// Sleeps for `delay`, or until a command or the log asks for a backup.
-    fn wait(&mut self, delay: Duration) {
+    /// Sleeps for `delay`, or until a command, the log or the anchor needs a backup.
+    fn wait(&mut self, delay: Duration, is_anchor_expiring: &dyn Fn() -> bool) {
         let started = Instant::now();
         loop {
             self.is_requested |= self.requests.accept();
             let remaining = delay.saturating_sub(started.elapsed());
-            if self.take_early_request() || self.is_requested || remaining.is_zero() {
+            if self.take_early_request(is_anchor_expiring()) || self.is_requested || remaining.is_zero() {
                 return;
             }
             thread::sleep(remaining.min(POLL_INTERVAL));
         }
     }
 
-    /// Whether the log asks for a backup, and may have one now.
-    fn take_early_request(&mut self) -> bool {
+    /// Whether an early backup is needed, and may be taken now.
+    fn take_early_request(&mut self, is_anchor_expiring: bool) -> bool {
         let now = Instant::now();
-        let is_due = self.early_refilled_at <= now + EARLY_PERIOD * (EARLY_BURST - 1) && self.link.take_full_due();
+        let is_due =
+            self.early_refilled_at <= now + EARLY_PERIOD * (EARLY_BURST - 1) && (self.link.take_full_due() || is_anchor_expiring);
         if is_due {
             self.early_refilled_at = self.early_refilled_at.max(now) + EARLY_PERIOD;
         }

@@ -4,7 +4,7 @@
 //! go once the limit is reached, and all of them when the disk is nearly full.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::Wal;
@@ -22,22 +22,31 @@ const UNSET: u64 = u64::MAX;
 
 /// The index after which a WAL keeps its entries. Clones share it, so any thread can move it. The default keeps none.
 #[derive(Clone)]
-pub(crate) struct Pin(Arc<AtomicU64>);
+pub(crate) struct Pin {
+    after: Arc<AtomicU64>,
+    is_nearly_full: Arc<AtomicBool>,
+}
 
 impl Default for Pin {
     fn default() -> Pin {
-        Pin(Arc::new(UNSET.into()))
+        Pin { after: Arc::new(UNSET.into()), is_nearly_full: Arc::default() }
     }
 }
 
 impl Pin {
     pub fn set(&self, after: Option<Index>) {
-        self.0.store(after.map_or(UNSET, |index| index.0), Ordering::Relaxed);
+        self.after.store(after.map_or(UNSET, |index| index.0), Ordering::Relaxed);
+        self.is_nearly_full.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the pinned segments took three quarters of their limit at the last review.
+    pub fn is_nearly_full(&self) -> bool {
+        self.is_nearly_full.load(Ordering::Relaxed)
     }
 
     /// Keeps the entries after `after`, besides those that are kept already.
     pub fn extend_to(&self, after: Index) {
-        self.0.fetch_min(after.0, Ordering::Relaxed);
+        self.after.fetch_min(after.0, Ordering::Relaxed);
     }
 }
 
@@ -50,7 +59,7 @@ impl Wal {
     /// How many of the oldest closed segments hold only entries up to `up_to`, and are not pinned.
     pub(super) fn releasable(&self, up_to: Index) -> usize {
         let covered = self.closed.iter().take_while(|segment| segment.until <= up_to).count();
-        let after = Index(self.pin.0.load(Ordering::Relaxed));
+        let after = Index(self.pin.after.load(Ordering::Relaxed));
         let unit = self.options.segment_bytes;
         let mut bytes = 0;
         let pinned = self.closed.range(..covered).rev().take(PINNED_FILES).take_while(|segment| {
@@ -67,6 +76,12 @@ impl Wal {
         if now >= self.pin_review_at {
             self.pin_review_at = now + REVIEW_INTERVAL;
             self.release(self.released_to);
+            let after = Index(self.pin.after.load(Ordering::Relaxed));
+            let pinned = || self.closed.iter().filter(|segment| segment.until > after);
+            let bytes: u64 = pinned().map(|segment| segment.len).sum();
+            let is_nearly_full =
+                bytes >= PINNED_SEGMENTS * self.options.segment_bytes / 4 * 3 || pinned().count() >= PINNED_FILES / 4 * 3;
+            self.pin.is_nearly_full.store(is_nearly_full, Ordering::Relaxed);
         }
     }
 }

@@ -43,6 +43,11 @@ impl Handle {
         self.shared.storage.set_anchor(anchor)
     }
 
+    /// Whether this member needs a new backup to remain able to repair itself.
+    pub(crate) fn is_anchor_expiring(&self) -> bool {
+        self.shared.storage.is_anchor_expiring()
+    }
+
     /// The jumps in revisions that this process has applied.
     pub(crate) fn skips(&self) -> Vec<Skip> {
         self.shared.state.skips()

@@ -96,6 +96,11 @@ impl Storage {
         })
     }
 
+    /// Whether the WAL will soon cease to reach back to the anchored backup.
+    pub fn is_anchor_expiring(&self) -> bool {
+        self.pin.is_nearly_full()
+    }
+
     /// Durably replaces or removes the anchor, and then releases the WAL that only the previous one needed.
     pub fn set_anchor(&self, anchor: Option<&Anchor>) -> Result<(), Fault> {
         let path = self.dirs.anchor();

@@ -136,7 +136,8 @@ fn wal_outlasts_checkpoints_restarts_and_power_cuts() {
         change_boot_id(rig.server.data_dir());
         rig.server.restart();
         let client = rig.server.client();
-        for n in 0..16 {
+        // More would bring the pinned WAL near its limit, and cause a new backup.
+        for n in 0..8 {
             let revision = client.call(&put(format!("large{}", n % 3), vec![n; 1_000_000])).revision();
             client.call(&CompactionRequest { revision, physical: true });
         }
@@ -186,6 +187,27 @@ fn log_bridges_a_gap_in_the_wal_unless_the_membership_has_changed() {
     rig.server.client().call(&MemberUpdateRequest { id, peer_ur_ls: vec!["http://127.0.0.1:1".into()] });
     lose_old_files(&mut rig);
     rig.assert_refuses("the WAL does not continue that backup");
+}
+
+#[test]
+fn backup_is_taken_before_the_wal_outgrows_its_limit() {
+    let mut rig = Rig::new(Server::builder());
+    rig.server.restart();
+    let anchor = || fs::read(rig.member().join("anchor")).unwrap();
+    let first = anchor();
+    let client = rig.server.client();
+    let mut random = crate::support::random::Random::from_seed(1);
+    let value = Vec::from_iter((0..1 << 17).flat_map(|_| random.next().to_le_bytes()));
+    let write = || client.call(&compact(client.call(&put("large", &value)).revision()));
+    (0..56).for_each(|_| _ = write());
+    until("an early backup", || {
+        client.call(&put("small", "1"));
+        (anchor() != first).then_some(())
+    });
+    (0..30).for_each(|_| _ = write());
+    rig.kill();
+    ruin(&rig.db());
+    rig.assert_heals();
 }
 
 #[test]
