@@ -165,10 +165,14 @@ impl BackupJob {
         self.surveyor.survey(&self.transfer, &mut self.ledger, &self.link)
     }
 
-    /// The record of the newest backup, if that has the current recipients and files.
+    /// The record of the newest backup, if that has its full size and the current recipients and files.
     fn last_written(&self, survey: &Survey) -> Option<&Written> {
         let newest = survey.newest()?;
-        self.ledger.last.as_ref().filter(|last| last.name == newest.name && last.encoding == fingerprint(&survey.encoding))
+        self.ledger.last.as_ref().filter(|last| {
+            last.name == newest.name
+                && last.bytes.is_none_or(|bytes| bytes == newest.bytes)
+                && last.encoding == fingerprint(&survey.encoding)
+        })
     }
 
     /// Whether the newest backup is intact and equals the state. Leases and compactions change the state but not the revision.

@@ -3,7 +3,10 @@
 //! Each log has a directory beside its full backup. That keeps the listing of full backups short, and stays within the entries
 //! that FAT allows in one directory. The names alone tell what can be restored, and whether a store may continue the log.
 
+use std::io;
 use std::time::{Duration, SystemTime};
+
+use flate2::read::GzDecoder;
 
 use crate::backup::Progress;
 use crate::backup::destination::Destination;
@@ -14,6 +17,9 @@ use crate::backup::lineage::Lineage;
 use crate::backup::names::{BackupFile, compact_time, parse_time};
 use crate::error::Fault;
 use crate::pending_file::PARTIAL_SUFFIX;
+
+/// A piece has two digests, which do not compress.
+const MIN_PIECE_BYTES: u64 = 64;
 
 /// A file of a log, as its name and size describe it.
 #[derive(Clone, Debug)]
@@ -205,6 +211,13 @@ pub fn remove_partial_pieces(log: &Destination) -> Result<(), Fault> {
     let Destination::Directory(dir) = log else { return Ok(()) };
     let partial = log.list_if_present(|name, _| Piece::parse(name.strip_suffix(PARTIAL_SUFFIX)?, 0).map(|_| dir.join(name)))?;
     partial.iter().try_for_each(|path| directory::remove(path))
+}
+
+/// Whether a piece of unknown size seems whole. Only a local one without encryption can be checked to its end.
+pub fn seems_whole(log: &Destination, piece: &Piece) -> Result<bool, Fault> {
+    let is_checkable = !log.is_remote() && plain_name(&piece.name) == piece.name;
+    Ok(piece.bytes >= MIN_PIECE_BYTES
+        && (!is_checkable || io::copy(&mut GzDecoder::new(log.open(&piece.name)?), &mut io::sink()).is_ok()))
 }
 
 /// Opens a scheduled backup. The error names it.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 
 use super::capture::{Summary, write_piece};
-use super::chain::{Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces};
+use super::chain::{Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces, seems_whole};
 use super::format::Header;
 use super::link::{Base, Link};
 use crate::backup::destination::Destination;
@@ -48,6 +48,8 @@ pub struct LogSender {
     base: Option<Base>,
     /// `None` until the destination has been listed.
     tail: Option<Tail>,
+    /// The stored size of each piece that was whole when this process wrote or first listed it.
+    sizes: Vec<u64>,
     /// The name and digest of a piece that may have arrived, but was not verified.
     unverified: Option<(String, String)>,
     /// The schedule repeats a failed full backup with a backoff, which only the return of the destination cuts short.
@@ -111,6 +113,7 @@ impl LogSender {
             ledger,
             base: None,
             tail: None,
+            sizes: Vec::new(),
             unverified: None,
             has_requested_full: false,
         }
@@ -122,7 +125,7 @@ impl LogSender {
         loop {
             let (base, is_stopping) = self.link.wait(delay);
             if base.is_some() {
-                self = LogSender { base, tail: None, unverified: None, has_requested_full: false, ..self };
+                self = LogSender { base, tail: None, sizes: Vec::new(), unverified: None, has_requested_full: false, ..self };
             }
             let started = Instant::now();
             match self.step() {
@@ -180,15 +183,26 @@ impl LogSender {
     /// Checks that the destination has the whole chain, and returns its end.
     fn list(&mut self, base: &Base) -> Result<Tail, Unsent> {
         let backups = self.destination.backups().inspect_err(|_| self.has_requested_full = false)?;
-        if !backups.iter().any(|backup| backup.name == base.file.name) {
+        if !backups.contains(&base.file) {
             BACKUPS.log_ends_at(1);
-            return Err(Unsent::Gap("the last one is missing"));
+            return Err(Unsent::Gap("the last one is missing or truncated"));
         }
         let chain = Chain::list(&self.destination, &base.file)?;
         let tail = Tail::of(&chain, base);
         BACKUPS.log_ends_at(tail.revision);
         if chain.plan(Stop::End).0.len() != chain.pieces.len() {
             return Err(Unsent::Gap("a piece is missing or repeated"));
+        }
+        let log = log_of(&self.destination, &base.file);
+        self.sizes.truncate(chain.pieces.len());
+        for (index, piece) in chain.pieces.iter().enumerate() {
+            if index == self.sizes.len() && seems_whole(&log, piece).unwrap_or(false) {
+                self.sizes.push(piece.bytes);
+            }
+            if self.sizes.get(index) != Some(&piece.bytes) {
+                BACKUPS.log_ends_at(chain.end(Stop::Piece(piece.number - 1)).revision);
+                return Err(Unsent::Gap("a piece is truncated"));
+            }
         }
         Ok(tail)
     }
@@ -279,7 +293,9 @@ impl LogSender {
         let path = format!("{}/{name}", log_name(&base.file));
         let encoded = transfer.encode(name, &self.encoding, &mut next_chunk, &mut |id| self.ledger.begin_upload(&path, id))?;
         self.unverified = Some((name.to_owned(), encoded.file_digest.clone()));
+        let size = encoded.bytes;
         transfer.commit(name, encoded)?;
+        self.sizes.push(size);
         self.unverified = None;
         self.ledger.end_upload(&path);
         Ok(bytes)

@@ -275,3 +275,26 @@ fn power_cuts_do_not_shorten_the_span() {
     assert_eq!(keys(&restore(text(dir.path()), &["--at=2"]).0), "first");
     assert_eq!(keys(&restore(text(dir.path()), &[]).0), "later");
 }
+
+#[test]
+fn truncated_file_starts_a_new_chain() {
+    for (is_full_backup, is_restarted) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mount = TempDir::new().unwrap();
+        let [dir, away] = ["backups", "away"].map(|name| mount.path().join(name));
+        fs::create_dir(&dir).unwrap();
+        let mut server = start(&dir, &[]);
+        put_and_wait(&server, "x");
+        fs::rename(&dir, &away).unwrap();
+        server.client().call(&put("y", "1"));
+        wait_for_metric(&server, "log_failing 1");
+        let path = if is_full_backup { entries(&away, ".db.gz") } else { pieces(&away) }.remove(0);
+        fs::File::options().write(true).open(&path).unwrap().set_len(path.metadata().unwrap().len() - 1).unwrap();
+        if is_restarted {
+            server.kill();
+            server.restart();
+        }
+        fs::rename(&away, &dir).unwrap();
+        put_and_wait(&server, "z");
+        assert_eq!(keys(&restore(text(&dir), &[]).0), "first x y z");
+    }
+}
