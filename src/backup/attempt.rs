@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 
-use super::changes::{Base, Chain, Link, LogSender, Summary, remove_log};
+use super::changes::{Base, Chain, Link, LogSender, Summary, log_headroom, remove_log};
 use super::destination::Destination;
 use super::encoder::Encoding;
 use super::encryption::{Recipient, check_recipients};
 use super::export::Export;
+use super::gzip::verify_gzip;
 use super::ledger::{Ledger, Written};
 use super::names::BackupFile;
 use super::retention;
@@ -136,8 +137,9 @@ impl BackupJob {
         } else {
             let store_bytes = self.server.used_bytes();
             self.make_room(&mut survey, store_bytes)?;
-            let backup = self.write_backup(&survey, store_bytes)?;
-            survey.chains.own.push(backup);
+            let written = self.write_backup(&survey, store_bytes);
+            self.has_outgrown_estimate |= written.as_ref().is_err_and(Fault::is_no_space);
+            survey.chains.own.push(written?);
             "is saved and verified"
         };
         let newest = survey.newest().expect("a backup was found or written");
@@ -231,11 +233,12 @@ impl BackupJob {
         let record = self.ledger.last.as_ref().filter(|last| last.name == newest.name);
         let expected = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
         // An estimate that was too low would otherwise be repeated for ever.
-        let wanted = if std::mem::take(&mut self.has_outgrown_estimate) { store_bytes } else { expected };
+        let needed = if std::mem::take(&mut self.has_outgrown_estimate) { store_bytes } else { expected };
+        let wanted = needed + self.settings.log_interval.map_or(0, |_| 2 * log_headroom(expected));
         let log_bytes = |backup| Chain::list(&self.transfer.destination, backup).map_or(0, |chain| chain.log_bytes());
         if survey.reserve.shortfall(wanted) > 0
             && survey.reserve.shortfall(expected) < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>()
-            && record.is_some_and(|record| self.transfer.check(&record.name, &record.file).is_ok())
+            && self.is_intact(newest, record)
         {
             for old in older.iter().take_while(|_| survey.reserve.shortfall(wanted) > 0) {
                 log::warn!(path:% = self.transfer.destination.locate(&old.name); "deleting an old backup to make room for a new one");
@@ -244,6 +247,18 @@ impl BackupJob {
             }
         }
         survey.reserve.check(expected)
+    }
+
+    /// An interrupted attempt, or a restore at startup, leaves the newest backup without a record.
+    fn is_intact(&self, backup: &BackupFile, record: Option<&Written>) -> bool {
+        match record {
+            Some(record) => self.transfer.check(&record.name, &record.file).is_ok(),
+            None => self
+                .transfer
+                .destination
+                .open(&backup.name)
+                .is_ok_and(|file| verify_gzip(file, &|_| self.transfer.watchdog.note_progress()).is_ok()),
+        }
     }
 
     /// Writes, verifies and commits a backup.
@@ -285,13 +300,19 @@ impl BackupJob {
             bytes: Some(encoded.bytes),
             destination: Some(self.transfer.destination.to_string()),
         };
+        let previous = self.ledger.last.clone();
         self.ledger.add(
             written,
             lineage.clone(),
             &Vec::from_iter(survey.chains.own.iter().map(|chain| chain.full.name.as_str())),
         );
         self.ledger.save();
-        self.transfer.commit(&backup.name, encoded)?;
+        let committed = self.transfer.commit(&backup.name, encoded);
+        // An upload may have arrived all the same. A file has not, and making room needs the record of the previous one.
+        if committed.is_err() && !self.transfer.destination.is_remote() {
+            self.ledger.update(|ledger| ledger.last = previous);
+        }
+        committed?;
         self.set_anchor(anchor);
         self.ledger.end_upload(&backup.name);
         log::info!(path:% = self.transfer.destination.locate(&backup.name), revision; "saved a backup");

@@ -82,6 +82,11 @@ impl Reserve {
         Reserve(Some((dir.to_owned(), tenth.clamp(RESERVED_BYTES, MAX_DEFAULT_RESERVED_BYTES))))
     }
 
+    /// The reserve of a directory on another file system, which backups may fill. Some FUSE file systems report no size at all.
+    pub fn none_in(dir: &Path) -> Reserve {
+        Reserve(rustix::fs::statvfs(dir).ok().filter(|size| size.f_blocks > 0).map(|_| (dir.to_owned(), 0)))
+    }
+
     /// The space to free before `bytes` more can be written.
     pub fn shortfall(&self, bytes: u64) -> u64 {
         let Some((dir, reserved)) = &self.0 else { return 0 };
@@ -91,6 +96,11 @@ impl Reserve {
     /// Fails if writing `bytes` more would take reserved space.
     pub fn check(&self, bytes: u64) -> Result<(), Fault> {
         match &self.0 {
+            Some((dir, 0)) if self.shortfall(bytes) > 0 => Err(Fault::new(format!(
+                "cannot write a backup to {}: no space left for about {}. Free some space, or use a larger disk",
+                dir.display(),
+                format_bytes(bytes)
+            ))),
             Some((dir, reserved)) if self.shortfall(bytes) > 0 => Err(Fault::new(format!(
                 "cannot write a backup to {}: the last {} of its disk are reserved for the member's data. Free some space, or \
                  back up to another disk",

@@ -154,7 +154,7 @@ impl Surveyor {
         BACKUPS.set_shares_device(store.iter().any(|store| store.shares_device(&placement)));
         BACKUPS.set_is_on_system_device(Placement::of("/".as_ref()).is_some_and(|system| system.shares_device(&placement)));
         let is_shared = store.iter().any(|store| store.shares_file_system(&placement));
-        Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::default() })
+        Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::none_in(dir) })
     }
 }
 

@@ -103,7 +103,7 @@ impl Transfer {
     }
 
     fn unwritable(&self, name: &str, error: &io::Error) -> Fault {
-        Fault::new(format!("cannot write {}: {error}", self.destination.locate(name)))
+        Fault::os(format!("cannot write {}: {error}", self.destination.locate(name)), error)
     }
 }
 

@@ -24,4 +24,4 @@ pub use chain::Piece;
 pub use chain::{Chain, SavedState, Stop, log_name, open_full, remove_log};
 pub use link::{Base, Link};
 pub use replay::Replayed;
-pub use sender::{LogSender, requests_per_month};
+pub use sender::{LogSender, log_headroom, requests_per_month};

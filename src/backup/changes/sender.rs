@@ -31,10 +31,16 @@ const LONG_BYTES: u64 = 256 << 20;
 const ASSUMED_RATIO: u64 = 4;
 /// The chain is listed after this many pieces, because a lost file makes all later ones useless.
 const AUDIT_PIECES: u32 = 60;
+const MIN_HEADROOM_BYTES: u64 = 1 << 20;
 
 /// The most pieces that are uploaded in 30 days. Each is also read back once, and removed later.
 pub fn requests_per_month(interval: Duration) -> u64 {
     Duration::from_secs(30 * 24 * 3600).div_duration_f64(interval) as u64
+}
+
+/// The free space below which a log asks for the next full backup, so that this still fits and older chains can make room.
+pub fn log_headroom(full_bytes: u64) -> u64 {
+    2 * full_bytes + MIN_HEADROOM_BYTES
 }
 
 /// Writes one member's log. It blocks on the destination, and holds no view of the store while it does.
@@ -166,7 +172,16 @@ impl LogSender {
             1 => self.request_full("the log is long"),
             _ => return Err(Unsent::Gap("the log is too long")),
         }
-        let is_audit_due = self.extend(&base, &mut tail)? && tail.number.is_multiple_of(AUDIT_PIECES);
+        let extended = self.extend(&base, &mut tail);
+        // A new chain gains no space unless the log is larger than its full backup.
+        let is_worth_replacing =
+            extended.as_ref().map_or(true, |is_sent| *is_sent && self.sizes.iter().sum::<u64>() > base.file.bytes);
+        if extended.as_ref().is_err_and(Fault::is_no_space)
+            || is_worth_replacing && base.reserve.shortfall(log_headroom(base.file.bytes)) > 0
+        {
+            self.request_full("the destination is nearly full");
+        }
+        let is_audit_due = extended? && tail.number.is_multiple_of(AUDIT_PIECES);
         if is_audit_due && self.list(&base)?.name != tail.name {
             return Err(Unsent::Gap("the log does not end with the last piece that was sent"));
         }

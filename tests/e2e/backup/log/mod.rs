@@ -298,3 +298,21 @@ fn truncated_file_starts_a_new_chain() {
         assert_eq!(keys(&restore(text(&dir), &[]).0), "first x y z");
     }
 }
+
+#[test]
+fn system_full_destination_recovers_by_itself() {
+    let Some(volume) = Volume::mount(32 << 20) else { return };
+    let server = start(volume.path(), &[]);
+    let mut random = crate::support::random::Random::from_seed(1);
+    server.client().call(&put("large", Vec::from_iter((0..500_000).map(|_| random.next() as u8))));
+    for _ in 0..4 {
+        put_and_wait(&server, "x");
+        request(&server).unwrap();
+    }
+    let last_good = entries(volume.path(), ".db.gz").pop().unwrap();
+    volume.fill();
+    server.client().call(&put("more", Vec::from_iter((0..200_000).map(|_| random.next() as u8))));
+    put_and_wait(&server, "y");
+    assert!(last_good.exists() && server.log().contains("to make room"));
+    assert_eq!(dump(&restore(text(volume.path()), &[]).0.client()), dump(&server.client()));
+}
